@@ -105,6 +105,8 @@ pub(crate) enum CommandError {
     Transaction(#[from] TransactionError),
     #[error("{id} has an open transaction; to abort it first, run: tidelog transaction abort {id}")]
     TransactionOpen { id: String },
+    #[error("the coordinator has lost the open transaction of {id}; to end it, see: tidelog transaction list")]
+    TransactionOrphaned { id: String },
     #[error("{0}")]
     QueueCommand(#[from] QueueCommandError),
     #[error("{0}")]

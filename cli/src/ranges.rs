@@ -31,6 +31,8 @@ pub(crate) struct LeftOut {
     deleted: u64,
     /// The first partition whose log ends before the range starts, given by its name and log end offset.
     short: Option<(String, Offset)>,
+    /// The first partition in which an open transaction cuts the range, and its last stable offset.
+    held_back: Option<(String, Offset)>,
 }
 
 /// Consecutive partitions, as in `--partitions 0-2`. Both ends are inclusive.
@@ -82,6 +84,11 @@ impl LeftOut {
     ///
     /// The text counts offsets, not records: compaction and transactions leave offsets without records.
     pub(crate) fn tell(&self, is_empty: bool) {
+        if let Some((partition, end)) = &self.held_back {
+            eprintln!(
+                "{partition} is read only up to offset {end}, where a transaction is open; see: tidelog transaction list"
+            );
+        }
         if self.deleted > 0 {
             let were =
                 Counted(self.deleted, "offset at the start of the range was", "offsets at the start of the range were");
@@ -157,7 +164,12 @@ pub(crate) async fn resolve(
         };
         return Ok(Some(PartitionRange { topic, partition, from, end: None }));
     };
+    // In this order, only an open transaction makes `latest` the smaller one.
+    let stored = offset_at(admin, (&topic, partition), Place::End, IsolationLevel::ReadUncommitted).await?;
     let latest = at(Place::End).await?;
+    if latest < stored && !matches!(to, Place::Offset(to) if to <= latest.get()) {
+        left_out.held_back.get_or_insert_with(|| (format!("{topic}/{partition}"), latest));
+    }
     let from = at(range.from).await?;
     // If `to` is a time, read to the log end: timestamps may be out of order, so any later offset can still match.
     let end = if let Place::Time(_) = to { latest } else { at(to).await?.min(latest) };
@@ -169,8 +181,8 @@ pub(crate) async fn resolve(
     };
     if let Some(named) = named {
         left_out.deleted += start.min(end).get().saturating_sub(named);
-        if named > latest.get() {
-            left_out.short.get_or_insert_with(|| (format!("{topic}/{partition}"), latest));
+        if named > latest.max(stored).get() {
+            left_out.short.get_or_insert_with(|| (format!("{topic}/{partition}"), latest.max(stored)));
         }
     }
     let from = from.max(start);

@@ -22,9 +22,11 @@ async fn main() -> Result<(), Box<dyn Error>> {
     // Transactions are atomic, but not isolated. So all writers share one id: this producer fences every earlier one,
     // and a later one makes its commit fail.
     let mut producer = client.producer().transactional(format!("{topic}-teller")).build().await?;
-    // A partition that was offline may not know the outcome of the previous transfer yet.
-    if client.admin().describe_transaction(producer.id()).await?.partition_count > 0 {
-        return Err("the previous transfer has not ended yet; try again".into());
+    // A read ends at an open transaction, and would miss the balances in it and behind it.
+    for partition in 0..client.admin().describe_topic(topic).await?.partitions.len() {
+        if !client.admin().open_transactions(topic, partition.try_into()?).await?.is_empty() {
+            return Err("another transaction in the topic has not ended yet; try again".into());
+        }
     }
     let mut balances = balances(&client, topic).await?;
 

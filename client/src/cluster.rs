@@ -125,11 +125,12 @@ impl Cluster {
         R: Future<Output = Result<T, CallError>>,
     {
         let deadline = Instant::now() + self.request_timeout;
-        let mut failures = 0;
+        let (mut failures, mut obstacle) = (0, None);
         loop {
             let remaining = deadline.saturating_duration_since(Instant::now());
             let Ok(result) = timeout(remaining, attempt(failures)).await else {
-                return Err(CallError::TimedOut { address: self.bootstrap_text(), after: self.request_timeout });
+                let late = || CallError::TimedOut { address: self.bootstrap_text(), after: self.request_timeout };
+                return Err(obstacle.unwrap_or_else(late));
             };
             let error = match result {
                 Ok(value) => return Ok(value),
@@ -142,6 +143,10 @@ impl Cluster {
                 return Err(error);
             }
             crate::events::call_retried(failures, &error);
+            // A broker waits for a transaction before it refuses a call, so the deadline usually falls within a try.
+            let waits = matches!(&error, CallError::Refused { error, .. }
+                if error.extended_code() == Some(crate::ExtendedErrorCode::ConcurrentTransactions));
+            obstacle = waits.then_some(error);
             sleep_until(next_try).await;
         }
     }

@@ -54,6 +54,9 @@ pub enum RunError {
     /// option for resuming at that record.
     #[error("{0}")]
     Produce(String),
+    /// The commit of an atomic input got no answer.
+    #[error("{0}; all records are stored or none")]
+    CommitUnknown(String),
     /// The target topic of a resumed replay has lost records.
     #[error("topic {0} has fewer records than the stored state says; delete it and the file of --state to start over")]
     TopicCut(String),

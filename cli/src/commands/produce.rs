@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 use serde_json::json;
-use tidelog_client::{Partitioning, TraceContext};
+use tidelog_client::{Client, Partitioning, ProducerBuilder, TopicDescription, TraceContext};
+use tidelog_records::RunError;
 use tidelog_records::input::{CsvOptions, RecordFormat};
 use tidelog_records::produce::Production;
 use tokio::time::timeout;
@@ -111,7 +112,7 @@ pub(crate) struct Produce {
     #[arg(long, default_value = "60s", value_name = "DURATION", requires = "atomic", value_parser = values::seconds)]
     transaction_timeout: Duration,
     /// Transactional id for --atomic [default: produce- and a random number]. A run with the same id aborts the
-    /// transaction of an earlier one at once. Needs the permission write on group:ID.
+    /// transaction of an earlier one at once. Needs the permission write on transaction:ID.
     #[arg(long, value_name = "ID", requires = "atomic")]
     transactional_id: Option<String>,
     /// How to choose the partition of a record [default: key-hash].
@@ -140,6 +141,10 @@ enum PartitionerName {
     Sticky,
     /// The partition is set by --partition or by the input.
     Manual,
+}
+
+fn unread() -> Interrupted {
+    Interrupted::before("any record was read")
 }
 
 fn trace_context(text: &str) -> Result<TraceContext, String> {
@@ -202,33 +207,61 @@ impl Produce {
         let start = async {
             let client = self.connection.connect().await?;
             let topic = topic_in_use(&client, self.topic(), None).await?;
-            Ok::<_, CommandError>((self.producer.builder(&client, &topic, self.partitioning()), client))
+            Ok::<_, CommandError>((self.producer.builder(&client, &topic, self.partitioning()), client, topic))
         };
-        let unread = || Interrupted::before("any record was read");
-        let (builder, client) = interrupt.cancels(unread(), start).await?;
-        let production = self.production(options);
+        let (builder, client, topic) = interrupt.cancels(unread(), start).await?;
         let (records, bytes) = if self.atomic {
-            let id = self.transactional_id.clone().unwrap_or_else(|| format!("produce-{:016x}", fastrand::u64(..)));
-            let builder = builder.transactional(&id).timeout(self.transaction_timeout);
-            let start = async { Ok::<_, CommandError>(builder.build().await?) };
-            let mut producer = interrupt.cancels(unread(), start).await?;
-            let (transaction, progress) = (producer.begin().await?, self.progress(options));
-            let sent =
-                production.send_atomically(transaction, self.transaction_timeout, &progress, &mut interrupt).await;
-            progress.finish();
-            if sent.is_ok() && self.transactional_id.is_none() {
-                // No later run uses the id. If it cannot be deleted, it expires.
-                drop(timeout(ANSWER_TIMEOUT, client.admin().delete_transactional_id(&id)).await);
-            }
-            sent
+            self.produce_atomically(builder, (&client, &topic), options, &mut interrupt).await
         } else {
             let (producer, progress) = (builder.build().await?, self.progress(options));
-            let sent = production.send(producer, &progress, &mut interrupt).await;
+            let sent = self.production(options).send(producer, &progress, &mut interrupt).await;
             progress.finish();
-            sent
+            sent.map_err(CommandError::from)
         }
-        .map_err(|error| self.advised(error.into()))?;
+        .map_err(|error| self.advised(error))?;
         self.report(records, bytes, started, options)
+    }
+
+    async fn produce_atomically(
+        &self,
+        builder: ProducerBuilder,
+        (client, topic): (&Client, &TopicDescription),
+        options: Options,
+        interrupt: &mut Interrupt,
+    ) -> Result<(u64, u64), CommandError> {
+        let (admin, is_random) = (client.admin(), self.transactional_id.is_none());
+        let id = self.transactional_id.clone().unwrap_or_else(|| format!("produce-{:016x}", fastrand::u64(..)));
+        let start = async {
+            builder.transactional(&id).timeout(self.transaction_timeout).build().await.map_err(|error| {
+                // The broker advises a rule for this id, but the next run has another.
+                match error.to_string().strip_suffix(&format!("transaction:{id}")).filter(|_| is_random) {
+                    Some(advice) => RunError::Produce(format!("{advice}'transaction:produce-*'")).into(),
+                    None => CommandError::from(error),
+                }
+            })
+        };
+        let mut producer = interrupt.cancels(unread(), start).await?;
+        // A transaction commits even if its topic is deleted.
+        let objection = Box::pin(async {
+            match admin.describe_topic(self.topic()).await {
+                Ok(now) => (now.id != topic.id).then(|| format!("topic {} was deleted and created again", topic.name)),
+                Err(error) => Some(error.to_string()),
+            }
+        });
+        let (transaction, production, progress) =
+            (producer.begin().await?, self.production(options), self.progress(options));
+        let sent =
+            production.send_atomically(transaction, self.transaction_timeout, objection, &progress, interrupt).await;
+        progress.finish();
+        if let Err(error @ RunError::CommitUnknown(_)) = &sent {
+            let advice = format!("{error}; to find out which, run: tidelog transaction describe {id}");
+            return Err(RunError::Produce(advice).into());
+        }
+        if is_random {
+            // No later run uses the id. If it cannot be deleted, it expires.
+            drop(timeout(ANSWER_TIMEOUT, admin.delete_transactional_id(&id)).await);
+        }
+        Ok(sent?)
     }
 
     /// Starts to show the progress, or asks for input at a terminal.

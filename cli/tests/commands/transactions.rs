@@ -21,6 +21,14 @@ pub(crate) fn open(shell: &Shell, value: &str) -> Process {
     producer
 }
 
+/// Runs a command that must say that it stops at an open transaction, and returns its output.
+#[track_caller]
+fn held_back(shell: &Shell, line: &str) -> String {
+    let run = shell.run(line);
+    assert!(run.code == 0 && run.stderr.contains("where a transaction is open"), "{run:?}");
+    run.stdout
+}
+
 #[track_caller]
 fn stores_nothing(mut producer: Process, cause: &str) {
     drop(producer.0.stdin.take());
@@ -47,7 +55,12 @@ fn an_atomic_input_is_stored_whole_or_not_at_all() {
     stores_nothing(fenced, "fenced");
     assert!(broker.produce("t --atomic", "").starts_with("0 records"));
     assert_eq!(broker.done("consume t -o :end").lines().count(), 5000);
-    assert_eq!(broker.json("transaction list", "transaction").len(), 3, "only failed runs keep their random ids");
+    assert_eq!(broker.json("transaction list", "transaction").len(), 1, "random ids are deleted");
+
+    let outlived = open(&broker, "outlived");
+    broker.done("topic delete t");
+    broker.done("topic create t");
+    stores_nothing(outlived, "deleted and created again");
 }
 
 #[test]
@@ -59,6 +72,10 @@ fn an_operator_finds_and_aborts_the_transaction_that_holds_back_a_topic() {
     broker.done("produce t -v behind");
     assert_eq!(broker.json("topic describe t", "last_stable_offset")[0]["transactional_id"], "import");
     assert!(broker.done("transaction list --topic t").contains("t/0@0"));
+    assert_eq!(held_back(&broker, "consume t -o 0:2"), "");
+    broker.done("queue create q --topic t");
+    assert!(broker.done("queue describe q").contains("waits at offset 0, where a transaction is open"));
+    assert_eq!(broker.json("queue purge q --dry-run", "partition")[0]["offset"], 2);
     for (path, expected) in [("/transactions", "t/0@0"), ("/topics/t", "Last stable offset")] {
         assert!(get(&broker.http_address, path, "localhost").1.contains(expected), "{path}");
     }
@@ -97,12 +114,13 @@ fn no_command_or_page_returns_open_or_aborted_records() {
     broker.done("produce t -v ghost-behind");
 
     let (backup, file) = (broker.path("backup"), broker.path("replayed"));
-    assert!(broker.run(&format!("backup t {backup}")).stderr.contains("where a transaction is open"));
+    held_back(&broker, &format!("backup t {backup}"));
     broker.done("topic create copy");
-    broker.done("replay t --from start --to end --into topic:copy");
-    broker.done(&format!("replay t --from start --to end --into file:{file}"));
+    held_back(&broker, "replay t --from start --to end --into topic:copy");
+    held_back(&broker, &format!("replay t --from start --to end --into file:{file}"));
     assert_eq!(std::fs::read_to_string(file).unwrap(), "one\ntwo\n");
-    for source in ["t -o :end", "t --last 9", "copy -o :end --read-uncommitted"] {
+    assert_eq!(held_back(&broker, "consume t -o :end"), "one\ntwo\n");
+    for source in ["t --last 9", "copy -o :end --read-uncommitted"] {
         assert_eq!(broker.done(&format!("consume {source}")), "one\ntwo\n", "{source}");
     }
     for path in ["/topics/t", "/topics/t?from=start", "/topics/t?filter=o"] {
@@ -124,7 +142,9 @@ fn no_command_or_page_returns_open_or_aborted_records() {
 fn an_operator_finds_and_ends_a_transaction_that_its_coordinator_has_lost() {
     let cluster = DevCluster::up_with(5, "alert_after_ms=1000");
     let succeeds = |line: &str| poll(line, || (cluster.run(line).code == 0).then_some(()));
-    for line in ["topic create t -p 1 -r 1", "cluster reassign t/0 1", "produce t --atomic -v before"] {
+    for line in
+        ["topic create t -p 1 -r 1", "cluster reassign t/0 1", "produce t --atomic --transactional-id import -v before"]
+    {
         succeeds(line);
     }
     (0..8).for_each(|number| succeeds(&format!("cluster reassign __coordinator/{number} 3,4,5")));
@@ -141,7 +161,9 @@ fn an_operator_finds_and_ends_a_transaction_that_its_coordinator_has_lost() {
     assert!(crate::bundles::unpack(&bundle)["metrics-1.txt"].contains("tidelog_transactions_orphaned 1\n"));
     let listed = cluster.run("transaction list").stdout;
     let remedy = listed.lines().find_map(|line| line.strip_prefix("  tidelog ")).unwrap_or_else(|| panic!("{listed}"));
-    assert_eq!(cluster.done("consume t -o :end"), "before\n");
+    assert_eq!(held_back(&cluster, "consume t -o :end"), "before\n");
+    assert!(cluster.done("transaction describe import").contains("has an orphan"));
+    cluster.refuses("transaction abort import", "has lost");
     cluster.done(&remedy.replace("--abort", "--commit"));
     assert_eq!(cluster.done("consume t -o :end"), "before\norphan\n");
 }

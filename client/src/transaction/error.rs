@@ -19,7 +19,7 @@ pub enum TransactionError {
     Fenced {
         /// The broker's error.
         error: BrokerError,
-        /// Whether an earlier try of the commit got no answer. Otherwise the transaction is aborted.
+        /// Whether the commit was tried before, and may have succeeded then. Otherwise the transaction is aborted.
         may_be_committed: bool,
     },
     /// The coordinator has not answered the commit. The transaction takes effect as a whole or not at all, and

@@ -48,7 +48,7 @@ impl Transactions {
         Ok(Self { rows: joined(ids.unwrap_or_default(), open), error, silent })
     }
 
-    /// Describes one id, with the partitions in which it is open.
+    /// Describes one id, with the partitions in which it is open or has an orphan.
     ///
     /// # Errors
     /// The id does not exist, or its coordinator does not answer.
@@ -59,7 +59,7 @@ impl Transactions {
         let described = admin.describe_transaction(id).await?;
         let brokers = admin.describe_cluster().await?.brokers.into_iter().map(|broker| broker.id).collect();
         let (mut open, _) = open_at(admin, brokers).await;
-        open.retain(|open| open.id.as_deref() == Some(id) && !open.is_orphaned);
+        open.retain(|open| open.id.as_deref() == Some(id));
         Ok((described, open))
     }
 }

@@ -1,6 +1,6 @@
 //! `tidelog produce --atomic`: sends the input in one transaction, and commits only if all of it was sent.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
@@ -13,13 +13,13 @@ use crate::error::RunError;
 use crate::progress::Progress;
 use crate::runtime::Interrupt;
 
-/// How long the command waits for a signal after the end of the standard input. Ctrl-C also ends the program that
+/// How long the command waits for a signal after the end of a pipe. Ctrl-C also ends the program that
 /// writes into the pipe, and the end of its output may arrive before the signal.
 const SIGNAL_GRACE: Duration = Duration::from_millis(100);
 
 impl Production<'_> {
     /// Sends all records in a transaction with this timeout, and commits it. Returns the number of records and of input
-    /// bytes.
+    /// bytes. `objection` runs before the commit, and returns a reason to abort instead.
     ///
     /// # Errors
     /// A file cannot be opened, or the transaction is not known to be committed.
@@ -27,16 +27,18 @@ impl Production<'_> {
         &'a self,
         transaction: Transaction<'a>,
         transaction_timeout: Duration,
+        objection: LocalBoxFuture<'a, Option<String>>,
         progress: &'a dyn Progress,
         interrupt: &'a mut Interrupt,
     ) -> LocalBoxFuture<'a, Result<(u64, u64), RunError>> {
         Box::pin(async move {
             let mut sending = self.sending(progress);
             let stopped = self.send_chunks(Sink::Transaction(&transaction), &mut sending, interrupt).await?;
-            if stopped.is_none() && self.values.is_empty() && self.files.iter().any(|file| file == Path::new("-")) {
+            let is_pipe = |file: &PathBuf| file == Path::new("-") || !file.is_file();
+            if stopped.is_none() && self.values.is_empty() && self.files.iter().any(is_pipe) {
                 drop(timeout(SIGNAL_GRACE, interrupt.asked()).await);
             }
-            let cause = stopped.map(|stop| stop.cause());
+            let cause = if let Some(stop) = stopped { Some(stop.cause()) } else { objection.await };
             if let Some(cause) = cause.or_else(|| interrupt.is_asked().then(|| "interrupted".to_owned())) {
                 let waiting = match transaction.abort().await {
                     Err(error) if !error.is_fenced() => format!("; consumers wait for the timeout, because {error}"),
@@ -48,9 +50,7 @@ impl Production<'_> {
             // After a failed record, the commit aborts, and returns the error of that record.
             match transaction.commit().await {
                 Ok(()) => Ok((sending.deliveries.counts().acked + sending.deliveries.waiting(), sending.bytes)),
-                Err(error) if error.is_outcome_unknown() => Err(RunError::Produce(format!(
-                    "{error}; all records are stored or none; to find out which, run: tidelog transaction list"
-                ))),
+                Err(error) if error.is_outcome_unknown() => Err(RunError::CommitUnknown(error.to_string())),
                 Err(error) => {
                     let late = lateness(&sending, transaction_timeout);
                     Err(RunError::Produce(format!("{error}; no record was stored{late}")))

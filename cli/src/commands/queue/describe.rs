@@ -4,6 +4,7 @@ use clap::Args;
 use serde_json::json;
 use tidelog_client::{QueueError, QueueListing, QueueMember, QueuePartition};
 use tidelog_console::views::queues::{LOOKUP_TIMEOUT, Queues, Summary, config, config_text, ready};
+use tidelog_console::views::transactions::{HeldBack, held_back};
 use tidelog_proto::text::Timestamp;
 use tokio::time::Instant;
 
@@ -31,7 +32,15 @@ impl Describe {
         let (partitions, members) = (partitions_table(&described.partitions), members_table(&described.members));
         let dead_letters = queues.dead_letters(listing, Instant::now() + LOOKUP_TIMEOUT).await;
         let summary = queues.summary_of(listing, missing.is_empty().then_some(described), dead_letters);
-        output.line(heading(&summary, &missing).join("\n") + "\n", || {
+        let (mut lines, admin) = (heading(&summary, &missing), client.admin());
+        if summary.sum(|it| it.unread) > Some(0)
+            && let Ok(topic) = admin.describe_topic(&listing.topic).await
+        {
+            lines.extend(held_back(&admin, &topic).await.into_iter().map(|HeldBack { offset, transaction }| {
+                format!("partition {} waits at offset {offset}, where a transaction is open", transaction.partition)
+            }));
+        }
+        output.line(lines.join("\n") + "\n", || {
             let mut object = list::object(&summary);
             object["missing_partitions"] = json!(missing);
             object

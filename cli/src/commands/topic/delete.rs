@@ -25,7 +25,7 @@ pub(crate) struct DeleteRecords {
     /// Partition, as topic/number.
     #[arg(value_name = "TOPIC/N", value_parser = topic_partition)]
     partition: (String, u32),
-    /// First offset to keep, or `end` to delete all committed records.
+    /// First offset to keep, or `end` to delete all records, also those of open transactions.
     #[arg(long, value_name = "OFFSET", value_parser = before)]
     before: Before,
     #[command(flatten)]

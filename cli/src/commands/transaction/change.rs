@@ -3,6 +3,7 @@
 use clap::Args;
 use serde_json::json;
 use tidelog_client::TransactionState;
+use tidelog_console::views::transactions::Transactions;
 
 use crate::commands::cluster::targets::named_partition;
 use crate::error::CommandError;
@@ -20,7 +21,11 @@ pub(crate) struct Abort {
 impl Abort {
     pub(super) async fn run(&self, output: &mut Output) -> Result<(), CommandError> {
         let id = &self.id;
-        let is_aborted = self.connection.admin().await?.abort_transaction(id).await?;
+        let admin = self.connection.admin().await?;
+        let is_aborted = admin.abort_transaction(id).await?;
+        if !is_aborted && Transactions::describe(&admin, id).await?.1.iter().any(|open| open.is_orphaned) {
+            return Err(CommandError::TransactionOrphaned { id: id.clone() });
+        }
         let text = if is_aborted {
             format!("the transaction of {id} is aborted")
         } else {

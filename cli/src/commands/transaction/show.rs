@@ -76,7 +76,10 @@ pub(crate) struct Describe {
 impl Describe {
     pub(super) async fn run(&self, output: &mut Output) -> Result<(), CommandError> {
         let (described, open) = Transactions::describe(&self.connection.admin().await?, &self.id).await?;
-        let (text, table) = (heading(&described), partitions_table(&described, &open));
+        let (mut text, table) = (heading(&described), partitions_table(&described, &open));
+        if open.iter().any(|open| open.is_orphaned) {
+            text += "\nthe id also has an orphan, whose outcome is unknown; to see it, run: tidelog transaction list";
+        }
         let (id, producer_id) = (Some(self.id.clone()), described.producer_id);
         output.line(text, || object(&TransactionRow { id, producer_id, described: Some(described), open }))?;
         if table.is_empty() {

@@ -83,6 +83,10 @@ impl Terms {
         Ok(Some(Box::new(terms)))
     }
 
+    fn is_open_in(&self, partition: &HostedPartition) -> bool {
+        matches!(self, Self::Transaction(it, _) if partition.log().has_open_transaction(&it.id, it.producer))
+    }
+
     /// Opens the batch's transaction if necessary, and returns what the log must still check.
     async fn meet(&self, plane: &DataPlane, partition: &HostedPartition) -> Result<Option<AppendCondition>, v1::Error> {
         match self {
@@ -178,7 +182,10 @@ pub(crate) async fn append(
     if let Some(shortage) = plane.disk_shortage() {
         return Err(Refusal::DiskFull(shortage));
     }
-    if let Some(queue) = partition.full_queue() {
+    // A queue cannot pass an open transaction, so that one would wait for room forever.
+    if let Some(queue) = partition.full_queue()
+        && !terms.as_ref().is_some_and(|terms| terms.is_open_in(partition))
+    {
         return Err(Refusal::QueueFull(queue));
     }
     let (settings, now_ms) = (partition.settings(), now_ms());

@@ -54,7 +54,7 @@ pub(super) struct Activity {
     pub(super) is_reading: bool,
     /// Whether the task is waiting for new records.
     pub(super) is_watching: bool,
-    /// Whether the task is waiting for the last stable offset to pass that of its last report.
+    /// Whether the task is waiting for the partition to grow beyond its last report.
     pub(super) is_watching_end: bool,
     pub(super) is_copying: bool,
     /// Why the last attempt to write dead letters failed.

@@ -13,7 +13,7 @@ async fn a_queue_delivers_no_open_or_aborted_record() {
     let order = |value| record("orders", 0, value).message_id("same");
     let transaction = begin(&mut producer, [order("aborted")]).await;
     submit(&queue, Record::task("behind")).await;
-    assert_eq!(total(&queue, |it| it.undelivered + it.acquired).await, 0);
+    assert_eq!([total(&queue, |it| it.unread).await, total(&queue, |it| it.end_offset + it.acquired).await], [2, 0]);
     let later = open(&client, "later", &[]).await;
     transaction.abort().await.unwrap();
 
@@ -23,6 +23,17 @@ async fn a_queue_delivers_no_open_or_aborted_record() {
     assert_eq!(accept(&mut later.consumer().build(), 2).await, ["behind", "again"]);
     let status = queue.task(&"emails/0/0".parse().unwrap()).unwrap().wait(PATIENCE).await.unwrap().status;
     assert_eq!((status.state, status.cause.as_deref()), (RecordState::Dropped, Some("aborted")));
+}
+
+/// The transaction waited for room in the queue, and the queue for the end of the transaction.
+#[tokio::test]
+async fn a_full_queue_takes_the_rest_of_an_open_transaction() {
+    let (_running, client, queue) = start(&[("length_max", "2"), ("on_overflow", "refuse")]).await;
+    let (mut producer, values) = (producer(&client, "p").await, ["a", "b", "c", "d"]);
+    let transaction = begin(&mut producer, values.map(|value| record("orders", 0, value))).await;
+    assert_eq!(total(&queue, |it| it.is_full.into()).await, 1);
+    transaction.commit().await.unwrap();
+    assert_eq!(accept(&mut queue.consumer().build(), 4).await, values);
 }
 
 #[tokio::test]

@@ -63,7 +63,11 @@ pub async fn plan(
     let partitions: Vec<_> = described.partitions.into_iter().filter(|it| is_chosen(it.partition)).collect();
     let key = |partition: &QueuePartition| (queue.topic().to_owned(), partition.partition);
     let before: Offsets = partitions.iter().map(|it| (key(it), Offset::new(it.first_unsettled_offset))).collect();
-    let targets = places(admin, &before, &[], &[], to).await?;
+    let mut targets = places(admin, &before, &[], &[], to).await?;
+    // A purge includes the records behind an open transaction, so the broker waits for that one.
+    for ((topic, partition), target) in targets.iter_mut().filter(|_| to == Place::End) {
+        *target = admin.offset_range(topic, *partition).await?.high_watermark;
+    }
     let planned = |partition: &QueuePartition| {
         let to = targets.get(&key(partition))?.get();
         Some(Move {

@@ -135,14 +135,11 @@ pub async fn change(
         };
         let (outcomes, committed, later) = queue.visit(apply).await?;
         committed.await.map_err(|_| queue.not_leader())?;
-        let decided = match later {
-            None => Ok(()),
-            Some((decided, false)) => decided.await,
-            Some((decided, true)) => {
-                timeout(TRANSACTION_WAIT, decided).await.map_err(|_| open_transaction("has accepted the record"))?
-            }
-        };
-        decided.map_err(|_| queue.not_leader())?;
+        if let Some((decided, is_in_transaction)) = later {
+            let wait = if is_in_transaction { TRANSACTION_WAIT } else { Duration::MAX };
+            let decided = timeout(wait, decided).await.map_err(|_| open_transaction("has accepted the record"))?;
+            decided.map_err(|_| queue.not_leader())?;
+        }
         let (mut before, mut originals) = (std::mem::take(&mut asked), Vec::new());
         left = Vec::new();
         for (changed, offset, terms, original) in outcomes {
@@ -192,7 +189,7 @@ pub async fn seek(
         led.dispatcher.has_transactions()
     };
     if queue.visit(seek).await? {
-        return Err(open_transaction("has accepted records of this partition; pause the queue before the seek"));
+        return Err(open_transaction(&format!("has accepted records of partition {}", request.partition)));
     }
     committed.await.map(|()| v1::SeekQueueResponse {}).map_err(|_| queue.not_leader())
 }
@@ -262,7 +259,8 @@ fn explain(
 
 /// Returns the retriable error for a call that must wait for the end of a transaction.
 fn open_transaction(obstacle: &str) -> CallError {
-    v1::Error::extended(ExtendedErrorCode::ConcurrentTransactions, format!("an open transaction {obstacle}")).into()
+    let message = format!("an open transaction {obstacle}; to see it, run: tidelog transaction list");
+    v1::Error::extended(ExtendedErrorCode::ConcurrentTransactions, message).into()
 }
 
 pub(super) fn check_below(offset: Offset, limit: Offset, high_watermark: Offset) -> Result<(), CallError> {
@@ -328,7 +326,10 @@ impl<'a> LedQueue<'a> {
         if self.becomes_stable(end, Instant::now() + TRANSACTION_WAIT).await? {
             return Ok(());
         }
-        Err(open_transaction(&format!("holds back the records before offset {end}")))
+        Err(open_transaction(&format!(
+            "holds back records of partition {} before offset {end}",
+            self.identity.partition
+        )))
     }
 
     /// Runs `read` on the blocking pool, with a reader of the partition's log.

@@ -3,6 +3,7 @@
 use tidelog_proto::api::v1;
 use tidelog_proto::ids::PartitionId;
 use tidelog_proto::sorted_map::SortedMap;
+use tidelog_raft::ReplicatedLog as _;
 
 use super::{Done, QueueTask};
 use crate::finding::{AlertRule, Finding};
@@ -27,10 +28,14 @@ impl QueueTask {
             (holder.member_id.clone(), v1::QueueMember { member_id, client_id, ..v1::QueueMember::default() })
         });
         let mut members: SortedMap<_, _> = members.collect();
+        let mut ends = Vec::new();
         for (number, led) in &mut self.led {
             led.follow_log_start();
             let mut counts = v1::QueuePartition { partition: number.get(), ..led.dispatcher.describe(led.end()) };
             counts.is_full |= counts.unread > 0 && led.share.records_free() == 0;
+            let held_back = led.high_watermark().get().saturating_sub(counts.end_offset);
+            (counts.unread, counts.undelivered) = (counts.unread + held_back, counts.undelivered + held_back);
+            ends.push((*number, counts.end_offset, counts.end_offset + held_back));
             for (member_id, since_ms) in led.dispatcher.leases() {
                 let Some(member) = members.get_mut(member_id) else { continue };
                 (member.acquired, member.held_ms) = (member.acquired + 1, member.held_ms.max(now.ms_since(since_ms)));
@@ -66,19 +71,23 @@ impl QueueTask {
         }
         report.described.members = members.into_values().collect();
         self.is_reported = true;
-        self.watch_ends(&report);
+        self.watch_ends(ends);
         report
     }
 
-    /// Waits for records beyond those in a report. A queue that has read enough would not notice them otherwise.
-    fn watch_ends(&mut self, report: &Report) {
-        for counts in &report.described.partitions {
-            let (number, reported) = (PartitionId::new(counts.partition), counts.end_offset);
+    /// Waits until partitions pass the last stable offset or the high watermark of a report. A queue that has read
+    /// enough would not notice that otherwise.
+    fn watch_ends(&mut self, reported: Vec<(PartitionId, u64, u64)>) {
+        for (number, stable, stored) in reported {
             let Some(led) = self.led.get_mut(&number).filter(|led| !led.activity.is_watching_end) else { continue };
             led.activity.is_watching_end = true;
-            let mut last_stable_offset = led.last_stable_offset.clone();
+            let (mut last_stable_offset, mut high_watermark) =
+                (led.last_stable_offset.clone(), led.group.high_watermark());
             self.start(number, async move {
-                last_stable_offset.wait_for(|end| end.get() > reported).await.is_ok().then_some(Done::Grown)
+                tokio::select! {
+                    risen = last_stable_offset.wait_for(|end| end.get() > stable) => risen.is_ok().then_some(Done::Grown),
+                    risen = high_watermark.wait_for(|end| end.get() > stored) => risen.is_ok().then_some(Done::Grown),
+                }
             });
         }
     }

@@ -182,7 +182,7 @@ impl Model {
             return;
         }
         let phase = |entry: &Entry| stored.unsettled.get(&at(entry.offset)).map(|record| record.phase);
-        for entry in wanted().filter(|entry| !is_held(entry) && !(entry.is_suspect && self.holds_suspect())) {
+        for entry in wanted().filter(|entry| !(is_held(entry) || entry.is_suspect && self.holds_suspect())) {
             let holds_key =
                 |other: &Entry| other.offset != entry.offset && (other.lock.is_some() || phase(other).is_some());
             if matches!(phase(entry), Some(RecordPhase::Locked { .. })) || self.same_key(entry).any(holds_key) {
