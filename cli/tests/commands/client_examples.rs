@@ -104,7 +104,8 @@ fn the_example_of_a_pipeline_copies_each_record_once_although_it_is_killed() {
         copier.0.kill().unwrap();
     }
     let _copier = Process::spawn(command.stdout(Stdio::null()));
-    let copied = poll("all is copied", || Some(broker.done("consume loud -o :end")).filter(|it| it.contains("599")));
+    let copied =
+        poll("all is copied", || Some(broker.run("consume loud -o :end").stdout).filter(|it| it.contains("599")));
     assert_eq!(copied, words.to_uppercase());
 }
 

@@ -127,7 +127,7 @@ fn no_command_or_page_returns_open_or_aborted_records() {
         let page = get(&broker.http_address, path, "localhost").1;
         assert!(page.contains("<code>two</code>") && !page.contains("ghost"), "{path}: {}", text(&page));
     }
-    assert!(!broker.done("queue records q").contains("ghost"));
+    assert!(!held_back(&broker, "queue records q").contains("ghost"));
 
     let other = Broker::start();
     other.done(&format!("restore t {backup} --groups --queues"));

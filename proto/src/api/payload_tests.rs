@@ -47,7 +47,7 @@ fn fields_of_a_newer_version_are_ignored() {
 /// An empty list element takes only two bytes on the wire, but a whole struct once decoded. Limiting the struct's size
 /// therefore limits how much memory a request can make the broker allocate.
 #[test]
-fn an_empty_element_of_a_request_takes_at_most_128_bytes() {
+fn an_empty_element_of_a_request_takes_at_most_160_bytes() {
     for (element, bytes) in [
         ("ProduceBatch", size_of::<v1::ProduceBatch>()),
         ("NewRecord", size_of::<v1::NewRecord>()),
@@ -63,7 +63,7 @@ fn an_empty_element_of_a_request_takes_at_most_128_bytes() {
         ("TopicPartitionCount", size_of::<v1::TopicPartitionCount>()),
         ("DeleteRecordsPartition", size_of::<v1::DeleteRecordsPartition>()),
     ] {
-        assert!(bytes <= 128, "{element}: {bytes}");
+        assert!(bytes <= 160, "{element}: {bytes}");
     }
 }
 

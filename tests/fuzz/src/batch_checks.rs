@@ -121,7 +121,7 @@ fn check_produced(
     let attributes = header.attributes();
     let is_producers = !attributes.is_control()
         && !attributes.has_delete_horizon()
-        && !attributes.is_transactional()
+        && (!attributes.is_transactional() || header.producer().is_some())
         && attributes.timestamp_type() == TimestampType::CreateTime
         && matches!(attributes.compression(), Compression::None | Compression::Gzip | Compression::Lz4);
     let is_walked = attributes.compression() == Compression::None || limits.walk_compressed;

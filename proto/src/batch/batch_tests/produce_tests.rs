@@ -100,14 +100,14 @@ fn idempotent_batches_must_have_a_sequence() {
 }
 
 #[test]
-fn transactional_batches_are_refused() {
+fn a_transactional_batch_needs_a_producer() {
     let base_sequence = Some(Sequence::new(0));
     let producer = ProducerStamp { id: ProducerId::new(1), epoch: ProducerEpoch::new(0), base_sequence };
-    for builder in [BatchBuilder::new(Compression::None), BatchBuilder::new(Compression::None).producer(producer)] {
-        let batch = single(builder.transactional(), &NewRecord::default()).unwrap();
-        let error = validate(&batch, |_| {}).unwrap_err();
-        assert_eq!((error, error.error_code().number()), (ProduceError::Transactional, 48));
-    }
+    let check =
+        |builder: BatchBuilder| validate(&single(builder.transactional(), &NewRecord::default()).unwrap(), |_| {});
+    check(BatchBuilder::new(Compression::None).producer(producer)).unwrap();
+    let error = check(BatchBuilder::new(Compression::None)).unwrap_err();
+    assert_eq!((error, error.error_code().number()), (ProduceError::Transactional, 48));
 }
 
 /// Older encoders leave the max timestamp at -1 (Sarama before 1.45.1), at 0, or at the timestamp of the first record.

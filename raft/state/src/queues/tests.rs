@@ -112,7 +112,7 @@ fn malformed_changes_are_rejected() {
         ("320410c1843d", "more than a million records"),
         ("320c08ffffffffffffffff7f1001", "a record beyond the largest offset"),
         ("320410016000", "a phase that is false"),
-        ("320610015a02100a", "an unknown cause of death"),
+        ("320610015a02100b", "an unknown cause of death"),
         ("320a10013080808080808040", "an order of 49 bits"),
         ("3a0116", "an offset without a value"),
         ("3a021601", "a negative value"),

@@ -36,7 +36,7 @@ pub(crate) fn adopt(reader: &LogReader, model: &mut LogModel, now_ms: i64) -> Re
             continue;
         }
         let kept = after.as_ref().map(records_of).unwrap_or_default();
-        let is_fixed = before.header().is_control() || before.header().is_transactional();
+        let is_fixed = before.header().is_control();
         assert!(!is_fixed || after.as_ref() == Some(&before), "compaction changed a batch that it has to keep");
         check_header(&before, after.as_ref());
         let may_expire = now_ms.abs_diff(entry.appended_at_ms) >= delete_retention_ms;
@@ -48,11 +48,11 @@ pub(crate) fn adopt(reader: &LogReader, model: &mut LogModel, now_ms: i64) -> Re
     Ok(())
 }
 
-/// Returns the offset of the last record of each key, which supersedes earlier records. Skips transactional batches.
+/// Returns the offset of the last record of each key, which supersedes earlier records. Skips control batches.
 fn last_offset_of_each_key(model: &LogModel, below: Offset) -> BTreeMap<Vec<u8>, Offset> {
     let mut last = BTreeMap::new();
     for entry in &model.entries {
-        if entry.batch.as_ref().is_none_or(|batch| batch.header().is_transactional()) {
+        if entry.batch.as_ref().is_none_or(|batch| batch.header().is_control()) {
             continue;
         }
         for record in entry.records.iter().filter(|record| record.offset < below) {
