@@ -18,6 +18,8 @@ from cluster import KAFKA, Brokers, compiled, java, run
 
 ROUNDS = int(sys.argv[2]) if sys.argv[2:] else 5
 SECONDS = int(sys.argv[3]) if sys.argv[3:] else 6
+# On two cores, three JVMs still get faster after four minutes.
+WARM_UP_TURNS = 16
 # The first config is `flush.messages` for all topics, including the internal ones.
 DURABILITY = ["log.flush.interval.messages=1", "min.insync.replicas=2", "transaction.state.log.min.isr=2"]
 
@@ -65,7 +67,7 @@ with Brokers(sys.argv[1], 3) as cluster, open(cluster.home / "client.log", "w") 
     client = subprocess.Popen(compiled("Commits"), stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, text=True)
     cluster.started.append(client)
     turn(client, *systems["Tidelog"], "warm-up", 16, 2 * SECONDS)
-    for number in range(4):
+    for number in range(WARM_UP_TURNS):
         print("warm-up:", turn(client, *systems["Kafka"], f"warm-up-{number}", 16, 5 * SECONDS), file=sys.stderr)
     for number in range(ROUNDS):
         for producers, system in ((producers, system) for producers in (1, 16) for system in systems):
