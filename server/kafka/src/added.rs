@@ -4,6 +4,7 @@
 //! also gives up its connection, and adds the partitions of its next transaction on another one.
 
 use parking_lot::Mutex;
+use tidelog_broker::connections::origin::Origin;
 use tidelog_proto::group::TransactionalId;
 use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::transactions::TransactionNumber;
@@ -19,8 +20,10 @@ pub(crate) struct AddedTransactions {
 }
 
 impl AddedTransactions {
-    pub(crate) fn new() -> Self {
-        Self { connected_at: Instant::now(), latest: Mutex::default() }
+    /// The connection's age counts from its accept, because the delayed request may be its first.
+    pub(crate) fn new(origin: &Origin) -> Self {
+        let connected_at = origin.socket.as_ref().map_or_else(Instant::now, |socket| socket.accepted_at);
+        Self { connected_at, latest: Mutex::default() }
     }
 
     pub(crate) fn note(&self, id: TransactionalId, number: TransactionNumber) {

@@ -71,12 +71,12 @@ pub(crate) async fn serve(node: Arc<Node>, stream: Connection, caller: Caller, s
     let (input, output) = tokio::io::split(stream);
     let mut client = Client {
         node,
+        added: Arc::new(AddedTransactions::new(&caller.origin)),
         caller,
         output,
         sasl: Sasl::new(shared.admin),
         producing: Producing::default(),
         fetching: Fetching::default(),
-        added: Arc::new(AddedTransactions::new()),
         produce_turn: Turn::of(Rate::ProduceBytes),
         fetch_turn: Turn::of(Rate::FetchBytes),
         shared,

@@ -226,7 +226,11 @@ async fn a_new_coordinator_takes_the_end_from_an_old_connection_that_stays_open(
         let broker = cluster.broker(id).unwrap();
         clients.push((id, Client::of(broker).await, Client::of(broker).await));
     }
-    find(&mut clients[0].1).await;
+    // Silent connections would be closed after the handshake timeout.
+    for (_, live, abandoned) in &mut clients {
+        find(live).await;
+        find(abandoned).await;
+    }
     let producer = loop {
         let first = clients[0].1.call(init(600_000)).await;
         let producer = Producer(first.producer_id, first.producer_epoch);
@@ -247,6 +251,17 @@ async fn a_new_coordinator_takes_the_end_from_an_old_connection_that_stays_open(
     abandoned.0.shutdown().await.unwrap();
     assert_eq!(abandoned.frame().await, None);
     assert_eq!(live.call_in(4, producer.end(true)).await.error_code, 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_delayed_end_has_no_effect_even_as_the_first_request_of_its_connection() {
+    let (broker, _dir, _, producer) = started(60_000).await;
+    let (mut delayed, mut live) = (Client::of(&broker).await, Client::of(&broker).await);
+    assert_eq!(errors(&live.call(producer.add(&[0])).await), NONE);
+    delayed.0.write_all(&framed(&encoded(4, &producer.end(false)))).await.unwrap();
+    assert_eq!(delayed.frame().await, None);
+    assert_eq!(live.call_in(4, producer.end(true)).await.error_code, 0);
+    broker.stop().await.unwrap();
 }
 
 /// KIP-588.

@@ -9,6 +9,7 @@ use std::task::{Context, Poll, Waker};
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::Instant;
 
 use super::ByteStream;
 use super::places::Place;
@@ -17,6 +18,7 @@ use super::places::Place;
 #[derive(Debug)]
 pub struct Socket {
     pub address: IpAddr,
+    pub accepted_at: Instant,
     /// Whether a caller has authenticated on the connection.
     is_admitted: AtomicBool,
     /// `None` once the connection is closed. Only [`Socket::close`] competes for the lock with the connection's task.
@@ -43,7 +45,7 @@ const WRITE: usize = 1;
 impl Socket {
     pub(super) fn new(stream: Box<dyn ByteStream>, address: IpAddr) -> Arc<Self> {
         let open = Mutex::new(Some(Open { stream, wakers: [Waker::noop().clone(), Waker::noop().clone()] }));
-        Arc::new(Self { address, is_admitted: AtomicBool::new(false), open })
+        Arc::new(Self { address, accepted_at: Instant::now(), is_admitted: AtomicBool::new(false), open })
     }
 
     pub(crate) fn admit(&self) {
