@@ -247,6 +247,9 @@ pub trait StorageFile: fmt::Debug + Send + Sync {
     /// See [`StorageFile::sync_data`].
     fn write_out(&self, range: Range<u64>) -> io::Result<()>;
 
+    /// Advises the kernel to drop a synced range from the page cache. Its content does not change.
+    fn evict(&self, _range: Range<u64>) {}
+
     /// Maps the first `len_bytes` for reading. The mapping may be longer than the file, but only bytes below the end of
     /// the file may be accessed.
     ///

@@ -4,6 +4,7 @@ mod error;
 mod place;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use tidelog_proto::batch::{DecodeLimits, RecordBatch};
 use tidelog_proto::frame::Frame;
@@ -150,6 +151,7 @@ impl LogReader {
         if end <= self.shared.stable.load().index {
             return Ok(());
         }
+        let known = self.shared.frame_ends.lock().take(end);
         let stable = if end == view.end.index {
             let active = view.segments.len() - 1;
             CommittedEnd {
@@ -158,7 +160,7 @@ impl LogReader {
                 position_bytes: view.end.active_bytes,
             }
         } else {
-            self.stable_end_before(&view, end)?
+            known.map_or_else(|| self.stable_end_before(&view, end), Ok)?
         };
         self.shared.stable.store(Arc::new(stable));
         Ok(())
@@ -222,6 +224,12 @@ impl LogReader {
         })?;
         *place = if next.offset() == found.next_offset { next } else { ReadPlace::at(found.next_offset) };
         Ok(found)
+    }
+
+    /// Sets whether new entries are likely to be read, which is the default. If not, they leave the page cache soon
+    /// after their sync.
+    pub fn expect_reads(&self, expects_reads: bool) {
+        self.shared.expects_reads.store(expects_reads, Ordering::Relaxed);
     }
 
     /// Returns whether reading `max_bytes` from `place` is known to need only data in memory, and so will not wait for

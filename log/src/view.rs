@@ -3,6 +3,7 @@
 pub(crate) mod lookup;
 
 use std::fmt;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
@@ -10,7 +11,7 @@ use parking_lot::Mutex;
 use tidelog_proto::ids::{Offset, RaftIndex};
 
 use crate::damage::Damage;
-use crate::segment::committed_end::CommittedEnd;
+use crate::segment::committed_end::{CommittedEnd, FrameEnds};
 use crate::segment::{Segment, SegmentContext};
 
 /// A snapshot of a log. The writer publishes a new one after every change. A reader keeps the one that it loaded.
@@ -77,6 +78,9 @@ pub(crate) struct SharedLog {
     pub(crate) stable: ArcSwap<CommittedEnd>,
     /// Keeps a truncation from running while the committed end advances, so that committed entries are never truncated.
     pub(crate) moving: Mutex<()>,
+    pub(crate) frame_ends: Mutex<FrameEnds>,
+    /// Whether synced entries stay in the page cache. It is only a hint, so its ordering is relaxed.
+    pub(crate) expects_reads: AtomicBool,
     /// The callback to which readers report damage. Set once.
     pub(crate) listener: OnceLock<DamageListener>,
     /// The callback to which the writer reports that it is poisoned. Set once.

@@ -3,6 +3,7 @@
 mod append;
 mod checkpoint;
 mod error;
+mod evict;
 mod prefill;
 mod reset;
 mod roll;
@@ -76,6 +77,8 @@ pub(crate) struct ActiveSegment {
     written_out_bytes: u64,
     /// The position up to which the allocated blocks were prefilled.
     prefilled_bytes: u64,
+    /// The position up to which pages were either evicted from the page cache, or left there for readers.
+    evicted_bytes: u64,
 }
 
 /// A prepared sync. It can run on another thread while the writer continues to append.
@@ -83,6 +86,7 @@ pub(crate) struct ActiveSegment {
 pub struct PendingSync {
     file: Arc<dyn StorageFile>,
     end_index: RaftIndex,
+    end_bytes: u64,
     truncations: u64,
 }
 
@@ -113,6 +117,8 @@ impl LogWriter {
             view: ArcSwap::from_pointee(view),
             stable: ArcSwap::from_pointee(stable),
             moving: Mutex::new(()),
+            frame_ends: Mutex::default(),
+            expects_reads: true.into(),
             listener: OnceLock::new(),
             poison_listener: OnceLock::new(),
             freed: Mutex::default(),
@@ -210,7 +216,8 @@ impl LogWriter {
     #[must_use]
     pub fn begin_sync(&mut self) -> PendingSync {
         self.active.written_out_bytes = self.active.tail.position_bytes;
-        PendingSync { file: Arc::clone(&self.active.file), end_index: self.end_index(), truncations: self.truncations }
+        let (file, end_bytes) = (Arc::clone(&self.active.file), self.active.tail.position_bytes);
+        PendingSync { file, end_index: self.end_index(), end_bytes, truncations: self.truncations }
     }
 
     /// Applies the outcome of a sync.
@@ -222,6 +229,7 @@ impl LogWriter {
         // A truncation during the sync may have replaced synced entries by others.
         if pending.truncations == self.truncations {
             self.durable_end = self.durable_end.max(pending.end_index);
+            self.evict(pending.end_bytes);
         }
         self.usable()
     }
@@ -332,7 +340,15 @@ impl ActiveSegment {
         allocated_bytes: u64,
     ) -> Self {
         let written_out_bytes = tail.position_bytes;
-        Self { file, indexes, tail, allocated_bytes, written_out_bytes, prefilled_bytes: 0 }
+        Self {
+            file,
+            indexes,
+            tail,
+            allocated_bytes,
+            written_out_bytes,
+            prefilled_bytes: 0,
+            evicted_bytes: written_out_bytes,
+        }
     }
 
     /// Creates the files of an empty segment. `previous` is the end of the segment before it. The previous segment must

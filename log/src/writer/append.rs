@@ -14,6 +14,7 @@ use tidelog_proto::ids::{Offset, RaftIndex};
 use super::{AppendError, LogWriter};
 use crate::config::ALLOCATION_BYTES_MIN;
 use crate::continuity::{Density, FrameMeta};
+use crate::segment::committed_end::CommittedEnd;
 
 /// The end of a log after an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -144,6 +145,9 @@ impl LogWriter {
                 self.active.tail.entries_added();
             }
             self.active.tail.advance(meta, &[header, frame.body()]);
+            let (index, position_bytes) = (self.end_index(), self.active.tail.position_bytes);
+            let segment_base_index = self.active_name().base_index;
+            self.shared.frame_ends.lock().push(CommittedEnd { index, segment_base_index, position_bytes });
         }
         Ok(())
     }

@@ -2,11 +2,12 @@
 
 use std::fs::File;
 use std::io;
+use std::num::NonZeroU64;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
-use rustix::fs::{FallocateFlags, fallocate, fstatfs};
+use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, fstatfs};
 use rustix::io::{Errno, retry_on_intr};
 
 use super::{EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC};
@@ -107,6 +108,13 @@ impl StorageFile for RealFile {
 
     fn write_out(&self, range: Range<u64>) -> io::Result<()> {
         mapped_file::write_out(&self.file, &range).map_err(failed_sync)
+    }
+
+    fn evict(&self, range: Range<u64>) {
+        if let Some(len) = NonZeroU64::new(range.end.saturating_sub(range.start)) {
+            // After a failure, the pages stay until the kernel needs them.
+            let _ = fadvise(&self.file, range.start, Some(len), Advice::DontNeed);
+        }
     }
 
     fn map(&self, len_bytes: u64) -> io::Result<Arc<dyn Mapping>> {
