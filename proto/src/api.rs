@@ -52,7 +52,7 @@ pub use enums::{Acks, Assignor, IsolationLevel};
 pub use field_error::FieldError;
 pub use fields::{leader_epoch, offset, producer, topic_id};
 #[cfg(any(feature = "client", feature = "server"))]
-pub use grpc::message_stream::{Messages, fetch_body, produce_body};
+pub use grpc::message_stream::{Messages, fetch_body, link_body, link_requests, produce_body};
 #[cfg(any(feature = "client", feature = "server"))]
 pub use grpc::received::may_hold;
 pub use position::Position;

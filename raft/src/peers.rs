@@ -28,6 +28,7 @@ mod heartbeat;
 mod led_groups;
 mod link_faults;
 mod network;
+mod replication;
 mod rpc_stream;
 #[cfg(test)]
 mod scale_tests;

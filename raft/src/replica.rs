@@ -203,7 +203,7 @@ impl Replica {
         let is_preferred = begun.map_err(OpenGroupError::Io)?;
         let first_term = parts.hard_states.get(identity).vote.map_or(0, |vote| vote.term.get());
         repair::watch_over(&log, &peers);
-        let network = GroupNetwork { peers: peers.clone(), group: identity };
+        let network = GroupNetwork { peers: peers.clone(), log: Arc::clone(&log) };
         let raft = Raft::new(replica, Arc::new(group_config()?), network, store, state).await;
         let raft = raft.map_err(|error| match log.repair.is(Health::DamagedAtOpening) {
             true => OpenGroupError::Damaged,

@@ -162,11 +162,8 @@ impl GroupState {
         }
         self.log.advance_committed(RaftIndex::new(applied.index() + 1)).await?;
         self.machine.publish(RaftIndex::new(applied.index()));
-        // Without followers, nothing reads applied entries from the cache.
-        if self.membership.nodes().nth(1).is_none() {
-            let written_end = self.log.reader.end_index().get();
-            self.log.tail.lock().forget(written_end.min(applied.index() + 1));
-        }
+        let written_end = self.log.reader.end_index().get();
+        self.log.tail.lock().forget(written_end.min(applied.index() + 1));
         if let Some(term) = self.begun_term.take() {
             self.log.begun_term.send_replace(Some(term));
         }

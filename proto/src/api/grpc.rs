@@ -9,6 +9,8 @@ pub(super) mod client;
 mod codec;
 pub(super) mod message_stream;
 mod pieces;
+#[cfg(feature = "server")]
+pub mod raw_body;
 pub(super) mod received;
 #[cfg(feature = "server")]
 pub(super) mod server;

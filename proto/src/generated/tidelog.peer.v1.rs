@@ -353,6 +353,9 @@ pub struct Matched {
     /// none.
     #[prost(message, optional, tag = "1")]
     pub last: ::core::option::Option<EntryId>,
+    /// Whether nothing on the follower waits for commits. A new commit index may then wait briefly for the next entries.
+    #[prost(bool, tag = "2")]
+    pub commit_may_wait: bool,
 }
 /// The answer to a vote or pre-vote request.
 #[derive(Debug)]

@@ -187,10 +187,10 @@ async fn former_leader_of_a_compacted_topic_keeps_every_record() {
     let peers = brokers[follower].host.peers().clone();
     let id = ReplicaId::new(brokers[follower].id(), 1);
     let sent = async {
-        let (raft, _) = peers.groups().find(GROUP, id).expect("it is open");
+        let (raft, log) = peers.groups().find(GROUP, id).expect("it is open");
         let snapshot = raft.get_snapshot().await.expect("it runs").expect("it has purged its log");
         let vote = raft.server_metrics().borrow_watched().vote;
-        let mut network = GroupNetwork { peers: peers.clone(), group: GROUP };
+        let mut network = GroupNetwork { peers: peers.clone(), log };
         let mut network = network.new_client(ReplicaId::new(BrokerId::new(1), 1), &()).await;
         let option = RPCOption::new(PATIENCE);
         // Ignore the result: the link between the two brokers is cut, so the response is lost.

@@ -1,16 +1,20 @@
 //! A cache of the newest entries of a group's log.
 //!
 //! openraft reads each entry several times right after the append: once per follower, and once to apply it. An entry
-//! that is not written yet exists only here.
+//! that is not written yet exists only here. An entry leaves once it is applied and sent, so that the next ones reuse its
+//! memory.
 
 use std::collections::VecDeque;
 use std::mem;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
 use openraft::entry::RaftEntry;
 
 use crate::consensus::entry::LogEntry;
+
+/// For how many entries an empty cache keeps memory.
+const IDLE_CAPACITY: usize = 4;
 
 /// The memory limit that all entry caches on a broker share, and how much of it they use.
 #[derive(Debug)]
@@ -43,11 +47,21 @@ impl TailBudget {
 pub(crate) struct TailCache {
     budget: Arc<TailBudget>,
     entries: VecDeque<LogEntry>,
+    /// For each stream to a follower, the first entry that it has not sent.
+    cursors: Vec<Weak<AtomicU64>>,
 }
 
 impl TailCache {
     pub(crate) fn new(budget: Arc<TailBudget>) -> Self {
-        Self { budget, entries: VecDeque::new() }
+        Self { budget, entries: VecDeque::new(), cursors: Vec::new() }
+    }
+
+    /// Returns a cursor at index `from`. While it exists and the budget lasts, the entries from its index on stay.
+    pub(crate) fn cursor(&mut self, from: u64) -> Arc<AtomicU64> {
+        let cursor = Arc::new(AtomicU64::new(from));
+        self.cursors.retain(|cursor| cursor.strong_count() > 0);
+        self.cursors.push(Arc::downgrade(&cursor));
+        cursor
     }
 
     /// Returns the index of the first cached entry.
@@ -91,14 +105,15 @@ impl TailCache {
         }
     }
 
-    /// Removes the entries below `end`, which are written and no longer needed.
+    /// Removes the entries below `end`, which are written and applied, unless a cursor keeps them.
     pub(crate) fn forget(&mut self, end: u64) {
+        let cursors = self.cursors.iter().filter_map(Weak::upgrade);
+        let end = cursors.fold(end, |end, cursor| end.min(cursor.load(Ordering::Relaxed)));
         while let Some(first) = self.entries.pop_front_if(|first| first.index() < end) {
             self.give_back(&first);
         }
         if self.entries.is_empty() {
-            // Drop the buffer of the empty cache, so that an idle partition holds no memory for it.
-            self.entries = VecDeque::new();
+            self.entries.shrink_to(IDLE_CAPACITY);
         }
     }
 

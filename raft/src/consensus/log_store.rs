@@ -225,6 +225,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         {
             self.reset_to(self.end.last_log_id, first).await?;
         }
+        let is_leader = entries.first().is_some_and(|entry| entry.frame().is_none());
+        self.shared.log.reader.expect_reads(is_leader || self.shared.log.is_read());
         let mut frames: Vec<Frame> = Vec::with_capacity(entries.len());
         let mut watchers = Vec::new();
         let now_ms = self.shared.environment.now_ms();

@@ -1,13 +1,14 @@
 //! A replica's log, plus the state that the log store, the state machine and the replica's handles share.
 
-use std::sync::{Arc, OnceLock};
+use std::fmt;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidelog_log::storage::{Durability, LogHandle};
 use tidelog_log::{ImportGuard, LogIdentity, LogReader};
 use tidelog_proto::ids::{Offset, RaftIndex, RaftTerm};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use crate::consensus::disk_full::DiskFullGate;
@@ -52,6 +53,16 @@ pub(crate) struct ReplicaLog {
     pub(crate) begun_term: watch::Sender<Option<RaftTerm>>,
     /// Where the log reports that it is in use. Set when the replica is open.
     pub(crate) active: OnceLock<Arc<GroupQueue>>,
+    /// Notified after each append.
+    appends: Notify,
+    /// Not set for the metadata, which every broker reads all the time.
+    pub(crate) readers: OnceLock<Weak<dyn Readers>>,
+}
+
+/// The consumers that read from one replica.
+pub(crate) trait Readers: fmt::Debug + Send + Sync {
+    /// Checks whether there are any.
+    fn exist(&self) -> bool;
 }
 
 /// How far a log is appended, and how far it is flushed to disk.
@@ -103,7 +114,25 @@ impl ReplicaLog {
             flushing: watch::Sender::new(flushing),
             begun_term: watch::Sender::new(None),
             active: OnceLock::new(),
+            appends: Notify::new(),
+            readers: OnceLock::new(),
         })
+    }
+
+    /// Checks whether anything on this broker waits for new entries.
+    pub(crate) fn is_read(&self) -> bool {
+        self.readers.get().and_then(Weak::upgrade).is_none_or(|readers| readers.exist())
+    }
+
+    /// Waits until entry `index` is appended. It need not be written.
+    pub(crate) async fn appended(&self, index: u64) {
+        loop {
+            let next = self.appends.notified();
+            if self.flushing.borrow().appended_end > index {
+                return;
+            }
+            next.await;
+        }
     }
 
     /// Reports that the health or the size of the replica may have changed.
@@ -158,6 +187,7 @@ impl ReplicaLog {
             // Return `false` to wake no subscriber: subscribers wait for flushes, not for appends.
             false
         });
+        self.appends.notify_waiters();
     }
 
     /// Records that the entries below `end_index` are flushed, and wakes waiters. Restarts the stall timer, since a
@@ -237,6 +267,9 @@ impl ReplicaLog {
     /// Returns `false` if the entries will never be written: an append failed, or the replica was closed while it
     /// waited for disk space.
     pub(crate) async fn written(&self, end: RaftIndex) -> bool {
+        if self.reader.end_index() >= end {
+            return true;
+        }
         let mut flushing = self.flushing.subscribe();
         while self.reader.end_index() < end {
             if !self.advances(&mut flushing).await {
@@ -270,6 +303,7 @@ pub(crate) fn raise_high_watermark(published: &watch::Sender<Offset>, to: Offset
     published.send_if_modified(|high_watermark| {
         let rises = *high_watermark < to;
         *high_watermark = to.max(*high_watermark);
-        rises
+        // An announcement takes eight locks. A receiver that subscribes after this check reads the new value.
+        rises && published.receiver_count() > 0
     });
 }

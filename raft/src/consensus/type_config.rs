@@ -1,12 +1,13 @@
 //! The type parameters of openraft.
 
 use openraft::RaftTypeConfig;
-use openraft::impls::{BoxedErrorSource, InlineBatch, TokioRuntime, leader_id_std};
+use openraft::impls::{BoxedErrorSource, InlineBatch, leader_id_std};
 use tidelog_state::ReplicaId;
 
 use crate::consensus::apply_result::Applied;
 use crate::consensus::entry::{LogEntry, Payload, Proposal};
 use crate::consensus::responder::WriteResponder;
+use crate::consensus::runtime::Runtime;
 
 /// The openraft type parameters. All kinds of groups use the same ones, so that openraft is compiled only once.
 ///
@@ -24,7 +25,7 @@ impl RaftTypeConfig for TypeConfig {
     type Vote = Vote;
     type Payload = Payload;
     type Entry = LogEntry;
-    type AsyncRuntime = TokioRuntime;
+    type AsyncRuntime = Runtime;
     type Responder<T>
         = WriteResponder<T>
     where

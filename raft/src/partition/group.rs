@@ -112,6 +112,7 @@ impl Group {
         };
         let replica = Replica::open(parts, machine).await?;
         let partition = partition.ok_or(OpenGroupError::OtherKind)?;
+        replica.log.readers.get_or_init(|| Arc::<Partition>::downgrade(&partition));
         let coordinator = groups.map(|groups| Coordinator::new(groups, &replica));
         let (proposals, queue) = mpsc::channel(PROPOSALS_MAX);
         spawn(propose_in_order(replica.raft.clone(), queue));

@@ -37,7 +37,7 @@ const FRAME_BYTES_MAX: u32 = 512 * 1024;
 
 /// The maximum size of a response message, unless it carries segment data. Enough for the responses to all requests of
 /// one message.
-const ANSWER_BYTES_MAX: usize = 4 * 1024 * 1024;
+pub(super) const ANSWER_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 type Connecting<E> = BoxFuture<'static, Result<Channel, E>>;
 
@@ -119,12 +119,17 @@ impl Connector {
 
     /// Connects to the peer API of the broker at an address.
     pub(super) async fn connect(&self, address: &Address, to: Option<BrokerId>) -> Result<PeerClient<Channel>, Status> {
+        Ok(PeerClient::new(self.peer_channel(address, to).await?)
+            .max_decoding_message_size(ANSWER_BYTES_MAX)
+            .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX))
+    }
+
+    /// Opens a connection that reaches only the peer API.
+    pub(super) async fn peer_channel(&self, address: &Address, to: Option<BrokerId>) -> Result<Channel, Status> {
         let endpoint = Self::endpoint(address)?
             .initial_stream_window_size(PEER_WINDOW_BYTES)
             .initial_connection_window_size(PEER_WINDOW_BYTES);
-        Ok(PeerClient::new(self.open(endpoint, to).await?)
-            .max_decoding_message_size(ANSWER_BYTES_MAX)
-            .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX))
+        self.open(endpoint, to).await
     }
 
     /// Connects to the broker at an address, without authenticating the connection.

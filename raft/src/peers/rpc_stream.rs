@@ -7,16 +7,21 @@ use std::time::Duration;
 
 use futures_util::{Stream, StreamExt, stream};
 use parking_lot::Mutex;
-use tidelog_proto::api::peer;
 use tidelog_proto::api::peer::answer::Message as Reply;
+use tidelog_proto::api::peer::peer_client::PeerClient;
 use tidelog_proto::api::peer::request::Message;
+use tidelog_proto::api::{link_body, peer};
 use tidelog_proto::ids::BrokerId;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::{sleep, timeout};
+use tonic::body::Body;
+use tonic::codegen::http::Request;
 use tonic::{Status, Streaming};
+use tower::ServiceExt;
 
 use super::Peers;
+use super::connector::ANSWER_BYTES_MAX;
 use super::heartbeat::SILENCE;
 use crate::tasks::spawn;
 
@@ -208,8 +213,12 @@ async fn keep_open(peers: Peers, to: BrokerId, sender: watch::Sender<Option<Arc<
 
 async fn open(peers: &Peers, to: BrokerId) -> Result<(Arc<OpenLane>, Streaming<peer::Answers>), Status> {
     let (requests, queue) = mpsc::channel(REQUESTS_MAX);
-    let outgoing = outgoing(peers.clone(), to, queue);
-    let mut answers = peers.client(to).await?.link(outgoing).await?.into_inner();
+    // The generated stub would copy every entry, so its body is replaced.
+    let mut body = Some(link_body(outgoing(peers.clone(), to, queue)));
+    let channel = peers.0.connector.peer_channel(&peers.0.addresses.get(to).await, Some(to)).await?;
+    let channel = channel.map_request(move |request: Request<Body>| request.map(|empty| body.take().unwrap_or(empty)));
+    let mut client = PeerClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
+    let mut answers = client.link(stream::empty()).await?.into_inner();
     // Check the responder's handshake too: a broker restored from an old copy of its directory could vote twice in a
     // term.
     let introduction = answers.message().await?.and_then(|first| first.introduction);

@@ -7,15 +7,16 @@ use std::time::Duration;
 use bytes::BytesMut;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, FuturesUnordered};
-use futures_util::{FutureExt, StreamExt, poll, stream};
+use futures_util::{FutureExt, StreamExt, TryStreamExt, poll, stream};
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{VoteRequest, VoteResponse};
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use tidelog_log::LogIdentity;
-use tidelog_proto::api::peer;
+use tidelog_proto::api::grpc::raw_body;
 use tidelog_proto::api::peer::answer::Message as Reply;
 use tidelog_proto::api::peer::peer_server::{Peer, PeerServer};
 use tidelog_proto::api::peer::request::Message;
+use tidelog_proto::api::{link_requests, peer};
 use tidelog_proto::ids::BrokerId;
 use tidelog_state::ReplicaId;
 use tidelog_state::metadata::SNAPSHOT_BYTES_MAX;
@@ -103,9 +104,15 @@ impl Peer for PeerService {
         Ok(Response::new(self.peers.description()))
     }
 
-    async fn link(&self, request: Request<Streaming<peer::Requests>>) -> Result<Response<Self::LinkStream>, Status> {
-        let mut requests = request.into_inner();
-        let first = timeout(INTRODUCTION_TIMEOUT, requests.message()).await;
+    async fn link(
+        &self,
+        mut request: Request<Streaming<peer::Requests>>,
+    ) -> Result<Response<Self::LinkStream>, Status> {
+        let mut requests = match raw_body::of_request(&mut request) {
+            Some(body) => link_requests(body, PEER_MESSAGE_BYTES_MAX).boxed(),
+            None => request.into_inner().boxed(),
+        };
+        let first = timeout(INTRODUCTION_TIMEOUT, requests.try_next()).await;
         let first = first.map_err(|_| Status::deadline_exceeded("no handshake from the caller"))??;
         let caller = self.peers.judge(first.as_ref().and_then(|first| first.introduction.as_ref()))?;
         let session =
@@ -215,7 +222,7 @@ impl Peer for PeerService {
 struct Session {
     peers: Peers,
     caller: BrokerId,
-    requests: Streaming<peer::Requests>,
+    requests: BoxStream<'static, Result<peer::Requests, Status>>,
     /// Requests in progress, each with its size in bytes.
     at_work: FuturesUnordered<BoxFuture<'static, (peer::Answer, usize)>>,
     /// The total size of the requests in progress. At the limit, reading pauses, which slows the caller down.
@@ -229,7 +236,7 @@ impl Session {
             tokio::select! {
                 biased;
                 Some(done) = self.at_work.next(), if !self.at_work.is_empty() => answers.push(self.done(done)),
-                message = self.requests.message(), if self.at_work_bytes < AT_WORK_BYTES_MAX => match message {
+                message = self.requests.try_next(), if self.at_work_bytes < AT_WORK_BYTES_MAX => match message {
                     Ok(Some(message)) => self.take(message, &mut answers).await,
                     Ok(None) => return None,
                     Err(status) => return Some(Err(status)),
@@ -300,7 +307,7 @@ async fn reply(peers: &Peers, caller: BrokerId, group: LogIdentity, request: pee
             {
                 return None;
             }
-            Some(wire::appended(response))
+            Some(wire::appended(response, !log.is_read()))
         }
         Message::Vote(ballot) => {
             let open = opening(peers, group, replica).await?;

@@ -107,9 +107,9 @@ pub(crate) fn read_append(append: peer::Append, seed: FrameSeed) -> Option<Appen
     })
 }
 
-pub(crate) fn appended(result: StreamAppendResult<TypeConfig>) -> Reply {
+pub(crate) fn appended(result: StreamAppendResult<TypeConfig>, commit_may_wait: bool) -> Reply {
     match result {
-        Ok(last) => Reply::Matched(peer::Matched { last: last.as_ref().map(entry_id) }),
+        Ok(last) => Reply::Matched(peer::Matched { last: last.as_ref().map(entry_id), commit_may_wait }),
         Err(StreamAppendError::Conflict(at)) => Reply::Conflict(entry_id(&at)),
         Err(StreamAppendError::HigherVote(higher)) => Reply::HigherVote(vote(&higher)),
     }

@@ -1,15 +1,20 @@
 //! The state that a partition's handles share with its state machine: its ends, producers, queues and transactions.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use tidelog_proto::ids::Offset;
 use tidelog_state::queues::PartitionQueues;
 use tidelog_state::transactions::{AbortedRanges, Ledger};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
+use crate::consensus::replica_log::Readers;
 use crate::snapshot::format::DataContent;
 use crate::state_machine::sequencer::Sequencer;
+
+const READER_COUNTS_FOR: Duration = Duration::from_secs(10);
 
 /// The state that the state machine and the handles of a partition share.
 #[derive(Debug)]
@@ -27,6 +32,8 @@ pub(crate) struct Partition {
     sequencer: Mutex<Sequencer>,
     /// The delivery state of the partition's queues. The lock is held for one read or one change at a time.
     queues: Mutex<PartitionQueues>,
+    /// When an end was last seen to have a subscriber.
+    watched_at: Mutex<Option<Instant>>,
 }
 
 impl Partition {
@@ -38,6 +45,7 @@ impl Partition {
             range_drops: AtomicU64::new(0),
             sequencer: Mutex::new(Sequencer::new(content.producers.clone())),
             queues: Mutex::new(content.queues.clone()),
+            watched_at: Mutex::default(),
         }
     }
 
@@ -59,5 +67,16 @@ impl Partition {
 
     pub(crate) fn queues(&self) -> MutexGuard<'_, PartitionQueues> {
         self.queues.lock()
+    }
+}
+
+impl Readers for Partition {
+    /// A consumer subscribes to an end only while it waits, so it counts for some time after that.
+    fn exist(&self) -> bool {
+        let mut watched_at = self.watched_at.lock();
+        if self.high_watermark.receiver_count() + self.last_stable_offset.receiver_count() > 0 {
+            *watched_at = Some(Instant::now());
+        }
+        watched_at.is_some_and(|at| at.elapsed() < READER_COUNTS_FOR)
     }
 }

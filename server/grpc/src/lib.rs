@@ -21,7 +21,6 @@ pub mod listener;
 pub mod other_brokers;
 pub mod platform;
 pub mod port;
-mod raw_body;
 mod request_limits;
 pub mod services;
 pub mod status;

@@ -11,6 +11,7 @@ use http::{Request, Response};
 use tidelog_broker::data_plane::DataPlane;
 use tidelog_broker::limits::MESSAGE_BYTES_MAX;
 use tidelog_broker::replicas::Node;
+use tidelog_proto::api::grpc::raw_body;
 use tidelog_proto::api::peer::participation_server::ParticipationServer;
 use tidelog_proto::api::v1::broker_server::{Broker, BrokerServer};
 use tidelog_proto::api::v1::groups_server::GroupsServer;
@@ -28,7 +29,6 @@ use crate::call_deadline::DeadlineLayer;
 use crate::listener::peer_connection::{confine, is_peer};
 use crate::listener::{Connection, connections};
 use crate::platform::Port;
-use crate::raw_body;
 use crate::request_limits::body::scan_requests;
 use crate::services::broker::BrokerService;
 use crate::services::groups::GroupsService;
@@ -64,7 +64,7 @@ pub fn routes(node: &Arc<Node>, queues: QueuesService) -> Routes {
         .add_service(queues.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(transactions.max_decoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(ParticipationServer::new(TransactionsService(Arc::clone(node))))
-        .add_service(node.peers().service().into_server())
+        .add_service(MapRequestLayer::new(raw_body::detach).named_layer(node.peers().service().into_server()))
 }
 
 /// Returns the routes of the service `Broker`.

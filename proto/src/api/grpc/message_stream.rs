@@ -1,4 +1,4 @@
-//! The bodies of `Produce` and `Fetch` calls, which are streams of messages that carry record batches.
+//! The bodies of `Produce`, `Fetch` and `Link` calls, which are streams of messages that carry record batches.
 //!
 //! The generated gRPC stubs copy every message before sending it, and receive a stream into one buffer that is
 //! reallocated as it grows. This module sends and receives large batches without a copy. Each large batch is sent as an
@@ -17,17 +17,25 @@ use tonic::codegen::http::HeaderMap;
 use tonic::codegen::tokio_stream::{Stream, StreamExt};
 use tonic::{Code, Status};
 
-use super::pieces::{InPieces, Pieces};
+use super::pieces::{InPieces, PREFIX_BYTES, Pieces};
 use super::received::{Fields, Received};
-use crate::api::{encode_status_details, v1};
+use crate::api::{encode_status_details, peer, v1};
 use crate::error_code::ErrorCode;
-
-/// The prefix of each gRPC message: a compression flag and the length.
-const PREFIX_BYTES: usize = 5;
 
 /// Returns the body of a `Produce` call.
 pub fn produce_body(requests: impl Stream<Item = v1::ProduceRequest> + Send + 'static) -> Body {
     Body::new(SentMessages::new(requests.map(Ok::<_, Status>), false))
+}
+
+/// Returns the body of a `Link` call between brokers.
+pub fn link_body(requests: impl Stream<Item = peer::Requests> + Send + 'static) -> Body {
+    Body::new(SentMessages::new(requests.map(Ok::<_, Status>), false))
+}
+
+/// Reads the body of a `Link` call. The entries of a message share its buffers.
+#[must_use]
+pub fn link_requests(body: Body, message_bytes_max: usize) -> Messages<peer::Requests> {
+    Messages { received: Received::new(Fields::Read), ..Messages::requests(body, message_bytes_max) }
 }
 
 /// Returns the response body of a `Fetch` call, which ends with a status.
@@ -145,6 +153,9 @@ impl<M: Message + Default> Messages<M> {
     /// Consumes the buffered input up to the end of the next message, and decodes that message. If the message is still
     /// incomplete, consumes all input and returns `None`.
     fn take_message(&mut self) -> Result<Option<M>, Status> {
+        if self.input.is_empty() {
+            return Ok(None);
+        }
         if self.prefix.len() < PREFIX_BYTES {
             let missing = PREFIX_BYTES - self.prefix.len();
             self.prefix.extend_from_slice(&self.input.split_to(missing.min(self.input.len())));

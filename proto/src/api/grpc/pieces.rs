@@ -7,12 +7,15 @@ use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
 
-use crate::api::v1;
 use crate::api::v1::fetch_item::Item;
+use crate::api::{peer, v1};
 
 /// Batches of at least this size are sent as separate pieces, without a copy. Smaller batches are cheaper to copy,
 /// because each piece costs an HTTP/2 frame and a system call.
 pub(super) const PIECE_BYTES_MIN: usize = 64 * 1024;
+
+/// The prefix of each gRPC message: a compression flag and the length.
+pub(super) const PREFIX_BYTES: usize = 5;
 
 /// Encoded bytes that are not sent yet.
 #[derive(Debug, Default)]
@@ -31,8 +34,12 @@ pub(super) trait InPieces: Message + Sized {
 impl Pieces {
     /// Appends a gRPC message: the flag for no compression, the length, and the encoded message.
     pub(super) fn put_message(&mut self, message: impl InPieces) {
+        let length = message.encoded_len();
+        if length < PIECE_BYTES_MIN {
+            self.last.reserve(PREFIX_BYTES + length);
+        }
         self.last.put_u8(0);
-        self.last.put_u32(u32::try_from(message.encoded_len()).expect("messages are smaller than 4 GiB"));
+        self.last.put_u32(u32::try_from(length).expect("messages are smaller than 4 GiB"));
         message.put_into(self);
     }
 
@@ -47,7 +54,7 @@ impl Pieces {
     }
 
     fn put(&mut self, fields: &impl Message) {
-        fields.encode(&mut self.last).expect("the buffer grows as needed");
+        fields.encode_raw(&mut self.last);
     }
 
     /// Appends a protobuf field's key and length, which precede its content.
@@ -78,6 +85,28 @@ impl InPieces for v1::ProduceRequest {
                 pieces.put_batch(4, record_batch);
             }
             pieces.put(&batch);
+        }
+        pieces.put(&self);
+    }
+}
+
+impl InPieces for peer::Requests {
+    fn put_into(mut self, pieces: &mut Pieces) {
+        for mut request in mem::take(&mut self.requests) {
+            pieces.put_head(2, request.encoded_len());
+            if let Some(peer::request::Message::Append(append)) = &mut request.message {
+                pieces.put_head(5, append.encoded_len());
+                for mut frame in mem::take(&mut append.frames) {
+                    pieces.put_head(4, frame.encoded_len());
+                    if !frame.body.is_empty() {
+                        pieces.put_batch(2, mem::take(&mut frame.body));
+                    }
+                    pieces.put(&frame);
+                }
+                pieces.put(append);
+                request.message = None;
+            }
+            pieces.put(&request);
         }
         pieces.put(&self);
     }
@@ -135,6 +164,19 @@ mod tests {
         });
         let request = v1::ProduceRequest { acks: 2, timeout_ms: Some(0), batches: batches.collect() };
         checked(&request);
+    }
+
+    #[test]
+    fn entries_round_trip_without_a_copy_of_large_ones() {
+        use peer::request::Message::{Append, Vote};
+        let frames = SIZES.map(|len| peer::Frame { header: batch(40), body: batch(len) }).to_vec();
+        let large = frames[3].body.clone();
+        let append =
+            peer::Append { frames, committed: Some(peer::EntryId { term: 1, index: 2 }), ..Default::default() };
+        let messages = [None, Some(Append(append)), Some(Append(Default::default())), Some(Vote(Default::default()))];
+        let requests = messages.map(|message| peer::Request { request_id: 7, message, ..Default::default() }).to_vec();
+        let pieces = checked(&peer::Requests { introduction: Some(Default::default()), requests });
+        assert!(pieces.iter().any(|piece| piece.as_ptr() == large.as_ptr()));
     }
 
     #[test]

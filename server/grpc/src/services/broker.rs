@@ -19,6 +19,7 @@ use tidelog_broker::produce::plain_records;
 use tidelog_broker::produce::session::ProduceSession;
 use tidelog_broker::replicas::Node;
 use tidelog_proto::api::grpc::CLIENT_HEADER;
+use tidelog_proto::api::grpc::raw_body;
 use tidelog_proto::api::v1::broker_server::Broker;
 use tidelog_proto::api::{Messages, fetch_body, v1};
 use tonic::{Request, Response, Status, Streaming};
@@ -27,7 +28,6 @@ use crate::access_layer::access_of;
 use crate::call_deadline::CallDeadline;
 use crate::leader_hints::readdressed;
 use crate::other_brokers::is_forwarded;
-use crate::raw_body;
 use crate::status::{requests, respond, status};
 
 /// The calls that concern the whole cluster, implemented by the node.

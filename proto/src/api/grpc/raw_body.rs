@@ -2,11 +2,10 @@
 //! without messages, and the real body is carried as an extension.
 
 use std::mem;
-use std::sync::Arc;
-
-use parking_lot::Mutex;
+use std::sync::{Arc, Mutex};
 
 use tonic::body::Body;
+use tonic::codegen::http;
 use tonic::{Request, Response};
 
 /// A body carried as an extension. Extensions must be cloneable but bodies are not, so clones share one body, and only
@@ -20,23 +19,23 @@ impl RawBody {
     }
 
     fn take(self) -> Option<Body> {
-        self.0.lock().take()
+        self.0.lock().ok()?.take()
     }
 }
 
 /// Creates a response with this body. The generated gRPC code sees only the empty placeholder `nothing`.
-pub(crate) fn response<T>(body: Body, nothing: T) -> Response<T> {
+pub fn response<T>(body: Body, nothing: T) -> Response<T> {
     let mut response = Response::new(nothing);
     response.extensions_mut().insert(RawBody::new(body));
     response
 }
 
-/// The path of the `Produce` call, whose requests carry batches.
-const PRODUCE_PATH: &str = "/tidelog.v1.Broker/Produce";
+/// The calls whose requests carry batches.
+const PATHS: [&str; 2] = ["/tidelog.v1.Broker/Produce", "/tidelog.peer.v1.Peer/Link"];
 
-/// Moves the body of a `Produce` request to its extensions.
-pub(crate) fn detach(mut request: http::Request<Body>) -> http::Request<Body> {
-    if request.uri().path() == PRODUCE_PATH {
+/// Moves the body of a `Produce` or `Link` request to its extensions.
+pub fn detach(mut request: http::Request<Body>) -> http::Request<Body> {
+    if PATHS.contains(&request.uri().path()) {
         let body = mem::take(request.body_mut());
         request.extensions_mut().insert(RawBody::new(body));
     }
@@ -44,12 +43,12 @@ pub(crate) fn detach(mut request: http::Request<Body>) -> http::Request<Body> {
 }
 
 /// Returns the body of a request from its extensions.
-pub(crate) fn of_request<T>(request: &mut Request<T>) -> Option<Body> {
+pub fn of_request<T>(request: &mut Request<T>) -> Option<Body> {
     request.extensions_mut().remove::<RawBody>().and_then(RawBody::take)
 }
 
 /// Restores the body of a response from its extensions.
-pub(crate) fn attach(mut response: http::Response<Body>) -> http::Response<Body> {
+pub fn attach(mut response: http::Response<Body>) -> http::Response<Body> {
     let own = response.extensions_mut().remove::<RawBody>();
     match own.and_then(RawBody::take) {
         Some(body) => response.map(|_| body),

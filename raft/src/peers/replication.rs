@@ -1,0 +1,295 @@
+//! Replicates the entries of one group to one follower, with several requests in flight.
+//!
+//! After each commit, openraft offers a request without entries, only to send the commit index. Unless the follower has
+//! readers, that request waits for the next entries, which halves the messages of a steady producer.
+//!
+//! openraft takes a response as the answer to all requests that end at the same entry, and renews its lease from the
+//! newest. So a response is reported only if no later request ends there.
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::Poll;
+use std::time::Duration;
+
+use futures_util::stream::BoxStream;
+use futures_util::{FutureExt, StreamExt};
+use openraft::AnyError;
+use openraft::async_runtime::WatchReceiver;
+use openraft::entry::RaftEntry;
+use openraft::errors::{RPCError, Unreachable};
+use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use tidelog_log::LogIdentity;
+use tidelog_proto::api::peer::answer::Message as Reply;
+use tidelog_state::ReplicaId;
+use tidelog_state::metadata::METADATA_LOG;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, Sleep, sleep};
+
+use super::{Peers, wire};
+use crate::consensus::entry::LogEntry;
+use crate::consensus::progress::end_of;
+use crate::consensus::replica_log::ReplicaLog;
+use crate::consensus::type_config::TypeConfig;
+use crate::peers::rpc_stream::{OpenLane, Slot, bytes_of};
+use crate::replicated_log::batch_observer::ObservedBatch;
+
+/// Maximum number of requests in flight. Each carries up to 1 MiB of entries.
+const IN_FLIGHT_MAX: usize = 8;
+
+/// How long a commit index waits for entries that can carry it.
+const COMMIT_DELAY: Duration = Duration::from_millis(50);
+
+type Append = AppendEntriesRequest<TypeConfig>;
+
+pub(super) type Appended = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+
+/// One stream of requests to a follower.
+pub(super) struct Replication {
+    peers: Peers,
+    to: ReplicaId,
+    lane: Arc<OpenLane>,
+    requests: Requests,
+    /// Whether the follower is still a learner. If so, its catch-up traffic is throttled.
+    is_newcomer: bool,
+    /// The end of the log when the stream started. Only earlier entries are throttled, because the follower might never
+    /// catch up otherwise.
+    backlog_end: u64,
+    has_sent: bool,
+    in_flight: VecDeque<Sent>,
+}
+
+/// The requests that openraft offers, without those that a later one makes needless.
+pub(super) struct Requests {
+    log: Arc<ReplicaLog>,
+    input: BoxStream<'static, Append>,
+    has_ended: bool,
+    /// The index after the last entry that was taken from `input`. The log's cache keeps the later entries.
+    end: Arc<AtomicU64>,
+    /// The next request, while it waits for room on the stream.
+    ready: Option<Append>,
+    /// A request without entries, which waits until `delay` is over.
+    held: Option<Append>,
+    delay: Pin<Box<Sleep>>,
+    /// What the follower's last response said.
+    commit_may_wait: bool,
+}
+
+/// A request in flight.
+struct Sent {
+    reply: oneshot::Receiver<Reply>,
+    has_entries: bool,
+    at: Instant,
+    /// The observers of its batches, if they have any.
+    watched: Option<ObservedBatch>,
+}
+
+impl Replication {
+    pub(super) fn new(peers: Peers, to: ReplicaId, lane: Arc<OpenLane>, requests: Requests) -> Self {
+        let backlog_end = requests.log.reader.end_index().get();
+        Self { peers, to, lane, requests, is_newcomer: true, backlog_end, has_sent: false, in_flight: VecDeque::new() }
+    }
+
+    /// Returns the next response, in the order of the requests, and sends further requests meanwhile.
+    pub(super) async fn next(&mut self) -> Option<Appended> {
+        let lane = Arc::clone(&self.lane);
+        loop {
+            let is_idle = self.in_flight.is_empty();
+            let has_room = !self.requests.is_done() && self.in_flight.len() < IN_FLIGHT_MAX;
+            let is_paced = self.is_paced();
+            let take = async {
+                if is_paced && self.requests.ready.is_none() {
+                    self.peers.pace().ready().await;
+                }
+                self.requests.prepare(is_idle).await;
+                // Room is reserved only now. Otherwise idle groups would use up the stream that all groups share.
+                lane.slot().await
+            };
+            let reply =
+                poll_fn(|context| self.in_flight.front_mut().map_or(Poll::Pending, |it| it.reply.poll_unpin(context)));
+            tokio::select! {
+                biased;
+                reply = reply, if !is_idle => {
+                    let appended = self.answered(reply.ok()).await;
+                    if !matches!(appended, Some(Ok(_))) || !self.is_next_empty() {
+                        return Some(appended.ok_or_else(|| unreachable(self.to).into()));
+                    }
+                }
+                slot = take, if has_room => match slot {
+                    Some(slot) => self.send(slot),
+                    None => return Some(Err(unreachable(self.to).into())),
+                },
+                else => return None,
+            }
+        }
+    }
+
+    /// Checks whether the oldest unanswered request has no entries.
+    fn is_next_empty(&self) -> bool {
+        let is_unsent_empty = self.requests.ready.as_ref().is_some_and(|append| append.entries.is_empty());
+        self.in_flight.front().map_or(is_unsent_empty, |sent| !sent.has_entries)
+    }
+
+    /// Checks whether a learner catches up. Once the follower is a voter, it is never throttled again.
+    fn is_paced(&mut self) -> bool {
+        let group = self.requests.log.identity;
+        self.is_newcomer = self.is_newcomer
+            && group != METADATA_LOG
+            && self.peers.groups().raft(group).is_some_and(|raft| raft.voter_ids().all(|voter| voter != self.to));
+        self.is_newcomer && self.requests.end.load(Ordering::Relaxed) < self.backlog_end
+    }
+
+    fn send(&mut self, slot: Slot<'_>) {
+        let Some(append) = self.requests.ready.take() else { return };
+        let (has_entries, is_backlog) = (!append.entries.is_empty(), end_of(append.prev_log_id) < self.backlog_end);
+        let watched = ObservedBatch::begin(append.entries.iter().filter_map(LogEntry::watcher).cloned().collect());
+        let request = wire::request(self.requests.log.identity, self.to, wire::append(append));
+        self.peers.metrics().sent_bytes.inc_by(bytes_of(&request) as u64);
+        // The first request may be a probe, which the follower rejects.
+        if self.is_newcomer && is_backlog && self.has_sent {
+            self.peers.pace().note(bytes_of(&request));
+        }
+        self.has_sent = true;
+        self.in_flight.push_back(Sent { reply: slot.send(request), has_entries, at: Instant::now(), watched });
+    }
+
+    /// Takes the reply to the oldest request. Returns `None` if the follower must count as unreachable.
+    async fn answered(&mut self, reply: Option<Reply>) -> Option<StreamAppendResult<TypeConfig>> {
+        let sent = self.in_flight.pop_front()?;
+        self.requests.commit_may_wait = matches!(&reply, Some(Reply::Matched(matched)) if matched.commit_may_wait);
+        let appended = wire::read_appended(reply?)?;
+        if appended.is_ok() && sent.has_entries {
+            self.peers.metrics().replicate_seconds.observe(sent.at.elapsed().as_secs_f64());
+            sent.watched.inspect(|watched| watched.replicated(self.to.broker()));
+        }
+        if let Err(StreamAppendError::Conflict(before)) = &appended
+            && !may_lack(&self.peers, self.requests.log.identity, self.to, before.index()).boxed().await
+        {
+            return None;
+        }
+        Some(appended)
+    }
+}
+
+impl Requests {
+    pub(super) fn new(log: Arc<ReplicaLog>, first: Append, input: BoxStream<'static, Append>) -> Self {
+        let (end, delay) = (log.tail.lock().cursor(end_after(&first)), Box::pin(sleep(COMMIT_DELAY)));
+        Self { log, input, has_ended: false, end, ready: Some(first), held: None, delay, commit_may_wait: false }
+    }
+
+    fn is_done(&self) -> bool {
+        self.has_ended && self.ready.is_none()
+    }
+
+    /// Waits until a request is `ready`, or there are no more. `is_idle` says that none is in flight. Cancel-safe.
+    async fn prepare(&mut self, is_idle: bool) {
+        while self.ready.is_none() && !self.has_ended {
+            if !is_idle {
+                // A request without entries would delay the report of the response before it.
+                self.log.appended(self.end.load(Ordering::Relaxed)).await;
+            }
+            tokio::select! {
+                biased;
+                append = self.input.next() => match append {
+                    Some(append) if append.entries.is_empty() && is_idle && self.commit_may_wait => {
+                        if self.held.replace(append).is_none() {
+                            self.delay.as_mut().reset(Instant::now() + COMMIT_DELAY);
+                        }
+                    }
+                    Some(append) => {
+                        self.end.store(end_after(&append), Ordering::Relaxed);
+                        (self.ready, self.held) = (Some(append), None);
+                    }
+                    None => (self.ready, self.has_ended) = (self.held.take(), true),
+                },
+                () = &mut self.delay, if self.held.is_some() => self.ready = self.held.take(),
+            }
+        }
+    }
+}
+
+/// Returns the index below which the follower's log matches the leader's once it has accepted this request.
+fn end_after(append: &Append) -> u64 {
+    end_of(append.entries.last().map(RaftEntry::log_id).or(append.prev_log_id))
+}
+
+pub(super) fn unreachable(to: ReplicaId) -> Unreachable<TypeConfig> {
+    Unreachable::new(&AnyError::error(format!("replica {to} does not answer")))
+}
+
+/// Checks whether it is safe to resend entry `index` to a follower that reports it missing.
+///
+/// It is unsafe if the follower had acknowledged the entry, because its vote could now elect a leader that lacks a
+/// committed entry. Such a follower is marked for replacement by a new replica. Resending is always safe for a learner,
+/// which does not vote. It is also safe with two voters: every election needs the other voter, which has the entry.
+async fn may_lack(peers: &Peers, group: LogIdentity, follower: ReplicaId, index: u64) -> bool {
+    let Some(raft) = peers.groups().raft(group) else { return true };
+    let (has_lost, counts) = {
+        let metrics = raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let matched = metrics.replication.iter().flatten().find(|(id, _)| **id == follower);
+        let has_lost = matched.and_then(|(_, matched)| *matched).is_some_and(|matched| matched.index() >= index);
+        let voters: Vec<_> = metrics.membership_config.voter_ids().collect();
+        (has_lost, voters.len() > 2 && voters.contains(&follower))
+    };
+    if has_lost && counts {
+        peers.groups().note_lost(group, follower);
+    } else if has_lost {
+        // Let openraft accept that this follower's log became shorter. An error only means that the group has stopped.
+        drop(raft.trigger().allow_next_revert(&follower, true).await);
+    }
+    !(has_lost && counts)
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::stream;
+    use tidelog_proto::ids::BrokerId;
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::consensus::conformance_tests::{Fixture, open_store};
+    use crate::consensus::entry::Payload;
+    use crate::consensus::type_config::{CommittedLeaderId, LogId, Vote};
+
+    /// Returns a request with `count` entries after the committed entry `previous`.
+    fn append(previous: u64, count: u64) -> Append {
+        let id = |index| LogId::new(CommittedLeaderId::new(1), index);
+        let entries = (1..=count).map(|place| LogEntry::new(id(previous + place), Payload::Blank)).collect();
+        let vote = Vote::new_committed(1, ReplicaId::new(BrokerId::new(1), 1));
+        Append { vote, prev_log_id: Some(id(previous)), leader_commit: Some(id(previous)), entries }
+    }
+
+    /// Returns a stream that has sent entry 1.
+    fn offering(offered: Vec<Append>, commit_may_wait: bool) -> (Fixture, Requests) {
+        let (fixture, log, _) = open_store(METADATA_LOG, 0);
+        let input = stream::iter(offered).chain(stream::pending()).boxed();
+        (fixture, Requests { ready: None, commit_may_wait, ..Requests::new(log, append(0, 1), input) })
+    }
+
+    /// Returns the number of entries in each request, and whether the request was delayed.
+    async fn sent(requests: &mut Requests, is_idle: bool) -> Vec<(usize, bool)> {
+        let (start, mut sent) = (Instant::now(), Vec::new());
+        while timeout(2 * COMMIT_DELAY, requests.prepare(is_idle)).await.is_ok() {
+            sent.push((requests.ready.take().unwrap().entries.len(), start.elapsed() >= COMMIT_DELAY));
+        }
+        sent
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_commit_waits_for_entries_unless_the_follower_has_readers() {
+        let offered = || vec![append(1, 0), append(1, 2), append(3, 0)];
+        assert_eq!(sent(&mut offering(offered(), true).1, true).await, [(2, false), (0, true)]);
+        assert_eq!(sent(&mut offering(offered(), false).1, true).await, [(0, false), (2, false), (0, false)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_new_entries_follow_an_unanswered_request() {
+        let (_fixture, mut requests) = offering(vec![append(1, 2), append(3, 0)], false);
+        requests.log.note_append(4);
+        assert_eq!(sent(&mut requests, false).await, [(2, false)]);
+        assert_eq!(sent(&mut requests, true).await, [(0, false)]);
+    }
+}
