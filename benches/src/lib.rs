@@ -2,7 +2,7 @@
 //!
 //! - [`json_lines`], [`batches`]: the test data
 //! - [`raw`]: the same work without Tidelog
-//! - [`broker_process`], [`cluster_process`], [`process_usage`], [`samples`]: broker processes
+//! - [`broker_process`], [`cluster_process`], [`process_usage`], [`samples`], [`server_cost`]: broker processes
 //! - [`rounds`], [`spread`]: measurements in turns, and their summary
 //! - [`program`], [`interrupt`]: the flags and setup that all programs share, and a clean exit after a signal
 //! - [`machine`], [`report`]: tables, charts and JSON
@@ -26,6 +26,7 @@ pub mod raw;
 pub mod report;
 pub mod rounds;
 pub mod samples;
+pub mod server_cost;
 pub mod spread;
 
 /// The result of a benchmark step.

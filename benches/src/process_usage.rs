@@ -44,17 +44,24 @@ impl ProcessUsage {
 /// # Errors
 /// If `/proc` cannot be read.
 pub fn group_cpu_seconds(group_id: u32) -> io::Result<f64> {
-    let ticks = |entry: io::Result<fs::DirEntry>| {
-        let stat = fs::read_to_string(entry.ok()?.path().join("stat")).ok()?;
+    let ticks: u64 = group_members(&[group_id])?.iter().map(|(_, ticks)| ticks).sum();
+    Ok(ticks as f64 / clock_ticks_per_second() as f64)
+}
+
+/// Returns the id and the CPU ticks of each process in these process groups.
+pub(crate) fn group_members(groups: &[u32]) -> io::Result<Vec<(u32, u64)>> {
+    let member = |entry: fs::DirEntry| {
+        let id = entry.file_name().to_str()?.parse().ok()?;
+        let stat = fs::read_to_string(entry.path().join("stat")).ok()?;
         let group: u32 = stat.rsplit_once(')')?.1.split_ascii_whitespace().nth(2)?.parse().ok()?;
-        cpu_ticks(&stat).filter(|_| group == group_id)
+        groups.contains(&group).then_some((id, cpu_ticks(&stat)?))
     };
-    Ok(fs::read_dir("/proc")?.filter_map(ticks).sum::<u64>() as f64 / clock_ticks_per_second() as f64)
+    Ok(fs::read_dir("/proc")?.flatten().filter_map(member).collect())
 }
 
 /// Returns the sum of user and system time, which are fields 14 and 15 of `/proc/PID/stat`. Parsing starts after field
 /// 2, the program name in parentheses, because that name may contain spaces.
-fn cpu_ticks(stat: &str) -> Option<u64> {
+pub(crate) fn cpu_ticks(stat: &str) -> Option<u64> {
     let (_, behind_name) = stat.rsplit_once(')')?;
     let mut times = behind_name.split_ascii_whitespace().skip(11).map(str::parse::<u64>);
     Some(times.next()?.ok()? + times.next()?.ok()?)

@@ -145,6 +145,9 @@ impl Report {
     }
 }
 
+/// The text of a cell without a figure.
+const NOT_COUNTED: &str = "not counted";
+
 const STYLE: &str = "\
     :root { color-scheme: light dark } \
     body { font: 15px/1.5 system-ui, sans-serif; max-width: 76rem; margin: 2rem auto; padding: 0 1rem } \
@@ -157,6 +160,9 @@ impl Section {
     fn html(&self) -> String {
         let head: String = self.columns.iter().map(|column| format!("<th>{}</th>", escaped(column))).collect();
         let cell = |spread: &Spread| {
+            if spread.median.is_nan() {
+                return format!("<td>{NOT_COUNTED}</td>");
+            }
             let [median, min, max] = [spread.median, spread.min, spread.max].map(rounded);
             format!("<td>{median} <small>{min} to {max}</small></td>")
         };
@@ -228,6 +234,9 @@ impl fmt::Display for Target {
 }
 
 fn shown(spread: &Spread) -> String {
+    if spread.median.is_nan() {
+        return NOT_COUNTED.to_owned();
+    }
     format!("{} [{}, {}]", rounded(spread.median), rounded(spread.min), rounded(spread.max))
 }
 
