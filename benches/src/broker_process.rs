@@ -3,8 +3,9 @@
 
 use std::env;
 use std::os::unix::process::CommandExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::OnceLock;
 
 use serde_json::Value;
 use tidelog_testkit::{BrokerProcess, serve, tidelog};
@@ -14,19 +15,35 @@ use crate::{Outcome, interrupt};
 /// The command that builds the executables needed by the benchmarks.
 const BUILD_COMMAND: &str = "cargo build --release -p tidelog -p tidelog-benches";
 
-/// Returns a `Command` for the `tidelog` executable, which Cargo puts next to this program. The command does not
-/// inherit `TIDELOG_*` environment variables or `RUST_LOG`.
+/// The executable under test, if the command line names one.
+static CHOSEN: OnceLock<PathBuf> = OnceLock::new();
+
+/// Makes `program` the `tidelog` executable under test. Only the first call has an effect.
+pub fn choose(program: &Path) {
+    CHOSEN.get_or_init(|| program.to_owned());
+}
+
+/// Returns the `tidelog` executable under test: the chosen one, or the one that Cargo puts next to this program.
 ///
 /// # Errors
 /// If there is no release build of `tidelog`. The error says how to build it.
-pub fn command() -> Outcome<Command> {
+pub fn program() -> Outcome<PathBuf> {
+    if let Some(chosen) = CHOSEN.get() {
+        return Ok(chosen.clone());
+    }
     let path = env::current_exe()?.with_file_name("tidelog");
     if cfg!(debug_assertions) || !path.is_file() {
         return Err(format!("there is no release build at {}; build it: {BUILD_COMMAND}", path.display()).into());
     }
-    let mut command = tidelog(path);
+    Ok(path)
+}
+
+/// Returns a command that inherits neither `TIDELOG_*` environment variables nor `RUST_LOG`.
+#[must_use]
+pub fn command(program: &Path) -> Command {
+    let mut command = tidelog(program);
     command.arg("--quiet");
-    Ok(command)
+    command
 }
 
 /// Runs `tidelog` with the space-separated `arguments`, and returns the last JSON object that it prints. Most
@@ -35,7 +52,15 @@ pub fn command() -> Outcome<Command> {
 /// # Errors
 /// If the command fails.
 pub fn run(bootstrap: &str, arguments: &str) -> Outcome<Value> {
-    let output = command()?
+    run_program(&program()?, bootstrap, arguments)
+}
+
+/// Does the same as [`run`] with the executable `program`.
+///
+/// # Errors
+/// If the command fails.
+pub fn run_program(program: &Path, bootstrap: &str, arguments: &str) -> Outcome<Value> {
+    let output = command(program)
         .args(["--output", "json"])
         .args(arguments.split_whitespace())
         .env("TIDELOG_BOOTSTRAP", bootstrap)
@@ -54,7 +79,12 @@ pub fn run(bootstrap: &str, arguments: &str) -> Outcome<Value> {
 /// # Errors
 /// If there is no release build of the broker, or it does not become ready in time.
 pub fn start(data_dir: &Path, configs: &[(&str, &str)]) -> Outcome<BrokerProcess> {
-    let mut command = serve(command()?, data_dir, "log=warn");
+    start_program(&program()?, data_dir, configs)
+}
+
+/// Does the same as [`start`] with the executable `program`.
+pub(crate) fn start_program(program: &Path, data_dir: &Path, configs: &[(&str, &str)]) -> Outcome<BrokerProcess> {
+    let mut command = serve(command(program), data_dir, "log=warn");
     command.envs(configs.iter().map(|(key, value)| (format!("TIDELOG_{}", key.to_uppercase()), value)));
     // In a process group of its own, Ctrl-C does not reach the broker. This program stops its children itself.
     Ok(BrokerProcess::start(command.process_group(0))?)

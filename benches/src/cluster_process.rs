@@ -1,4 +1,4 @@
-//! Runs a cluster of three broker processes.
+//! Runs a cluster of broker processes.
 
 use std::path::{Path, PathBuf};
 
@@ -13,19 +13,29 @@ const BROKERS: usize = 3;
 /// The brokers, in the order of their ids.
 #[derive(Debug)]
 pub struct ClusterProcess {
+    program: PathBuf,
     dir: PathBuf,
     brokers: Vec<BrokerProcess>,
     addresses: Vec<String>,
 }
 
 impl ClusterProcess {
-    /// Starts the brokers, each with its own folder in `dir`.
+    /// Starts three brokers, each with its own folder in `dir`.
     ///
     /// # Errors
     /// If a broker does not start.
     pub fn start(dir: &Path) -> Outcome<Self> {
-        let mut cluster = Self { dir: dir.to_owned(), brokers: Vec::new(), addresses: Vec::new() };
-        for number in 0..BROKERS {
+        Self::start_program(&broker_process::program()?, dir, BROKERS)
+    }
+
+    /// Starts `count` brokers of the executable `program`.
+    ///
+    /// # Errors
+    /// If a broker does not start.
+    pub fn start_program(program: &Path, dir: &Path, count: usize) -> Outcome<Self> {
+        let mut cluster =
+            Self { program: program.to_owned(), dir: dir.to_owned(), brokers: Vec::new(), addresses: Vec::new() };
+        for number in 0..count {
             let broker = cluster.start_broker(number, "127.0.0.1:0")?;
             cluster.addresses.push(broker.address.clone());
             cluster.brokers.push(broker);
@@ -39,13 +49,19 @@ impl ClusterProcess {
         let configs = [("node_id", id.as_str()), ("listen", listen)];
         let join = first.filter(|_| number > 0).map(|first| ("join", first));
         let configs: Vec<(&str, &str)> = configs.into_iter().chain(join).collect();
-        broker_process::start(&self.dir.join(&id), &configs)
+        broker_process::start_program(&self.program, &self.dir.join(&id), &configs)
     }
 
     /// Returns the addresses of all brokers, for clients.
     #[must_use]
     pub fn bootstrap(&self) -> String {
         self.addresses.join(",")
+    }
+
+    /// Returns the process group of each broker.
+    #[must_use]
+    pub fn process_groups(&self) -> Vec<u32> {
+        self.brokers.iter().map(|broker| broker.process.0.id()).collect()
     }
 
     /// Shuts a broker down cleanly, and starts it again at the same address.

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use serde_json::Value;
 use tidelog_benches::Outcome;
-use tidelog_benches::broker_process::command;
+use tidelog_benches::broker_process::{command, program};
 use tidelog_benches::report::Section;
 use tidelog_benches::rounds::{Column, Rounds};
 use tidelog_client::{Client, Compression, Credentials, Effect, Grantee, Name, NewToken, Operation, Rule, Tls};
@@ -70,8 +70,11 @@ fn secured(dir: &Path, tls: &str) -> Outcome<Tidelog> {
     OpenOptions::new().write(true).create_new(true).mode(0o600).open(&password)?.write_all(PASSWORD.as_bytes())?;
     let configs = [("tls", tls), ("admin_password_file", &password.display().to_string())];
     Tidelog::start_with(data_dir.clone(), &configs, async |address| {
-        let printed =
-            command()?.args(["cluster", "ca", "--output", "json", "--data-dir"]).arg(&data_dir).output()?.stdout;
+        let printed = command(&program()?)
+            .args(["cluster", "ca", "--output", "json", "--data-dir"])
+            .arg(&data_dir)
+            .output()?
+            .stdout;
         std::fs::write(&ca, serde_json::from_slice::<Value>(&printed)?["pem"].as_str().unwrap_or_default())?;
         let trusted = (tls != "off").then(|| Tls::with_ca_file(&ca)).transpose()?;
         let connect = |credentials| {
