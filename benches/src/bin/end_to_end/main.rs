@@ -14,6 +14,7 @@ mod life;
 mod peers;
 mod produce;
 mod queues;
+mod replicated;
 mod scale;
 mod scaling;
 mod security;
@@ -22,13 +23,14 @@ mod tidelog;
 mod values;
 mod workload;
 
-use std::path::Path;
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand, ValueEnum};
-use tidelog_benches::Outcome;
 use tidelog_benches::program::{self, Options};
 use tidelog_benches::report::Report;
+use tidelog_benches::{Outcome, broker_process};
 
 use bare_server::ServeBare;
 use scale::Scale;
@@ -49,6 +51,12 @@ struct Arguments {
     /// Systems to compare with [default: all that are installed].
     #[arg(long, value_delimiter = ',', value_parser = ["none", "iggy", "kafka", "nats", "rabbitmq", "redis"])]
     peers: Vec<String>,
+    /// The `tidelog` executable to measure [default: the release build beside this program].
+    #[arg(long, value_name = "PROGRAM", value_parser = |path: &str| fs::canonicalize(path))]
+    tidelog: Option<PathBuf>,
+    /// Another `tidelog` executable, which the benchmark `replicated` measures in turns with the first.
+    #[arg(long, value_name = "PROGRAM", value_parser = |path: &str| fs::canonicalize(path))]
+    baseline: Option<PathBuf>,
     #[command(subcommand)]
     command: Option<Hidden>,
 }
@@ -83,6 +91,10 @@ enum Part {
     /// Queue performance against its targets in four cases: three brokers, one ack at a time, delayed records, and idle
     /// consumers.
     QueueTargets,
+    /// CPU time, wake-ups and system calls for each record, with three replicas and with one.
+    Replicated,
+    /// Three brokers, compared with three nodes of Kafka, NATS and RabbitMQ, if they are installed.
+    ReplicatedPeers,
 }
 
 fn main() -> ExitCode {
@@ -97,6 +109,9 @@ impl Arguments {
     /// Runs the requested benchmarks, or all of them.
     fn measure(&self, dir: &Path, report: &mut Report) -> Outcome<()> {
         let scale = &if self.options.quick { Scale::quick() } else { Scale::full(self.rounds.into()) };
+        if let Some(program) = &self.tidelog {
+            broker_process::choose(program);
+        }
         let tidelog = Tidelog::start(dir)?;
         for part in program::parts(&self.only) {
             match part {
@@ -113,6 +128,8 @@ impl Arguments {
                 Part::Peers => peers::measure(dir, scale, &self.peers, report)?,
                 Part::Queues => queues::comparison::measure(dir, scale, &self.peers, report)?,
                 Part::QueueTargets => report.add(queues::targets::measure(dir, scale)?),
+                Part::Replicated => replicated::builds::measure(dir, scale, self.baseline.as_deref(), report)?,
+                Part::ReplicatedPeers => replicated::comparison::measure(dir, scale, &self.peers, report)?,
             }
         }
         tidelog.stop()

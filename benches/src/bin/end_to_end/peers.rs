@@ -16,7 +16,7 @@ use std::time::Duration;
 use tidelog_benches::process_usage::group_cpu_seconds;
 use tidelog_benches::raw::settle;
 use tidelog_benches::report::Report;
-use tidelog_benches::{Outcome, interrupt};
+use tidelog_benches::{Outcome, broker_process, interrupt};
 use tidelog_testkit::{Process, within};
 
 use crate::scale::Scale;
@@ -32,6 +32,9 @@ const BYTES_MAX: f64 = 1e9;
 
 /// The size of batches, for tools that have the setting.
 const BATCH_BYTES: u32 = 256 * 1024;
+
+/// The number of consecutive ports that a cluster may use.
+pub(crate) const CLUSTER_PORTS: u16 = 10;
 
 /// A workload, which is one row of each table.
 #[derive(Clone, Copy)]
@@ -89,7 +92,7 @@ pub(crate) fn measure(dir: &Path, scale: &Scale, selected: &[String], report: &m
 pub(crate) fn installed(dir: &Path, tool: &str, selected: &[String], report: &mut Report) -> Outcome<Vec<Peer>> {
     let mut peers = Vec::new();
     for (name, texts) in toml::from_str::<BTreeMap<_, BTreeMap<_, _>>>(include_str!("peers.toml"))? {
-        let peer = Peer { name, texts, variables: BTreeMap::new() };
+        let peer = Peer { name, texts, variables: BTreeMap::from([("NEEDED", tool.to_owned())]) };
         let is_selected = selected.is_empty() || name == "Tidelog" || selected.contains(&name.to_lowercase());
         if !is_selected || !peer.texts.contains_key(tool) {
             continue;
@@ -125,13 +128,18 @@ impl Peer {
     /// Builds the command that `peers.toml` defines under `name` for this system. Its `PATH` includes the programs of
     /// all installed systems.
     pub(crate) fn command(&self, name: &str, dir: &Path) -> Outcome<Command> {
+        self.shell(self.texts[name], dir)
+    }
+
+    /// Builds a command that runs `script` in the environment of this system's commands.
+    pub(crate) fn shell(&self, script: &str, dir: &Path) -> Outcome<Command> {
         let program = env::current_exe()?;
         let programs = program.parent().ok_or("this program has no folder")?.display();
         let (peers, path) = (format!("{programs}/../peers"), env::var("PATH")?);
         let mut command = Command::new("bash");
-        command.args(["-o", "pipefail", "-c", &format!("{}\n{}", self.texts["setup"], self.texts[name])]);
-        command.env("PATH", format!("{programs}:{peers}:{peers}/conda/bin:/usr/sbin:{path}")).env("PEERS", peers);
-        command.current_dir(dir).envs(&self.variables);
+        command.args(["-o", "pipefail", "-c", &format!("{}\n{script}", self.texts["setup"])]);
+        command.env("PATH", format!("{peers}:{peers}/conda/bin:/usr/sbin:{path}")).env("PEERS", peers);
+        command.current_dir(dir).env("PROGRAM", broker_process::program()?).envs(&self.variables);
         Ok(command)
     }
 
@@ -144,10 +152,24 @@ impl Peer {
             self.set(variable, free_port()?);
         }
         self.set("FLUSH", self.texts[durability]);
+        self.start("server", dir, &[port])
+    }
+
+    /// Starts three servers in one process group. They accept clients at `first_port` and the next two ports.
+    pub(crate) fn start_cluster(&mut self, dir: &Path, first_port: u16) -> Outcome<Process> {
+        for port in first_port..first_port + CLUSTER_PORTS {
+            TcpListener::bind(("127.0.0.1", port))
+                .map_err(|error| format!("{} needs port {port}: {error}", self.name))?;
+        }
+        self.set("PORT", first_port);
+        self.start("cluster", dir, &[first_port, first_port + 1, first_port + 2])
+    }
+
+    fn start(&self, command: &str, dir: &Path, ports: &[u16]) -> Outcome<Process> {
         let log = File::create(dir.join("server.log"))?;
-        let mut server = self.command("server", dir)?;
+        let mut server = self.command(command, dir)?;
         let server = server.stdout(log.try_clone()?).stderr(log);
-        let server = start_listening(server, port)
+        let server = start_listening(server, ports)
             .map_err(|error| format!("{error}\n{}", fs::read_to_string(dir.join("server.log")).unwrap_or_default()))?;
         Ok(server)
     }
@@ -212,17 +234,18 @@ impl Peer {
     }
 }
 
-/// Starts a server in a process group of its own, and waits until it or one of its children listens at `port`.
-fn start_listening(command: &mut Command, port: u16) -> Outcome<Process> {
+/// Starts a server in a process group of its own, and waits until it or its children listen at all `ports`.
+fn start_listening(command: &mut Command, ports: &[u16]) -> Outcome<Process> {
     let mut process = Process(command.stdin(Stdio::null()).process_group(0).spawn()?);
     // A connection attempt would be unreliable: without a listener, a loopback socket may connect to itself. Each line
     // of these tables has the local address, the remote address and the state; state 0A means listening.
-    let is_listening = |table| {
-        let sockets = fs::read_to_string(table).unwrap_or_default();
+    let is_listening = |port: &u16| {
+        let sockets =
+            ["/proc/net/tcp", "/proc/net/tcp6"].map(|table| fs::read_to_string(table).unwrap_or_default()).concat();
         sockets.lines().any(|socket| socket.contains(&format!(":{port:04X} ")) && socket.contains(":0000 0A "))
     };
     let outcome = within(PATIENCE, || match process.0.try_wait() {
-        Ok(None) => ["/proc/net/tcp", "/proc/net/tcp6"].into_iter().any(is_listening).then_some(Ok(())),
+        Ok(None) => ports.iter().all(is_listening).then_some(Ok(())),
         ended => Some(Err(format!("the server exited before it was ready: {ended:?}"))),
     });
     outcome.ok_or("the server was not ready in time")??;

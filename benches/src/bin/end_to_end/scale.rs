@@ -29,7 +29,7 @@ pub(crate) struct Scale {
     pub(crate) kept: (&'static str, u64),
     /// Approximate time for which each compared system produces in one measurement, in seconds.
     pub(crate) peer_seconds: u32,
-    /// Whether the queues of other systems get unmeasured turns, which warm up runtimes such as the JVM.
+    /// Whether the queues and clusters of other systems get unmeasured turns, which warm up runtimes such as the JVM.
     pub(crate) warms_up_peers: bool,
     /// Number of workloads in the comparison with other systems.
     pub(crate) peer_works: usize,

@@ -149,7 +149,7 @@ impl Tidelog {
 
     /// Reads a topic up to its current end.
     pub(crate) fn consume(&self, topic: &str, partitions: u32, reading: Reading) -> Outcome<Consumed> {
-        let ends = self.ends(topic, partitions)?;
+        let ends = self.runtime.block_on(ends(&self.client, topic, partitions))?;
         let mut consumer = self.client.consumer();
         for (partition, end) in (0..).zip(ends) {
             consumer = consumer.assign_until(topic, partition, Position::Start, end);
@@ -169,14 +169,6 @@ impl Tidelog {
         let client = ProcessUsage::of(process::id())?.cpu_seconds;
         Ok([ProcessUsage::of(self.broker.process.0.id())?.cpu_seconds - before[0], client - before[1]])
     }
-
-    /// Returns the log end offset of each partition.
-    fn ends(&self, topic: &str, partitions: u32) -> Outcome<Vec<Offset>> {
-        let latest = OffsetSpec::Latest(IsolationLevel::ReadUncommitted);
-        let queries = (0..partitions).map(|partition| (topic, partition, latest));
-        let found = self.runtime.block_on(self.client.admin().list_offsets(queries));
-        found.into_iter().map(|listed| Ok(listed?.offset.unwrap_or(Offset::ZERO))).collect()
-    }
 }
 
 impl Consumed {
@@ -189,6 +181,14 @@ impl Consumed {
         self.time += other.time;
         self.cpu = [self.cpu[0] + other.cpu[0], self.cpu[1] + other.cpu[1]];
     }
+}
+
+/// Returns the log end offset of each partition.
+pub(crate) async fn ends(client: &Client, topic: &str, partitions: u32) -> Outcome<Vec<Offset>> {
+    let latest = OffsetSpec::Latest(IsolationLevel::ReadUncommitted);
+    let queries = (0..partitions).map(|partition| (topic, partition, latest));
+    let found = client.admin().list_offsets(queries).await;
+    found.into_iter().map(|listed| Ok(listed?.offset.unwrap_or(Offset::ZERO))).collect()
 }
 
 async fn send_all(producer: Producer, records: Vec<Record>) -> Outcome<(Duration, Vec<Delivery>, Producer)> {

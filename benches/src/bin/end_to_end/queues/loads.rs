@@ -9,6 +9,7 @@ use tidelog_benches::process_usage::ProcessUsage;
 use tidelog_benches::raw::settle;
 use tidelog_benches::{Outcome, interrupt};
 use tidelog_client::{Client, NewTopic, Queue, Record};
+use tokio::runtime::Runtime;
 
 use super::workers::{PATIENCE, Workers, now_nanos, summary, value};
 use crate::scale::Scale;
@@ -18,11 +19,11 @@ use crate::tidelog::Tidelog;
 const RECORDS_PER_STORE: u64 = 2000;
 
 /// The benchmark that acks one record at a time sends this many acks for each second of `Scale::queue_seconds`.
-const SINGLE_ACKS_PER_SECOND: u64 = 500;
+pub(crate) const SINGLE_ACKS_PER_SECOND: u64 = 500;
 
 /// Records per second in the fixed-rate benchmark. Its first `WARM_UP_RECORDS` records are not measured.
-const RATE: u64 = 2000;
-const WARM_UP_RECORDS: u64 = 1000;
+pub(crate) const RATE: u64 = 2000;
+pub(crate) const WARM_UP_RECORDS: u64 = 1000;
 
 /// Runs a measurement on a new broker, and deletes its data.
 pub(super) fn with_broker<T>(dir: &Path, measure: impl FnOnce(&Tidelog) -> Outcome<T>) -> Outcome<T> {
@@ -36,7 +37,7 @@ pub(super) fn with_broker<T>(dir: &Path, measure: impl FnOnce(&Tidelog) -> Outco
 }
 
 /// Creates a topic with one partition, and a queue of the same name with default configs.
-pub(super) async fn create_queue(client: &Client, name: &str, replicas: u32) -> Outcome<Queue> {
+pub(crate) async fn create_queue(client: &Client, name: &str, replicas: u32) -> Outcome<Queue> {
     client.admin().create_topic(NewTopic::new(name).partitions(1).replication_factor(replicas)).await?;
     Ok(client.queue(name).topic(name).open().await?)
 }
@@ -89,7 +90,11 @@ pub(super) async fn backlog(
 /// 99th percentile in milliseconds.
 pub(super) async fn single_acks(client: &Client, scale: &Scale) -> Outcome<[f64; 2]> {
     let queue = create_queue(client, "single", 1).await?;
-    let records = scale.queue_seconds * SINGLE_ACKS_PER_SECOND;
+    single_acks_on(client, queue, scale.queue_seconds * SINGLE_ACKS_PER_SECOND).await
+}
+
+/// Runs the load of [`single_acks`] on an empty queue.
+pub(crate) async fn single_acks_on(client: &Client, queue: Queue, records: u64) -> Outcome<[f64; 2]> {
     store(client, records, |_| Record::to(queue.topic()).value(value(None))).await?;
     let member = tokio::spawn(async move {
         let (mut consumer, mut nanos) = (queue.consumer().prefetch(1).build(), Vec::new());
@@ -110,9 +115,20 @@ pub(super) async fn single_acks(client: &Client, scale: &Scale) -> Outcome<[f64;
 pub(super) fn fixed_rate(tidelog: &Tidelog, scale: &Scale) -> Outcome<[f64; 2]> {
     let Tidelog { runtime, client, .. } = tidelog;
     let queue = runtime.block_on(create_queue(client, "rate", 1))?;
+    fixed_rate_on(runtime, client, tidelog.address(), &queue, scale.queue_seconds * RATE)
+}
+
+/// Runs the load of [`fixed_rate`] on an empty queue.
+pub(crate) fn fixed_rate_on(
+    runtime: &Runtime,
+    client: &Client,
+    bootstrap: &str,
+    queue: &Queue,
+    records: u64,
+) -> Outcome<[f64; 2]> {
     let producer = runtime.block_on(client.producer().linger_ms(0).build())?;
-    let mut workers = runtime.block_on(async { Workers::start(tidelog.address(), &queue) });
-    let (records, start_nanos) = (scale.queue_seconds * RATE, now_nanos()?);
+    let mut workers = runtime.block_on(async { Workers::start(bootstrap, queue) });
+    let start_nanos = now_nanos()?;
     for number in 0..WARM_UP_RECORDS + records {
         let due_nanos = start_nanos + number * 1_000_000_000 / RATE;
         // Park the thread rather than use a Tokio timer, which would round the wait up to whole milliseconds.

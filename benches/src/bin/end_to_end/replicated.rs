@@ -1,0 +1,6 @@
+//! Measures what a record costs three brokers, beside another build of Tidelog and beside other systems.
+
+pub(crate) mod builds;
+pub(crate) mod comparison;
+mod figures;
+mod own_client;

@@ -1,0 +1,187 @@
+//! Compares three Tidelog brokers with three nodes of Kafka, NATS and RabbitMQ.
+
+use std::io::Write as _;
+use std::path::Path;
+use std::process::Stdio;
+
+use tempfile::TempDir;
+use tidelog_benches::raw::{settle, wait_for_space};
+use tidelog_benches::report::{Bound, Report, Section, Target};
+use tidelog_benches::{Outcome, broker_process, interrupt};
+use tidelog_testkit::{Lines, Process};
+
+use super::figures::{BULK, COMPILERS, Figures, Pass, SINGLE, THROUGHPUT, ratio, row, spread, table};
+use super::own_client::OwnClient;
+use crate::peers::{self, CLUSTER_PORTS, Peer};
+use crate::scale::Scale;
+
+/// The ports of the clusters start here, below the range from which Linux picks the ports of clients.
+const FIRST_PORT: u16 = 26000;
+
+/// The loads, in records per second. `None` is as fast as possible.
+const RATES: [Option<u32>; 2] = [None, Some(2000)];
+
+/// A JVM counts as warm if its compilers use at most this share of its CPU time, in percent.
+const WARM: Bound = Bound::AtMost(10.0);
+
+/// A row of both tables.
+struct Contestant {
+    name: &'static str,
+    /// The systems of `peers.toml` that provide the servers and the client.
+    server: &'static str,
+    client: &'static str,
+    /// A config of a Kafka topic, as `key=value`, or nothing.
+    config: &'static str,
+    /// Unmeasured turns, which warm up the JIT compilers of client and servers.
+    warm_ups: u32,
+}
+
+const SAME_CLIENT: &str = "Tidelog, synced, Kafka's client";
+const KAFKA_UNSYNCED: &str = "Kafka, not synced";
+
+const CONTESTANTS: [Contestant; 6] = [
+    Contestant { name: "Tidelog, synced", server: "Tidelog", client: "Tidelog", config: "", warm_ups: 0 },
+    Contestant { name: SAME_CLIENT, server: "Tidelog", client: "Kafka", config: "", warm_ups: 1 },
+    Contestant { name: "Kafka, synced", server: "Kafka", client: "Kafka", config: "flush.messages=1", warm_ups: 4 },
+    Contestant { name: KAFKA_UNSYNCED, server: "Kafka", client: "Kafka", config: "", warm_ups: 11 },
+    Contestant { name: "NATS, synced", server: "NATS", client: "NATS", config: "", warm_ups: 1 },
+    Contestant { name: "RabbitMQ, synced", server: "RabbitMQ", client: "RabbitMQ", config: "", warm_ups: 1 },
+];
+
+/// Three servers. They run through all rounds, so that JVMs keep their compiled code.
+struct Cluster {
+    peer: Peer,
+    first_port: u16,
+    servers: Process,
+    dir: TempDir,
+}
+
+/// `ReplicatedDriver.java`. One JVM loads all systems, so Kafka's client is equally warm for Kafka and for Tidelog.
+struct Driver {
+    process: Process,
+    answers: Lines,
+}
+
+/// Measures Tidelog and the selected peers that are installed.
+pub(crate) fn measure(dir: &Path, scale: &Scale, selected: &[String], report: &mut Report) -> Outcome<()> {
+    let mut clusters = Vec::new();
+    for (number, mut peer) in (0..).zip(peers::installed(dir, "cluster", selected, report)?) {
+        let (dir, first_port) = (tempfile::tempdir_in(dir)?, FIRST_PORT + number * CLUSTER_PORTS);
+        let servers = peer.start_cluster(dir.path(), first_port)?;
+        clusters.push(Cluster { peer, first_port, servers, dir });
+    }
+    let find = |name: &str| clusters.iter().find(|cluster| cluster.peer.name == name);
+    let mut driver = clusters.iter().find(|it| it.peer.name != "Tidelog").map(Driver::start).transpose()?;
+    let mut entries = Vec::new();
+    for contestant in &CONTESTANTS {
+        let Some(cluster) = find(contestant.client).and(find(contestant.server)) else { continue };
+        if let Some(driver) = driver.as_mut().filter(|_| scale.warms_up_peers) {
+            for rate in (0..contestant.warm_ups).flat_map(|_| RATES) {
+                driver.with_topic(contestant, cluster, rate, |driver| driver.pass(2 * scale.peer_seconds))?;
+            }
+        }
+        entries.push((contestant, cluster, RATES.map(|_| Vec::new())));
+    }
+    for _ in 0..scale.rounds {
+        for (contestant, cluster, turns) in &mut entries {
+            for (rate, turns) in RATES.into_iter().zip(turns) {
+                let figures = contestant.turn(cluster, driver.as_mut(), rate, scale);
+                turns.push(figures.map_err(|error| format!("{}: {error}", contestant.name))?);
+            }
+        }
+    }
+    for (load, rate) in RATES.into_iter().enumerate() {
+        let turns: Vec<_> = entries.iter().map(|(contestant, _, turns)| (contestant.name, &turns[load][..])).collect();
+        report.add(section(rate, &turns));
+    }
+    Ok(())
+}
+
+fn section(rate: Option<u32>, turns: &[(&str, &[Figures])]) -> Section {
+    let (title, columns, charted) = match rate {
+        None => ("Three replicas, bulk, 1 KiB, 6 partitions, MB/s of values", BULK, 1),
+        Some(_) => ("Three replicas, 2,000 records/s of 1 KiB, 6 partitions, ms until the ack", SINGLE, 2),
+    };
+    let columns = [&columns[..], &[COMPILERS]].concat();
+    let rows = turns.iter().map(|(name, turns)| row(*name, &columns, |column| spread(turns, column))).collect();
+    let of = |name: &str| turns.iter().find(|it| it.0 == name).map(|it| it.1);
+    let target = of(SAME_CLIENT).zip(of(KAFKA_UNSYNCED)).filter(|_| rate.is_none()).map(|(ours, theirs)| {
+        let name = format!("MB/s of {SAME_CLIENT}, to {KAFKA_UNSYNCED}");
+        Target::new(name, Bound::AtLeast(1.5), ratio(ours, theirs, THROUGHPUT).median)
+    });
+    let warm = of(KAFKA_UNSYNCED)
+        .map(|turns| Target::new("Kafka is warm: JIT, % of CPU", WARM, spread(turns, COMPILERS).median));
+    Section { charted, ..table(title, &columns, rows, target.into_iter().chain(warm).collect()) }
+}
+
+impl Contestant {
+    /// Measures one load on a new topic.
+    fn turn(
+        &self,
+        cluster: &Cluster,
+        driver: Option<&mut Driver>,
+        rate: Option<u32>,
+        scale: &Scale,
+    ) -> Outcome<Figures> {
+        let (dir, groups) = (cluster.dir.path(), [cluster.servers.0.id()]);
+        wait_for_space(dir)?;
+        if rate.is_none() {
+            peers::warm_memory(dir, 6 * scale.moved_bytes_min)?;
+        }
+        settle(dir)?;
+        if let Some(driver) = driver.filter(|_| self.client != "Tidelog") {
+            return driver.with_topic(self, cluster, rate, |driver| {
+                driver.pass(1)?;
+                Figures::measure(&groups, scale.peer_seconds, |seconds| driver.pass(seconds))
+            });
+        }
+        let own = OwnClient::connect(&broker_process::program()?, format!("127.0.0.1:{}", cluster.first_port), 6)?;
+        own.create_topic(3, "commit")?;
+        let figures = Figures::measure(&groups, scale.peer_seconds, |seconds| own.produce(rate, seconds))?;
+        own.delete_topic()?;
+        Ok(figures)
+    }
+}
+
+impl Driver {
+    fn start(cluster: &Cluster) -> Outcome<Self> {
+        // As in `tidelog bench`, the kernel must not delay the sender's wake-ups, which would count as latency.
+        let script = r#"echo 1 > /proc/self/timerslack_ns
+            exec java -XX:+UseSerialGC -Xms1g -Xmx1g -XX:+AlwaysPreTouch \
+                -cp "$PEERS/queue-driver:$PEERS/queue-driver/*" ReplicatedDriver"#;
+        let mut command = cluster.peer.shell(script, cluster.dir.path())?;
+        let mut process = Process(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?);
+        Ok(Self { answers: process.lines(), process })
+    }
+
+    /// Creates a topic and its producer, calls `load`, and deletes the topic.
+    fn with_topic<T>(
+        &mut self,
+        contestant: &Contestant,
+        cluster: &Cluster,
+        rate: Option<u32>,
+        load: impl FnOnce(&mut Self) -> Outcome<T>,
+    ) -> Outcome<T> {
+        let Contestant { client, config, .. } = contestant;
+        self.ask(&format!("open {client} {} {} {config}", cluster.first_port, rate.unwrap_or(0)))?;
+        let result = load(self)?;
+        self.ask("close")?;
+        Ok(result)
+    }
+
+    fn pass(&mut self, seconds: u32) -> Outcome<Pass> {
+        let answer = self.ask(&format!("run {seconds}"))?;
+        let numbers: Vec<f64> = answer.split(' ').map_while(|number| number.parse().ok()).collect();
+        let [records, records_per_second, median, tail] = numbers[..] else {
+            return Err(format!("the driver printed {answer}").into());
+        };
+        Ok(Pass { records, records_per_second, latency_ms: [median, tail] })
+    }
+
+    fn ask(&mut self, request: &str) -> Outcome<String> {
+        let sent = self.process.0.stdin.as_mut().and_then(|input| writeln!(input, "{request}").ok());
+        let answer = sent.and_then(|()| self.answers.next());
+        interrupt::check()?;
+        answer.ok_or_else(|| format!("the driver failed at `{request}`; benches/peers builds it").into())
+    }
+}
