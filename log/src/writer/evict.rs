@@ -21,3 +21,38 @@ impl LogWriter {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use tidelog_proto::batch::{BatchBuilder, Compression, NewRecord};
+    use tidelog_proto::ids::Offset;
+
+    use super::*;
+    use crate::environment::RealEnvironment;
+    use crate::sample_log::{IDENTITY, commit, entry};
+    use crate::{Log, LogConfig};
+
+    #[test]
+    fn only_a_log_without_readers_leaves_the_page_cache() {
+        const TMPFS_MAGIC: i64 = 0x0102_1994;
+        for expects_reads in [true, false] {
+            let dir = tempfile::tempdir().unwrap();
+            let mut log =
+                Log::open(Arc::new(RealEnvironment::new()), dir.path(), IDENTITY, LogConfig::default()).unwrap();
+            log.reader.expect_reads(expects_reads);
+            let value = vec![7; 512 * 1024];
+            for _ in 0..12 {
+                let records = [NewRecord { value: Some(&value), ..NewRecord::default() }];
+                log.writer.append(&[entry(&log, 0, BatchBuilder::new(Compression::None), &records)]).unwrap();
+                commit(&mut log).unwrap();
+            }
+            let mapping = log.writer.active.file.map(3 * STEP_BYTES).unwrap();
+            let has_no_disk = rustix::fs::statfs(dir.path()).unwrap().f_type == TMPFS_MAGIC;
+            assert_eq!(mapping.is_in_memory(0..2 * STEP_BYTES), expects_reads || has_no_disk);
+            assert!(mapping.is_in_memory(2 * STEP_BYTES..3 * STEP_BYTES));
+            assert_eq!(log.reader.read(Offset::new(0), Offset::new(12), u64::MAX).unwrap().batches.len(), 12);
+        }
+    }
+}
