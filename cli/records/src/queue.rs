@@ -7,13 +7,13 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::{LocalBoxFuture, OptionFuture};
 use tidelog_client::{Job, QueueConsumer};
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::signal::unix::Signal;
 use tokio::time::{Instant, sleep_until};
 
 pub use self::idle::Idle;
 use crate::error::RunError;
 use crate::output::{RecordOutput, closed};
-use crate::runtime::Interrupt;
+use crate::runtime::{Interrupt, hangups};
 
 /// The maximum number of records that are printed before standard output is flushed.
 pub const WRITTEN_TOGETHER: usize = 1_000;
@@ -53,7 +53,7 @@ impl Intake {
         rate: Option<f64>,
     ) -> Result<Self, RunError> {
         let interval = rate.map_or(Duration::ZERO, |rate| Duration::from_secs_f64(rate.recip()));
-        let hangups = heeds_hangups().then(|| signal(SignalKind::hangup())).transpose().map_err(RunError::Runtime)?;
+        let hangups = hangups()?;
         Ok(Self { consumer, interrupt, hangups, left: count, idle, interval, due: Instant::now() })
     }
 
@@ -141,15 +141,6 @@ async fn signalled(interrupt: &mut Interrupt, hangups: Option<&mut Signal>) {
         () = interrupt.asked() => {}
         Some(_) = OptionFuture::from(hangups.map(Signal::recv)) => {}
     }
-}
-
-/// Checks that the process was not started with SIGHUP ignored, as by `nohup`. A handler would undo that. Returns
-/// `false` if the system does not say.
-fn heeds_hangups() -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|line| u128::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
-    // The lowest bit stands for signal 1, which is SIGHUP.
-    ignored.is_some_and(|ignored| ignored & 1 == 0)
 }
 
 /// Writes records, and accepts them once they are written.

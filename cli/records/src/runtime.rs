@@ -132,6 +132,20 @@ pub fn run_in_order(command: Command) -> Result<(), RunError> {
     outcome
 }
 
+/// Starts to handle SIGHUP; `None` if the process ignores it.
+pub(crate) fn hangups() -> Result<Option<Signal>, RunError> {
+    heeds_hangups().then(|| signal(SignalKind::hangup())).transpose().map_err(RunError::Runtime)
+}
+
+/// Checks that the process was not started with SIGHUP ignored, as by `nohup`. A handler would undo that. Returns
+/// `false` if the system does not say.
+fn heeds_hangups() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let ignored = status.lines().find_map(|line| u128::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    // The lowest bit stands for signal 1, which is SIGHUP.
+    ignored.is_some_and(|ignored| ignored & 1 == 0)
+}
+
 /// SIGINT and SIGTERM.
 #[derive(Debug)]
 struct Signals {

@@ -6,7 +6,7 @@ mod dead_letters;
 mod definitions;
 mod tasks;
 mod topics;
-mod workers;
+pub(crate) mod workers;
 
 use serde_json::Value;
 use tidelog_testkit::poll;

@@ -9,11 +9,13 @@ use tidelog_testkit::{Process, poll};
 use crate::broker::Broker;
 use crate::dev_cluster::DevCluster;
 use crate::http::{get, text};
+use crate::queues::workers::with_signals;
 use crate::shell::Shell;
 
 /// Starts a transaction with the id `import`, and waits until `t/0` has its record. The input stays open.
 pub(crate) fn open(shell: &Shell, value: &str) -> Process {
-    let mut command = shell.command("produce t -p 0 --atomic --transactional-id import --transaction-timeout 1h");
+    let plain = shell.command("produce t -p 0 --atomic --transactional-id import --transaction-timeout 1h");
+    let mut command = with_signals(&plain, "--default-signal=HUP");
     let mut producer = Process::spawn(command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()));
     writeln!(producer.0.stdin.as_mut().unwrap(), "{value}").unwrap();
     let is_stored = || shell.done("consume t -o :end --read-uncommitted").contains(value);
@@ -48,6 +50,9 @@ fn an_atomic_input_is_stored_whole_or_not_at_all() {
     let interrupted = open(&broker, "interrupted");
     interrupted.signal(Signal::INT);
     stores_nothing(interrupted, "interrupted");
+    let hung_up = open(&broker, "hung up");
+    hung_up.signal(Signal::HUP);
+    stores_nothing(hung_up, "the terminal was closed");
     broker.refuses("produce t --atomic --transaction-timeout 2h -v x", "transaction_timeout_max_ms");
 
     let fenced = open(&broker, "fenced");

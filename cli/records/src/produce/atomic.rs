@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use super::{Production, Sending, Sink};
 use crate::error::RunError;
 use crate::progress::Progress;
-use crate::runtime::Interrupt;
+use crate::runtime::{Interrupt, hangups};
 
 /// How long the command waits for a signal after the end of a pipe. Ctrl-C also ends the program that
 /// writes into the pipe, and the end of its output may arrive before the signal.
@@ -32,13 +32,20 @@ impl Production<'_> {
         interrupt: &'a mut Interrupt,
     ) -> LocalBoxFuture<'a, Result<(u64, u64), RunError>> {
         Box::pin(async move {
-            let mut sending = self.sending(progress);
-            let stopped = self.send_chunks(Sink::Transaction(&transaction), &mut sending, interrupt).await?;
-            let is_pipe = |file: &PathBuf| file == Path::new("-") || !file.is_file();
-            if stopped.is_none() && self.values.is_empty() && self.files.iter().any(is_pipe) {
-                drop(timeout(SIGNAL_GRACE, interrupt.asked()).await);
-            }
-            let cause = if let Some(stop) = stopped { Some(stop.cause()) } else { objection.await };
+            let (mut sending, mut hangups) = (self.sending(progress), hangups()?);
+            let sent = async {
+                let stopped = self.send_chunks(Sink::Transaction(&transaction), &mut sending, interrupt).await?;
+                let is_pipe = |file: &PathBuf| file == Path::new("-") || !file.is_file();
+                if stopped.is_none() && self.values.is_empty() && self.files.iter().any(is_pipe) {
+                    drop(timeout(SIGNAL_GRACE, interrupt.asked()).await);
+                }
+                Ok::<_, RunError>(if let Some(stop) = stopped { Some(stop.cause()) } else { objection.await })
+            };
+            let cause = tokio::select! {
+                biased;
+                Some(()) = async { hangups.as_mut()?.recv().await } => Some("the terminal was closed".to_owned()),
+                cause = sent => cause?,
+            };
             if let Some(cause) = cause.or_else(|| interrupt.is_asked().then(|| "interrupted".to_owned())) {
                 let waiting = match transaction.abort().await {
                     Err(error) if !error.is_fenced() => format!("; consumers wait for the timeout, because {error}"),

@@ -10,7 +10,7 @@ use tidelog_console::views::health::is_deleted;
 use tokio::time::{Instant, sleep};
 
 use super::targets::{answers, check_members, describe, named_partition, partitions};
-use crate::error::CommandError;
+use crate::error::{ClusterError, CommandError};
 use crate::options::{Options, Outcome};
 use crate::session::{Connection, POLL_INTERVAL};
 use crate::terminal::{Counted, Output, Progress};
@@ -35,6 +35,9 @@ impl TransferLeader {
         describe(&admin, topic, partition).await?;
         let started = Instant::now();
         let leader = admin.transfer_leadership(topic, partition, self.to.map(BrokerId::new)).await?;
+        if let Some(to) = self.to.filter(|to| *to != leader.get()) {
+            return Err(ClusterError::OtherLeader { wanted: BrokerId::new(to), leader }.into());
+        }
         let ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
         options.print_line(
             format_args!("broker {leader} leads {topic}/{partition} after {ms} ms"),

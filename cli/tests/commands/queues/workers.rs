@@ -13,7 +13,13 @@ const SURVIVOR: &str = "echo started; sleep 20; echo survived";
 
 /// Starts a worker that runs each record as a script. `signals` is an option of `env` that sets how it treats signals.
 fn worker(broker: &Broker, signals: &str) -> Process {
-    let (plain, mut command) = (broker.command("queue consume emails -j 2 --exec sh"), Command::new("env"));
+    let mut command = with_signals(&broker.command("queue consume emails -j 2 --exec sh"), signals);
+    Process::spawn(command.stdout(Stdio::piped()).process_group(0))
+}
+
+/// Runs a command through `env`, with an option that sets how it handles signals.
+pub(crate) fn with_signals(plain: &Command, signals: &str) -> Command {
+    let mut command = Command::new("env");
     command.arg(signals).arg(plain.get_program()).args(plain.get_args());
     for (name, value) in plain.get_envs() {
         match value {
@@ -21,7 +27,7 @@ fn worker(broker: &Broker, signals: &str) -> Process {
             None => command.env_remove(name),
         };
     }
-    Process::spawn(command.stdout(Stdio::piped()).process_group(0))
+    command
 }
 
 #[test]
