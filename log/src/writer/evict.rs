@@ -1,4 +1,4 @@
-//! Eviction: a log that nobody reads, such as a follower's, returns its synced pages to the kernel.
+//! Eviction: the writer drops synced pages from the page cache if its log has no readers, as on most followers.
 //!
 //! The page cache then holds what consumers read, and the next writes reuse these pages, which is far cheaper than to
 //! fill fresh ones. Direct I/O would save a little more, but the writing thread would wait for the disk.
