@@ -44,7 +44,7 @@ impl Queue {
 impl TaskLimits {
     pub(super) fn of(queue: &QueueListing) -> Self {
         let ttl = queue.config("ttl_ms").and_then(|ms| ms.parse().ok()).map(Duration::from_millis);
-        let has_priority = queue.config("priority") == Some("true");
+        let has_priority = matches!(queue.config("priority"), Some("true" | "strict"));
         Self { delay_max: Duration::ZERO, ttl, has_priority }
     }
 

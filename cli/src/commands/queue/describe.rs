@@ -98,7 +98,7 @@ fn heading(queue: &Summary, missing: &[u32]) -> Vec<String> {
     if let Some(due_ms) = partitions().filter_map(|partition| partition.next_due_ms).min() {
         lines.push(format!("the next delayed record is due at {}", Timestamp(due_ms)));
     }
-    if let (unread @ 1.., "true") = (sum(|it| it.unread), config(&queue.listing, "priority")) {
+    if let (unread @ 1.., "true" | "strict") = (sum(|it| it.unread), config(&queue.listing, "priority")) {
         lines.push(format!("the priority of {} has no effect yet", Counted(unread, "unread record", "unread records")));
     }
     lines.extend(partitions().filter(|partition| partition.is_full).map(|full| {

@@ -69,7 +69,7 @@ impl Submit {
         if let Some(at) = self.delivery.at.filter(|at| *at < now_ms()) {
             note(format_args!("{} is in the past, so the task is not delayed", LocalTimestamp(at)));
         }
-        if self.delivery.priority.is_some() && config(listing, "priority") != "true" {
+        if self.delivery.priority.is_some() && config(listing, "priority") == "false" {
             note(format_args!("the queue ignores priorities; to use them, run: tidelog queue alter {name} --priority"));
         }
         if self.delivery.message_id.is_some() && config(listing, "dedup_window_ms") == "0" {

@@ -21,6 +21,9 @@ use crate::replicas::Node;
 /// The longest hold that needs no consent of the topic: the default of `retention_hold_ms`.
 pub const UNASKED_MAX: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
+/// The longest hold. A topic whose `queue_hold_max_ms` allows it also consents to `on_disk_low=hold`.
+pub const LONGEST: Duration = Duration::from_secs(3_650 * 24 * 60 * 60);
+
 /// Returns when a queue's hold ends, whatever the queue still needs, if the topic has no limit.
 pub(super) fn unasked_end(hold: Duration) -> Duration {
     hold.max(UNASKED_MAX)
@@ -37,8 +40,8 @@ pub(super) fn within(hold: Duration, limit: Option<Duration>) -> Duration {
     limit.map_or(hold, |limit| hold.min(limit.saturating_sub(limit / 10)))
 }
 
-/// Authorizes a command that raises `retention_hold_ms`. Like a config of the topic, the hold then outlasts the
-/// caller's permissions.
+/// Authorizes a command that raises `retention_hold_ms`, or sets `on_disk_low=hold`. Like a config of the topic, the
+/// hold then outlasts the caller's permissions.
 pub(super) fn authorize(
     node: &Node,
     state: &MetadataState,
@@ -46,6 +49,11 @@ pub(super) fn authorize(
     command: &PutQueue,
     topic: &Topic,
 ) -> Result<(), v1::Error> {
+    let has_held = state.queue(&command.name).is_some_and(|queue| queue.configs.hold_on_low_disk());
+    let will_hold = QueueConfigs::default().altered(&command.configs).is_ok_and(|it| it.hold_on_low_disk());
+    if will_hold && !has_held && limit(node, topic) < Some(LONGEST) {
+        access.topic::<AlterTopicConfigs>(&TopicSelector::Name(topic.name.clone()), None)?;
+    }
     let is_set = command.configs.iter().any(|change| change.key == "retention_hold_ms" && change.value.is_some());
     let before = state.queue(&command.name).map_or(Duration::ZERO, |queue| queue.configs.retention_hold());
     // The metadata rejects invalid configs.

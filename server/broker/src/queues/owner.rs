@@ -57,7 +57,12 @@ pub fn of_schedule(state: &MetadataState, access: &Access, topic: &TopicName) ->
 
 /// Returns why a schedule may not write to its topic, if that is so.
 pub fn schedule_suspension(state: &MetadataState, schedule: &Schedule, topic: &TopicName) -> Option<String> {
-    let owner = schedule.owner.as_ref().filter(|_| state.security().mode == AccessMode::Login)?;
+    barred_from(state, schedule.owner.as_ref(), topic)
+}
+
+/// Returns why the broker may not write to a topic for an owner, if that is so.
+pub fn barred_from(state: &MetadataState, owner: Option<&QueueOwner>, topic: &TopicName) -> Option<String> {
+    let owner = owner.filter(|_| state.security().mode == AccessMode::Login)?;
     Topics { read: None, written: Some(topic.clone()) }.lacking(state.security(), owner)
 }
 

@@ -89,8 +89,10 @@ pub async fn hold(node: &Node, group: &Group, config: &LogConfig, now_ms: i64) -
     let queues = node.queues().of_topic(&metadata, identity.topic_id);
     remove_deleted(group, &queues, metadata.last_queue()).await;
     // Dead letters cannot be written to a full disk. Holding records would then never end, and would block every topic
-    // on the broker.
-    if queues.is_empty() || node.plane.disk_shortage().is_some() {
+    // on the broker. Only a queue with `on_disk_low=hold` prefers that to a loss.
+    let is_full = node.plane.disk_shortage().is_some();
+    let queues: Vec<_> = queues.iter().filter(|queue| !is_full || queue.configs.hold_on_low_disk()).cloned().collect();
+    if queues.is_empty() {
         return Hold::default();
     }
     let held = timeout(ANSWERED_WITHIN, ask_queues(node, group, &queues, config, now_ms)).await;
@@ -216,7 +218,8 @@ impl Run {
         if !held_for.is_zero() {
             hold.offset = lower(hold.offset, Some(needs.unsettled));
             hold.index = lower(hold.index, needs.failure.map(|index| self.first_entry_within(index, held_for)));
-            demands.evict_below = if self.is_disk_low { wanted } else { wanted.min(self.start_after(held_for)) };
+            let evicts_all = self.is_disk_low && !policy.holds_on_low_disk;
+            demands.evict_below = if evicts_all { wanted } else { wanted.min(self.start_after(held_for)) };
             is_holding_long = needs.unsettled < wanted.min(self.start_after(held_for / 2));
         }
         let limited = self.limited(hold, self.hold_max.unwrap_or_else(|| holds::unasked_end(policy.retention_hold)));

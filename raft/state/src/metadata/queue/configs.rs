@@ -67,7 +67,7 @@ const fn word(words: &'static [&'static str]) -> QueueConfigKind {
 
 /// All queue configs, ordered by key.
 #[rustfmt::skip]
-pub const QUEUE_CONFIGS: [QueueConfigKey; 20] = [
+pub const QUEUE_CONFIGS: [QueueConfigKey; 21] = [
     key("attempts_max", limit(1, 1_000), "5",
         "Number of failed attempts after which a record becomes a dead letter. An attempt fails when the member asks \
          for a retry, the lock expires, or the member is lost, unless another record may have been the cause. After \
@@ -90,6 +90,9 @@ pub const QUEUE_CONFIGS: [QueueConfigKey; 20] = [
         "How long a member can process a record without renewing its lock."),
     key("on_dead_letter", word(&["continue", "block"]), "continue",
         "With order by key: whether a dead letter blocks its key until it is redriven or dropped."),
+    key("on_disk_low", word(&["evict", "hold"]), "evict",
+        "What happens to unsettled records beyond the topic's retention when the disk is nearly full: they become \
+         dead letters, or they stay while producers wait for space. Needs cluster version 3."),
     key("on_expiry", word(&["dead_letter", "drop"]), "dead_letter",
         "What happens to an expired record."),
     key("on_overflow", word(&["drop_oldest", "refuse"]), "drop_oldest",
@@ -100,8 +103,9 @@ pub const QUEUE_CONFIGS: [QueueConfigKey; 20] = [
     key("paused", word(&["false", "true", "restoring"]), "false",
         "Stops deliveries. Members can still settle their records. With `restoring`, which `tidelog restore` sets for \
          a moment, the queue also stops reading its topic."),
-    key("priority", word(&["false", "true"]), "false",
-        "Delivers records with a higher priority first."),
+    key("priority", word(&["false", "true", "strict"]), "false",
+        "Delivers records with a higher priority first. With `true`, every 8th delivery takes the oldest record \
+         instead. `strict` needs cluster version 3."),
     key("rate", QueueConfigKind::Rate, "none",
         "Maximum deliveries per second. Each broker gets a fixed share for each partition that it leads, so a \
          backlog in some partitions gets only their share. After a pause, each broker delivers one record at once."),
@@ -145,6 +149,8 @@ pub struct QueuePolicy {
     pub is_paused: bool,
     pub is_restoring: bool,
     pub has_priority: bool,
+    pub has_strict_priority: bool,
+    pub holds_on_low_disk: bool,
     pub rate: Option<f64>,
     pub reconnect_timeout: Duration,
     pub result_retention: Duration,
@@ -207,7 +213,18 @@ impl QueueConfigs {
 
     /// Checks whether brokers of cluster version 2 would reject these configs.
     pub(in crate::metadata) fn need_third_version(&self) -> bool {
-        self.iter().any(|config| matches!(config, ("length_max" | "on_overflow", _) | ("paused", "restoring")))
+        self.iter().any(|config| {
+            matches!(
+                config,
+                ("length_max" | "on_disk_low" | "on_overflow", _) | ("paused", "restoring") | ("priority", "strict")
+            )
+        })
+    }
+
+    /// Checks whether `on_disk_low` is `hold`.
+    #[must_use]
+    pub fn hold_on_low_disk(&self) -> bool {
+        self.iter().any(|config| config == ("on_disk_low", "hold"))
     }
 
     /// Returns the effective `retention_hold_ms`.
@@ -242,7 +259,9 @@ impl QueueConfigs {
             orders_by_key: text("order") == "key",
             is_paused: text("paused") != "false",
             is_restoring: text("paused") == "restoring",
-            has_priority: text("priority") == "true",
+            has_priority: text("priority") != "false",
+            has_strict_priority: text("priority") == "strict",
+            holds_on_low_disk: self.hold_on_low_disk(),
             rate: text("rate").parse().ok(),
             reconnect_timeout: time("reconnect_timeout_ms"),
             result_retention: time("result_retention_ms"),

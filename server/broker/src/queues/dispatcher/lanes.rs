@@ -43,8 +43,9 @@ impl Lanes {
         self.next_lane().into_iter().flatten().map(|(_, offset)| *offset)
     }
 
-    pub(super) fn count_delivery(&mut self) {
-        self.deliveries += 1;
+    /// Counts towards the turn of the oldest record, which never comes if priorities are strict.
+    pub(super) fn count_delivery(&mut self, is_strict: bool) {
+        self.deliveries = if is_strict { 0 } else { self.deliveries + 1 };
     }
 
     fn next_lane(&self) -> Option<&Lane> {

@@ -60,7 +60,7 @@ impl Dispatcher {
         let offset = self.next_deliverable(now).filter(|_| !self.is_paused(now))?;
         let (content, record) = (self.loaded.take(offset)?, self.records.get_mut(&offset)?);
         self.available.remove(offset, record);
-        self.available.count_delivery();
+        self.available.count_delivery(self.policy.has_strict_priority);
         self.last_lock += 1;
         let earlier_lock = std::mem::replace(&mut record.state.lock_id, self.last_lock);
         if earlier_lock != 0 && self.superseded.insert(earlier_lock) && self.superseded.len() > SUPERSEDED_MAX {
