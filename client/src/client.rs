@@ -25,7 +25,7 @@ use crate::{
 /// the last of them is dropped.
 #[derive(Clone, Debug)]
 pub struct Client {
-    cluster: Arc<Cluster>,
+    pub(crate) cluster: Arc<Cluster>,
 }
 
 /// Configures and connects a [`Client`].
@@ -36,7 +36,7 @@ pub struct ClientBuilder {
     connection: ConnectionSettings,
     metadata: MetadataSettings,
     retries_max: u32,
-    connector: Connector,
+    pub(crate) connector: Connector,
     #[cfg(feature = "tls")]
     tls: Option<crate::Tls>,
 }

@@ -47,6 +47,8 @@ mod client;
 mod cluster;
 mod connection;
 mod consumer;
+#[doc(hidden)]
+pub mod embedded;
 mod error;
 mod events;
 #[cfg(feature = "encryption")]

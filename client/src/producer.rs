@@ -173,6 +173,12 @@ impl Producer {
         taken
     }
 
+    /// Accepts a record if its topic is known and the buffer has room.
+    pub(crate) fn try_send(&self, topic: &str, record: &RecordRef<'_>) -> Option<Result<Delivery, SendError>> {
+        let (topic, room) = self.try_reserve(topic, record.buffered_bytes())?;
+        Some(self.take(&topic, record, None, room))
+    }
+
     fn take(
         &self,
         topic: &Topic,

@@ -3,6 +3,7 @@
 //!
 //! - `builder`, `binding`, `definition`, `owner`, `description`: create, route, change and describe queues
 //! - `consumer`, `job`, `worker`: receive and settle records; `member` is their background task
+//! - `proxy`: the member that a broker runs for a consumer of another protocol
 //! - `task`: submits records and waits for their results; `deadlines` rejects those that could never be delivered
 //! - `records`: lists and changes records without acquiring their locks, including dead letters
 //! - `schedule`: submits tasks at fixed times; `saved`: the delivery state, for backups
@@ -17,6 +18,7 @@ mod error;
 mod job;
 mod member;
 mod owner;
+pub(crate) mod proxy;
 mod records;
 mod saved;
 mod schedule;

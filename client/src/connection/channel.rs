@@ -31,10 +31,23 @@ const UNAUTHENTICATED: &str = "16";
 /// A connection to a broker. It opens on first use, and reopens after a failure. Clones share the connection.
 #[derive(Clone, Debug)]
 pub(crate) struct Channel {
-    transport: tonic::transport::Channel,
+    transport: Transport,
     credentials: Credentials,
     /// Each clone and each call in flight holds a reference, so the count shows whether the connection is in use.
     users: Arc<()>,
+}
+
+/// What carries the calls of a channel.
+#[derive(Clone, Debug)]
+pub(crate) enum Transport {
+    Http2(tonic::transport::Channel),
+    Embedded(Arc<dyn Link>),
+}
+
+/// Carries the calls of a broker's own client to one broker, and authenticates them.
+pub trait Link: std::fmt::Debug + Send + Sync {
+    /// Makes a call.
+    fn call(self: Arc<Self>, request: Request<Body>) -> BoxFuture<'static, Result<Response<Body>, StdError>>;
 }
 
 /// The body of a response. The connection counts as in use until the body is dropped.
@@ -44,7 +57,7 @@ struct Counted {
 }
 
 impl Channel {
-    pub(crate) fn new(transport: tonic::transport::Channel, credentials: Credentials) -> Self {
+    pub(crate) fn new(transport: Transport, credentials: Credentials) -> Self {
         Self { transport, credentials, users: Arc::default() }
     }
 
@@ -73,6 +86,13 @@ impl Service<Request<Body>> for Channel {
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let Self { transport, credentials, users } = self.clone();
+        let transport = match transport {
+            Transport::Http2(transport) => transport,
+            Transport::Embedded(link) => {
+                let counted = |body| Body::new(Counted { body, _user: users });
+                return async { Ok(link.call(request).await?.map(counted)) }.boxed();
+            }
+        };
         async move {
             let token = credentials.for_call(&transport).await?;
             let token_bytes = token.as_ref().map_or(0, |token| token.expose().len());

@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::transport::{Endpoint, Uri};
 use tower::service_fn;
 
-use crate::connection::channel::Channel;
+use crate::connection::channel::{Channel, Link, Transport};
 use crate::security::credentials::Credentials;
 
 trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -21,10 +21,14 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
 /// Opens a connection to `host:port`.
 type Open = Arc<dyn Fn(String) -> BoxFuture<'static, io::Result<Box<dyn ByteStream>>> + Send + Sync>;
 
+/// Returns the link of a broker's own client to an endpoint.
+pub type Links = Arc<dyn Fn(&Endpoint) -> Arc<dyn Link> + Send + Sync>;
+
 /// Creates channels that connect on first use. The default uses plain TCP, and sends no credentials.
 #[derive(Clone, Default)]
 pub(crate) struct Connector {
     open: Option<Open>,
+    pub(crate) links: Option<Links>,
     pub(crate) credentials: Credentials,
 }
 
@@ -57,13 +61,16 @@ impl Connector {
     }
 
     pub(crate) fn channel(&self, endpoint: &Endpoint) -> Channel {
+        if let Some(links) = &self.links {
+            return Channel::new(Transport::Embedded(links(endpoint)), Credentials::default());
+        }
         let transport = match self.open.clone() {
             None => endpoint.connect_lazy(),
             Some(open) => endpoint.connect_with_connector_lazy(service_fn(move |uri: Uri| {
                 open(uri.authority().map(ToString::to_string).unwrap_or_default()).map_ok(TokioIo::new)
             })),
         };
-        Channel::new(transport, self.credentials.clone())
+        Channel::new(Transport::Http2(transport), self.credentials.clone())
     }
 }
 

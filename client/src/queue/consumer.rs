@@ -29,7 +29,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub struct QueueConsumerBuilder {
     queue: Queue,
-    settings: MemberSettings,
+    pub(super) settings: MemberSettings,
 }
 
 /// A member of a queue. Receives records as [`Job`]s.
@@ -44,9 +44,9 @@ pub struct QueueConsumer {
     prefetch: usize,
     /// Receives jobs from the background task. The channel can be unbounded, because the prefetch already limits how
     /// many jobs are in the channel and in `received` together.
-    deliveries: mpsc::UnboundedReceiver<Result<Vec<Job>, QueueError>>,
-    received: VecDeque<Job>,
-    commands: mpsc::UnboundedSender<Command>,
+    pub(super) deliveries: mpsc::UnboundedReceiver<Result<Vec<Job>, QueueError>>,
+    pub(super) received: VecDeque<Job>,
+    pub(super) commands: mpsc::UnboundedSender<Command>,
     /// The background task, which returns the result of closing.
     task: JoinHandle<Result<(), QueueError>>,
 }
@@ -56,8 +56,14 @@ impl Queue {
     #[must_use]
     pub fn consumer(&self) -> QueueConsumerBuilder {
         let member_id = format!("{:032x}", fastrand::u128(..));
-        let settings =
-            MemberSettings { member_id, client_id: String::new(), prefetch: 32, bytes_max: 0, auto_renew: true };
+        let settings = MemberSettings {
+            member_id,
+            client_id: String::new(),
+            prefetch: 32,
+            bytes_max: 0,
+            auto_renew: true,
+            requested: None,
+        };
         QueueConsumerBuilder { queue: self.clone(), settings }
     }
 }

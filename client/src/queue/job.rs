@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use context::JobContext;
 use outcome::{ACCEPT, Failure, RELEASE, RENEW};
+use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::settlement::Outcome;
 use tokio::sync::{mpsc, oneshot};
 
@@ -26,11 +27,17 @@ pub struct Job {
     context: JobContext,
     /// The channel to the consumer's background task; `None` once the job is settled.
     commands: Option<mpsc::UnboundedSender<Command>>,
+    /// The record of a proxy member, which keeps none in the context.
+    pub(super) content: Option<Box<v1::Record>>,
 }
 
 impl Job {
-    pub(super) const fn new(context: JobContext, commands: mpsc::UnboundedSender<Command>) -> Self {
-        Self { context, commands: Some(commands) }
+    pub(super) const fn new(
+        context: JobContext,
+        content: Option<Box<v1::Record>>,
+        commands: mpsc::UnboundedSender<Command>,
+    ) -> Self {
+        Self { context, commands: Some(commands), content }
     }
 
     /// Accepts the record as processed, so that it is not delivered again. Accepting succeeds even after the lock has

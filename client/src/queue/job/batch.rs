@@ -84,10 +84,18 @@ impl JobBatch {
         if self.jobs.is_empty() {
             return Ok(());
         }
+        self.send_for_answer(&outcome, transaction.as_ref()).await.unwrap_or(Err(SettleError::Closed))
+    }
+
+    pub(crate) fn send_for_answer(
+        self,
+        outcome: &Outcome,
+        transaction: Option<&Arc<v1::TransactionRef>>,
+    ) -> oneshot::Receiver<Result<(), SettleError>> {
         let (reply, settled) = oneshot::channel();
         let reply = BatchReply::new(self.jobs.len(), reply);
-        self.send(&outcome, transaction.as_ref(), move || Reply::Batch(Arc::clone(&reply)));
-        settled.await.unwrap_or(Err(SettleError::Closed))
+        self.send(outcome, transaction, move || Reply::Batch(Arc::clone(&reply)));
+        settled
     }
 
     fn send(self, outcome: &Outcome, transaction: Option<&Arc<v1::TransactionRef>>, reply: impl Fn() -> Reply) {

@@ -16,6 +16,10 @@ type Sender = oneshot::Sender<Result<(), SettleError>>;
 pub(crate) enum Command {
     Settle(Settlement),
     SettleAll(Vec<Settlement>),
+    /// Asks for further records for a proxy member.
+    Request(usize),
+    /// Cancels the requests of a proxy member, and answers once the brokers have given back their credit.
+    Withdraw(oneshot::Sender<()>),
     /// Stops new deliveries by taking back the flow control credit from all brokers.
     Stop,
     /// Leaves the queue once the brokers have answered all settlements.

@@ -13,7 +13,7 @@ use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::consume_request::Step;
 use tidelog_proto::ids::{BrokerId, LeaderEpoch, PartitionId, TopicId};
 use tidelog_proto::sorted_map::{SortedMap, SortedSet};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::command::Command;
@@ -52,6 +52,8 @@ pub(crate) struct MemberSettings {
     /// The total size of unsettled records at which a broker pauses delivery; 0 selects the broker's default.
     pub(crate) bytes_max: u32,
     pub(crate) auto_renew: bool,
+    /// Set for a proxy member: the number of records that it still waits for. It replaces the prefetch.
+    pub(crate) requested: Option<usize>,
 }
 
 /// The timers of a member. None of them runs while the member is idle and the cluster is healthy.
@@ -86,6 +88,8 @@ pub(crate) struct MemberTask {
     timers: SortedMap<Timer, Instant>,
     /// For each timer, the number of consecutive retries and the time of the last retry.
     retries: SortedMap<Timer, (u32, Instant)>,
+    /// Set while a proxy member waits for the brokers to give back their credit.
+    withdrawal: Option<oneshot::Sender<()>>,
     is_stopped: bool,
     is_closing: bool,
 }
@@ -112,6 +116,7 @@ impl MemberTask {
             paused: HashSet::new(),
             timers: SortedMap::new(),
             retries: SortedMap::new(),
+            withdrawal: None,
             is_stopped: false,
             is_closing: false,
         }
@@ -177,6 +182,8 @@ impl MemberTask {
         match command {
             Some(Command::Settle(settlement)) => self.held.settle(settlement),
             Some(Command::SettleAll(all)) => all.into_iter().for_each(|settlement| self.held.settle(settlement)),
+            Some(Command::Request(records)) => *self.settings.requested.get_or_insert(0) += records,
+            Some(Command::Withdraw(reply)) => (self.settings.requested, self.withdrawal) = (Some(0), Some(reply)),
             Some(Command::Stop) => {
                 self.is_stopped = true;
                 self.held.count_refusals();
@@ -203,7 +210,9 @@ impl MemberTask {
     /// Sends the pending settlements, and then grants the brokers credit for the part of the prefetch that is now free.
     fn send(&mut self) {
         let Self { streams, credits, held, routes, leaders, paused, .. } = self;
-        if self.is_stopped {
+        // Dropping the sender answers.
+        self.withdrawal.take_if(|_| !streams.brokers().into_iter().any(|broker| credits.has_unused(broker)));
+        if self.is_stopped || self.settings.requested == Some(0) {
             // Take back the credit before the code below releases records. Otherwise the brokers could redeliver the
             // released records to this same consumer.
             credits.withdraw(|broker, step| streams.send(broker, step));
@@ -214,7 +223,8 @@ impl MemberTask {
         };
         held.flush(route, |broker, message| streams.send(broker, Step::Settle(message)));
         if !self.is_stopped {
-            let slots = self.settings.prefetch.saturating_sub(held.used_slots()) as u64;
+            let free = self.settings.prefetch.saturating_sub(held.used_slots());
+            let slots = self.settings.requested.unwrap_or(free) as u64;
             credits.grant(slots, |broker| leaders.contains(&broker), |broker, step| streams.send(broker, step));
         }
     }
@@ -264,7 +274,7 @@ impl MemberTask {
     }
 
     fn open_stream(&mut self, broker: BrokerId, address: Arc<str>) {
-        let MemberSettings { member_id, client_id, prefetch, bytes_max, auto_renew } = self.settings.clone();
+        let MemberSettings { member_id, client_id, prefetch, bytes_max, auto_renew, .. } = self.settings.clone();
         // Renewals say which records are started. With a prefetch of 1, no record waits behind another.
         let reports_starts = auto_renew && prefetch > 1;
         let (queue, acquired) = (self.queue.name().to_owned(), self.held.acquired());
@@ -320,8 +330,10 @@ impl MemberTask {
     fn take_message(&mut self, broker: BrokerId, message: v1::ConsumeResponse) {
         self.credits.receive(broker, &message);
         let mut jobs = self.take_records(broker, message.records);
-        // Without renewals, the lock of a waiting suspect would expire.
-        if self.settings.auto_renew {
+        if let Some(requested) = &mut self.settings.requested {
+            *requested = requested.saturating_sub(jobs.len());
+        } else if self.settings.auto_renew {
+            // Without renewals, the lock of a waiting suspect would expire.
             self.suspects.hold_back(&mut jobs);
         }
         for (records, why) in [(message.revoked, Interruption::Revoked), (message.cancelled, Interruption::Cancelled)] {
@@ -363,16 +375,19 @@ impl MemberTask {
             self.renew_within(Duration::from_millis(lock_ms.into()));
         }
         let (mut jobs, mut is_misrouted) = (Vec::with_capacity(records.len()), false);
-        for record in records {
+        for mut record in records {
             // The record did not come from the cached leader, so either that broker is a former leader or the cache is
             // stale. Renew the lock, so that the current leader knows of it in both cases.
             if self.leader(record.partition) != Some(broker) {
                 self.held.renew(record.partition);
                 is_misrouted = true;
             }
+            let content = record.record.as_mut().filter(|_| self.settings.requested.is_some()).map(|content| {
+                Box::new(std::mem::replace(content, v1::Record { offset: content.offset, ..v1::Record::default() }))
+            });
             let context = JobContext::new(&self.queue.topic, record);
             if self.held.deliver(broker, &context) {
-                jobs.push(Job::new(context, commands.clone()));
+                jobs.push(Job::new(context, content, commands.clone()));
             }
         }
         if is_misrouted {
