@@ -21,9 +21,12 @@ pub use settings::{AccessMode, Quota};
 /// The internal topic that holds the audit log.
 pub const AUDIT_TOPIC: &str = "__audit";
 
+/// The internal topic with the exchanges, queues, bindings and consumers of AMQP clients.
+pub const AMQP_TOPIC: &str = "__amqp";
+
 /// The names of all internal topics, present and planned. Other names with a leading `__` belong to users.
 pub const RESERVED_TOPICS: [&str; 5] =
-    [crate::group::COORDINATOR_TOPIC, AUDIT_TOPIC, "__amqp", "__amqp_inbox", "__presence"];
+    [crate::group::COORDINATOR_TOPIC, AUDIT_TOPIC, AMQP_TOPIC, "__amqp_inbox", "__presence"];
 
 /// Where Linux distributions and macOS keep the certificates of the authorities that they trust, as PEM.
 pub const SYSTEM_CA_FILES: [&str; 4] = [

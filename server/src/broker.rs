@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use tidelog_amqp::AmqpServer;
 use tidelog_broker::cluster::extra_listeners;
 use tidelog_broker::config::{BrokerConfig, ConfigError, Settings};
 use tidelog_broker::data_plane::DataPlane;
@@ -52,6 +53,7 @@ use crate::transport::{grpc, visitors};
 pub struct Broker {
     process: Process,
     kafka: KafkaServer,
+    amqp: AmqpServer,
     node: Arc<Node>,
     address: SocketAddr,
     http_address: SocketAddr,
@@ -99,10 +101,13 @@ impl Broker {
                 drop(plane.spans.set(spans));
                 exporter
             });
-            let node = Node::open(environment.clone(), connector, plane.clone(), advertised, settings.described());
+            let node =
+                Node::open(environment.clone(), connector.clone(), plane.clone(), advertised, settings.described());
             let node = node.await.map_err(BrokerError::Start)?;
             disk_space::check(&environment, &plane).await;
-            let (routes, health) = grpc::with_tools(port::routes(&node, queues::service(Arc::clone(&node))));
+            let routes = port::routes(&node, queues::service(Arc::clone(&node)));
+            let (amqp, routes) = AmqpServer::start(&node, connector, routes);
+            let (routes, health) = grpc::with_tools(routes);
             let routes = routes.add_service(AdminService::new(Arc::clone(&node)).into_server());
             let routes = routes.add_service(SecurityService::server(Arc::clone(&node)));
             let routes = routes.add_service(TrustService::server(Arc::clone(&node)));
@@ -117,7 +122,7 @@ impl Broker {
             let kafka = KafkaServer::start(&node, &FOR_KAFKA);
             ports.grpc = extra_ports::joined(&node, ports.grpc, std::mem::take(&mut ports.extra), &extra);
             let process = Process::start(ports, (routes, health), plane, environment);
-            let broker = Self { process, kafka, node, address, http_address, exporter, dialer };
+            let broker = Self { process, kafka, amqp, node, address, http_address, exporter, dialer };
             if let Err(error) = broker.node.join_or_found(first_admin).await {
                 // Ignore a failure of the shutdown, and report why the start failed.
                 drop(broker.stop().await);
@@ -200,6 +205,7 @@ impl Broker {
     /// A partition or a port failed to close. Acknowledged records are on disk nevertheless.
     pub fn stop(self) -> BoxFuture<'static, Result<(), BrokerError>> {
         async move {
+            self.amqp.stop().await;
             self.node.transfer_leadership(2).await;
             self.kafka.wait_for_new_members().await;
             self.node.peers().end_streams();

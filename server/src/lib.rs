@@ -46,6 +46,9 @@ mod trace_exporter;
 pub mod transport;
 mod web_client;
 
+#[doc(hidden)]
+pub use tidelog_amqp::listing as amqp_listing;
+
 pub use broker::local_link::LocalLink;
 pub use released::*;
 pub use tidelog_broker::connections::ByteStream;

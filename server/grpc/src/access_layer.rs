@@ -18,7 +18,7 @@ use tidelog_broker::access::audit::Kind;
 use tidelog_broker::access::changes::Outcome;
 use tidelog_broker::access::gate::{Gate, Requirement, throttled};
 use tidelog_broker::access::identity::Identity;
-use tidelog_broker::access::permit::{Access, Denied};
+use tidelog_broker::access::permit::{Access, Denied, OWN_CLIENT};
 use tidelog_broker::access::quota::{Rate, take};
 use tidelog_broker::config::TlsMode;
 use tidelog_broker::connections::Caller;
@@ -40,6 +40,10 @@ use crate::status::status;
 /// Stands for a path without a row. The router answers it with UNIMPLEMENTED.
 const UNKNOWN: Call =
     Call { service: "", method: "(unknown)", callers: Callers::Users, usage: Usage::Request, needs: "" };
+
+/// Stands for each call of another broker's own client. Such a call never has the rights of a user.
+const OF_BROKER: Call =
+    Call { service: "", method: OWN_CLIENT, callers: Callers::Brokers, usage: Usage::Stream, needs: "" };
 
 /// Adds [`Guarded`] to a service.
 #[derive(Clone, Debug)]
@@ -85,6 +89,7 @@ where
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let (gate, call) = (Arc::clone(&self.gate), calls::find(request.uri().path()).unwrap_or(&UNKNOWN));
+        let call = if request.headers().contains_key(OWN_CLIENT) { &OF_BROKER } else { call };
         let access = match admit(&gate, call, &mut request) {
             Ok(access) => access,
             Err(error) => return ready(Ok(status(error).into_http())).boxed(),

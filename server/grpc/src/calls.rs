@@ -153,6 +153,9 @@ calls! {
         ApplyOutcome: Brokers, Essential, "the cluster secret";
         CheckTransaction: Brokers, Essential, "the cluster secret";
     }
+    "tidelog.peer.v1.Amqp" {
+        Relay: Brokers, Essential, "the cluster secret";
+    }
     "tidelog.peer.v1.Trust" {
         Challenge: Everyone, Essential, "nothing";
         Prove: Everyone, Essential, "the cluster secret";

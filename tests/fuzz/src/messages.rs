@@ -47,7 +47,7 @@ pub const CHECKS: &[fn(Bytes)] = checks! {
         AbortTransactionResponse DeleteTransactionalIdRequest ListOpenTransactionsRequest ListOpenTransactionsResponse
         EndOrphanedTransactionRequest SendOffsetsResponse DeleteTransactionalIdResponse EndOrphanedTransactionResponse;
     peer: JoinTransactionRequest JoinTransactionResponse ApplyOutcomeRequest ApplyOutcomeResponse
-        CheckTransactionRequest CheckTransactionResponse;
+        CheckTransactionRequest CheckTransactionResponse RelayRequest RelayResponse;
 };
 
 /// Checks that a decoded message stays the same when it is encoded and decoded again.

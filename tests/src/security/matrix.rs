@@ -24,8 +24,17 @@ const ANONYMOUS: &str = "(anonymous)";
 const OPEN: [&str; 7] = ["Login", "Describe", "Challenge", "Prove", "Redeem", "Check", "Watch"];
 
 /// The calls that only brokers may make.
-const INTERNAL: [&str; 8] =
-    ["Link", "InstallState", "ReadLog", "Propose", "Confirm", "JoinTransaction", "ApplyOutcome", "CheckTransaction"];
+const INTERNAL: [&str; 9] = [
+    "Relay",
+    "Link",
+    "InstallState",
+    "ReadLog",
+    "Propose",
+    "Confirm",
+    "JoinTransaction",
+    "ApplyOutcome",
+    "CheckTransaction",
+];
 
 /// A broker with a topic, a group, a queue, an open transaction, a user and a role.
 struct Matrix {

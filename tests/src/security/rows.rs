@@ -267,6 +267,7 @@ fn others() -> Vec<Row> {
         empty("Participation/JoinTransaction", "transactional_id"),
         empty("Participation/ApplyOutcome", "transactional_id"),
         empty("Participation/CheckTransaction", "transactional_id"),
+        empty("Amqp/Relay", "request_id"),
         empty("Trust/Prove", "secret"),
         empty("Trust/Redeem", "token"),
     ];

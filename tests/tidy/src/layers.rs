@@ -4,7 +4,7 @@ use crate::tree::Manifest;
 
 /// Each crate's folder, its package name, and the crates of ours (without the prefix `tidelog-`) and `CONFINED`
 /// libraries that it may use.
-const LAYERS: [(&str, &str, &str); 23] = [
+const LAYERS: [(&str, &str, &str); 24] = [
     ("proto", "tidelog-proto", "tonic prost"),
     ("proto/generator", "tidelog-proto-generator", "prost"),
     ("log", "tidelog-log", "proto"),
@@ -15,8 +15,9 @@ const LAYERS: [(&str, &str, &str); 23] = [
     ("raft/chrono-tz", "chrono-tz", ""),
     ("server/broker", "tidelog-broker", "proto log state raft tokio prost"),
     ("server/kafka", "tidelog-kafka", "proto log state raft broker tokio prost"),
+    ("server/amqp", "tidelog-amqp", "proto log state raft broker client tokio tonic prost"),
     ("server/grpc", "tidelog-grpc", "proto log state raft broker tokio tonic hyper prost"),
-    ("server", "tidelog-server", "proto log state raft broker grpc kafka tokio tonic hyper prost"),
+    ("server", "tidelog-server", "proto log state raft broker grpc kafka amqp tokio tonic hyper prost"),
     ("client", "tidelog-client", "proto tokio tonic hyper prost"),
     ("cli/records", "tidelog-records", "proto client tokio"),
     ("cli/console", "tidelog-console", "proto client server records tokio"),
@@ -33,7 +34,7 @@ const LAYERS: [(&str, &str, &str); 23] = [
 ];
 
 const EVERYTHING: &str =
-    "proto log state raft broker grpc kafka server client checker prove testkit tokio tonic hyper prost";
+    "proto log state raft broker grpc kafka amqp server client checker prove testkit tokio tonic hyper prost";
 
 /// The folder of the crate that all tests may use. It also names indirect dependencies, to enable their features.
 const TESTKIT: &str = "tests/testkit";

@@ -31,6 +31,9 @@ use crate::reply_error::CallError;
 /// The longest sleep until credentials expire. The wall clock may be set meanwhile.
 const EXPIRY_CHECK: Duration = Duration::from_secs(600);
 
+/// The header that marks the calls of a broker's own client, and the name of these calls.
+pub const OWN_CLIENT: &str = "tidelog-own-client";
+
 /// The caller of a request. It decides by the current rules whenever a handler asks for a permit.
 #[derive(Clone)]
 pub struct Access {
@@ -128,6 +131,11 @@ impl Access {
             let result = beginning(result);
             changes.iter().for_each(|change| change.record(outcome, &result));
         }
+    }
+
+    /// Checks whether the caller claims to be a broker, in a cluster that asks for no proof of that.
+    pub(crate) fn is_of_unproven_broker(&self) -> bool {
+        self.caller.call == OWN_CLIENT
     }
 
     pub fn identity(&self) -> &Identity {

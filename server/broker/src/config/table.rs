@@ -106,6 +106,8 @@ broker_configs! {
         "Address of the HTTP port, which serves the console, metrics and health checks.";
     Kafka kafka: bool = "kafka", (Kind::Flag, None), Some("true"),
         "Also serve Kafka clients, on the port of gRPC.";
+    Amqp amqp: bool = "amqp", (Kind::Flag, None), Some("true"),
+        "Also serve AMQP 0-9-1 clients, on the port of gRPC.";
     AdminPasswordFile admin_password_file: Option<PathBuf> = "admin_password_file", (Kind::File, None), None,
         "File with the password of the user admin. A broker that creates a cluster then requires logins from the \
          start. Other brokers ignore it.";

@@ -14,7 +14,7 @@ use tidelog_proto::api::{Acks, TopicSelector, TraceContext, v1};
 use tidelog_proto::batch::TimestampType;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::PartitionId;
-use tidelog_proto::security::AUDIT_TOPIC;
+use tidelog_proto::security::{AMQP_TOPIC, AUDIT_TOPIC};
 use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::{AppendedBatch, BatchObserver, Pending, ProduceError};
 use tokio::time::{Instant, timeout_at};
@@ -260,9 +260,13 @@ impl ProduceSession {
         }
         let found = topic.and_then(|topic| Ok((topic, topology.partition(selector, partition)?)));
         let (topic, hosted) = found.map_err(|error| reply_error::lookup_error(topology, &error))?;
-        // Brokers send their records of the audit log to its leader.
-        let is_audit = || *self.access.identity() == Identity::Broker && topic.name.as_str() == AUDIT_TOPIC;
-        Ok((topic.is_internal && !is_audit(), Arc::clone(hosted)))
+        // Brokers send their own records to the leader. Without a cluster secret, they call without an identity.
+        let is_of_broker = || match topic.name.as_str() {
+            AUDIT_TOPIC => *self.access.identity() == Identity::Broker,
+            AMQP_TOPIC => *self.access.identity() == Identity::Broker || self.access.is_of_unproven_broker(),
+            _ => false,
+        };
+        Ok((topic.is_internal && !is_of_broker(), Arc::clone(hosted)))
     }
 
     /// Rejects a batch that is not authorized, or whose partition is not on this broker. If the stream has

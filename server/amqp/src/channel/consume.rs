@@ -1,0 +1,311 @@
+//! `basic.consume`, `basic.cancel`, `basic.qos` and `basic.get`, and the deliveries.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use tidelog_broker::access::Access;
+use tidelog_broker::access::permission::{ReadGroup, ReadTopic};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::Channel;
+use super::settle::Verdict;
+use super::source::{Consumer, Delivery, Feed, Role, Source, Unacked, no_wait};
+use crate::metrics::Counted;
+use crate::session::outbox::DELIVERIES_BYTES;
+use crate::session::rights::{on_queue, on_topic};
+use crate::topology::entry::{Declared, Entry, Id, Kind, key_of, new_id};
+use crate::topology::names::REPLY_TO;
+use crate::wire::fault::{Result, ensure, fault};
+use crate::wire::field::Short;
+use crate::wire::method::Method;
+use crate::wire::table::Table;
+
+/// The consumers of a connection.
+const CONSUMERS_MAX: i64 = 4096;
+
+/// What a prefetch of 0 stands for: the default of `unsettled_max`.
+const UNLIMITED: usize = 50_000;
+
+/// The queues for which a channel stays a member between two calls of `basic.get`.
+const GETTERS_MAX: usize = 16;
+
+/// A member of a queue holds at most 32 MiB. With this much, `basic.get` continues with a new one.
+const GETTER_BYTES_MAX: usize = 8 * 1024 * 1024;
+
+/// How long `basic.get` waits for a message that the queue counts as ready, and a cancel for those on their way.
+const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How often `basic.get` looks meanwhile whether the message has gone to another consumer, or has expired.
+const RECOUNT_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The arguments of `basic.consume`.
+pub(super) struct Subscription {
+    pub(super) queue: String,
+    pub(super) tag: String,
+    pub(super) no_ack: bool,
+    pub(super) exclusive: bool,
+    pub(super) arguments: Table,
+}
+
+impl Channel {
+    /// Adds a consumer, and returns its tag.
+    pub(super) async fn consume(&mut self, access: &Access, wanted: Subscription) -> Result<String> {
+        let Subscription { queue, tag, no_ack, exclusive, arguments } = wanted;
+        let tag = if tag.is_empty() { format!("amq.ctag-{}", key_of(new_id())) } else { tag };
+        ensure!(self.consumer(&tag).is_none(), NotAllowed, "attempt to reuse consumer tag '{tag}'");
+        let has_room = self.session.consumers.get() < CONSUMERS_MAX;
+        ensure!(has_room, NotAllowed, "the connection has reached its limit of {CONSUMERS_MAX} consumers");
+        let priority = arguments.entries().get("x-priority").map_or(Some(0), |priority| priority.integer());
+        ensure!(priority == Some(0), NotImplemented, "x-priority: consumers have no priorities");
+        ensure!(arguments.entries().get("x-stream-offset").is_none(), NotImplemented, "x-stream-offset");
+        self.barrier().await?;
+        let queue = if queue == REPLY_TO { self.open_replies(no_ack)? } else { self.readable(access, queue).await? };
+        let (feed, lease) = if let Some(in_memory) = self.hub.exclusive(queue.id) {
+            let id = new_id();
+            let items = in_memory.subscribe(id, exclusive)?;
+            (Feed::Exclusive(in_memory, Some((id, items))), None)
+        } else {
+            let entry = Entry { exclusive, ..self.session.named(Kind::Consumer, tag.clone()) };
+            (self.feed(&queue, &tag)?, Some(self.hub.attach(&queue, entry, &self.signal).await?))
+        };
+        let _counted = [&self.session.consumers, &self.hub.metrics.consumers].map(Counted::new);
+        let consumer = Consumer { tag: tag.clone(), no_ack, prefetch: self.prefetch, lease, is_active: true, _counted };
+        self.add_source(Source::new(queue, feed, Role::Consumer(consumer)));
+        self.signal.raise();
+        Ok(tag)
+    }
+
+    /// Ends consumers. Their unacknowledged messages stay with the client.
+    pub(super) async fn cancel(&mut self, sources: Vec<u64>) -> Result<()> {
+        self.withdraw(&sources).await;
+        let (mut leases, mut abandoned) = (Vec::new(), Vec::new());
+        for id in sources {
+            let Some(source) = self.sources.get_mut(&id) else { continue };
+            let _ = source.poll_settled(&mut no_wait());
+            let Role::Consumer(consumer) = std::mem::replace(&mut source.role, Role::Cancelled) else { continue };
+            leases.extend(consumer.lease);
+            let is_unused = self.hub.exclusive(source.queue.id).is_some_and(|queue| queue.counts().1 == 0);
+            abandoned.extend((is_unused && source.queue.auto_delete).then_some(source.queue.id));
+        }
+        self.hub.remove(abandoned).await?;
+        self.hub.detach(leases.iter().map(|lease| lease.id).collect()).await
+    }
+
+    /// Stops the flow from queues, and gives back the messages that were on their way.
+    pub(super) async fn withdraw(&mut self, sources: &[u64]) {
+        let answers: Vec<_> = sources.iter().filter_map(|id| self.sources.get_mut(id)?.withdraw()).collect();
+        let deadline = Instant::now() + ARRIVAL_TIMEOUT;
+        for answer in answers {
+            // A message that arrives later is given back then.
+            drop(timeout_at(deadline, answer).await);
+        }
+        for id in sources {
+            self.sources.get_mut(id).into_iter().for_each(|source| source.return_unsent(&mut no_wait()));
+        }
+    }
+
+    /// Delivers one message. Returns `false` if the queue is empty.
+    pub(super) async fn get(&mut self, access: &Access, name: String, no_ack: bool) -> Result<bool> {
+        self.barrier().await?;
+        let queue = self.readable(access, name).await?;
+        self.hub.touch(&queue).await?;
+        let (began, frame_max, mut used) = (Instant::now(), self.session.outbox.frame_max, None);
+        while let (ready @ 1.., _) = self.hub.counts(&queue).await?
+            && (used.is_none() || began.elapsed() < ARRIVAL_TIMEOUT)
+        {
+            let id = *used.insert(self.getter(&queue)?);
+            let Some(source) = self.sources.get_mut(&id) else { break };
+            source.request(1);
+            let next = timeout(RECOUNT_INTERVAL, poll_fn(|context| source.poll_next(frame_max, context))).await;
+            if let Some(delivery) = next.unwrap_or(Ok(None))? {
+                self.hand_over(id, delivery, no_ack, ready - 1);
+                return Ok(true);
+            }
+        }
+        // The message that no longer counts as ready may be the one on its way here.
+        let Some((id, source)) = used.and_then(|id| Some((id, self.sources.get_mut(&id)?))) else { return Ok(false) };
+        if let Some(answer) = source.withdraw() {
+            drop(timeout(ARRIVAL_TIMEOUT, answer).await);
+        }
+        let Poll::Ready(Some(delivery)) = source.poll_next(frame_max, &mut no_wait())? else { return Ok(false) };
+        self.hand_over(id, delivery, no_ack, 0);
+        Ok(true)
+    }
+
+    pub(super) fn set_prefetch(&mut self, count: u16, is_global: bool) {
+        *(if is_global { &mut self.shared_prefetch } else { &mut self.prefetch }) = count;
+        // Celery raises its prefetch for each task with a countdown, and stalls if running consumers keep theirs.
+        if !is_global && self.session.client_property("product") == Some("py-amqp") {
+            for source in self.sources.values_mut() {
+                let Role::Consumer(consumer) = &mut source.role else { continue };
+                consumer.prefetch = count;
+            }
+        }
+    }
+
+    /// Sends verdicts on, delivers the messages that have arrived, and asks for more.
+    pub(super) fn deliver(&mut self, context: &mut Context<'_>) -> Result<()> {
+        if self.signal.take(context) {
+            self.follow_topology()?;
+        }
+        let mut turns: Vec<u64> = self.sources.keys().copied().collect();
+        // Consumers share the socket, and perhaps a prefetch. The one after the last served comes first.
+        let served = turns.partition_point(|id| *id <= self.last_served);
+        turns.rotate_left(served);
+        for id in turns {
+            while self.deliver_one(id, context)? {}
+            let free = self.free(id);
+            let Some(source) = self.sources.get_mut(&id) else { continue };
+            if source.consumer().is_none() {
+                source.return_unsent(context);
+            }
+            if source.has_ended()
+                && let Role::Consumer(Consumer { tag, .. }) = std::mem::replace(&mut source.role, Role::Cancelled)
+                && self.session.has_capability("consumer_cancel_notify")
+            {
+                self.session.outbox.send(self.number, &Method::Cancel { consumer: tag, no_wait: true }, None);
+            }
+            let is_idle = source.poll_settled(context).is_ready() && source.unacked == 0;
+            source.request(free);
+            if is_idle && matches!(source.role, Role::Cancelled) {
+                self.sources.remove(&id);
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the permissions again if they may have changed.
+    pub(super) fn check_rights(&mut self) -> Result<()> {
+        let version = self.session.rights.version();
+        if std::mem::replace(&mut self.rights_version, version) == version {
+            return Ok(());
+        }
+        self.writable.clear();
+        let access = self.session.rights.access("basic.consume");
+        let used = self.sources.values().filter(|source| source.consumer().is_some() || source.unacked > 0);
+        used.filter(|source| source.queue.name != REPLY_TO).try_for_each(|source| may_read(&access, &source.queue))
+    }
+
+    /// Returns the source of the consumer with a tag.
+    pub(super) fn consumer(&self, tag: &str) -> Option<u64> {
+        self.sources.iter().find(|(_, source)| source.consumer().is_some_and(|it| it.tag == tag)).map(|(id, _)| *id)
+    }
+
+    pub(super) fn reply_queue(&self) -> Option<Id> {
+        let is_for_replies = |source: &&Source| source.consumer().is_some() && source.queue.name == REPLY_TO;
+        self.sources.values().find(is_for_replies).map(|source| source.queue.id)
+    }
+
+    /// Returns how many more messages a consumer may receive.
+    fn free(&self, id: u64) -> usize {
+        let left = |prefetch, used| if prefetch == 0 { UNLIMITED } else { usize::from(prefetch).saturating_sub(used) };
+        match self.sources.get(&id).and_then(|source| Some((source.consumer()?, source.unacked))) {
+            Some((consumer, _)) if !consumer.is_active || self.session.is_closing() => 0,
+            Some((consumer, _)) if consumer.no_ack => UNLIMITED,
+            Some((it, unacked)) => left(it.prefetch, unacked).min(left(self.shared_prefetch, self.unacked.len())),
+            None => 0,
+        }
+    }
+
+    fn deliver_one(&mut self, id: u64, context: &mut Context<'_>) -> Result<bool> {
+        let outbox = &self.session.outbox;
+        let may_send = self.free(id) > 0 && outbox.has_room(self.number, DELIVERIES_BYTES, context);
+        let Some(source) = self.sources.get_mut(&id).filter(|_| may_send) else { return Ok(false) };
+        let Poll::Ready(Some(delivery)) = source.poll_next(outbox.frame_max, context)? else { return Ok(false) };
+        let no_ack = source.consumer().is_some_and(|consumer| consumer.no_ack);
+        self.hand_over(id, delivery, no_ack, 0);
+        Ok(true)
+    }
+
+    /// Sends a message to the client. `left` is what `basic.get` reports as ready.
+    fn hand_over(
+        &mut self,
+        id: u64,
+        Delivery { mut message, is_redelivered, lock }: Delivery,
+        no_ack: bool,
+        left: u64,
+    ) {
+        let Some(source) = self.sources.get_mut(&id) else { return };
+        (self.last_tag, self.last_served) = (self.last_tag + 1, id);
+        let (exchange, key) = (std::mem::take(&mut message.exchange), Short(std::mem::take(&mut message.key)));
+        let (tag, redelivered) = (self.last_tag, is_redelivered);
+        let method = match source.consumer() {
+            Some(consumer) => Method::Deliver { consumer: consumer.tag.clone(), tag, redelivered, exchange, key },
+            None => Method::GetOk { tag, redelivered, exchange, key, messages: left.try_into().unwrap_or(u32::MAX) },
+        };
+        self.session.outbox.send(self.number, &method, Some(&message));
+        self.hub.metrics.delivered.inc();
+        if no_ack {
+            return source.settle(lock, Verdict::Ack);
+        }
+        source.unacked_bytes = message.bytes() + if source.unacked == 0 { 0 } else { source.unacked_bytes };
+        source.unacked += 1;
+        self.unacked.insert(tag, Unacked { source: id, lock });
+    }
+
+    fn follow_topology(&mut self) -> Result<()> {
+        let topology = self.hub.topology.read();
+        for source in self.sources.values_mut() {
+            let Role::Consumer(Consumer { lease: Some(lease), is_active, tag, .. }) = &mut source.role else {
+                continue;
+            };
+            let first = topology.of(source.queue.id, Kind::Consumer).next().map(|first| first.id);
+            *is_active = !source.queue.options.has_single_consumer || first == Some(lease.id);
+            if topology.get(source.queue.id).is_none() {
+                source.end();
+            } else if topology.get(lease.id).is_none() {
+                return Err(fault!(ConnectionForced, "the broker was offline, and has lost the consumer '{tag}'"));
+            }
+        }
+        Ok(())
+    }
+
+    async fn readable(&self, access: &Access, name: String) -> Result<Arc<Declared>> {
+        let queue = self.queue(access, name).await?;
+        may_read(access, &queue).map(|()| queue)
+    }
+
+    fn open_replies(&self, no_ack: bool) -> Result<Arc<Declared>> {
+        ensure!(no_ack, PreconditionFailed, "reply consumer cannot acknowledge");
+        ensure!(self.reply_queue().is_none(), PreconditionFailed, "reply consumer already set");
+        let entry = Entry { exclusive: true, auto_delete: true, ..self.session.named(Kind::Queue, REPLY_TO.into()) };
+        Ok(Arc::new(Declared::new(self.hub.open_exclusive(&self.session, entry.clone()).declared.id, entry)))
+    }
+
+    /// Returns the source for `basic.get`.
+    fn getter(&mut self, queue: &Arc<Declared>) -> Result<u64> {
+        let getters = || self.sources.iter().filter(|(_, source)| matches!(source.role, Role::Get));
+        let is_usable = |it: &Source| !it.has_ended() && (it.unacked == 0 || it.unacked_bytes < GETTER_BYTES_MAX);
+        if let Some((id, _)) = getters().find(|(_, source)| source.queue.id == queue.id && is_usable(source)) {
+            return Ok(*id);
+        }
+        let oldest = getters().next().filter(|_| getters().count() >= GETTERS_MAX).map(|(id, _)| *id);
+        oldest.and_then(|id| self.sources.get_mut(&id)).into_iter().for_each(|source| source.role = Role::Cancelled);
+        Ok(self.add_source(Source::new(Arc::clone(queue), self.feed(queue, "basic.get")?, Role::Get)))
+    }
+
+    fn feed(&self, queue: &Declared, purpose: &str) -> Result<Feed> {
+        if queue.exclusive {
+            return Ok(Feed::Exclusive(
+                self.hub.exclusive(queue.id).ok_or_else(|| fault!(NotFound, "no {queue}"))?,
+                None,
+            ));
+        }
+        let client = self.session.client_property("connection_name").or(self.session.client_property("product"));
+        let name = format!("{:.100} at {}, {purpose}", client.unwrap_or("client"), self.session.rights.origin.address);
+        self.hub.join(&queue.native, queue.topic(), &name).map(Feed::Stored)
+    }
+
+    fn add_source(&mut self, source: Source) -> u64 {
+        self.last_source += 1;
+        self.sources.insert(self.last_source, source);
+        self.last_source
+    }
+}
+
+fn may_read(access: &Access, queue: &Declared) -> Result<()> {
+    on_queue::<ReadGroup>(access, &queue.native)?;
+    on_topic::<ReadTopic>(access, queue.topic()).map(drop)
+}

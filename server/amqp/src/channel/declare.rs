@@ -1,0 +1,307 @@
+//! The methods of exchanges and queues, with their permissions. An exchange counts as the topic of its name.
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use tidelog_broker::access::Access;
+use tidelog_broker::access::permission::{
+    AlterGroup, AlterTopic, CreateTopic, DeleteGroup, DeleteTopic, DescribeGroup, DescribeTopic, ReadTopic, SeekGroup,
+    WriteTopic,
+};
+use tidelog_proto::ids::TopicName;
+
+use super::{Channel, unexpected};
+use crate::errors::{Retries, unavailable};
+use crate::hub::send::reply_queue;
+use crate::session::rights::{on_queue, on_topic};
+use crate::topology::arguments::{Matching, Options};
+use crate::topology::entry::{Declared, Entry, Kind, key_of, new_id};
+use crate::topology::names::{self, REPLY_TO};
+use crate::topology::routing::header_mode;
+use crate::wire::fault::{Code, Result, ensure, fault};
+use crate::wire::field::Short;
+use crate::wire::method::Method;
+use crate::wire::table::Table;
+
+/// The arguments of the four methods that bind and unbind.
+struct Binding {
+    source: String,
+    target: (Kind, String),
+    key: Short,
+    arguments: Table,
+}
+
+impl Channel {
+    /// Returns the answer, and whether the client does not wait for it.
+    pub(super) async fn change_topology(&mut self, access: &Access, method: Method) -> Result<(bool, Method)> {
+        let (binding, is_added, answer) = match method {
+            Method::ExchangeDeclare { name, kind, passive, durable, auto_delete, internal, no_wait, arguments } => {
+                let (named, arguments) = (self.session.named(Kind::Exchange, name), arguments.bytes().to_vec());
+                let wanted = Entry { exchange_type: kind, durable, auto_delete, internal, arguments, ..named };
+                self.declare_exchange(access, wanted, passive).await?;
+                return Ok((no_wait, Method::ExchangeDeclareOk));
+            }
+            Method::ExchangeDelete { name, if_unused, no_wait } => {
+                self.delete_exchange(access, name, if_unused).await?;
+                return Ok((no_wait, Method::ExchangeDeleteOk));
+            }
+            Method::QueueDeclare { name, passive, durable, exclusive, auto_delete, no_wait, arguments } => {
+                let (named, arguments) = (self.session.named(Kind::Queue, name), arguments.bytes().to_vec());
+                let wanted = Entry { durable, exclusive, auto_delete, arguments, ..named };
+                return Ok((no_wait, self.declare_queue(access, wanted, passive).await?));
+            }
+            Method::QueuePurge { name, no_wait } => {
+                self.barrier().await?;
+                let queue = self.queue(access, name).await?;
+                on_queue::<SeekGroup>(access, &queue.native)?;
+                on_topic::<ReadTopic>(access, queue.topic())?;
+                return Ok((no_wait, Method::QueuePurgeOk { messages: capped(self.hub.purge(&queue).await?) }));
+            }
+            Method::QueueDelete { name, if_unused, if_empty, no_wait } => {
+                let messages = capped(or_missing(self.delete_queue(access, name, if_unused, if_empty).await)?);
+                return Ok((no_wait, Method::QueueDeleteOk { messages }));
+            }
+            Method::ExchangeBind { target, source, key, no_wait, arguments } => {
+                let binding = Binding { source, target: (Kind::Exchange, target), key, arguments };
+                (binding, true, (no_wait, Method::ExchangeBindOk))
+            }
+            Method::ExchangeUnbind { target, source, key, no_wait, arguments } => {
+                let binding = Binding { source, target: (Kind::Exchange, target), key, arguments };
+                (binding, false, (no_wait, Method::ExchangeUnbindOk))
+            }
+            Method::QueueBind { target, source, key, no_wait, arguments } => (
+                Binding { source, target: (Kind::Queue, target), key, arguments },
+                true,
+                (no_wait, Method::QueueBindOk),
+            ),
+            Method::QueueUnbind { target, source, key, arguments } => {
+                let binding = Binding { source, target: (Kind::Queue, target), key, arguments };
+                (binding, false, (false, Method::QueueUnbindOk))
+            }
+            method => return Err(unexpected(&method)),
+        };
+        let changed = self.change_binding(access, binding, is_added).await;
+        if is_added { changed } else { or_missing(changed) }.map(|()| answer)
+    }
+
+    /// Returns a queue that this connection may use.
+    pub(super) fn queue<'a>(&'a self, access: &'a Access, name: String) -> BoxFuture<'a, Result<Arc<Declared>>> {
+        Box::pin(async move {
+            let name = if name.is_empty() { self.last_queue.clone() } else { Some(name) };
+            let name = name.ok_or_else(|| fault!(NotFound, "no previously declared queue"))?;
+            let wanted = self.session.named(Kind::Queue, name);
+            on_queue::<DescribeGroup>(access, &native(&wanted))?;
+            let queue = self.hub.find_queue(&wanted).await?.ok_or_else(|| fault!(NotFound, "no {wanted}"))?;
+            self.check_owner(&queue, queue.exclusive).map(|()| queue)
+        })
+    }
+
+    fn exchange<'a>(&'a self, access: &'a Access, name: String) -> BoxFuture<'a, Result<Arc<Declared>>> {
+        Box::pin(async move {
+            ensure!(!name.is_empty(), AccessRefused, "operation not permitted on the default exchange");
+            let wanted = self.session.named(Kind::Exchange, name);
+            on_topic::<DescribeTopic>(access, &native(&wanted))?;
+            self.hub.find_exchange(&wanted).await?.ok_or_else(|| fault!(NotFound, "no {wanted}"))
+        })
+    }
+
+    async fn declare_exchange(&self, access: &Access, wanted: Entry, is_passive: bool) -> Result<()> {
+        loop {
+            match self.exchange(access, wanted.name.clone()).await {
+                found if is_passive => return found.map(drop),
+                Err(fault) if fault.code == Code::NotFound => {}
+                found => return wanted.check_same(&*found?),
+            }
+            check_name(&wanted)?;
+            on_topic::<CreateTopic>(access, &native(&wanted))?;
+            may_pass_on(access, &wanted, &Options::of(&wanted)?)?;
+            self.hub.claim(new_id(), wanted.clone(), None).await?;
+        }
+    }
+
+    async fn delete_exchange(&self, access: &Access, name: String, if_unused: bool) -> Result<()> {
+        ensure!(!name.starts_with("amq."), AccessRefused, "deletion of system exchange '{name}' not allowed");
+        let Some(exchange) = or_missing(self.exchange(access, name).await.map(Some))? else { return Ok(()) };
+        on_topic::<DeleteTopic>(access, &exchange.native)?;
+        let is_in_use = self.hub.topology.read().is_in_use(exchange.id);
+        ensure!(!(if_unused && is_in_use), PreconditionFailed, "{exchange} in use");
+        self.hub.remove(vec![exchange.id]).await
+    }
+
+    async fn declare_queue(&mut self, access: &Access, mut wanted: Entry, is_passive: bool) -> Result<Method> {
+        // A server declares the address of a direct reply to see whether its caller still waits.
+        if wanted.name.starts_with(REPLY_TO) {
+            let is_gone = |it: Arc<Declared>| it.broker() == self.hub.me() && self.hub.exclusive(it.id).is_none();
+            ensure!(!reply_queue(&wanted.name).is_some_and(is_gone), NotFound, "no {wanted}");
+            return Ok(Method::QueueDeclareOk { name: wanted.name, messages: 0, consumers: 1 });
+        }
+        self.barrier().await?;
+        if wanted.name.is_empty() && !is_passive {
+            wanted.name = format!("amq.gen-{}", key_of(new_id()));
+        } else if !is_passive {
+            check_name(&wanted)?;
+        }
+        let retries = Retries::new();
+        let (messages, consumers) = loop {
+            let queue = match is_passive {
+                true => self.queue(access, wanted.name.clone()).await?,
+                false => self.create_queue(access, &mut wanted).await?,
+            };
+            self.hub.touch(&queue).await?;
+            match self.hub.counts(&queue).await {
+                Err(fault) if fault.code == Code::NotFound && !is_passive => {
+                    retries.after(unavailable(format!("{queue} is being deleted"))).await?;
+                }
+                counts => break counts?,
+            }
+        };
+        if !wanted.name.is_empty() {
+            self.last_queue = Some(wanted.name);
+        }
+        let name = self.last_queue.clone().unwrap_or_default();
+        Ok(Method::QueueDeclareOk { name, messages: capped(messages), consumers: capped(consumers) })
+    }
+
+    /// Returns the queue that a declaration asks for, and creates it if it is missing.
+    async fn create_queue(&self, access: &Access, wanted: &mut Entry) -> Result<Arc<Declared>> {
+        let (hub, native, options) = (&self.hub, native(wanted), Options::of(wanted)?);
+        on_queue::<DescribeGroup>(access, &native)?;
+        let mut is_permitted = false;
+        loop {
+            match hub.entry_of_queue(&native).await? {
+                // A client that has lost its broker declares its queue again at another one.
+                Some(queue) if queue.exclusive && !hub.node().is_up(queue.broker()) => {
+                    on_queue::<AlterGroup>(access, &native)?;
+                    hub.remove(vec![queue.id]).await?;
+                }
+                Some(queue) => {
+                    self.check_owner(&queue, wanted.exclusive)?;
+                    wanted.check_same(&queue)?;
+                    if !hub.open(&queue).await? {
+                        // A failed creation removes the entry, which another user may have written.
+                        (!is_permitted).then(|| self.may_create(access, &queue, &options)).transpose()?;
+                        hub.create_queue(access, &queue).await?;
+                    }
+                    return Ok(queue);
+                }
+                None => {
+                    let is_native = hub.native_queue(&native).is_some();
+                    ensure!(!(is_native && wanted.exclusive), ResourceLocked, "{wanted} is not exclusive");
+                    wanted.creates_topic = !wanted.exclusive && !is_native && !hub.has_topic(&native);
+                    is_permitted = self.may_create(access, wanted, &options).map(|()| true)?;
+                    let in_memory = wanted.exclusive.then(|| hub.open_exclusive(&self.session, wanted.clone()));
+                    let id = in_memory.map_or_else(new_id, |queue| queue.declared.id);
+                    hub.claim(id, wanted.clone(), None).await.inspect_err(|_| hub.close_exclusive(id))?;
+                }
+            }
+        }
+    }
+
+    fn may_create(&self, access: &Access, wanted: &Entry, options: &Options) -> Result<()> {
+        let (native, ends_by_itself) = (native(wanted), wanted.auto_delete || options.expires_ms.is_some());
+        let is_native = self.hub.native_queue(&native).is_some();
+        if !is_native || *options != (Options { counts_deliveries: options.counts_deliveries, ..Options::default() }) {
+            on_queue::<AlterGroup>(access, &native)?;
+        }
+        if wanted.creates_topic {
+            on_topic::<CreateTopic>(access, &native)?;
+        } else if is_native && ends_by_itself {
+            on_queue::<DeleteGroup>(access, &native)?;
+        }
+        may_pass_on(access, wanted, options)
+    }
+
+    async fn delete_queue(&mut self, access: &Access, name: String, if_unused: bool, if_empty: bool) -> Result<u64> {
+        self.barrier().await?;
+        let queue = self.queue(access, name).await?;
+        on_queue::<DeleteGroup>(access, &queue.native)?;
+        if queue.storage.get().is_some_and(|storage| storage.is_own) {
+            on_topic::<DeleteTopic>(access, queue.topic())?;
+        }
+        let (messages, consumers) = self.hub.counts(&queue).await?;
+        ensure!(!if_unused || consumers == 0, PreconditionFailed, "{queue} in use");
+        ensure!(!if_empty || messages == 0, PreconditionFailed, "{queue} not empty");
+        self.hub.delete_queue(&queue).await.map(|()| messages)
+    }
+
+    async fn change_binding(&self, access: &Access, binding: Binding, is_added: bool) -> Result<()> {
+        let Binding { source, target: (kind, name), key, arguments } = binding;
+        let is_key_implied = name.is_empty() && key.0.is_empty();
+        let source = self.exchange(access, source).await?;
+        let target = if kind == Kind::Queue { self.queue(access, name) } else { self.exchange(access, name) }.await?;
+        let key = if is_key_implied { target.name.as_bytes() } else { &key.0 }.to_vec();
+        let arguments = arguments.bytes().to_vec();
+        let entry = Entry { source: source.id, target: target.id, key, arguments, ..Kind::Binding.entry() };
+        Options::of(&entry)?;
+        let is_valid = source.options.matching != Matching::Headers || header_mode(&entry.table()).is_some();
+        ensure!(is_valid, PreconditionFailed, "x-match must be all, any, all-with-x or any-with-x");
+        self.hub.catch_up().await?;
+        // Applications repeat their declarations at each start.
+        if self.hub.topology.read().get(entry.binding_id()).is_some() == is_added {
+            return Ok(());
+        }
+        match kind {
+            Kind::Queue => drop(on_queue::<AlterGroup>(access, &target.native)?),
+            _ => drop(on_topic::<AlterTopic>(access, &target.native)?),
+        }
+        if !is_added {
+            return self.hub.remove(vec![entry.binding_id()]).await;
+        }
+        on_topic::<ReadTopic>(access, &source.native)?;
+        on_topic::<WriteTopic>(access, target.topic())?;
+        self.hub.bind(&source, entry).await
+    }
+
+    fn check_owner(&self, queue: &Declared, is_exclusive: bool) -> Result<()> {
+        let is_own = self.session.exclusive_queues.lock().contains(&queue.id);
+        ensure!(
+            is_own == queue.exclusive && is_own == is_exclusive,
+            ResourceLocked,
+            "cannot obtain exclusive access to locked {queue}: another connection has declared it, or with another \
+             exclusive flag"
+        );
+        Ok(())
+    }
+}
+
+/// Describes a method for the audit log, which names its resource anyway.
+pub(super) fn summary(method: &Method) -> String {
+    match method {
+        Method::QueueBind { source, key, .. }
+        | Method::QueueUnbind { source, key, .. }
+        | Method::ExchangeBind { source, key, .. }
+        | Method::ExchangeUnbind { source, key, .. } => {
+            format!("exchange {source:?}, key {:?}", String::from_utf8_lossy(&key.0))
+        }
+        Method::QueueDeclare { arguments, .. } | Method::ExchangeDeclare { arguments, .. } => {
+            format!("arguments {}", crate::message::json::json(arguments.value()))
+        }
+        method => method.name().to_owned(),
+    }
+}
+
+/// Authorizes an alternate or a dead-letter exchange. For the default exchange, each letter is checked too.
+fn may_pass_on(access: &Access, wanted: &Entry, options: &Options) -> Result<()> {
+    let Some(exchange) = &options.next_exchange else { return Ok(()) };
+    on_topic::<ReadTopic>(access, &native(wanted))?;
+    let next = if exchange.is_empty() { options.dead_letter_key.as_ref() } else { Some(exchange) };
+    next.map_or(Ok(()), |name| on_topic::<WriteTopic>(access, &names::topic(&wanted.virtual_host, name)).map(drop))
+}
+
+fn check_name(wanted: &Entry) -> Result<()> {
+    ensure!(!wanted.name.starts_with("amq."), AccessRefused, "the name of {wanted} contains reserved prefix 'amq.*'");
+    Ok(())
+}
+
+/// As in RabbitMQ, deleting what is missing succeeds.
+fn or_missing<T: Default>(result: Result<T>) -> Result<T> {
+    result.or_else(|fault| if fault.code == Code::NotFound { Ok(T::default()) } else { Err(fault) })
+}
+
+fn native(entry: &Entry) -> TopicName {
+    names::topic(&entry.virtual_host, &entry.name)
+}
+
+fn capped(count: u64) -> u32 {
+    count.try_into().unwrap_or(u32::MAX)
+}

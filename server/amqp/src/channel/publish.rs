@@ -1,0 +1,121 @@
+//! `basic.publish`: checks a message, and routes it.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+
+use tidelog_broker::access::permission::WriteTopic;
+use tidelog_proto::ids::TopicName;
+
+use super::Channel;
+use crate::hub::send::{Outcome, Sending, Targets};
+use crate::message::{Message, expiration_ms};
+use crate::session::meter::Charge;
+use crate::session::rights::on_topic;
+use crate::topology::entry::{Declared, Kind};
+use crate::topology::names::{self, REPLY_TO};
+use crate::wire::fault::{Code, Result, ensure, fault};
+use crate::wire::field::Short;
+use crate::wire::method::Method;
+use crate::wire::properties::Property;
+
+/// The most keys in `CC` or `BCC`. Each is routed on its own.
+const COPIES_MAX: usize = 1000;
+
+/// With this many bytes in flight, a channel waits before its next copy. A fanout multiplies what the client has sent.
+const COPIES_BYTES_MAX: u64 = 64 * 1024 * 1024;
+
+impl Channel {
+    pub(super) async fn publish(&mut self, mut message: Message, is_mandatory: bool, charge: Charge) -> Result<()> {
+        self.hub.metrics.published.inc();
+        self.check_properties(&mut message)?;
+        if !message.exchange.is_empty() {
+            let native = names::native(&self.session.virtual_host, &message.exchange);
+            self.check_write(&native)?;
+            if let Some(exchange) = self.hub.known(Kind::Exchange, &native) {
+                ensure!(!exchange.internal, AccessRefused, "cannot publish to internal {exchange}");
+            }
+        }
+        let targets = self.hub.route(&self.session.virtual_host, &mut message).await?;
+        for queue in targets.iter().filter(|queue| message.exchange.is_empty() && queue.name != REPLY_TO) {
+            self.check_write(queue.topic().as_str())?;
+        }
+        match &mut self.transaction {
+            Some(_) if targets.is_empty() && !is_mandatory => Ok(()),
+            Some(transaction) => transaction.add(&self.session, &message, targets),
+            None => {
+                if targets.is_empty() && is_mandatory {
+                    self.return_unroutable(&message);
+                }
+                self.send_copies(&message, targets, charge).await
+            }
+        }
+    }
+
+    pub(super) async fn send_copies(&mut self, message: &Message, targets: Targets, mut charge: Charge) -> Result<()> {
+        for (earlier, queue) in targets.into_iter().enumerate() {
+            if earlier > 0 && !queue.exclusive {
+                if self.session.pending.exceeds(u64::MAX, COPIES_BYTES_MAX, 0) {
+                    poll_fn(|context| self.poll_confirms(context)).await?;
+                    charge = self.session.pending.charge(message.bytes());
+                }
+                charge.add(message.bytes());
+            }
+            let has_room = !queue.options.rejects_overflow || Box::pin(self.has_room(&queue)).await?;
+            let copy = if has_room { self.hub.send(queue, message) } else { Sending::Ended(Outcome::Refused) };
+            self.confirms.add_copy(copy);
+        }
+        self.confirms.end_message(charge);
+        Ok(())
+    }
+
+    /// Checks the length of a queue. Messages in flight may count twice, so a refusal waits for those of this channel.
+    pub(super) async fn has_room(&mut self, queue: &Arc<Declared>) -> Result<bool> {
+        if self.hub.has_room(queue).await? {
+            return Ok(true);
+        }
+        poll_fn(|context| self.poll_confirms(context)).await?;
+        self.hub.has_room(queue).await
+    }
+
+    pub(super) fn return_unroutable(&self, message: &Message) {
+        let (exchange, key) = (message.exchange.clone(), Short(message.key.clone()));
+        let method = Method::Return { code: 312, text: "NO_ROUTE".to_owned(), exchange, key };
+        self.session.outbox.send(self.number, &method, Some(message));
+    }
+
+    fn check_write(&mut self, topic: &str) -> Result<()> {
+        if self.writable != topic {
+            let name = TopicName::new(topic).map_err(|error| Code::AccessRefused.because(&error))?;
+            on_topic::<WriteTopic>(&self.session.rights.access("basic.publish"), &name)?;
+            topic.clone_into(&mut self.writable);
+        }
+        Ok(())
+    }
+
+    /// Checks the properties that the broker acts on, and fills in the address for a direct reply.
+    fn check_properties(&self, message: &mut Message) -> Result<()> {
+        let (properties, rights, text) = (message.properties(), &self.session.rights, String::from_utf8_lossy);
+        if let Some(named) = properties[Property::UserId].map(text) {
+            let user = rights.user.as_ref().map_or(&*rights.login, |user| user.as_str());
+            ensure!(
+                named == user,
+                PreconditionFailed,
+                "user_id property set to '{named}' but authenticated user was '{user}'"
+            );
+        }
+        if let Some(ms) = properties[Property::Expiration] {
+            ensure!(expiration_ms(ms).is_some(), PreconditionFailed, "invalid expiration '{}'", text(ms));
+        }
+        for (name, keys) in properties.headers().filter(|(name, _)| matches!(*name, b"CC" | b"BCC")) {
+            let (name, is_valid) = (text(name), keys.0 == b'A' && keys.items().count() <= COPIES_MAX);
+            ensure!(is_valid, PreconditionFailed, "the header {name} must be an array of at most {COPIES_MAX} keys");
+        }
+        if properties[Property::ReplyTo] == Some(REPLY_TO.as_bytes()) {
+            let id =
+                self.reply_queue().ok_or_else(|| fault!(PreconditionFailed, "fast reply consumer does not exist"))?;
+            let address = self.hub.reply_address(id);
+            message.properties = properties.with(Property::ReplyTo, Some(address.as_bytes())).encode();
+        }
+        Ok(())
+    }
+}

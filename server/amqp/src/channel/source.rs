@@ -1,0 +1,246 @@
+//! A queue as one consumer, or `basic.get`, receives from it. It lasts until its messages are settled.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker, ready};
+
+use futures_util::FutureExt;
+use tidelog_client::embedded::{self, ProxyMember, Settled};
+use tidelog_client::{ErrorCode, Job, QueueError};
+use tidelog_proto::api::v1::{self, settlement::Outcome};
+use tokio::sync::{mpsc, oneshot};
+
+use super::settle::Verdict;
+use crate::errors::unavailable;
+use crate::exclusive::{ExclusiveQueue, Item};
+use crate::hub::Lease;
+use crate::message::{Message, death};
+use crate::metrics::Counted;
+use crate::topology::entry::{Declared, Id};
+use crate::wire::fault::Result;
+use crate::wire::table::Value;
+
+/// About this many bytes are on their way to a consumer, so one that does not read takes little memory.
+const WINDOW_BYTES: usize = 1024 * 1024;
+
+/// The assumed size of a message until one has arrived.
+const FIRST_BYTES: usize = 64 * 1024;
+
+pub(super) struct Source {
+    pub(super) queue: Arc<Declared>,
+    pub(super) role: Role,
+    /// The messages that the client has and has not settled.
+    pub(super) unacked: usize,
+    /// The bytes that were delivered since no message was unacknowledged.
+    pub(super) unacked_bytes: usize,
+    feed: Feed,
+    /// The messages that were asked for and not taken yet.
+    requested: usize,
+    /// Rises with a large message at once, and falls slowly.
+    message_bytes: usize,
+    /// The messages with each verdict, until they are sent on together.
+    decided: [Vec<Lock>; Verdict::ALL.len()],
+    /// The verdicts that are not stored yet, each with the number of messages that it requeues.
+    settling: VecDeque<(Settled, usize)>,
+}
+
+pub(super) enum Role {
+    Consumer(Consumer),
+    Get,
+    /// Receives nothing more.
+    Cancelled,
+}
+
+pub(super) struct Consumer {
+    pub(super) tag: String,
+    pub(super) no_ack: bool,
+    /// 0: unlimited.
+    pub(super) prefetch: u16,
+    /// `None` for an exclusive queue.
+    pub(super) lease: Option<Lease>,
+    /// False while another is the single active consumer.
+    pub(super) is_active: bool,
+    pub(super) _counted: [Counted; 2],
+}
+
+pub(super) enum Feed {
+    Stored(ProxyMember),
+    /// With the subscription of a consumer.
+    Exclusive(Arc<ExclusiveQueue>, Option<(Id, mpsc::UnboundedReceiver<Item>)>),
+    /// The queue is deleted.
+    Ended,
+}
+
+/// The right to settle a message.
+pub(super) enum Lock {
+    Stored(Job),
+    Exclusive(Box<Item>),
+}
+
+pub(super) struct Unacked {
+    pub(super) source: u64,
+    pub(super) lock: Lock,
+}
+
+pub(super) struct Delivery {
+    pub(super) message: Message,
+    pub(super) is_redelivered: bool,
+    pub(super) lock: Lock,
+}
+
+impl Source {
+    pub(super) fn new(queue: Arc<Declared>, feed: Feed, role: Role) -> Self {
+        let (unacked, unacked_bytes, requested, decided, settling) = Default::default();
+        Self { queue, role, unacked, unacked_bytes, feed, requested, message_bytes: FIRST_BYTES, decided, settling }
+    }
+
+    pub(super) const fn consumer(&self) -> Option<&Consumer> {
+        if let Role::Consumer(consumer) = &self.role { Some(consumer) } else { None }
+    }
+
+    pub(super) const fn has_ended(&self) -> bool {
+        matches!(self.feed, Feed::Ended)
+    }
+
+    pub(super) fn end(&mut self) {
+        self.feed = Feed::Ended;
+        self.settling.clear();
+    }
+
+    /// Asks for messages, so that at most `free` are on their way.
+    pub(super) fn request(&mut self, free: usize) {
+        // A requeued message must be back in its place before the next one is chosen.
+        let requeuing: usize = self.settling.iter().map(|(_, count)| count).sum();
+        let window = free.saturating_sub(requeuing).min((WINDOW_BYTES / self.message_bytes).max(1));
+        if self.requested * 2 > window || window == 0 {
+            return;
+        }
+        let count = window - std::mem::replace(&mut self.requested, window);
+        match &self.feed {
+            Feed::Stored(member) => member.request(count),
+            Feed::Exclusive(queue, subscription) => subscription.iter().for_each(|(id, _)| queue.request(*id, count)),
+            Feed::Ended => {}
+        }
+    }
+
+    /// Returns the next message; `None` if the queue is deleted, or is exclusive and has none for `basic.get`.
+    pub(super) fn poll_next(&mut self, frame_max: usize, context: &mut Context<'_>) -> Poll<Result<Option<Delivery>>> {
+        let next = match &mut self.feed {
+            Feed::Ended => None,
+            Feed::Exclusive(queue, None) => queue.take().map(Delivery::from),
+            Feed::Exclusive(_, Some((_, items))) => ready!(items.poll_recv(context)).map(Delivery::from),
+            Feed::Stored(member) => loop {
+                match ready!(member.poll_next(context)) {
+                    Ok((job, _)) if job.interruption().is_some() => {
+                        member.request(self.requested.min(1));
+                    }
+                    Ok((job, record)) => break Some(Delivery::of(&self.queue, job, record, frame_max)),
+                    Err(QueueError::Topic { .. }) => break None,
+                    Err(error) if error.code() == Some(ErrorCode::GroupIdNotFound) => break None,
+                    Err(error) => return Poll::Ready(Err(unavailable(error))),
+                }
+            },
+        };
+        match &next {
+            Some(next) => self.message_bytes = next.message.bytes().max(self.message_bytes - self.message_bytes / 8),
+            None if matches!(self.feed, Feed::Exclusive(_, None)) => {}
+            None => self.end(),
+        }
+        self.requested = self.requested.saturating_sub(1);
+        Poll::Ready(Ok(next))
+    }
+
+    /// Cancels all requests. After the answer, call [`Source::return_unsent`].
+    pub(super) fn withdraw(&mut self) -> Option<oneshot::Receiver<()>> {
+        match (&self.feed, std::mem::take(&mut self.requested)) {
+            (Feed::Stored(member), 1..) => return Some(member.withdraw()),
+            (Feed::Exclusive(queue, Some((id, _))), _) => queue.unsubscribe(*id),
+            _ => {}
+        }
+        None
+    }
+
+    /// Gives back the messages that have arrived.
+    pub(super) fn return_unsent(&mut self, context: &mut Context<'_>) {
+        let unsent = &mut self.decided[Verdict::Unsent as usize];
+        match &mut self.feed {
+            Feed::Stored(member) => {
+                while let Poll::Ready(next) = member.poll_next(context) {
+                    let Ok((job, _)) = next else { return self.end() };
+                    unsent.push(Lock::Stored(job));
+                }
+            }
+            Feed::Exclusive(_, Some((_, items))) => {
+                unsent.extend(std::iter::from_fn(|| Some(Lock::Exclusive(Box::new(items.try_recv().ok()?)))));
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn settle(&mut self, lock: Lock, verdict: Verdict) {
+        self.decided[verdict as usize].push(lock);
+    }
+
+    /// Sends the verdicts on. Ready once all are stored. A lost lock is no error: the message is delivered again.
+    pub(super) fn poll_settled(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        for verdict in Verdict::ALL {
+            if !self.decided[verdict as usize].is_empty() {
+                self.send_verdict(verdict);
+            }
+        }
+        while let Some((answer, _)) = self.settling.front_mut() {
+            drop(ready!(answer.poll_unpin(context)));
+            self.settling.pop_front();
+        }
+        Poll::Ready(())
+    }
+
+    fn send_verdict(&mut self, verdict: Verdict) {
+        let (mut jobs, mut items) = (Vec::new(), Vec::new());
+        for lock in std::mem::take(&mut self.decided[verdict as usize]) {
+            match lock {
+                Lock::Stored(job) => jobs.push(job),
+                Lock::Exclusive(mut item) => {
+                    item.is_redelivered |= verdict == Verdict::Requeue;
+                    items.push(*item);
+                }
+            }
+        }
+        let outcome = match (&self.feed, verdict) {
+            (Feed::Ended, _) | (Feed::Exclusive(..), Verdict::Ack) => return,
+            (Feed::Exclusive(queue, _), Verdict::Reject) => {
+                return items.into_iter().for_each(|item| queue.discard(item, death::REJECTED));
+            }
+            (Feed::Exclusive(queue, _), _) => return queue.requeue(items),
+            (_, Verdict::Ack) => Outcome::Accept(v1::Accept::default()),
+            (_, Verdict::Reject) => Outcome::Reject(v1::Reject::default()),
+            (_, Verdict::Requeue) if self.queue.options.delivery_limit.is_some() => {
+                Outcome::Retry(v1::Retry { delay_ms: Some(0), reason: String::new() })
+            }
+            _ => Outcome::Release(v1::Release::default()),
+        };
+        let requeued = if verdict == Verdict::Requeue { jobs.len() } else { 0 };
+        self.settling.push_back((embedded::settle(jobs, &outcome), requeued));
+    }
+}
+
+impl Delivery {
+    fn of(queue: &Declared, job: Job, record: v1::Record, frame_max: usize) -> Self {
+        let (mut message, earlier) = (Message::of_record(record, &queue.name, frame_max), job.delivery_count() - 1);
+        if earlier > 0 && queue.options.counts_deliveries {
+            message.set_header("x-delivery-count", Some(Value(b'l', &i64::from(earlier).to_be_bytes())));
+        }
+        Self { message, is_redelivered: earlier > 0, lock: Lock::Stored(job) }
+    }
+}
+
+impl From<Item> for Delivery {
+    fn from(item: Item) -> Self {
+        Self { message: item.message.clone(), is_redelivered: item.is_redelivered, lock: Lock::Exclusive(item.into()) }
+    }
+}
+
+/// Returns a context for a look that waits for nothing.
+pub(super) const fn no_wait() -> Context<'static> {
+    Context::from_waker(Waker::noop())
+}

@@ -1,0 +1,98 @@
+//! `tx`: collects publishes and settlements until the commit.
+//!
+//! Publishes to stored queues and acks of their messages are atomic. Nacks, and all that concerns exclusive queues,
+//! follow once these are committed.
+
+use tidelog_client::Job;
+use tidelog_proto::sorted_map::SortedMap;
+
+use super::Channel;
+use super::settle::Verdict;
+use super::source::{Lock, Unacked};
+use crate::hub::send::Targets;
+use crate::message::Message;
+use crate::session::Session;
+use crate::session::meter::Charge;
+use crate::wire::fault::{Result, ensure, fault};
+
+/// The copies of all messages of a transaction.
+const BYTES_MAX: usize = 32 * 1024 * 1024;
+
+#[derive(Default)]
+pub(super) struct Transaction {
+    /// A message without targets is returned.
+    messages: Vec<(Message, Targets)>,
+    pub(super) settlements: Vec<(u64, Unacked, Verdict)>,
+    bytes: usize,
+    charge: Option<Charge>,
+}
+
+impl Transaction {
+    pub(super) fn add(&mut self, session: &Session, message: &Message, targets: Targets) -> Result<()> {
+        let bytes =
+            message.bytes() * targets.iter().filter(|queue| !queue.exclusive).count().max(1) + 8 * targets.len();
+        self.bytes += bytes;
+        ensure!(self.bytes <= BYTES_MAX, PreconditionFailed, "the messages of a transaction exceed {BYTES_MAX} bytes");
+        self.charge.get_or_insert_with(|| session.held.charge(0)).add(bytes);
+        self.messages.push((message.detached(), targets));
+        Ok(())
+    }
+}
+
+impl Channel {
+    pub(super) async fn commit(&mut self) -> Result<()> {
+        self.barrier().await?;
+        let Transaction { mut messages, settlements, charge: _charge, .. } = self.take_transaction()?;
+        let (mut jobs, mut later) = (SortedMap::<u64, Vec<Job>>::new(), Vec::new());
+        for (tag, Unacked { source, lock }, verdict) in settlements {
+            match (lock, self.sources.get_mut(&source)) {
+                (Lock::Stored(job), Some(from)) if verdict == Verdict::Ack && !from.has_ended() => {
+                    from.unacked -= 1;
+                    jobs.get_or_default(source).push(job);
+                }
+                // If the commit fails, the channel closes and requeues them.
+                (lock, _) => {
+                    self.unacked.insert(tag, Unacked { source, lock });
+                    later.push((tag, verdict));
+                }
+            }
+        }
+        let stored: Targets = messages.iter().flat_map(|(_, to)| to).filter(|it| !it.exclusive).cloned().collect();
+        let returned: Vec<_> = messages.extract_if(.., |(_, targets)| targets.is_empty()).collect();
+        // A single record is atomic by itself.
+        if stored.len() > 1 || !jobs.is_empty() {
+            for queue in &stored {
+                ensure!(
+                    self.hub.has_room(queue).await?,
+                    PreconditionFailed,
+                    "the transaction has no effect: {queue} is full"
+                );
+            }
+            Box::pin(self.hub.commit(&messages, jobs.into_values().collect())).await?;
+            messages.iter_mut().for_each(|(_, targets)| targets.retain(|queue| queue.exclusive));
+        }
+        self.confirms.has_refused = false;
+        for (message, targets) in messages {
+            self.send_copies(&message, targets, self.session.pending.charge(0)).await?;
+        }
+        self.barrier().await?;
+        ensure!(!self.confirms.has_refused, PreconditionFailed, "partial tx completion: a queue has refused a message");
+        returned.iter().for_each(|(message, _)| self.return_unroutable(message));
+        for (tag, verdict) in later {
+            self.unacked.remove(&tag).into_iter().for_each(|unacked| self.apply(unacked, verdict));
+        }
+        self.settled().await
+    }
+
+    pub(super) fn roll_back(&mut self) -> Result<()> {
+        for (tag, unacked, _) in self.take_transaction()?.settlements {
+            self.unacked.insert(tag, unacked);
+        }
+        Ok(())
+    }
+
+    fn take_transaction(&mut self) -> Result<Transaction> {
+        let transaction = self.transaction.as_mut().map(std::mem::take);
+        transaction.ok_or_else(|| fault!(PreconditionFailed, "channel is not transactional"))
+    }
+}

@@ -1,0 +1,132 @@
+//! Opens a connection: `start`, `tune` and `open`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidelog_broker::connections::origin::Origin;
+use tokio::io::AsyncWriteExt;
+use tokio::time::{Instant, timeout_at};
+
+use super::input::Input;
+use super::{End, NEVER, Output, login};
+use crate::hub::Hub;
+use crate::session::Session;
+use crate::session::meter::Meter;
+use crate::session::outbox::Outbox;
+use crate::wire::fault::{Fault, fault};
+use crate::wire::frame::{self, Frame, PROTOCOL_HEADER};
+use crate::wire::method::Method;
+use crate::wire::table::{Table, Value};
+
+/// What the broker offers: RabbitMQ's defaults.
+const CHANNEL_MAX: u16 = 2047;
+const FRAME_MAX: u32 = 128 * 1024;
+const HEARTBEAT_SECONDS: u16 = 60;
+
+/// The smallest `frame_max` of the specification.
+const FRAME_MIN: u32 = 4096;
+
+const CAPABILITIES: [&str; 8] = [
+    "authentication_failure_close",
+    "basic.nack",
+    "connection.blocked",
+    "consumer_cancel_notify",
+    "direct_reply_to",
+    "exchange_exchange_bindings",
+    "per_consumer_qos",
+    "publisher_confirms",
+];
+
+/// Returns the session, and the highest number of a channel.
+pub(super) async fn open(
+    hub: &Hub,
+    origin: &Arc<Origin>,
+    input: &mut Input,
+    output: &mut Output,
+) -> Result<(Arc<Session>, u16), End> {
+    let (node, patience) = (hub.node(), hub.node().config.handshake_timeout);
+    if !input.has_known_version().await? {
+        hub.log_closing(origin, &fault!(NotImplemented, "the client speaks another version than AMQP 0-9-1"));
+        return write(output, &PROTOCOL_HEADER).await.and(Err(End::Lost));
+    }
+    send(output, &start(origin)).await?;
+    let (client, rights) = match next(input, patience).await? {
+        Method::StartOk { properties, mechanism, response, .. } => {
+            (properties, login::log_in(&node.plane.gate, origin, &mechanism, &response).await?)
+        }
+        other => return Err(unexpected(&other, "connection.start-ok")),
+    };
+    send(output, &Method::Tune { channel_max: CHANNEL_MAX, frame_max: FRAME_MAX, heartbeat: HEARTBEAT_SECONDS })
+        .await?;
+    let channel_max = match next(input, patience).await? {
+        Method::TuneOk { channel_max, frame_max, heartbeat } => {
+            if frame_max != 0 && !(FRAME_MIN..=FRAME_MAX).contains(&frame_max) {
+                return Err(
+                    fault!(NotAllowed, "frame_max is {frame_max}, allowed are {FRAME_MIN} to {FRAME_MAX}").into()
+                );
+            }
+            input.frame_max = if frame_max == 0 { FRAME_MAX } else { frame_max } as usize;
+            input.heartbeat = if heartbeat == 0 { NEVER } else { Duration::from_secs(heartbeat.into()) };
+            if channel_max == 0 { CHANNEL_MAX } else { channel_max.min(CHANNEL_MAX) }
+        }
+        other => return Err(unexpected(&other, "connection.tune-ok")),
+    };
+    let virtual_host = match next(input, patience).await? {
+        Method::Open { virtual_host, .. } => virtual_host,
+        other => return Err(unexpected(&other, "connection.open")),
+    };
+    hub.prepare().await?;
+    send(output, &Method::OpenOk).await?;
+    let (outbox, [pending, held]) = (Outbox::new(input.frame_max), [&hub.metrics.pending_bytes; 2].map(Meter::new));
+    let (exclusive_queues, consumers, failure, is_closing) = Default::default();
+    let session = Session {
+        rights,
+        virtual_host,
+        client,
+        outbox,
+        pending,
+        held,
+        exclusive_queues,
+        consumers,
+        failure,
+        is_closing,
+    };
+    Ok((Arc::new(session), channel_max))
+}
+
+pub(super) async fn send(output: &mut Output, method: &Method) -> Result<(), End> {
+    let mut bytes = Vec::new();
+    frame::write_method(&mut bytes, 0, method);
+    write(output, &bytes).await
+}
+
+async fn write(output: &mut Output, bytes: &[u8]) -> Result<(), End> {
+    output.write_all(bytes).await.and(output.flush().await).map_err(|_| End::Lost)
+}
+
+async fn next(input: &mut Input, patience: Duration) -> Result<Method, End> {
+    let deadline = Instant::now() + patience;
+    loop {
+        match timeout_at(deadline, input.next()).await.map_err(|_| End::Lost)?? {
+            (0, Frame::Method(Method::Close { .. })) => return Err(End::Closed),
+            (0, Frame::Method(method)) => return Ok(method),
+            (0, Frame::Heartbeat) if Instant::now() < deadline => {}
+            _ => return Err(fault!(UnexpectedFrame, "the connection is not open yet").into()),
+        }
+    }
+}
+
+fn start(origin: &Origin) -> Method {
+    let capabilities = CAPABILITIES.iter().fold(Table::default(), |table, name| table.with(name, Value::TRUE));
+    let properties = Table::default()
+        .with("capabilities", capabilities.value())
+        .with("platform", Value::of_text("Rust"))
+        .with("product", Value::of_text("Tidelog"))
+        .with("version", Value::of_text(env!("CARGO_PKG_VERSION")));
+    let mechanisms = if origin.certificate.is_some() { "PLAIN AMQPLAIN EXTERNAL" } else { "PLAIN AMQPLAIN" };
+    Method::Start { major: 0, minor: 9, properties, mechanisms: mechanisms.into(), locales: "en_US".into() }
+}
+
+fn unexpected(method: &Method, expected: &str) -> End {
+    Fault { method: method.id(), ..fault!(CommandInvalid, "expected '{expected}', not '{}'", method.name()) }.into()
+}

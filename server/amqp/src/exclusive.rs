@@ -1,0 +1,217 @@
+//! An exclusive queue. It ends with its connection, so it lives in the memory of that connection's broker.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tidelog_broker::clock::now_ms;
+use tokio::sync::mpsc;
+use tokio::task::AbortHandle;
+
+use crate::message::{Message, death};
+use crate::session::Session;
+use crate::session::meter::{Charge, Meter};
+use crate::topology::entry::{Declared, Id};
+use crate::wire::fault::{Result, ensure, fault};
+
+/// The memory of one queue, with its unacknowledged messages. Beyond it, the connection closes, so that its
+/// application knows that it has missed messages.
+const BYTES_MAX: u64 = 64 * 1024 * 1024;
+
+/// A queue of this size stays when all queues together exceed `queue_memory_bytes_max`, until they have twice that.
+const SPARED_BYTES: u64 = 256 * 1024;
+
+/// A dead letter, its queue, and the reason. It counts as memory of its queue until it is routed.
+pub(crate) type Dead = (Arc<ExclusiveQueue>, Item, &'static str);
+
+#[derive(Debug)]
+pub(crate) struct ExclusiveQueue {
+    pub(crate) declared: Declared,
+    pub(crate) session: Arc<Session>,
+    meter: Arc<Meter>,
+    dead_letters: mpsc::UnboundedSender<Dead>,
+    state: Mutex<State>,
+}
+
+/// A message of the queue.
+#[derive(Debug)]
+pub(crate) struct Item {
+    pub(crate) message: Message,
+    pub(crate) is_redelivered: bool,
+    /// The negated priority, and the number of the message.
+    place: (i64, u64),
+    expires_ms: Option<i64>,
+    _charge: Charge,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    ready: BTreeMap<(i64, u64), Item>,
+    /// By the time at which they are due, and their number.
+    delayed: BTreeMap<(i64, u64), Item>,
+    last_number: u64,
+    /// In the order of their next turn.
+    consumers: VecDeque<Consumer>,
+    used_ms: i64,
+    /// The task that advances the queue at a time.
+    timer: Option<(i64, AbortHandle)>,
+    is_deleted: bool,
+}
+
+#[derive(Debug)]
+struct Consumer {
+    id: Id,
+    is_exclusive: bool,
+    credit: usize,
+    /// Bounded by the credit.
+    items: mpsc::UnboundedSender<Item>,
+}
+
+impl ExclusiveQueue {
+    pub(crate) fn new(
+        declared: Declared,
+        session: Arc<Session>,
+        meter: Arc<Meter>,
+        dead_letters: mpsc::UnboundedSender<Dead>,
+    ) -> Arc<Self> {
+        let state = Mutex::new(State { used_ms: now_ms(), ..State::default() });
+        Arc::new(Self { declared, session, meter, dead_letters, state })
+    }
+
+    /// Adds a message. Returns `false` if the queue refuses it.
+    pub(crate) fn push(self: &Arc<Self>, message: &Message) -> bool {
+        let (options, properties) = (&self.declared.options, message.properties());
+        let total_max = self.session.rights.gate.config.queue_memory_bytes_max as u64;
+        if self.meter.exceeds(SPARED_BYTES, BYTES_MAX, total_max) || self.meter.exceeds(0, BYTES_MAX, 2 * total_max) {
+            let limits = "64 MiB, or its share of queue_memory_bytes_max";
+            self.session.fail(fault!(ResourceError, "exclusive {} exceeds {limits}", self.declared));
+            return false;
+        }
+        let mut state = self.state.lock();
+        let is_wanted = state.consumers.iter().any(|consumer| consumer.credit > 0);
+        if options.rejects_overflow && !is_wanted && self.is_too_long(state.ready.len() + 1) {
+            return false;
+        }
+        state.last_number += 1;
+        let (number, due_ms) = (state.last_number, now_ms() + i64::from(message.delay_ms));
+        let item = Item {
+            message: message.detached(),
+            is_redelivered: false,
+            place: (-i64::from(Message::priority(&properties, options.priority_max)), number),
+            expires_ms: Message::expires_ms(&properties, options.ttl_ms, due_ms),
+            _charge: self.meter.charge(message.bytes()),
+        };
+        state.delayed.insert((if message.delay_ms > 0 { due_ms } else { 0 }, number), item);
+        self.advance(&mut state);
+        true
+    }
+
+    /// Puts messages back in their places.
+    pub(crate) fn requeue(self: &Arc<Self>, items: Vec<Item>) {
+        let mut state = self.state.lock();
+        for item in items {
+            state.ready.insert(item.place, item);
+        }
+        self.advance(&mut state);
+    }
+
+    pub(crate) fn discard(self: &Arc<Self>, item: Item, reason: &'static str) {
+        if self.declared.options.next_exchange.is_some() {
+            // Sending fails only while the broker stops.
+            drop(self.dead_letters.send((Arc::clone(self), item, reason)));
+        }
+    }
+
+    pub(crate) fn take(self: &Arc<Self>) -> Option<Item> {
+        let mut state = self.state.lock();
+        self.advance(&mut state);
+        state.ready.pop_first().map(|(_, item)| item)
+    }
+
+    /// Adds a consumer without credit. The receiver ends when the queue is deleted.
+    pub(crate) fn subscribe(&self, id: Id, is_exclusive: bool) -> Result<mpsc::UnboundedReceiver<Item>> {
+        let (mut state, (items, receiver)) = (self.state.lock(), mpsc::unbounded_channel());
+        let is_free = state.consumers.front().is_none_or(|other| !other.is_exclusive && !is_exclusive);
+        ensure!(is_free, AccessRefused, "{} in exclusive use", self.declared);
+        ensure!(!state.is_deleted, NotFound, "no {}", self.declared);
+        state.consumers.push_back(Consumer { id, is_exclusive, credit: 0, items });
+        Ok(receiver)
+    }
+
+    pub(crate) fn unsubscribe(&self, id: Id) {
+        self.state.lock().consumers.retain(|consumer| consumer.id != id);
+    }
+
+    pub(crate) fn request(self: &Arc<Self>, id: Id, count: usize) {
+        let mut state = self.state.lock();
+        state.consumers.iter_mut().filter(|consumer| consumer.id == id).for_each(|consumer| consumer.credit += count);
+        self.advance(&mut state);
+    }
+
+    /// Returns the numbers of ready messages and of consumers. The call counts as a use of the queue.
+    pub(crate) fn counts(self: &Arc<Self>) -> (u64, u64) {
+        let mut state = self.state.lock();
+        state.used_ms = now_ms();
+        self.advance(&mut state);
+        (state.ready.len() as u64, state.consumers.len() as u64)
+    }
+
+    pub(crate) fn purge(&self) -> u64 {
+        std::mem::take(&mut self.state.lock().ready).len() as u64
+    }
+
+    pub(crate) fn has_expired(&self) -> bool {
+        let is_unused = |ms, state: &State| state.consumers.is_empty() && state.used_ms + ms < now_ms();
+        self.declared.options.expires_ms.is_some_and(|ms| is_unused(ms, &self.state.lock()))
+    }
+
+    pub(crate) fn delete(&self) {
+        let state = std::mem::replace(&mut *self.state.lock(), State { is_deleted: true, ..State::default() });
+        state.timer.iter().for_each(|(_, task)| task.abort());
+        self.session.exclusive_queues.lock().remove(&self.declared.id);
+    }
+
+    fn is_too_long(&self, length: usize) -> bool {
+        self.declared.options.length_max.is_some_and(|max| length as u64 > max.unsigned_abs())
+    }
+
+    /// Delivers, expires and drops the first messages, as far as possible now.
+    fn advance(self: &Arc<Self>, state: &mut State) {
+        if state.is_deleted {
+            return;
+        }
+        let (options, now_ms) = (&self.declared.options, now_ms());
+        while let Some(due) = state.delayed.first_entry().filter(|first| first.key().0 <= now_ms) {
+            state.ready.insert(due.get().place, due.remove());
+        }
+        while let (length, Some(first)) = (state.ready.len(), state.ready.first_entry()) {
+            let active = if options.has_single_consumer { 1 } else { usize::MAX };
+            if first.get().expires_ms.is_some_and(|at| at <= now_ms) {
+                self.discard(first.remove(), death::EXPIRED);
+            } else if let Some(turn) = state.consumers.iter().take(active).position(|consumer| consumer.credit > 0) {
+                state.consumers[turn].credit -= 1;
+                // A consumer unsubscribes before it drops its receiver.
+                drop(state.consumers[turn].items.send(first.remove()));
+                state.consumers.rotate_left(if options.has_single_consumer { 0 } else { turn + 1 });
+            } else if !options.rejects_overflow && self.is_too_long(length) {
+                self.discard(first.remove(), death::OVERFLOW);
+            } else {
+                break;
+            }
+        }
+        let expiry = state.ready.values().next().and_then(|first| first.expires_ms);
+        let next = expiry.into_iter().chain(state.delayed.keys().next().map(|(due_ms, _)| *due_ms)).min();
+        if let Some(at) = next.filter(|at| state.timer.as_ref().is_none_or(|(armed, _)| at < armed)) {
+            let queue = Arc::downgrade(self);
+            let task = crate::spawn(Box::pin(async move {
+                tokio::time::sleep(Duration::from_millis(at.abs_diff(now_ms))).await;
+                let Some(queue) = queue.upgrade() else { return };
+                let mut state = queue.state.lock();
+                state.timer = None;
+                queue.advance(&mut state);
+            }));
+            state.timer.replace((at, task.abort_handle())).iter().for_each(|(_, later)| later.abort());
+        }
+    }
+}

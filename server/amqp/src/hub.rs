@@ -1,0 +1,179 @@
+//! What all connections of a broker share, and what the broker does for them in the cluster.
+//!
+//! - `log`: reads and writes the topology
+//! - `exchanges`, `queues`: find and change its entries; `storage`: the native queues behind them
+//! - `send`, `length`, `relay`, `transactions`: take messages to their queues
+//! - `dead_letters`, `sweep`: work without a connection
+
+mod dead_letters;
+mod exchanges;
+mod length;
+pub(crate) mod log;
+mod queues;
+pub(crate) mod relay;
+pub(crate) mod send;
+mod storage;
+mod sweep;
+mod transactions;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures_util::task::AtomicWaker;
+use parking_lot::{Mutex, RwLock};
+use tidelog_broker::connections::Attempts;
+use tidelog_broker::connections::origin::Origin;
+use tidelog_broker::replicas::Node;
+use tidelog_client::{Client, Producer, ProducerBuilder, embedded};
+use tidelog_log::LogIdentity;
+use tidelog_proto::ids::{BrokerId, PartitionId, TopicId};
+use tidelog_raft::metadata::MetadataState;
+use tokio::sync::mpsc;
+
+use crate::errors::unavailable;
+use crate::exclusive::{Dead, ExclusiveQueue};
+use crate::link::Home;
+use crate::metrics::Metrics;
+use crate::topology::Topology;
+use crate::topology::entry::{Id, new_id};
+use crate::wire::fault::{Fault, Result};
+
+/// The largest `batch_bytes_max` of a topic.
+const BATCH_BYTES_MAX: u32 = 8_323_072;
+
+/// Starts the client ID of each queue member that the listener runs.
+pub(crate) const MEMBER_PREFIX: &str = "amqp: ";
+
+pub(crate) struct Hub {
+    pub(crate) home: Arc<Home>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) topology: RwLock<Topology>,
+    client: Client,
+    producer: Producer,
+    log: log::Log,
+    relay: relay::Relay,
+    transactions: transactions::Pool,
+    /// The consumers and exclusive queues of this broker. The sweep removes its entries that are not here.
+    live: Mutex<HashMap<Id, Live>>,
+    dead: mpsc::UnboundedSender<Dead>,
+    closings: Attempts,
+    failures: Attempts,
+}
+
+#[derive(Clone)]
+enum Live {
+    Consumer(Arc<Signal>),
+    Queue(Arc<ExclusiveQueue>),
+}
+
+/// Tells a channel that the topology has news about its consumers.
+#[derive(Debug, Default)]
+pub(crate) struct Signal {
+    is_raised: AtomicBool,
+    waker: AtomicWaker,
+}
+
+/// Keeps the entry of a consumer from being swept.
+pub(crate) struct Lease {
+    pub(crate) id: Id,
+    hub: Arc<Hub>,
+}
+
+impl Hub {
+    pub(crate) async fn start(home: Arc<Home>, metrics: Arc<Metrics>) -> Result<Arc<Self>> {
+        let builder = Client::builder(home.node.address.as_str()).allow_auto_create_topics(false).retries_max(u32::MAX);
+        let client = embedded::client(builder, home.links())?;
+        let (dead, of_exclusive_queues) = mpsc::unbounded_channel();
+        let hub = Arc::new(Self {
+            home,
+            metrics,
+            topology: RwLock::default(),
+            producer: producer(&client).build().await.map_err(unavailable)?,
+            log: log::Log::new(producer(&client).build().await.map_err(unavailable)?),
+            client,
+            relay: relay::Relay::default(),
+            transactions: transactions::Pool::default(),
+            live: Mutex::default(),
+            dead,
+            closings: Attempts::default(),
+            failures: Attempts::default(),
+        });
+        hub.home.spawn(Box::pin(Arc::clone(&hub).follow()));
+        hub.home.spawn(Box::pin(Arc::clone(&hub).sweep()));
+        hub.home.spawn(Box::pin(Arc::clone(&hub).supervise_dead_letters()));
+        hub.home.spawn(Box::pin(Arc::clone(&hub).forward_exclusive(of_exclusive_queues)));
+        Ok(hub)
+    }
+
+    pub(crate) fn node(&self) -> &Node {
+        &self.home.node
+    }
+
+    pub(crate) fn me(&self) -> BrokerId {
+        self.node().config.node_id
+    }
+
+    /// Returns an exclusive queue of this broker.
+    pub(crate) fn exclusive(&self, id: Id) -> Option<Arc<ExclusiveQueue>> {
+        if let Live::Queue(queue) = self.live.lock().get(&id)? { Some(Arc::clone(queue)) } else { None }
+    }
+
+    /// Logs why the broker closes a connection, at most once a minute.
+    pub(crate) fn log_closing(&self, origin: &Origin, fault: &Fault) {
+        self.metrics.errors.inc();
+        if let Some(attempts) = self.closings.count() {
+            tracing::warn!(client = %origin.address, attempts, reason = fault.text, "AMQP client disconnected");
+        }
+    }
+
+    /// Logs why a message was not stored, which a nack cannot say, at most once a minute.
+    pub(crate) fn log_failure(&self, outcome: &send::Outcome) {
+        if let send::Outcome::Failed(error) = outcome
+            && let Some(messages) = self.failures.count()
+        {
+            tracing::warn!(error, messages, "failed to store an AMQP message");
+        }
+    }
+
+    fn lease(self: &Arc<Self>, signal: &Arc<Signal>) -> Lease {
+        let id = new_id();
+        self.live.lock().insert(id, Live::Consumer(Arc::clone(signal)));
+        Lease { id, hub: Arc::clone(self) }
+    }
+
+    fn metadata(&self) -> MetadataState {
+        self.node().metadata.state().borrow().clone()
+    }
+
+    fn leader(&self, topic_id: TopicId, partition: u32) -> Result<BrokerId> {
+        let leadership = self.node().leadership(LogIdentity { topic_id, partition: PartitionId::new(partition) });
+        leadership.and_then(|it| it.leader).ok_or_else(|| tidelog_client::CallError::NoLeader.into())
+    }
+}
+
+/// Returns a producer whose buffer never fills, so that a queue without a leader stops no other. Connections limit
+/// what they publish.
+fn producer(client: &Client) -> ProducerBuilder {
+    let builder = client.producer().batch_bytes_max(BATCH_BYTES_MAX).buffer_bytes(u32::MAX as usize);
+    builder.delivery_timeout(Duration::from_secs(120))
+}
+
+impl Signal {
+    pub(crate) fn raise(&self) {
+        self.is_raised.store(true, Ordering::Release);
+        self.waker.wake();
+    }
+
+    pub(crate) fn take(&self, context: &std::task::Context<'_>) -> bool {
+        self.waker.register(context.waker());
+        self.is_raised.swap(false, Ordering::Acquire)
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        self.hub.live.lock().remove(&self.id);
+    }
+}

@@ -1,0 +1,86 @@
+//! Finds and changes exchanges and bindings.
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+
+use super::Hub;
+use crate::topology::entry::{Change, Declared, Entry, Id, Kind, new_id};
+use crate::topology::names;
+use crate::wire::fault::{Result, ensure};
+
+impl Hub {
+    pub(crate) fn known(&self, kind: Kind, native: &str) -> Option<Arc<Declared>> {
+        self.topology.read().named(kind, native).cloned()
+    }
+
+    /// Returns the exchange with the name of `wanted`. A built-in one is written at its first use.
+    pub(crate) async fn find_exchange(&self, wanted: &Entry) -> Result<Option<Arc<Declared>>> {
+        let native = names::native(&wanted.virtual_host, &wanted.name);
+        if self.known(Kind::Exchange, &native).is_none() {
+            self.catch_up().await?;
+        }
+        if let Some(kind) = names::built_in(&wanted.name).filter(|_| self.known(Kind::Exchange, &native).is_none()) {
+            let (virtual_host, name, exchange_type) = (wanted.virtual_host.clone(), wanted.name.clone(), kind.into());
+            let entry = Entry { virtual_host, name, exchange_type, durable: true, ..Kind::Exchange.entry() };
+            self.claim(new_id(), entry, None).await?;
+        }
+        Ok(self.known(Kind::Exchange, &native))
+    }
+
+    /// Writes a new exchange or queue, perhaps with a mark. Removes it again if another has taken its name first.
+    pub(crate) fn claim(&self, id: Id, entry: Entry, mark: Option<Change>) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let (kind, native) = (entry.kind(), names::topic(&entry.virtual_host, &entry.name));
+            self.add(id, entry, mark).await?;
+            if self.known(kind, native.as_str()).is_none_or(|first| first.id != id) {
+                self.remove(vec![id]).await?;
+            }
+            Ok(())
+        })
+    }
+
+    pub(crate) async fn bind(&self, source: &Declared, binding: Entry) -> Result<()> {
+        let id = binding.binding_id();
+        let exists = self.topology.read().get(id).is_some();
+        if exists { Ok(()) } else { self.add(id, binding, self.first_use(source)).await }
+    }
+
+    /// Removes entries, and the `auto-delete` exchanges that lose their last binding with them.
+    pub(crate) fn remove(&self, mut ids: Vec<Id>) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            ids.iter().for_each(|id| self.close_exclusive(*id));
+            while !ids.is_empty() {
+                let (mut tombstones, mut sources) = (Vec::new(), Vec::new());
+                for id in ids {
+                    let topology = self.topology.read();
+                    let Some(entry) = topology.get(id) else { continue };
+                    tombstones.push((id, None));
+                    sources.extend(topology.of(id, Kind::Binding).chain([entry]).map(|binding| binding.source));
+                }
+                self.write(tombstones).await?;
+                sources.retain(|source| self.topology.read().is_abandoned(*source));
+                ids = sources;
+            }
+            Ok(())
+        })
+    }
+
+    /// Returns the mark that arms `auto-delete`, unless it is set.
+    pub(super) fn first_use(&self, of: &Declared) -> Option<Change> {
+        (of.auto_delete && self.topology.read().mark(of.id, Kind::Attached).is_none()).then(|| Kind::Attached.on(of.id))
+    }
+
+    pub(super) async fn add(&self, id: Id, entry: Entry, mark: Option<Change>) -> Result<()> {
+        // Every broker keeps all entries in memory.
+        let (what, max) = match entry.kind() {
+            Kind::Exchange => ("exchanges", 10_000),
+            Kind::Queue => ("queues", 100_000),
+            Kind::Binding => ("bindings", 100_000),
+            _ => ("consumers", 100_000),
+        };
+        let count = self.topology.read().count(entry.kind());
+        ensure!(count < max, PreconditionFailed, "the cluster has reached its limit of {max} {what}");
+        self.write([(id, Some(entry))].into_iter().chain(mark).collect()).await
+    }
+}

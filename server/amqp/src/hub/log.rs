@@ -1,0 +1,223 @@
+//! Follows and writes `__amqp`.
+//!
+//! A change is answered after every broker that is up has applied it, or has had [`ANNOUNCE_TIMEOUT`] to do so. Before
+//! a broker reports that something is missing, it checks that it has caught up within half of that time. So a missing
+//! name is never an old truth, while known routes keep working without a leader of the topic.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, join_all};
+use prost::Message as _;
+use tidelog_broker::access::Access;
+use tidelog_broker::clock::now_ms;
+use tidelog_broker::cluster::create_topics::{TopicPlan, create_planned};
+use tidelog_broker::replicas::Node;
+use tidelog_client::{ErrorCode, Offset, OutOfRange, Position, Producer, RecordRef, embedded};
+use tidelog_proto::api::v1::{self, broker_client, list_offsets_query, list_offsets_result};
+use tidelog_proto::api::{TopicSelector, peer};
+use tidelog_proto::ids::{TopicId, TopicName};
+use tidelog_proto::security::AMQP_TOPIC;
+use tidelog_raft::metadata::ClusterVersion;
+use tokio::sync::{Mutex, watch};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::storage::{CALL_TIMEOUT, new_configs};
+use super::{Hub, Live};
+use crate::errors::{PATIENCE, Retries, unavailable};
+use crate::session::rights::on_topic;
+use crate::topology::entry::{Change, Entry, key_of, new_id};
+use crate::wire::fault::{Result, ensure, fault};
+
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How often a broker looks whether its reader has passed a compacted end of the log, or can start again.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// The replicas of the topic, once there are that many brokers.
+const REPLICAS: u32 = 3;
+
+const CONFIGS: [(&str, &str); 5] = [
+    ("batch_bytes_max", "1048576"),
+    ("cleanup_policy", "compact"),
+    ("delete_retention_ms", "86400000"),
+    ("flush_mode", "commit"),
+    ("segment_bytes", "16777216"),
+];
+
+pub(super) struct Log {
+    /// A producer of its own, so that declarations do not wait behind messages.
+    producer: Producer,
+    /// The offset after the last applied record.
+    applied: watch::Sender<u64>,
+    /// When the last successful catching up began. Locked during the next, so that concurrent misses share it.
+    caught_up: Mutex<Option<Instant>>,
+    /// Set once the broker has caught up for the first time.
+    ready: std::sync::OnceLock<()>,
+}
+
+impl Log {
+    pub(super) fn new(producer: Producer) -> Self {
+        Self { producer, applied: watch::Sender::new(0), caught_up: Mutex::default(), ready: Default::default() }
+    }
+}
+
+impl Hub {
+    /// Creates the topic if it is missing, and waits until this broker has read it once.
+    pub(crate) async fn prepare(&self) -> Result<()> {
+        let is_upgraded = self.metadata().cluster_version() >= Some(ClusterVersion::THIRD);
+        ensure!(is_upgraded, NotImplemented, "AMQP needs cluster version 3; run: tidelog cluster upgrade");
+        let retries = Retries::new();
+        while let Err(missing) = self.log_topic() {
+            retries.after(timeout(PATIENCE, self.create_log()).await?.err().unwrap_or(missing)).await?;
+        }
+        if self.log.ready.get().is_some() { Ok(()) } else { self.catch_up().await }
+    }
+
+    /// Waits until this broker knows every change that was answered before the call, and the metadata of its writer.
+    pub(crate) fn catch_up(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async {
+            let (called, retries) = (Instant::now(), Retries::new());
+            let mut caught_up = timeout(PATIENCE, self.log.caught_up.lock()).await?;
+            while caught_up.is_none_or(|at| at + ANNOUNCE_TIMEOUT / 2 < called) {
+                let began = Instant::now();
+                match self.read_to_end().await {
+                    Ok(()) => *caught_up = Some(began),
+                    Err(fault) => retries.after(fault).await?,
+                }
+            }
+            drop(caught_up);
+            self.log.ready.get_or_init(|| ());
+            let (version, mut state) = (self.topology.read().metadata_version, self.node().metadata.state());
+            // After `cluster recover`, that version may never come.
+            drop(timeout(CALL_TIMEOUT, state.wait_for(|state| state.metadata_version().get() >= version)).await);
+            Ok(())
+        })
+    }
+
+    /// Stores changes in their order, and waits until the brokers have applied them.
+    pub(super) fn write(&self, changes: Vec<Change>) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            if changes.is_empty() {
+                return Ok(());
+            }
+            embedded::learn_topic(&self.client, &name(), self.log_topic()?).await?;
+            let (state, broker_id, mut deliveries) = (self.metadata(), self.me().get(), Vec::new());
+            for (id, entry) in changes {
+                let (key, time_ms, metadata_version) = (key_of(id), now_ms(), state.metadata_version().get());
+                let value = entry.map(|entry| Entry { broker_id, time_ms, metadata_version, ..entry }.encode_to_vec());
+                let record = RecordRef::new().key(&key);
+                let record = value.as_ref().map_or(record, |value| record.value(value));
+                let sent = embedded::try_send(&self.log.producer, AMQP_TOPIC, &record);
+                deliveries.push(sent.ok_or_else(|| unavailable("too many changes wait"))?.map_err(unavailable)?);
+            }
+            let mut last = None;
+            for delivery in deliveries {
+                last = timeout(PATIENCE, delivery).await?.map_err(unavailable)?.offset;
+            }
+            let topology_end = if let Some(last) = last { last.get() + 1 } else { self.log_end().await? };
+            let request = peer::RelayRequest { broker_id, request_id: new_id(), topology_end, messages: Vec::new() };
+            let others = state.brokers().map(|(id, _)| id).filter(|id| *id != self.me() && self.node().is_up(*id));
+            let calls: Vec<_> = others.map(|id| self.call_relay(id, &request, ANNOUNCE_TIMEOUT)).collect();
+            // A broker that does not answer catches up at its next miss.
+            join_all(calls).await;
+            self.read_to(topology_end).await
+        })
+    }
+
+    pub(super) async fn read_to(&self, end: u64) -> Result<()> {
+        let mut applied = self.log.applied.subscribe();
+        Ok(timeout(PATIENCE, applied.wait_for(|applied| *applied >= end)).await.map(drop)?)
+    }
+
+    pub(super) fn log_topic(&self) -> Result<TopicId> {
+        let id = self.metadata().topic_by_name(&name()).map(|topic| topic.id);
+        id.ok_or_else(|| fault!(Unavailable, "the topic {AMQP_TOPIC} does not exist yet"))
+    }
+
+    /// Applies the records of the topic.
+    pub(super) async fn follow(self: Arc<Self>) {
+        created(self.node()).await;
+        loop {
+            let Err(fault) = self.read_on().await;
+            tracing::warn!(error = fault.text, "failed to read the AMQP topology, will retry");
+            sleep(PAUSE).await;
+        }
+    }
+
+    async fn read_on(&self) -> Result<std::convert::Infallible> {
+        let from = Position::Offset(Offset::new(*self.log.applied.borrow()));
+        let reader = self.client.consumer().assign([(AMQP_TOPIC, 0, from)]).out_of_range(OutOfRange::Earliest);
+        let mut reader = reader.build().await.map_err(unavailable)?;
+        loop {
+            let next = if let Ok(record) = timeout(PAUSE, reader.next()).await {
+                let record = record.ok_or_else(|| unavailable("the reader has ended"))?.map_err(unavailable)?;
+                self.apply(&record);
+                Some(record.offset.next())
+            } else {
+                reader.position(AMQP_TOPIC, 0).map_err(unavailable)?
+            };
+            next.map(|next| self.log.applied.send_replace(next.get()));
+        }
+    }
+
+    fn apply(&self, record: &tidelog_client::ConsumedRecord) {
+        let touched = self.topology.write().apply(record.offset.get(), record.key.as_deref(), record.value.as_deref());
+        for id in touched {
+            match self.live.lock().get(&id) {
+                Some(Live::Consumer(signal)) => signal.raise(),
+                Some(Live::Queue(it)) => {
+                    it.session.fail(fault!(ConnectionForced, "the broker was offline, and has lost {}", it.declared));
+                }
+                None => {}
+            }
+        }
+    }
+
+    async fn read_to_end(&self) -> Result<()> {
+        self.read_to(self.log_end().await?).await
+    }
+
+    async fn log_end(&self) -> Result<u64> {
+        let topic_id = self.log_topic()?;
+        let query = v1::ListOffsetsQuery {
+            topic: Some((&TopicSelector::Id(topic_id)).into()),
+            place: Some(list_offsets_query::Place::Named(v1::NamedOffset::Latest.into())),
+            ..Default::default()
+        };
+        let request = v1::ListOffsetsRequest { queries: vec![query], ..Default::default() };
+        let mut response = self.call(topic_id, 0, broker_client::LIST_OFFSETS, request).await?;
+        match response.results.pop().and_then(|it| it.result) {
+            Some(list_offsets_result::Result::Listed(listed)) => Ok(listed.offset.unwrap_or(0)),
+            Some(list_offsets_result::Result::Error(error)) => Err(unavailable(error.message)),
+            None => Err(unavailable("the leader has returned no offset")),
+        }
+    }
+
+    async fn create_log(&self) -> Result<()> {
+        let brokers = u32::try_from(self.metadata().brokers().len()).unwrap_or(u32::MAX);
+        let plan = TopicPlan {
+            permit: &on_topic(&Access::own(&self.node().plane.gate), &name())?,
+            internal: true,
+            partition_count: 1,
+            replication_factor: REPLICAS.min(brokers),
+            replicas_wanted: (brokers < REPLICAS).then_some(REPLICAS),
+            configs: &new_configs(&CONFIGS),
+            assigned: &[],
+            validate_only: false,
+        };
+        match create_planned(self.node(), plan).await {
+            Err(error) if error.known_code() != Some(ErrorCode::TopicAlreadyExists) => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Waits until the topic exists.
+pub(crate) async fn created(node: &Node) {
+    drop(node.metadata.state().wait_for(|state| state.topic_by_name(&name()).is_some()).await);
+}
+
+fn name() -> TopicName {
+    TopicName::new(AMQP_TOPIC).expect("the name is valid")
+}

@@ -1,0 +1,134 @@
+//! Takes messages to the exclusive queues of other brokers, once and in order. They are never stored.
+
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use tidelog_client::embedded;
+use tidelog_proto::api::peer::amqp_server::Amqp;
+use tidelog_proto::api::peer::{RelayRequest, RelayResponse, RelayedMessage, amqp_client};
+use tidelog_proto::ids::BrokerId;
+use tidelog_proto::sorted_map::SortedMap;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep, timeout};
+use tonic::{Request, Response, Status};
+
+use super::Hub;
+use super::send::Outcome;
+use super::storage::CALL_TIMEOUT;
+use crate::errors::PATIENCE;
+use crate::message::{Message, OVERHEAD_BYTES};
+use crate::topology::entry::{Declared, new_id};
+use crate::wire::properties::Properties;
+
+/// A request takes no further message at this size, so that it has room for the largest one.
+const REQUEST_BYTES: usize = 200 * 1024;
+
+const RETRY: Duration = Duration::from_millis(10);
+
+type Waiting = (RelayedMessage, oneshot::Sender<Outcome>);
+
+#[derive(Default)]
+pub(super) struct Relay {
+    /// The task for each broker. Connections limit the messages that wait.
+    senders: Mutex<SortedMap<BrokerId, mpsc::UnboundedSender<Waiting>>>,
+    /// The last request of each broker and its answer, in case it is repeated.
+    answered: Mutex<SortedMap<u32, (u64, RelayResponse)>>,
+}
+
+/// The gRPC service `tidelog.peer.v1.Amqp`. The hub starts when the cluster first uses AMQP.
+#[derive(Clone, Default)]
+pub(crate) struct RelayService(pub(crate) Arc<OnceLock<Weak<Hub>>>);
+
+impl Hub {
+    pub(super) fn relay(self: &Arc<Self>, queue: &Declared, message: &Message) -> oneshot::Receiver<Outcome> {
+        let (Message { exchange, key, properties, body, delay_ms }, to) = (message.clone(), queue.broker());
+        let message = RelayedMessage { queue_id: queue.id, exchange, routing_key: key, properties, body, delay_ms };
+        let start = || {
+            let (sender, waiting) = mpsc::unbounded_channel();
+            self.home.spawn(Box::pin(Arc::clone(self).relay_all(to, waiting)));
+            sender
+        };
+        // Dropping the reply refuses the message.
+        let (reply, outcome) = oneshot::channel();
+        if self.node().is_up(to) {
+            drop(self.relay.senders.lock().get_or_insert_with(to, start).send((message, reply)));
+        }
+        outcome
+    }
+
+    /// Repeats a request until it is answered, the broker is down, or `patience` has passed.
+    pub(super) fn call_relay<'a>(
+        &'a self,
+        to: BrokerId,
+        request: &'a RelayRequest,
+        patience: Duration,
+    ) -> BoxFuture<'a, Option<RelayResponse>> {
+        Box::pin(async move {
+            let began = Instant::now();
+            while self.node().is_up(to) && began.elapsed() < patience {
+                let call = embedded::call(&self.client, to, amqp_client::RELAY, request.clone());
+                match timeout(patience.min(CALL_TIMEOUT), call).await {
+                    Ok(Ok(response)) => return Some(response),
+                    _ => sleep(RETRY).await,
+                }
+            }
+            None
+        })
+    }
+
+    async fn relay_all(self: Arc<Self>, to: BrokerId, mut waiting: mpsc::UnboundedReceiver<Waiting>) {
+        while let mut next @ Some(_) = waiting.recv().await {
+            let mut request = RelayRequest { broker_id: self.me().get(), request_id: new_id(), ..Default::default() };
+            let (mut replies, mut bytes) = (Vec::new(), 0);
+            while let Some((message, reply)) = next {
+                bytes += prost::Message::encoded_len(&message) + OVERHEAD_BYTES;
+                request.messages.push(message);
+                replies.push(reply);
+                next = (bytes < REQUEST_BYTES).then(|| waiting.try_recv().ok()).flatten();
+            }
+            let Some(response) = self.call_relay(to, &request, PATIENCE).await else { continue };
+            for (_, reply) in (0..).zip(replies).filter(|(place, _)| !response.refused.contains(place)) {
+                drop(reply.send(Outcome::Done));
+            }
+        }
+    }
+
+    fn receive(&self, request: RelayRequest) -> RelayResponse {
+        let mut answered = self.relay.answered.lock();
+        let (last, response) = answered.get_or_default(request.broker_id);
+        if std::mem::replace(last, request.request_id) != request.request_id {
+            response.refused.clear();
+            for (place, message) in (0..).zip(request.messages) {
+                let RelayedMessage { queue_id, exchange, routing_key: key, properties, body, delay_ms } = message;
+                let is_valid = Properties::are_valid(&properties);
+                if !(is_valid && self.push(queue_id, &Message { exchange, key, properties, body, delay_ms })) {
+                    response.refused.push(place);
+                }
+            }
+        }
+        response.clone()
+    }
+}
+
+#[tonic::async_trait]
+impl Amqp for RelayService {
+    async fn relay(&self, request: Request<RelayRequest>) -> Result<Response<RelayResponse>, Status> {
+        let request = request.into_inner();
+        if request.request_id == 0 {
+            return Err(Status::invalid_argument("request_id is missing"));
+        }
+        // Without a hub, this broker has no connection and no queue. It reads the topology before its first.
+        let Some(hub) = self.0.get().and_then(Weak::upgrade) else { return Ok(Response::new(Default::default())) };
+        if !request.messages.is_empty() {
+            return Ok(Response::new(hub.receive(request)));
+        }
+        let mut running = hub.home.running.clone();
+        tokio::select! {
+            read = hub.read_to(request.topology_end) => read.map_err(|fault| Status::unavailable(fault.text))?,
+            _ = running.changed() => {}
+        }
+        Ok(Response::new(RelayResponse::default()))
+    }
+}

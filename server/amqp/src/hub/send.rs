@@ -1,0 +1,154 @@
+//! Routes a message, and sends one copy to each of its queues.
+
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use futures_util::FutureExt;
+use tidelog_broker::clock::now_ms;
+use tidelog_client::{Delivery, embedded};
+use tokio::sync::oneshot;
+
+use super::Hub;
+use crate::message::Message;
+use crate::message::record::{Headers, Terms};
+use crate::metrics::Counted;
+use crate::topology::entry::{Declared, Entry, Id, Kind, id_of_key, key_of};
+use crate::topology::names::{self, REPLY_TO};
+use crate::wire::fault::{Result, fault};
+
+/// The queues of a message.
+pub(crate) type Targets = Vec<Arc<Declared>>;
+
+/// What has become of a copy, from best to worst.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Outcome {
+    /// The queue has it, or was deleted.
+    #[default]
+    Done,
+    /// The queue is full, or exclusive on a broker that does not answer.
+    Refused,
+    /// The copy may or may not be stored.
+    Failed(String),
+}
+
+/// A copy on its way to a queue.
+pub(crate) enum Sending {
+    Ended(Outcome),
+    Stored { delivery: Delivery, queue: Arc<Declared>, _counted: Option<Counted> },
+    Relayed(oneshot::Receiver<Outcome>),
+}
+
+impl Hub {
+    /// Returns the queues of a message, and removes its header `BCC`.
+    pub(crate) async fn route(&self, virtual_host: &str, message: &mut Message) -> Result<Targets> {
+        let targets = match self.known_route(virtual_host, message) {
+            Some(targets) if !targets.is_empty() && targets.iter().all(|queue| is_open(queue)) => targets,
+            _ => Box::pin(self.find_route(virtual_host, message)).await?,
+        };
+        message.set_header("BCC", None);
+        self.metrics.unroutable.inc_by(targets.is_empty().into());
+        Ok(targets)
+    }
+
+    pub(crate) fn send(self: &Arc<Self>, queue: Arc<Declared>, message: &Message) -> Sending {
+        if queue.exclusive && queue.broker() != self.me() {
+            return Sending::Relayed(self.relay(&queue, message));
+        }
+        if queue.exclusive {
+            return Sending::Ended(if self.push(queue.id, message) { Outcome::Done } else { Outcome::Refused });
+        }
+        let _counted = queue.storage.get().map(|storage| Counted::new(&storage.unconfirmed));
+        let headers = record_headers(&queue, message);
+        let failure =
+            match embedded::try_send(&self.producer, queue.topic().as_str(), &message.record(&headers.borrowed())) {
+                Some(Ok(delivery)) => return Sending::Stored { delivery, queue: Arc::clone(&queue), _counted },
+                Some(Err(error)) => error.to_string(),
+                None if !self.has_topic(queue.topic()) => return Sending::Ended(Outcome::Done),
+                None => "its topic was replaced, or too many messages wait".to_owned(),
+            };
+        Sending::Ended(Outcome::Failed(format!("{queue} has not stored a message: {failure}")))
+    }
+
+    /// Returns the name under which any broker reaches a queue for direct replies.
+    pub(crate) fn reply_address(&self, id: Id) -> String {
+        format!("{REPLY_TO}.{}.{}", self.me(), key_of(id))
+    }
+
+    /// Adds a message to an exclusive queue of this broker. Returns `false` if that refuses it.
+    pub(super) fn push(&self, id: Id, message: &Message) -> bool {
+        self.exclusive(id).is_none_or(|queue| queue.push(message))
+    }
+
+    fn known_route(&self, virtual_host: &str, message: &mut Message) -> Option<Targets> {
+        let topology = self.topology.read();
+        if !message.exchange.is_empty() {
+            let exchange = topology.named(Kind::Exchange, &names::native(virtual_host, &message.exchange))?;
+            return Some(topology.route(exchange, message));
+        }
+        let [key] = message.keys()[..] else { return None };
+        Some(vec![Arc::clone(topology.named(Kind::Queue, &names::native(virtual_host, str::from_utf8(key).ok()?))?)])
+    }
+
+    async fn find_route(&self, virtual_host: &str, message: &mut Message) -> Result<Targets> {
+        let named =
+            |kind: Kind, name: &str| Entry { virtual_host: virtual_host.into(), name: name.into(), ..kind.entry() };
+        let mut targets = Targets::new();
+        if message.exchange.is_empty() {
+            for key in message.keys() {
+                let Ok(name) = str::from_utf8(key) else { continue };
+                let queue = match reply_queue(name) {
+                    None => self.find_queue(&named(Kind::Queue, name)).await?,
+                    found => found,
+                };
+                targets.extend(queue.filter(|queue| targets.iter().all(|other| other.id != queue.id)));
+            }
+            return Ok(targets);
+        }
+        self.catch_up().await?;
+        let wanted = named(Kind::Exchange, &message.exchange);
+        let exchange = self.find_exchange(&wanted).await?.ok_or_else(|| fault!(NotFound, "no {wanted}"))?;
+        let routed = self.topology.read().route(&exchange, message);
+        for queue in routed {
+            targets.extend(self.open(&queue).await?.then_some(queue));
+        }
+        Ok(targets)
+    }
+}
+
+impl Sending {
+    pub(crate) fn poll(&mut self, context: &mut Context<'_>) -> Poll<Outcome> {
+        Poll::Ready(match self {
+            Self::Ended(outcome) => outcome.clone(),
+            Self::Relayed(answer) => ready!(answer.poll_unpin(context)).unwrap_or(Outcome::Refused),
+            Self::Stored { delivery, queue, .. } => match ready!(delivery.poll_unpin(context)) {
+                Ok(_) => Outcome::Done,
+                Err(error) => Outcome::Failed(format!("{queue} may not have stored a message: {error}")),
+            },
+        })
+    }
+
+    /// Stops waiting if the queue's topic is deleted. The producer would wait for a new one.
+    pub(crate) fn end_if_deleted(&mut self, hub: &Hub) {
+        if matches!(self, Self::Stored { queue, .. } if !hub.has_topic(queue.topic())) {
+            *self = Self::Ended(Outcome::Done);
+        }
+    }
+}
+
+/// Returns the queue of a [reply address](Hub::reply_address). It has no entry, and its random ID is the permission.
+pub(crate) fn reply_queue(name: &str) -> Option<Arc<Declared>> {
+    let (broker, id) = name.strip_prefix(REPLY_TO)?.strip_prefix('.')?.split_once('.')?;
+    let entry =
+        Entry { name: REPLY_TO.into(), exclusive: true, broker_id: broker.parse().ok()?, ..Kind::Queue.entry() };
+    Some(Arc::new(Declared::new(id_of_key(id.as_bytes())?, entry)))
+}
+
+pub(super) fn record_headers<'a>(queue: &'a Declared, message: &'a Message) -> Headers<'a> {
+    let only_for = queue.storage.get().is_some_and(|storage| !storage.is_own).then(|| queue.native.as_str());
+    let (ttl_ms, priority_max) = (queue.options.ttl_ms, queue.options.priority_max);
+    message.record_headers(&Terms { ttl_ms, priority_max, only_for, now_ms: now_ms() })
+}
+
+fn is_open(queue: &Declared) -> bool {
+    queue.exclusive || queue.storage.get().is_some()
+}

@@ -1,0 +1,290 @@
+//! The topic and the native queue behind a stored queue.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tidelog_broker::access::Access;
+use tidelog_broker::cluster::change::propose_error;
+use tidelog_broker::cluster::create_topics::create_topics;
+use tidelog_broker::queues::calls::definition::{delete_queue, put_queue};
+use tidelog_broker::queues::holds;
+use tidelog_client::embedded::{self, ProxyMember};
+use tidelog_client::{ErrorCode, QueueListing};
+use tidelog_proto::api::TopicSelector;
+use tidelog_proto::api::grpc::{Method, Payload};
+use tidelog_proto::api::v1::{self, RecordState, queues_client};
+use tidelog_proto::ids::{TopicId, TopicName};
+use tidelog_raft::metadata::{MetadataCommand, Queue};
+use tokio::time::timeout;
+
+use super::queues::Phase;
+use super::{Hub, MEMBER_PREFIX};
+use crate::errors::{PATIENCE, Retries, unavailable};
+use crate::topology::entry::{Declared, Kind};
+use crate::topology::names;
+use crate::wire::fault::{Code, Result, ensure, fault};
+
+/// After this time, a call is repeated, perhaps at a new leader.
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Acknowledged messages stay for a day, so that they can be replayed.
+const TOPIC_CONFIGS: [(&str, &str); 8] = [
+    ("batch_bytes_max", "8323072"),
+    ("cleanup_policy", "delete"),
+    ("flush_mode", "commit"),
+    ("headers_max", "4096"),
+    ("queue_hold_max_ms", "315360000000"),
+    ("retention_bytes", "1073741824"),
+    ("retention_ms", "86400000"),
+    ("segment_bytes", "67108864"),
+];
+
+/// As in RabbitMQ, a message stays until a consumer settles it, and returns at once when it is requeued.
+const QUEUE_CONFIGS: [(&str, &str); 3] = [("attempts_max", "none"), ("backoff_ms", "0"), ("lock_max_ms", "604800000")];
+
+/// Keeps unsettled messages of a queue's own topic, whatever its retention.
+const HOLD: [(&str, &str); 2] = [("on_disk_low", "hold"), ("retention_hold_ms", "315360000000")];
+
+impl Hub {
+    pub(crate) fn native_queue(&self, native: &TopicName) -> Option<Arc<Queue>> {
+        self.metadata().queue(&names::group(native)).cloned()
+    }
+
+    pub(crate) fn has_topic(&self, name: &TopicName) -> bool {
+        self.metadata().topic_by_name(name).is_some()
+    }
+
+    /// Joins a native queue, whose topic the client knows.
+    pub(crate) fn join(&self, queue: &TopicName, topic: &TopicName, purpose: &str) -> Result<ProxyMember> {
+        let (name, topic) = (queue.to_string(), topic.to_string());
+        let listing = QueueListing { name, topic, dead_letter_topic: None, configs: Default::default() };
+        let queue = self.client.listed_queue(listing).map_err(unavailable)?;
+        Ok(ProxyMember::new(&queue, format!("{MEMBER_PREFIX}{}", purpose.replace(char::is_control, " "))))
+    }
+
+    /// Returns the numbers of ready messages and of consumers.
+    pub(crate) fn counts<'a>(&'a self, queue: &'a Declared) -> BoxFuture<'a, Result<(u64, u64)>> {
+        Box::pin(async {
+            if let Some(exclusive) = self.exclusive(queue.id) {
+                return Ok(exclusive.counts());
+            }
+            let described = self.describe(queue).await?;
+            // The leader drops the excess a moment after it is stored.
+            let length_max = queue.options.length_max.filter(|_| !queue.options.rejects_overflow);
+            let length_max = length_max.map_or(u64::MAX, i64::unsigned_abs);
+            let messages = described.partitions.iter().map(|partition| ready(partition).min(length_max)).sum();
+            let native = described.members.iter().filter(|member| !member.client_id.starts_with(MEMBER_PREFIX));
+            Ok((messages, (native.count() + self.topology.read().of(queue.id, Kind::Consumer).count()) as u64))
+        })
+    }
+
+    /// Discards the ready messages, and returns their number.
+    pub(crate) async fn purge(&self, queue: &Declared) -> Result<u64> {
+        let Some(storage) = queue.storage.get() else { return Ok(self.exclusive(queue.id).map_or(0, |it| it.purge())) };
+        let mut purged = 0;
+        for partition in self.describe(queue).await?.partitions.into_iter().filter(|it| ready(it) > 0) {
+            let (mut next, mut retries) = (Some(partition.first_unsettled_offset), Retries::new());
+            while let Some(from) = next {
+                match self.purge_page(queue.native.to_string(), storage.topic_id, &partition, from).await {
+                    Ok(rest) => (next, retries) = (rest, Retries::new()),
+                    Err(fault) => retries.after(fault).await?,
+                }
+            }
+            purged += ready(&partition);
+        }
+        Ok(purged)
+    }
+
+    /// Creates the topics and the native queue, or applies the arguments to an existing one. Returns its number, and
+    /// the IDs of its own topics.
+    pub(super) async fn create_storage(&self, access: &Access, queue: &Declared) -> Result<(u32, Vec<u8>)> {
+        let (existing, letters) = (self.native_queue(&queue.native), names::dead_letters(&queue.native));
+        let lacks_letters = existing.as_ref().is_none_or(|it| it.dead_letter_topic.is_none());
+        let wants_letters = queue.options.next_exchange.is_some() && lacks_letters;
+        if queue.creates_topic {
+            self.create_topics(access, &[&queue.native, &letters][..1 + usize::from(wants_letters)]).await?;
+        }
+        let own = self.new_topics(queue);
+        let mut configs = Vec::new();
+        if existing.is_none() {
+            configs = changes(&[&QUEUE_CONFIGS[..], if own.is_empty() { &[][..] } else { &HOLD }].concat());
+        }
+        for (key, value) in queue.options.configs() {
+            configs.retain(|change| change.key != key);
+            configs.extend(changes(&[(key, &value)]));
+        }
+        let mut requests = vec![v1::PutQueueRequest {
+            name: queue.native.to_string(),
+            topic: existing.is_none().then(|| (&TopicSelector::Name(queue.native.clone())).into()),
+            start: (!own.is_empty()).then_some(v1::QueueStart::Earliest.into()),
+            dead_letter_topic: (!wants_letters).then(String::new),
+            attach_dead_letter_topic: wants_letters,
+            configs,
+            ..Default::default()
+        }];
+        if own.len() == 2 {
+            requests.push(v1::PutQueueRequest {
+                name: letters.to_string(),
+                configs: changes(&HOLD),
+                ..Default::default()
+            });
+        }
+        for request in requests {
+            put_queue(self.node(), access, request).await?;
+        }
+        let native = self.native_queue(&queue.native).ok_or_else(|| fault!(NotFound, "no {queue}"))?;
+        Ok((native.number.get(), own.into_iter().flat_map(TopicId::get).collect()))
+    }
+
+    /// Returns the topics that a declaration has created so far. Another client may have taken a name first, which the
+    /// configs show.
+    pub(super) fn new_topics(&self, queue: &Declared) -> Vec<TopicId> {
+        let letters = queue.options.next_exchange.as_ref().map(|_| names::dead_letters(&queue.native));
+        let own = |name: &TopicName| {
+            let topic = self.metadata().topic_by_name(name).cloned()?;
+            let hold_ms = topic.configs.settings(&self.node().config.topic).queue_hold_max_ms?;
+            (queue.creates_topic && Duration::from_millis(hold_ms) == holds::LONGEST).then_some(topic.id)
+        };
+        [&queue.native].into_iter().chain(&letters).map_while(own).collect()
+    }
+
+    pub(super) fn own_topics(&self, queue: &Declared) -> Vec<TopicId> {
+        self.topology.read().mark(queue.id, Kind::Created).map(|mark| mark.own_topics()).unwrap_or_default()
+    }
+
+    /// Deletes the native queue, and those of its own topics that no other queue reads.
+    pub(super) async fn delete_storage(&self, queue: &Declared) -> Result<()> {
+        self.catch_up().await?;
+        let (mut topics, letters) = (self.own_topics(queue), names::dead_letters(&queue.native));
+        for other in self.metadata().queues() {
+            if ![queue.native.as_str(), letters.as_str()].contains(&other.name.as_str()) {
+                topics.retain(|id| *id != other.topic_id && Some(*id) != other.dead_letter_topic);
+            }
+        }
+        // A topic takes its queues with it, and unlike them it is named by an ID that no successor has.
+        self.delete_topics(topics).await?;
+        let number = self.topology.read().mark(queue.id, Kind::Created).map(|mark| mark.queue_number);
+        let (access, retries) = (Access::own(&self.node().plane.gate), Retries::new());
+        while self.native_queue(&queue.native).is_some_and(|native| Some(native.number.get()) == number) {
+            if let Err(error) = timeout(PATIENCE, delete_queue(self.node(), &access, queue.native.as_str())).await? {
+                retries.after(unavailable(error.message)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn delete_topics(&self, topics: Vec<TopicId>) -> Result<()> {
+        let retries = Retries::new();
+        for topic_id in topics {
+            while self.metadata().topic(topic_id).is_some() {
+                let command = MetadataCommand::DeleteTopic { topic_id };
+                if let Err(error) = timeout(PATIENCE, self.node().metadata.propose(&command)).await? {
+                    retries.after(unavailable(propose_error(&error).message)).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Calls the leader of a partition once.
+    pub(super) async fn call<Q: Payload, R>(
+        &self,
+        topic_id: TopicId,
+        partition: u32,
+        method: Method<Q, R>,
+        request: Q,
+    ) -> Result<R> {
+        let leader = self.leader(topic_id, partition)?;
+        Ok(timeout(CALL_TIMEOUT, embedded::call(&self.client, leader, method, request)).await??)
+    }
+
+    async fn create_topics(&self, access: &Access, names: &[&TopicName]) -> Result<()> {
+        let new = |name: &&TopicName| v1::NewTopic {
+            name: name.to_string(),
+            partition_count: Some(1),
+            replication_factor: None,
+            configs: new_configs(&TOPIC_CONFIGS),
+        };
+        let request = v1::CreateTopicsRequest { topics: names.iter().map(new).collect(), validate_only: false };
+        for it in create_topics(self.node(), access, request).await.map_err(unavailable)?.results {
+            if let Some(v1::create_topics_result::Result::Error(error)) = it.result
+                && error.known_code() != Some(ErrorCode::TopicAlreadyExists)
+            {
+                return Err((*error).into());
+            }
+        }
+        ensure!(names.iter().all(|name| self.has_topic(name)), Unavailable, "the metadata of this broker lags behind");
+        Ok(())
+    }
+
+    /// Describes all partitions.
+    async fn describe(&self, queue: &Declared) -> Result<v1::DescribeQueueResponse> {
+        let (mut all, retries) = (v1::DescribeQueueResponse::default(), Retries::new());
+        loop {
+            let Phase::Ready(native) = self.phase(queue) else { return Err(fault!(NotFound, "no {queue}")) };
+            let count = self.metadata().topic(native.topic_id).map_or(0, |topic| topic.partition_count());
+            let next = u32::try_from(all.partitions.len()).unwrap_or(u32::MAX);
+            if next >= count {
+                return Ok(all);
+            }
+            let request = v1::DescribeQueueRequest { name: queue.native.to_string() };
+            let fault = match self.call(native.topic_id, next, queues_client::DESCRIBE_QUEUE, request).await {
+                Ok(answer) => match answer.partitions.into_iter().find(|it| it.partition == next) {
+                    Some(partition) => {
+                        all.partitions.push(partition);
+                        all.members = answer.members;
+                        continue;
+                    }
+                    None => fault!(Unavailable, "{queue} has no leader"),
+                },
+                // The leader may not know a new queue yet.
+                Err(fault) if fault.code == Code::NotFound => fault!(Unavailable, "{queue} has no leader"),
+                Err(fault) => fault,
+            };
+            retries.after(fault).await?;
+        }
+    }
+
+    /// Discards ready records from an offset on. Returns where to continue.
+    async fn purge_page(
+        &self,
+        queue: String,
+        topic: TopicId,
+        of: &v1::QueuePartition,
+        from: u64,
+    ) -> Result<Option<u64>> {
+        let partition = of.partition;
+        // A seek takes one step, but also discards the records that are not ready.
+        if of.acquired + of.dead + of.delayed == 0 {
+            let request = v1::SeekQueueRequest { queue, partition, offset: of.end_offset };
+            return self.call(topic, partition, queues_client::SEEK_QUEUE, request).await.map(|_| None);
+        }
+        let request = v1::ListRecordsRequest {
+            queue: queue.clone(),
+            partition,
+            from_offset: from,
+            to_offset: Some(of.end_offset),
+            states: [RecordState::Available, RecordState::Backoff, RecordState::Blocked].map(i32::from).into(),
+            records_max: 1000,
+            ..Default::default()
+        };
+        let page = self.call(topic, partition, queues_client::LIST_RECORDS, request).await?;
+        let offsets = page.records.iter().filter_map(|it| Some(it.record.as_ref()?.offset)).collect();
+        let action = v1::RecordAction::Settle.into();
+        let request = v1::ChangeRecordsRequest { queue, partition, offsets, action, follow_duplicates: false };
+        self.call(topic, partition, queues_client::CHANGE_RECORDS, request).await.map(|_| page.next_offset)
+    }
+}
+
+const fn ready(partition: &v1::QueuePartition) -> u64 {
+    partition.undelivered + partition.available + partition.backoff + partition.blocked
+}
+
+pub(super) fn new_configs(configs: &[(&str, &str)]) -> Vec<v1::NewConfig> {
+    configs.iter().map(|&(key, value)| v1::NewConfig { key: key.into(), value: value.into() }).collect()
+}
+
+fn changes(configs: &[(&str, &str)]) -> Vec<v1::ConfigChange> {
+    configs.iter().map(|&(key, value)| v1::ConfigChange { key: key.into(), value: Some(value.into()) }).collect()
+}

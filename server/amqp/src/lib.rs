@@ -1,0 +1,43 @@
+//! AMQP 0-9-1, on the same port as gRPC.
+//!
+//! A queue is a topic and a native queue of the same name, unless it is exclusive. The listener routes a message when
+//! it is published, and appends one copy for each queue. It does so through a client of its own, so any broker serves
+//! any queue, and a connection outlives a change of leader.
+//!
+//! Layers, each of which imports only from those below:
+//!
+//! ```text
+//! server                      accepts connections, and stops them
+//! connection                  handshake, heartbeats, flow control
+//! channel                     the methods, with their permissions
+//! hub, link                   what the broker does in the cluster
+//! exclusive, session          queues in memory; what the channels of a connection share
+//! topology, listing           exchanges, queues and bindings; routing
+//! message, wire               messages and records; the codec
+//! ```
+//!
+//! This crate is internal. Programs use `tidelog-server`, whose paths are stable.
+
+#![forbid(unsafe_code)]
+#![allow(missing_docs, clippy::missing_errors_doc, clippy::missing_panics_doc, reason = "an internal crate")]
+
+mod channel;
+mod connection;
+mod errors;
+mod exclusive;
+mod hub;
+mod link;
+pub mod listing;
+mod message;
+mod metrics;
+mod server;
+mod session;
+mod topology;
+pub mod wire;
+
+pub use server::AmqpServer;
+
+/// Starts a task. Tokio compiles its task code for each type of future, so there is only this one.
+fn spawn(task: futures_util::future::BoxFuture<'static, ()>) -> tokio::task::JoinHandle<()> {
+    tokio::spawn(task)
+}

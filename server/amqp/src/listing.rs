@@ -1,0 +1,75 @@
+//! Describes the topology for operators, from the records of `__amqp`.
+
+use tidelog_client::ConsumedRecord;
+
+use crate::message::json::json;
+use crate::topology::Topology;
+use crate::topology::entry::{Declared, Kind};
+use crate::wire::table::Value;
+
+/// Collects the records of the topic.
+#[derive(Debug, Default)]
+pub struct Listing(Topology);
+
+/// An exchange or a queue.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Listed {
+    pub virtual_host: String,
+    pub name: String,
+    /// The name in rules, and that of the native queue.
+    pub native: String,
+    /// `None` for a queue.
+    pub exchange_type: Option<String>,
+    /// Of `durable`, `auto-delete`, `internal` and `exclusive`.
+    pub flags: Vec<&'static str>,
+    /// A JSON object.
+    pub arguments: String,
+    /// The broker that holds an exclusive queue.
+    pub broker_id: Option<u32>,
+    /// The tag and the broker of each consumer of a stored queue. The first is the single active one.
+    pub consumers: Vec<(String, u32)>,
+    /// The bindings that lead here.
+    pub bindings: Vec<ListedBinding>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ListedBinding {
+    pub exchange: String,
+    pub key: String,
+    /// A JSON object.
+    pub arguments: String,
+}
+
+impl Listing {
+    pub fn apply(&mut self, record: &ConsumedRecord) {
+        self.0.apply(record.offset.get(), record.key.as_deref(), record.value.as_deref());
+    }
+
+    /// Lists the exchanges, then the queues, each in the order of their declaration.
+    pub fn all(&self) -> Vec<Listed> {
+        let exists = |it: &Declared| it.exclusive || self.0.mark(it.id, Kind::Created).is_some();
+        let queues = self.0.all(Kind::Queue).filter(|queue| exists(queue));
+        self.0.all(Kind::Exchange).chain(queues).map(|entry| self.listed(entry)).collect()
+    }
+
+    fn listed(&self, it: &Declared) -> Listed {
+        let flags = ["durable", "auto-delete", "internal", "exclusive"];
+        let flags = flags.into_iter().zip([it.durable, it.auto_delete, it.internal, it.exclusive]);
+        let binding = |binding: &Declared| ListedBinding {
+            exchange: self.0.get(binding.source).map(|source| source.name.clone()).unwrap_or_default(),
+            key: String::from_utf8_lossy(&binding.key).into_owned(),
+            arguments: json(Value(b'F', &binding.arguments)),
+        };
+        Listed {
+            virtual_host: it.virtual_host.clone(),
+            name: it.name.clone(),
+            native: it.native.to_string(),
+            exchange_type: (it.kind() == Kind::Exchange).then(|| it.exchange_type.clone()),
+            flags: flags.filter_map(|(name, is_set)| is_set.then_some(name)).collect(),
+            arguments: json(Value(b'F', &it.arguments)),
+            broker_id: it.exclusive.then_some(it.broker_id),
+            consumers: self.0.of(it.id, Kind::Consumer).map(|it| (it.name.clone(), it.broker_id)).collect(),
+            bindings: self.0.of(it.id, Kind::Binding).map(|it| binding(it)).collect(),
+        }
+    }
+}

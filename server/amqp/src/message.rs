@@ -1,0 +1,86 @@
+//! A message of AMQP.
+//!
+//! - `record`: its form in a topic; `json`: its headers, for other clients
+//! - `death`: what a dead letter says about its past
+
+pub(crate) mod death;
+pub(crate) mod json;
+pub(crate) mod record;
+
+use bytes::Bytes;
+
+use crate::wire::properties::{Properties, Property};
+use crate::wire::table::Value;
+
+/// The largest body. With its properties and the headers of a dead letter, it fits the largest batch.
+pub(crate) const BODY_BYTES_MAX: usize = 8_000_000;
+
+/// The longest time to live: ten years, as in RabbitMQ.
+pub(crate) const TTL_MS_MAX: i64 = 315_360_000_000;
+
+/// The memory that a message or a method takes beside its bytes.
+pub(crate) const OVERHEAD_BYTES: usize = 256;
+
+/// What a time to live of 0 stands for. A message is stored before it is offered, so it needs some time.
+const IMMEDIATE_MS: i64 = 100;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Message {
+    pub(crate) exchange: String,
+    pub(crate) key: Bytes,
+    /// As in a content header.
+    pub(crate) properties: Bytes,
+    pub(crate) body: Bytes,
+    /// Set by a delaying exchange.
+    pub(crate) delay_ms: u32,
+}
+
+impl Message {
+    pub(crate) fn properties(&self) -> Properties<'_> {
+        Properties::read(&self.properties).unwrap_or_default()
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        OVERHEAD_BYTES + self.exchange.len() + self.key.len() + self.properties.len() + self.body.len()
+    }
+
+    /// Returns a copy that keeps no receive buffer alive.
+    pub(crate) fn detached(&self) -> Self {
+        let [key, properties, body] = [&self.key, &self.properties, &self.body].map(|it| Bytes::copy_from_slice(it));
+        Self { exchange: self.exchange.clone(), key, properties, body, delay_ms: self.delay_ms }
+    }
+
+    /// Returns the routing key, and those in the headers `CC` and `BCC`.
+    pub(crate) fn keys(&self) -> Vec<&[u8]> {
+        let mut keys = vec![&*self.key];
+        for (_, copies) in self.properties().headers().filter(|(name, _)| matches!(*name, b"CC" | b"BCC")) {
+            keys.extend(copies.items().filter_map(Value::string).filter(|key| key.len() <= 255));
+        }
+        keys
+    }
+
+    /// Sets or removes a header.
+    pub(crate) fn set_header(&mut self, name: &str, value: Option<Value<'_>>) {
+        let properties = self.properties();
+        if properties.headers().get(name) != value {
+            let mut headers = properties.headers().without(&[name]);
+            value.into_iter().for_each(|value| headers.put(name.as_bytes(), value));
+            self.properties = properties.with(Property::Headers, Some(headers.bytes())).encode();
+        }
+    }
+
+    /// Returns when a copy expires that reaches its queue at `due_ms`.
+    pub(crate) fn expires_ms(properties: &Properties<'_>, queue_ttl_ms: Option<i64>, due_ms: i64) -> Option<i64> {
+        let ttl_ms = properties[Property::Expiration].and_then(expiration_ms).into_iter().chain(queue_ttl_ms).min()?;
+        Some(due_ms + if ttl_ms == 0 { IMMEDIATE_MS } else { ttl_ms })
+    }
+
+    pub(crate) fn priority(properties: &Properties<'_>, priority_max: u8) -> u8 {
+        properties[Property::Priority].map_or(0, |priority| priority[0].min(priority_max))
+    }
+}
+
+/// Parses the property `expiration`.
+pub(crate) fn expiration_ms(text: &[u8]) -> Option<i64> {
+    str::from_utf8(text).ok()?.parse().ok().filter(|ms| (0..=TTL_MS_MAX).contains(ms))
+}

@@ -1,0 +1,67 @@
+//! What the channels of one connection share.
+//!
+//! - `outbox`: the frames to send
+//! - `meter`: the memory of received messages
+//! - `rights`: what the user may do
+
+pub(crate) mod meter;
+pub(crate) mod outbox;
+pub(crate) mod rights;
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use meter::Meter;
+use outbox::Outbox;
+use parking_lot::Mutex;
+use prometheus_client::metrics::gauge::Gauge;
+use rights::Rights;
+use tokio::sync::SetOnce;
+
+use crate::topology::entry::{Entry, Id, Kind};
+use crate::wire::fault::Fault;
+use crate::wire::table::{Table, Value};
+
+#[derive(Debug)]
+pub(crate) struct Session {
+    pub(crate) rights: Rights,
+    pub(crate) virtual_host: String,
+    /// The client's properties, from `connection.start-ok`.
+    pub(crate) client: Table,
+    pub(crate) outbox: Outbox,
+    /// Methods and messages that the broker works on. They end without the client, so reading can wait for them.
+    pub(crate) pending: Arc<Meter>,
+    /// Incomplete messages and open transactions. Only further frames end them.
+    pub(crate) held: Arc<Meter>,
+    pub(crate) exclusive_queues: Mutex<HashSet<Id>>,
+    pub(crate) consumers: Gauge,
+    /// Why the broker closes the connection.
+    pub(crate) failure: SetOnce<Fault>,
+    /// Set once no further frame is read. Channels then finish their methods, and deliver nothing.
+    pub(crate) is_closing: AtomicBool,
+}
+
+impl Session {
+    /// Closes the connection. The first cause counts.
+    pub(crate) fn fail(&self, fault: Fault) {
+        drop(self.failure.set(fault));
+    }
+
+    pub(crate) fn is_closing(&self) -> bool {
+        self.is_closing.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn has_capability(&self, name: &str) -> bool {
+        self.client.entries().get("capabilities").and_then(|all| all.entries().get(name)?.flag()) == Some(true)
+    }
+
+    pub(crate) fn client_property(&self, name: &str) -> Option<&str> {
+        self.client.entries().get(name).and_then(Value::text)
+    }
+
+    /// Returns an entry with a name in the connection's virtual host.
+    pub(crate) fn named(&self, kind: Kind, name: String) -> Entry {
+        Entry { virtual_host: self.virtual_host.clone(), name, ..kind.entry() }
+    }
+}

@@ -1,0 +1,90 @@
+//! The permissions and quotas of a connection's user. The broker's own client has all rights, so every method must ask
+//! here first.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tidelog_broker::access::Access;
+use tidelog_broker::access::gate::{Authenticated, Gate};
+use tidelog_broker::access::permission::{NamedTopic, Permission};
+use tidelog_broker::access::permit::Permit;
+use tidelog_broker::access::quota::{self, Rate};
+use tidelog_broker::connections::origin::Origin;
+use tidelog_proto::api::TopicSelector;
+use tidelog_proto::group::GroupId;
+use tidelog_proto::ids::TopicName;
+use tidelog_proto::security::Name;
+use tokio::sync::Notify;
+
+use crate::topology::names;
+use crate::wire::fault::Result;
+
+#[derive(Debug)]
+pub(crate) struct Rights {
+    pub(crate) gate: Arc<Gate>,
+    pub(crate) origin: Arc<Origin>,
+    /// `None` for an anonymous client.
+    pub(crate) user: Option<Name>,
+    /// The name that the client has given at its login.
+    pub(crate) login: String,
+    /// The credentials, and how often they were replaced.
+    caller: Mutex<(Authenticated, u64)>,
+    replaced: Notify,
+}
+
+impl Rights {
+    pub(crate) fn new(gate: Arc<Gate>, origin: Arc<Origin>, login: String, caller: Authenticated) -> Self {
+        let user = caller.identity.user().cloned();
+        Self { gate, origin, user, login, caller: Mutex::new((caller, 0)), replaced: Notify::new() }
+    }
+
+    pub(crate) fn access(&self, method: &'static str) -> Access {
+        Access::new(&self.gate, self.caller.lock().0.clone(), Some(self.origin.address), method)
+    }
+
+    /// Returns a number that rises whenever a permission may have changed.
+    pub(crate) fn version(&self) -> u64 {
+        let rules = self.gate.security().borrow().version;
+        rules + self.caller.lock().1
+    }
+
+    pub(crate) fn replace(&self, credentials: Authenticated) {
+        let mut caller = self.caller.lock();
+        *caller = (credentials, caller.1 + 1);
+        self.replaced.notify_one();
+    }
+
+    /// Waits until the credentials have expired or are revoked.
+    pub(crate) async fn ended(&self) {
+        loop {
+            tokio::select! {
+                biased;
+                () = self.replaced.notified() => {}
+                _ = self.access("connection.open").until(Access::authenticated) => return,
+            }
+        }
+    }
+
+    /// Waits until the quota allows a part of `amount`, and returns that part.
+    pub(crate) async fn spend(&self, rate: Rate, amount: usize) -> usize {
+        let Some(user) = &self.user else { return amount };
+        loop {
+            let (taken, wait) = quota::take(&self.gate, user, rate, amount);
+            let Some(wait) = wait else { return taken };
+            Box::pin(wait.pass()).await;
+            // A request that has to wait takes nothing.
+            if rate != Rate::Requests {
+                return taken;
+            }
+        }
+    }
+}
+
+/// Authorizes an operation on a topic, or on the exchange with its name.
+pub(crate) fn on_topic<P: Permission<Target = NamedTopic>>(access: &Access, name: &TopicName) -> Result<Permit<P>> {
+    Ok(access.topic(&TopicSelector::Name(name.clone()), None)?)
+}
+
+pub(crate) fn on_queue<P: Permission<Target = GroupId>>(access: &Access, name: &TopicName) -> Result<Permit<P>> {
+    Ok(access.permit(names::group(name))?)
+}
