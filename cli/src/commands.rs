@@ -1,5 +1,6 @@
 //! The commands of `tidelog`. Related commands share a folder.
 
+pub(crate) mod amqp;
 pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod broker;
@@ -63,7 +64,8 @@ pub(crate) enum Command {
     ///
     /// The backup ends at the current log end offsets. Each partition is written to a file in Kafka's log format; a
     /// partition above 2 GiB is split into several files. The backup includes the committed offsets of consumer groups,
-    /// and the queues of the topic with their state and dead letters.
+    /// and the queues of the topic with their state and dead letters. It lacks AMQP exchanges, bindings and queue
+    /// arguments.
     ///
     /// Records of aborted transactions are left out, and a partition with an open transaction ends before it.
     #[command(after_help = "Example:
@@ -84,6 +86,9 @@ pub(crate) enum Command {
     /// Manage queues, consume their records one by one, submit tasks, and redrive dead letters.
     #[command(subcommand)]
     Queue(Box<queue::QueueCommand>),
+    /// List the exchanges, queues and bindings of AMQP (RabbitMQ) clients.
+    #[command(subcommand)]
+    Amqp(Box<amqp::AmqpCommand>),
     /// List and describe transactions, and end those that hold back consumers.
     #[command(subcommand)]
     Transaction(Box<transaction::TransactionCommand>),
@@ -163,6 +168,7 @@ impl Command {
             Self::Restore(command) => command.run(options),
             Self::Group(command) => command.run(options),
             Self::Queue(command) => command.run(options),
+            Self::Amqp(command) => command.run(options),
             Self::Transaction(command) => command.run(options),
             Self::Cluster(command) => command.run(options),
             Self::Login(command) => command.run(options),

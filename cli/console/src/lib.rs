@@ -10,7 +10,7 @@
 //! | `clients` | one client for the token of each visitor |
 //! | `view` | the context of a page, and the reasons why it cannot be shown |
 //! | `request` | decoding of addresses and forms, and allowed host names |
-//! | `overview`, `topics`, `groups`, `queues`, `transactions`, `brokers`, `alerts`, `users` | the pages |
+//! | `overview`, `topics`, `groups`, `queues`, `amqp`, `transactions`, `brokers`, `alerts`, `users` | the pages |
 //! | `records` | searching, downloading and writing the records of a topic |
 //! | `history` | the samples of the last hour that charts show |
 //! | `seek` | resetting the offsets of a group |
@@ -21,6 +21,7 @@
 #![forbid(unsafe_code)]
 
 mod alerts;
+mod amqp;
 mod brokers;
 mod clients;
 mod components;
@@ -160,7 +161,7 @@ impl Shared {
         };
         let (mut path, parameters) = (path_parts(&request.path), parameters(&request.query));
         let is_long = records::is_long(&path, &parameters) || queues::is_long(&path, &parameters);
-        let long_place = is_long.then(|| self.long_places.try_acquire());
+        let long_place = (is_long || path == ["amqp"]).then(|| self.long_places.try_acquire());
         if matches!(long_place, Some(Err(_))) {
             let text = "too many long searches and downloads are running; try again when one has ended\n";
             return page(StatusCode::SERVICE_UNAVAILABLE, "text/plain", text);
@@ -226,6 +227,7 @@ impl Shared {
             ["groups"] => groups::list(view).await,
             ["groups", group] => groups::show(view, group).await,
             ["queues", rest @ ..] => queues::show(view, rest).boxed().await,
+            ["amqp"] => amqp::show(view).boxed().await,
             ["transactions"] => transactions::show(view).boxed().await,
             ["brokers"] => {
                 brokers::show(view, self.local_cluster(visitor.may(Operation::Alter, Resource::Cluster)).await.as_ref())

@@ -1,6 +1,7 @@
 //! What the console and the commands of `tidelog` share: descriptions of the cluster, changes to it, and the grammar
 //! of values that users type. It is not a stable API.
 
+pub mod amqp;
 pub mod brokers;
 pub mod error;
 pub mod groups;

@@ -31,7 +31,7 @@ use tidelog_console::views::transactions::{HeldBack, held_back};
 use tidelog_proto::text::parse_size;
 use tidelog_records::Totals;
 
-use self::manifest::{BackedUpPartition, GroupOffsets, Manifest};
+use self::manifest::{AMQP_NOTE, BackedUpPartition, GroupOffsets, Manifest};
 use self::partition_files::PartitionFiles;
 use self::queues::SavedQueues;
 use crate::error::{BackupError, CommandError, Interrupted};
@@ -100,6 +100,9 @@ impl Backup {
             output.heading(format_args!("{queue} is not backed up"))?;
         }
         output.finish()?;
+        if source.omits_amqp {
+            note(AMQP_NOTE);
+        }
         Ok(Outcome::Done)
     }
 
@@ -140,6 +143,7 @@ impl Backup {
             groups: source.groups.clone(),
             queues_checksum: queues::write(&self.dir, &source.queues.saved)?,
             omitted_queues: source.queues.omitted.clone(),
+            omits_amqp: source.omits_amqp,
         };
         manifest.write(&self.dir)
     }
@@ -175,7 +179,8 @@ impl Backup {
                 self.topic, transaction.partition
             ));
         }
-        Ok(Source { topic, groups, queues, ends })
+        let omits_amqp = queues.may_serve_amqp(client).await;
+        Ok(Source { topic, groups, queues, omits_amqp, ends })
     }
 
     async fn offset(&self, client: &Client, partition: u32, place: Place) -> Result<Offset, CommandError> {
@@ -226,6 +231,7 @@ struct Source {
     topic: TopicDescription,
     groups: GroupOffsets,
     queues: SavedQueues,
+    omits_amqp: bool,
     /// The last stable offset of each partition.
     ends: Vec<Offset>,
 }

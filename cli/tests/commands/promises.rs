@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
+use tidelog_testkit::poll;
 
 use crate::broker::Broker;
 use crate::dev_cluster::DevCluster;
 use crate::http::get;
+use crate::queues::amqp;
 use crate::sample_log::files;
 use crate::transactions;
 
@@ -163,6 +165,10 @@ fn every_released_json_field_exists() {
     };
     let (create, others) = COMMANDS.split_at(2);
     create.iter().for_each(|command| run(*command, ""));
+    let connection = amqp::subscribe(cluster.bootstrap().split(',').next().unwrap());
+    poll("the AMQP queue is bound", || cluster.json("amqp list", "binding").pop());
+    run(("amqp list", ""), "");
+    drop(connection);
     drop(transactions::open(&cluster, "undecided"));
     IN_TRANSACTION.iter().chain(others).for_each(|command| run(*command, ""));
     let id = cluster.json("topic describe restored", "topic")[0]["id"].as_str().unwrap().to_owned();
@@ -208,6 +214,7 @@ fn every_released_http_route_exists() {
         "/queues/q",
         "/queues/q/dlq",
         "/queues/q/tasks/0/0",
+        "/amqp",
         "/transactions",
         "/brokers",
         "/alerts",

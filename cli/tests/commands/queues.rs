@@ -1,5 +1,6 @@
 //! `tidelog queue`, and the queues in the console.
 
+pub(crate) mod amqp;
 mod console;
 mod counts;
 mod dead_letters;

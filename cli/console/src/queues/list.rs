@@ -44,6 +44,7 @@ pub(super) async fn show(view: View<'_>, queues: &Queues<'_>) -> Shown {
     Ok(html! {
         @if !view.is_refresh {
             h1 { "Queues" }
+            p { a href="/amqp" { "Exchanges, queues and bindings of AMQP clients" } }
             (name_search(view.parameter("name")))
         }
         section data-live id="queues" {

@@ -3,7 +3,9 @@
 mod next_step;
 mod resume;
 
-use tidelog_client::{AdminError, CallError, ErrorCode, ExtendedErrorCode, QueueError, Subject};
+use tidelog_client::{
+    AdminError, CallError, ConsumeError, ConsumerConfigError, ErrorCode, ExtendedErrorCode, QueueError, Subject,
+};
 
 use self::next_step::next_step;
 pub use self::resume::Resume;
@@ -17,6 +19,12 @@ pub enum RequestError {
     /// A request about a queue has failed.
     #[error("{}", queue_message(.0))]
     Queue(#[from] QueueError),
+    /// A consumer cannot start.
+    #[error(transparent)]
+    ConsumerConfig(#[from] ConsumerConfigError),
+    /// A topic cannot be read.
+    #[error(transparent)]
+    Consume(#[from] ConsumeError),
     /// The topic does not exist.
     #[error(
         "there is no topic {0}; to create it, run: tidelog topic create {0}; to list all topics, run: tidelog topic \

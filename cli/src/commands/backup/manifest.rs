@@ -16,6 +16,10 @@ use crate::session::state_file;
 
 pub(super) const FILE: &str = "backup.json";
 
+/// What `backup` and `restore` say if [`Manifest::omits_amqp`] is set.
+pub(super) const AMQP_NOTE: &str = "the backup lacks AMQP exchanges, bindings and queue arguments; after a restore, \
+                                    applications must declare them again";
+
 /// Versions of the backup format. Version 1 has one file per partition; version 2 allows several. A backup is written
 /// as version 1 whenever possible, so that older releases can restore it.
 const VERSION_ONE_FILE: u64 = 1;
@@ -36,6 +40,8 @@ pub(crate) struct Manifest {
     /// The queues of the topic that the backup does not hold. `None` if they could not be listed, and in backups
     /// written by older versions.
     pub(crate) omitted_queues: Option<Vec<TopicQueue>>,
+    /// Whether the cluster had AMQP clients, whose declarations no backup holds.
+    pub(crate) omits_amqp: bool,
 }
 
 /// Committed offsets by group, then by partition.
@@ -85,6 +91,7 @@ impl Manifest {
             "groups": self.groups,
             "queues_checksum": self.queues_checksum,
             "omitted_queues": self.omitted_queues,
+            "omits_amqp": self.omits_amqp,
         });
         state_file::write_private(&dir.join(FILE), format!("{object:#}\n").as_bytes())
     }
@@ -131,6 +138,7 @@ impl Manifest {
             groups: if object["groups"].is_null() { GroupOffsets::new() } else { members(object, "groups")? },
             queues_checksum: Option::deserialize(&object["queues_checksum"]).map_err(|_| "queues_checksum")?,
             omitted_queues: Option::deserialize(&object["omitted_queues"]).map_err(|_| "omitted_queues")?,
+            omits_amqp: object["omits_amqp"] == true,
         })
     }
 }
@@ -184,6 +192,7 @@ mod tests {
             groups: BTreeMap::from([("billing".to_owned(), BTreeMap::from([(0, 5)]))]),
             queues_checksum: Some(7),
             omitted_queues: Some(vec![TopicQueue { queue: "q".to_owned(), backlog: Some(2), dead_letter_topic: None }]),
+            omits_amqp: true,
         }
     }
 

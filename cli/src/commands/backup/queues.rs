@@ -8,8 +8,10 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tidelog_client::{Client, DeliveryState, Queue, QueueBuilder, QueueError, Record, Schedule, TopicDescription};
+use tidelog_console::views::error::RequestError;
 use tidelog_console::views::queues::TopicQueue;
 use tidelog_proto::queue::DLQ_SUFFIX;
+use tidelog_proto::security::AMQP_TOPIC;
 use tidelog_records::restore::Renumbered;
 
 use crate::error::{BackupError, CommandError};
@@ -65,6 +67,16 @@ impl SavedQueues {
             }
         }
         Self { saved, omitted: Some(omitted) }
+    }
+
+    /// Checks whether the cluster has had AMQP clients.
+    pub(super) async fn may_serve_amqp(&self, client: &Client) -> bool {
+        match client.admin().describe_topic(AMQP_TOPIC).await.map_err(RequestError::from) {
+            Ok(_) => true,
+            Err(RequestError::UnknownTopic(_)) => false,
+            // Few users may describe that topic. The queues that AMQP clients create have this config.
+            Err(_) => self.saved.iter().any(|queue| queue.configs.contains_key("on_disk_low")),
+        }
     }
 }
 

@@ -12,7 +12,7 @@ use tidelog_proto::queue::DLQ_SUFFIX;
 use tidelog_records::Totals;
 use tidelog_records::restore::{Renumbered, Restoring};
 
-use super::manifest::Manifest;
+use super::manifest::{AMQP_NOTE, Manifest};
 use super::queues::{self, SavedQueue};
 use crate::error::{BackupError, CommandError, Interrupted};
 use crate::flags::values;
@@ -135,6 +135,9 @@ impl Restore {
             }
         }
         output.finish()?;
+        if manifest.omits_amqp {
+            note(AMQP_NOTE);
+        }
         Ok(Outcome::Done)
     }
 

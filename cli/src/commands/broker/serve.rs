@@ -41,7 +41,7 @@ pub(crate) struct Serve {
     /// ID of the broker, unique within the cluster and permanent [default: 1].
     #[arg(long, value_name = "N")]
     node_id: Option<u32>,
-    /// Address for gRPC and Kafka clients; port 0 picks a free port [default: 127.0.0.1:7420].
+    /// Address for gRPC, Kafka and AMQP clients; port 0 picks a free port [default: 127.0.0.1:7420].
     #[arg(long, value_name = "IP:PORT")]
     listen: Option<String>,
     /// Address at which clients and other brokers reach the gRPC port [default: the address of --listen, or an address
@@ -145,9 +145,15 @@ async fn serve(
     broker.set_pages(Arc::new(console));
     tracing::info!(node_id, %address, %http_address, "broker started");
     let mut output = Output::new(options.output);
+    let protocols = match (config.kafka, config.amqp) {
+        (true, true) => "gRPC, Kafka and AMQP",
+        (true, false) => "gRPC and Kafka",
+        (false, true) => "gRPC and AMQP",
+        (false, false) => "gRPC",
+    };
     let scheme = if config.tls == TlsMode::Required { "https" } else { "http" };
     output.line(
-        format_args!("broker {node_id} serves gRPC at {address}, HTTP at {scheme}://{http_address}"),
+        format_args!("broker {node_id} serves {protocols} at {address}, HTTP at {scheme}://{http_address}"),
         || {
             json!({
                 "type": "ready",
@@ -230,7 +236,7 @@ fn with_broker_crates(filter: &str) -> String {
     let copies = filter.split(',').filter_map(|directive| directive.strip_prefix("tidelog_server")).map(|rest| {
         match rest.strip_prefix("::kafka") {
             Some(rest) => format!(",tidelog_kafka{rest}"),
-            None => format!(",tidelog_broker{rest},tidelog_grpc{rest},tidelog_kafka{rest}"),
+            None => format!(",tidelog_broker{rest},tidelog_grpc{rest},tidelog_kafka{rest},tidelog_amqp{rest}"),
         }
     });
     copies.fold(filter.to_owned(), |all, copy| all + &copy)
@@ -243,7 +249,7 @@ mod tests {
         assert_eq!(
             super::with_broker_crates("warn,tidelog_server=info,tidelog_server::kafka=debug"),
             "warn,tidelog_server=info,tidelog_server::kafka=debug,tidelog_broker=info,tidelog_grpc=info,\
-             tidelog_kafka=info,tidelog_kafka=debug"
+             tidelog_kafka=info,tidelog_amqp=info,tidelog_kafka=debug"
         );
     }
 }

@@ -32,9 +32,11 @@ pub(super) struct Policy {
     /// order is guaranteed.
     #[arg(long, value_parser = ["none", "key"])]
     order: Option<String>,
-    /// Deliver records with a higher priority first.
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    priority: Option<bool>,
+    /// Deliver records with a higher priority first. Every 8th delivery takes the oldest record instead, unless the
+    /// mode is `strict`.
+    #[arg(long, value_name = "MODE", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(value_parser = ["true", "false", "strict"])]
+    priority: Option<String>,
     /// Age at which an unprocessed record expires, such as 1h, or `none` for no expiry.
     #[arg(long, value_name = "TIME", value_parser = ttl)]
     ttl: Option<String>,
@@ -119,7 +121,7 @@ impl Policy {
             ("backoff_max_ms", self.backoff.map(|(_, max)| ms(max))),
             ("lock_ms", self.lock.map(ms)),
             ("order", self.order.clone()),
-            ("priority", self.priority.map(|is_on| is_on.to_string())),
+            ("priority", self.priority.clone()),
             ("ttl_ms", self.ttl.clone()),
             ("rate", self.rate.clone()),
             ("length_max", self.length_max.clone()),
