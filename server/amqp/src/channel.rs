@@ -19,6 +19,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use confirms::Confirms;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use settle::Verdict;
 use source::{Source, Unacked};
 use tidelog_broker::access::Access;
@@ -75,6 +77,8 @@ pub(crate) struct Channel {
     signal: Arc<Signal>,
     /// The version of the rights that the sources and `writable` were checked with.
     rights_version: u64,
+    /// Wakes an idle channel, whose consumers must end with their permissions.
+    rules_changed: Mutex<BoxFuture<'static, ()>>,
     /// The exchange or the topic that the last message was allowed to go to.
     writable: String,
 }
@@ -95,6 +99,7 @@ impl Channel {
             last_queue: None,
             signal: Arc::default(),
             rights_version: session.rights.version(),
+            rules_changed: Mutex::new(session.rights.rules_changed()),
             writable: String::new(),
             hub,
             session,
@@ -164,6 +169,9 @@ impl Channel {
         inputs: &mut mpsc::UnboundedReceiver<Input>,
         context: &mut Context<'_>,
     ) -> Poll<Result<Option<Input>>> {
+        while self.rules_changed.get_mut().as_mut().poll(context).is_ready() {
+            *self.rules_changed.get_mut() = self.session.rights.rules_changed();
+        }
         self.check_rights()?;
         let _ = self.poll_confirms(context)?;
         self.deliver(context)?;

@@ -91,7 +91,8 @@ pub(crate) async fn serve(
                 await_close_ok(&mut input).await;
             }
         }
-        Err(_) => {}
+        Err(End::Closed) => drop(handshake::send(&mut output, &Method::CloseOk).await),
+        Err(End::Lost) => {}
     }
 }
 
@@ -165,6 +166,7 @@ async fn write(session: &Session, mut output: Output, heartbeat: Duration) {
         }
         if write_all(session, &mut output, &frames).await.is_err() {
             // The reader still passes on what the client has sent before.
+            session.is_closing.store(true, Ordering::Relaxed);
             return outbox.close();
         }
         idle.as_mut().reset(tokio::time::Instant::now() + heartbeat / 2);

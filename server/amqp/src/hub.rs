@@ -30,7 +30,7 @@ use tidelog_client::{Client, Producer, ProducerBuilder, embedded};
 use tidelog_log::LogIdentity;
 use tidelog_proto::ids::{BrokerId, PartitionId, TopicId};
 use tidelog_raft::metadata::MetadataState;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use crate::errors::unavailable;
 use crate::exclusive::{Dead, ExclusiveQueue};
@@ -50,6 +50,7 @@ pub(crate) struct Hub {
     pub(crate) home: Arc<Home>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) topology: RwLock<Topology>,
+    metadata: watch::Receiver<MetadataState>,
     client: Client,
     producer: Producer,
     log: log::Log,
@@ -87,6 +88,7 @@ impl Hub {
         let client = embedded::client(builder, home.links())?;
         let (dead, of_exclusive_queues) = mpsc::unbounded_channel();
         let hub = Arc::new(Self {
+            metadata: home.node.metadata.state(),
             home,
             metrics,
             topology: RwLock::default(),
@@ -144,7 +146,7 @@ impl Hub {
     }
 
     fn metadata(&self) -> MetadataState {
-        self.node().metadata.state().borrow().clone()
+        self.metadata.borrow().clone()
     }
 
     fn leader(&self, topic_id: TopicId, partition: u32) -> Result<BrokerId> {

@@ -38,7 +38,7 @@ pub(crate) struct Session {
     pub(crate) consumers: Gauge,
     /// Why the broker closes the connection.
     pub(crate) failure: SetOnce<Fault>,
-    /// Set once no further frame is read. Channels then finish their methods, and deliver nothing.
+    /// Set once frames are no longer read, or no longer sent. Channels then finish their methods, and deliver nothing.
     pub(crate) is_closing: AtomicBool,
 }
 

@@ -99,6 +99,11 @@ impl Topology {
         self.mark(id, Kind::Attached).is_some() && !self.is_in_use(id)
     }
 
+    /// Checks whether a queue has neither a declaration, nor a binding, nor a consumer.
+    pub(crate) fn is_replaceable(&self, queue: &Declared) -> bool {
+        queue.is_adopted && !self.is_in_use(queue.id) && self.of(queue.id, Kind::Binding).next().is_none()
+    }
+
     /// Returns when a queue was last known to be used.
     pub(crate) fn used_ms(&self, queue: &Declared) -> i64 {
         let mark = self.mark(queue.id, Kind::Used).or(self.mark(queue.id, Kind::Created));

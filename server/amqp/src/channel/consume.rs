@@ -185,7 +185,7 @@ impl Channel {
         self.writable.clear();
         let access = self.session.rights.access("basic.consume");
         let used = self.sources.values().filter(|source| source.consumer().is_some() || source.unacked > 0);
-        used.filter(|source| source.queue.name != REPLY_TO).try_for_each(|source| may_read(&access, &source.queue))
+        used.filter(|source| !source.queue.is_for_replies()).try_for_each(|source| may_read(&access, &source.queue))
     }
 
     /// Returns the source of the consumer with a tag.
@@ -194,7 +194,7 @@ impl Channel {
     }
 
     pub(super) fn reply_queue(&self) -> Option<Id> {
-        let is_for_replies = |source: &&Source| source.consumer().is_some() && source.queue.name == REPLY_TO;
+        let is_for_replies = |source: &&Source| source.consumer().is_some() && source.queue.is_for_replies();
         self.sources.values().find(is_for_replies).map(|source| source.queue.id)
     }
 

@@ -174,6 +174,15 @@ impl Channel {
                     on_queue::<AlterGroup>(access, &native)?;
                     hub.remove(vec![queue.id]).await?;
                 }
+                // After a restore, a publisher may use a queue before its application declares the arguments.
+                Some(queue)
+                    if !wanted.exclusive
+                        && wanted.check_same(&queue).is_err()
+                        && hub.topology.read().is_replaceable(&queue) =>
+                {
+                    self.may_create(access, wanted, &options)?;
+                    hub.remove(vec![queue.id]).await?;
+                }
                 Some(queue) => {
                     self.check_owner(&queue, wanted.exclusive)?;
                     wanted.check_same(&queue)?;
@@ -202,6 +211,15 @@ impl Channel {
         let is_native = self.hub.native_queue(&native).is_some();
         if !is_native || *options != (Options { counts_deliveries: options.counts_deliveries, ..Options::default() }) {
             on_queue::<AlterGroup>(access, &native)?;
+        }
+        if !wanted.exclusive && !is_native {
+            on_topic::<ReadTopic>(access, &native)?;
+            let is_compacted = self.hub.settings(&native).is_some_and(|topic| topic.cleanup_policy.compacts());
+            ensure!(!is_compacted, PreconditionFailed, "{wanted} would lose messages in the compacted topic {native}");
+            if options.next_exchange.is_some() {
+                on_topic::<CreateTopic>(access, &names::dead_letters(&native))?;
+                on_topic::<WriteTopic>(access, &names::dead_letters(&native))?;
+            }
         }
         if wanted.creates_topic {
             on_topic::<CreateTopic>(access, &native)?;
@@ -249,7 +267,7 @@ impl Channel {
         }
         on_topic::<ReadTopic>(access, &source.native)?;
         on_topic::<WriteTopic>(access, target.topic())?;
-        self.hub.bind(&source, entry).await
+        self.hub.bind(source, target, entry).await
     }
 
     fn check_owner(&self, queue: &Declared, is_exclusive: bool) -> Result<()> {

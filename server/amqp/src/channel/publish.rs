@@ -7,7 +7,7 @@ use tidelog_broker::access::permission::WriteTopic;
 use tidelog_proto::ids::TopicName;
 
 use super::Channel;
-use crate::hub::send::{Outcome, Sending, Targets};
+use crate::hub::send::{Outcome, Sending, Targets, reply_queue};
 use crate::message::{Message, expiration_ms};
 use crate::session::meter::Charge;
 use crate::session::rights::on_topic;
@@ -18,7 +18,7 @@ use crate::wire::field::Short;
 use crate::wire::method::Method;
 use crate::wire::properties::Property;
 
-/// The most keys in `CC` or `BCC`. Each is routed on its own.
+/// The most keys in `CC` and `BCC`. Each is routed on its own.
 const COPIES_MAX: usize = 1000;
 
 /// With this many bytes in flight, a channel waits before its next copy. A fanout multiplies what the client has sent.
@@ -28,20 +28,12 @@ impl Channel {
     pub(super) async fn publish(&mut self, mut message: Message, is_mandatory: bool, charge: Charge) -> Result<()> {
         self.hub.metrics.published.inc();
         self.check_properties(&mut message)?;
-        if !message.exchange.is_empty() {
-            let native = names::native(&self.session.virtual_host, &message.exchange);
-            self.check_write(&native)?;
-            if let Some(exchange) = self.hub.known(Kind::Exchange, &native) {
-                ensure!(!exchange.internal, AccessRefused, "cannot publish to internal {exchange}");
-            }
-        }
+        self.authorize_names(&message)?;
         let targets = self.hub.route(&self.session.virtual_host, &mut message).await?;
-        for queue in targets.iter().filter(|queue| message.exchange.is_empty() && queue.name != REPLY_TO) {
-            self.check_write(queue.topic().as_str())?;
-        }
+        self.authorize(&message, &targets)?;
         match &mut self.transaction {
             Some(_) if targets.is_empty() && !is_mandatory => Ok(()),
-            Some(transaction) => transaction.add(&self.session, &message, targets),
+            Some(transaction) => transaction.add(&self.session, message, targets),
             None => {
                 if targets.is_empty() && is_mandatory {
                     self.return_unroutable(&message);
@@ -83,6 +75,31 @@ impl Channel {
         self.session.outbox.send(self.number, &method, Some(message));
     }
 
+    /// Checks that the user may write to the exchange, or through the default exchange to each queue.
+    pub(super) fn authorize(&mut self, message: &Message, targets: &Targets) -> Result<()> {
+        if !message.exchange.is_empty() {
+            return self.check_write(&names::native(&self.session.virtual_host, &message.exchange));
+        }
+        targets.iter().filter(|it| !it.is_for_replies()).try_for_each(|queue| self.check_write(queue.topic().as_str()))
+    }
+
+    /// Checks the same before routing, which shows whether a name exists.
+    fn authorize_names(&mut self, message: &Message) -> Result<()> {
+        if !message.exchange.is_empty() {
+            let native = names::native(&self.session.virtual_host, &message.exchange);
+            self.check_write(&native)?;
+            let internal = self.hub.known(Kind::Exchange, &native).filter(|exchange| exchange.internal);
+            return internal.map_or(Ok(()), |it| Err(fault!(AccessRefused, "cannot publish to internal {it}")));
+        }
+        for name in message.keys().into_iter().filter_map(|key| str::from_utf8(key).ok()) {
+            let is_checked = names::native(&self.session.virtual_host, name) == self.writable;
+            if !is_checked && !name.is_empty() && reply_queue(name).is_none() {
+                self.check_write(self.hub.topic_of(names::topic(&self.session.virtual_host, name)).as_str())?;
+            }
+        }
+        Ok(())
+    }
+
     fn check_write(&mut self, topic: &str) -> Result<()> {
         if self.writable != topic {
             let name = TopicName::new(topic).map_err(|error| Code::AccessRefused.because(&error))?;
@@ -106,8 +123,10 @@ impl Channel {
         if let Some(ms) = properties[Property::Expiration] {
             ensure!(expiration_ms(ms).is_some(), PreconditionFailed, "invalid expiration '{}'", text(ms));
         }
+        let mut copies = 0;
         for (name, keys) in properties.headers().filter(|(name, _)| matches!(*name, b"CC" | b"BCC")) {
-            let (name, is_valid) = (text(name), keys.0 == b'A' && keys.items().count() <= COPIES_MAX);
+            copies += keys.items().count();
+            let (name, is_valid) = (text(name), keys.0 == b'A' && copies <= COPIES_MAX);
             ensure!(is_valid, PreconditionFailed, "the header {name} must be an array of at most {COPIES_MAX} keys");
         }
         if properties[Property::ReplyTo] == Some(REPLY_TO.as_bytes()) {

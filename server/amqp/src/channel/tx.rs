@@ -11,6 +11,7 @@ use super::settle::Verdict;
 use super::source::{Lock, Unacked};
 use crate::hub::send::Targets;
 use crate::message::Message;
+use crate::metrics::Counted;
 use crate::session::Session;
 use crate::session::meter::Charge;
 use crate::wire::fault::{Result, ensure, fault};
@@ -28,13 +29,13 @@ pub(super) struct Transaction {
 }
 
 impl Transaction {
-    pub(super) fn add(&mut self, session: &Session, message: &Message, targets: Targets) -> Result<()> {
+    pub(super) fn add(&mut self, session: &Session, message: Message, targets: Targets) -> Result<()> {
         let bytes =
             message.bytes() * targets.iter().filter(|queue| !queue.exclusive).count().max(1) + 8 * targets.len();
         self.bytes += bytes;
         ensure!(self.bytes <= BYTES_MAX, PreconditionFailed, "the messages of a transaction exceed {BYTES_MAX} bytes");
         self.charge.get_or_insert_with(|| session.held.charge(0)).add(bytes);
-        self.messages.push((message.detached(), targets));
+        self.messages.push((message, targets));
         Ok(())
     }
 }
@@ -57,16 +58,20 @@ impl Channel {
                 }
             }
         }
+        self.check_rights()?;
+        messages.iter().try_for_each(|(message, targets)| self.authorize(message, targets))?;
         let stored: Targets = messages.iter().flat_map(|(_, to)| to).filter(|it| !it.exclusive).cloned().collect();
         let returned: Vec<_> = messages.extract_if(.., |(_, targets)| targets.is_empty()).collect();
         // A single record is atomic by itself.
         if stored.len() > 1 || !jobs.is_empty() {
+            let mut reserved = Vec::new();
             for queue in &stored {
                 ensure!(
                     self.hub.has_room(queue).await?,
                     PreconditionFailed,
                     "the transaction has no effect: {queue} is full"
                 );
+                reserved.extend(queue.storage.get().map(|storage| Counted::new(&storage.unconfirmed)));
             }
             Box::pin(self.hub.commit(&messages, jobs.into_values().collect())).await?;
             messages.iter_mut().for_each(|(_, targets)| targets.retain(|queue| queue.exclusive));

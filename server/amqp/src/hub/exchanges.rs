@@ -7,25 +7,29 @@ use futures_util::future::BoxFuture;
 use super::Hub;
 use crate::topology::entry::{Change, Declared, Entry, Id, Kind, new_id};
 use crate::topology::names;
-use crate::wire::fault::{Result, ensure};
+use crate::wire::fault::{Result, ensure, fault};
+
+/// The ID of a built-in exchange until its first binding.
+const UNWRITTEN: Id = Id::MAX;
 
 impl Hub {
     pub(crate) fn known(&self, kind: Kind, native: &str) -> Option<Arc<Declared>> {
         self.topology.read().named(kind, native).cloned()
     }
 
-    /// Returns the exchange with the name of `wanted`. A built-in one is written at its first use.
+    /// Returns the exchange with the name of `wanted`.
     pub(crate) async fn find_exchange(&self, wanted: &Entry) -> Result<Option<Arc<Declared>>> {
         let native = names::native(&wanted.virtual_host, &wanted.name);
         if self.known(Kind::Exchange, &native).is_none() {
             self.catch_up().await?;
         }
-        if let Some(kind) = names::built_in(&wanted.name).filter(|_| self.known(Kind::Exchange, &native).is_none()) {
-            let (virtual_host, name, exchange_type) = (wanted.virtual_host.clone(), wanted.name.clone(), kind.into());
+        let built_in = || {
+            let (exchange_type, name) = (names::built_in(&wanted.name)?.into(), wanted.name.clone());
+            let virtual_host = wanted.virtual_host.clone();
             let entry = Entry { virtual_host, name, exchange_type, durable: true, ..Kind::Exchange.entry() };
-            self.claim(new_id(), entry, None).await?;
-        }
-        Ok(self.known(Kind::Exchange, &native))
+            Some(Arc::new(Declared::new(UNWRITTEN, entry)))
+        };
+        Ok(self.known(Kind::Exchange, &native).or_else(built_in))
     }
 
     /// Writes a new exchange or queue, perhaps with a mark. Removes it again if another has taken its name first.
@@ -40,10 +44,14 @@ impl Hub {
         })
     }
 
-    pub(crate) async fn bind(&self, source: &Declared, binding: Entry) -> Result<()> {
-        let id = binding.binding_id();
-        let exists = self.topology.read().get(id).is_some();
-        if exists { Ok(()) } else { self.add(id, binding, self.first_use(source)).await }
+    pub(crate) async fn bind(&self, source: Arc<Declared>, target: Arc<Declared>, binding: Entry) -> Result<()> {
+        let mut ends = [source, target];
+        for end in ends.iter_mut().filter(|end| end.id == UNWRITTEN) {
+            self.claim(new_id(), Entry::clone(end), None).await?;
+            *end = self.known(Kind::Exchange, end.native.as_str()).ok_or_else(|| fault!(NotFound, "no {end}"))?;
+        }
+        let binding = Entry { source: ends[0].id, target: ends[1].id, ..binding };
+        self.add(binding.binding_id(), binding, self.first_use(&ends[0])).await
     }
 
     /// Removes entries, and the `auto-delete` exchanges that lose their last binding with them.

@@ -5,6 +5,7 @@
 //! by another broker.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use futures_util::future::BoxFuture;
 use tidelog_broker::access::Access;
@@ -44,7 +45,7 @@ impl Hub {
             }
             let Some(number) = self.native_queue(&native).map(|queue| queue.number.get()) else { return Ok(None) };
             let (id, virtual_host, name) = (new_id(), wanted.virtual_host.clone(), wanted.name.clone());
-            let entry = Entry { virtual_host, name, durable: true, ..Kind::Queue.entry() };
+            let entry = Entry { virtual_host, name, durable: true, is_adopted: true, ..Kind::Queue.entry() };
             self.claim(id, entry, Some(created(id, number, Vec::new()))).await?;
             self.find_queue(wanted).await
         })
@@ -71,7 +72,7 @@ impl Hub {
     pub(crate) fn open<'a>(&'a self, queue: &'a Declared) -> BoxFuture<'a, Result<bool>> {
         Box::pin(async {
             let retries = Retries::new();
-            while !queue.exclusive && queue.storage.get().is_none() {
+            while !self.is_open(queue) {
                 let topic_id = match self.phase(queue) {
                     Phase::Ready(native) => native.topic_id,
                     Phase::Unknown => {
@@ -89,6 +90,16 @@ impl Hub {
             }
             Ok(true)
         })
+    }
+
+    /// Checks cheaply that a queue is prepared, and that no other protocol has deleted it since.
+    pub(super) fn is_open(&self, queue: &Declared) -> bool {
+        let Some(Storage { seen_in, .. }) = queue.storage.get() else { return queue.exclusive };
+        let version = self.metadata.borrow().metadata_version().get();
+        if seen_in.load(Ordering::Relaxed) < version && matches!(self.phase(queue), Phase::Ready(_)) {
+            seen_in.fetch_max(version, Ordering::Relaxed);
+        }
+        seen_in.load(Ordering::Relaxed) >= version
     }
 
     /// Creates what is missing of a stored queue.

@@ -42,7 +42,7 @@ impl Hub {
     /// Returns the queues of a message, and removes its header `BCC`.
     pub(crate) async fn route(&self, virtual_host: &str, message: &mut Message) -> Result<Targets> {
         let targets = match self.known_route(virtual_host, message) {
-            Some(targets) if !targets.is_empty() && targets.iter().all(|queue| is_open(queue)) => targets,
+            Some(targets) if !targets.is_empty() && targets.iter().all(|queue| self.is_open(queue)) => targets,
             _ => Box::pin(self.find_route(virtual_host, message)).await?,
         };
         message.set_header("BCC", None);
@@ -147,8 +147,4 @@ pub(super) fn record_headers<'a>(queue: &'a Declared, message: &'a Message) -> H
     let only_for = queue.storage.get().is_some_and(|storage| !storage.is_own).then(|| queue.native.as_str());
     let (ttl_ms, priority_max) = (queue.options.ttl_ms, queue.options.priority_max);
     message.record_headers(&Terms { ttl_ms, priority_max, only_for, now_ms: now_ms() })
-}
-
-fn is_open(queue: &Declared) -> bool {
-    queue.exclusive || queue.storage.get().is_some()
 }

@@ -15,7 +15,7 @@ use tidelog_proto::api::TopicSelector;
 use tidelog_proto::api::grpc::{Method, Payload};
 use tidelog_proto::api::v1::{self, RecordState, queues_client};
 use tidelog_proto::ids::{TopicId, TopicName};
-use tidelog_raft::metadata::{MetadataCommand, Queue};
+use tidelog_raft::metadata::{MetadataCommand, Queue, TopicSettings};
 use tokio::time::timeout;
 
 use super::queues::Phase;
@@ -55,6 +55,21 @@ impl Hub {
         self.metadata().topic_by_name(name).is_some()
     }
 
+    pub(crate) fn settings(&self, topic: &TopicName) -> Option<TopicSettings> {
+        Some(self.metadata().topic_by_name(topic)?.configs.settings(&self.node().config.topic))
+    }
+
+    /// Returns the topic that a queue has, or would have.
+    pub(crate) fn topic_of(&self, native: TopicName) -> TopicName {
+        let state = self.metadata.borrow();
+        let topic = state.queue(&names::group(&native)).and_then(|queue| state.topic(queue.topic_id));
+        topic.map_or(native, |topic| topic.name.clone())
+    }
+
+    fn allows_hold(&self, topic: &TopicName) -> bool {
+        self.settings(topic).and_then(|it| it.queue_hold_max_ms).map(Duration::from_millis) == Some(holds::LONGEST)
+    }
+
     /// Joins a native queue, whose topic the client knows.
     pub(crate) fn join(&self, queue: &TopicName, topic: &TopicName, purpose: &str) -> Result<ProxyMember> {
         let (name, topic) = (queue.to_string(), topic.to_string());
@@ -82,9 +97,17 @@ impl Hub {
     /// Discards the ready messages, and returns their number.
     pub(crate) async fn purge(&self, queue: &Declared) -> Result<u64> {
         let Some(storage) = queue.storage.get() else { return Ok(self.exclusive(queue.id).map_or(0, |it| it.purge())) };
-        let mut purged = 0;
-        for partition in self.describe(queue).await?.partitions.into_iter().filter(|it| ready(it) > 0) {
+        let (described, mut purged) = (self.describe(queue).await?, 0);
+        for partition in described.partitions.into_iter().filter(|it| ready(it) > 0) {
             let (mut next, mut retries) = (Some(partition.first_unsettled_offset), Retries::new());
+            // A seek takes one step. But it also discards records that are not ready, and repeats those that a member
+            // has settled meanwhile.
+            if described.members.is_empty() && partition.acquired + partition.dead + partition.delayed == 0 {
+                let (queue, offset, partition) = (queue.native.to_string(), partition.end_offset, partition.partition);
+                let request = v1::SeekQueueRequest { queue, partition, offset };
+                let sought = self.call(storage.topic_id, partition, queues_client::SEEK_QUEUE, request).await;
+                next = next.filter(|_| sought.is_err());
+            }
             while let Some(from) = next {
                 match self.purge_page(queue.native.to_string(), storage.topic_id, &partition, from).await {
                     Ok(rest) => (next, retries) = (rest, Retries::new()),
@@ -108,7 +131,8 @@ impl Hub {
         let own = self.new_topics(queue);
         let mut configs = Vec::new();
         if existing.is_none() {
-            configs = changes(&[&QUEUE_CONFIGS[..], if own.is_empty() { &[][..] } else { &HOLD }].concat());
+            configs =
+                changes(&[&QUEUE_CONFIGS[..], if self.allows_hold(&queue.native) { &HOLD } else { &[] }].concat());
         }
         for (key, value) in queue.options.configs() {
             configs.retain(|change| change.key != key);
@@ -123,14 +147,15 @@ impl Hub {
             configs,
             ..Default::default()
         }];
-        if own.len() == 2 {
+        if queue.options.next_exchange.is_some() && self.allows_hold(&letters) && (wants_letters || own.len() == 2) {
             requests.push(v1::PutQueueRequest {
                 name: letters.to_string(),
                 configs: changes(&HOLD),
                 ..Default::default()
             });
         }
-        for request in requests {
+        // The queue of the dead letters belongs to the first, and needs no rule of its own.
+        for (request, access) in requests.into_iter().zip([access, &Access::own(&self.node().plane.gate)]) {
             put_queue(self.node(), access, request).await?;
         }
         let native = self.native_queue(&queue.native).ok_or_else(|| fault!(NotFound, "no {queue}"))?;
@@ -142,9 +167,7 @@ impl Hub {
     pub(super) fn new_topics(&self, queue: &Declared) -> Vec<TopicId> {
         let letters = queue.options.next_exchange.as_ref().map(|_| names::dead_letters(&queue.native));
         let own = |name: &TopicName| {
-            let topic = self.metadata().topic_by_name(name).cloned()?;
-            let hold_ms = topic.configs.settings(&self.node().config.topic).queue_hold_max_ms?;
-            (queue.creates_topic && Duration::from_millis(hold_ms) == holds::LONGEST).then_some(topic.id)
+            (queue.creates_topic && self.allows_hold(name)).then_some(self.metadata().topic_by_name(name)?.id)
         };
         [&queue.native].into_iter().chain(&letters).map_while(own).collect()
     }
@@ -255,11 +278,6 @@ impl Hub {
         from: u64,
     ) -> Result<Option<u64>> {
         let partition = of.partition;
-        // A seek takes one step, but also discards the records that are not ready.
-        if of.acquired + of.dead + of.delayed == 0 {
-            let request = v1::SeekQueueRequest { queue, partition, offset: of.end_offset };
-            return self.call(topic, partition, queues_client::SEEK_QUEUE, request).await.map(|_| None);
-        }
         let request = v1::ListRecordsRequest {
             queue: queue.clone(),
             partition,

@@ -32,6 +32,9 @@ const HEADERS_MAX: usize = 54;
 /// The most bytes of text headers that repeat the table.
 const READABLE_BYTES_MAX: usize = 32 * 1024;
 
+/// The largest frame, and the history of a dead letter. Larger properties come from another producer.
+const STORED_BYTES_MAX: usize = 144 * 1024;
+
 /// Room in a frame for all properties but the table.
 const PROPERTIES_BYTES: usize = 1536;
 
@@ -91,7 +94,7 @@ impl Message {
     /// Returns the message for a record of `queue`. The properties of another producer's record fit `frame_max`.
     pub(crate) fn of_record(record: v1::Record, queue: &str, frame_max: usize) -> Self {
         let is_short = |bytes: &&Bytes| bytes.len() <= 255;
-        let stored = header(&record, PROPERTIES).filter(|properties| Properties::are_valid(properties));
+        let stored = header(&record, PROPERTIES).filter(|it| it.len() <= STORED_BYTES_MAX && Properties::are_valid(it));
         let key = record.key.as_ref().filter(is_short).filter(|key| stored.is_some() || str::from_utf8(key).is_ok());
         let exchange = header(&record, EXCHANGE).filter(is_short).and_then(|name| str::from_utf8(name).ok());
         Self {

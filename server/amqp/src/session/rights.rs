@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tidelog_broker::access::Access;
 use tidelog_broker::access::gate::{Authenticated, Gate};
@@ -46,6 +47,16 @@ impl Rights {
     pub(crate) fn version(&self) -> u64 {
         let rules = self.gate.security().borrow().version;
         rules + self.caller.lock().1
+    }
+
+    pub(crate) fn rules_changed(&self) -> BoxFuture<'static, ()> {
+        let mut rules = self.gate.security().clone();
+        rules.mark_unchanged();
+        Box::pin(async move {
+            if rules.changed().await.is_err() {
+                std::future::pending().await
+            }
+        })
     }
 
     pub(crate) fn replace(&self, credentials: Authenticated) {

@@ -2,6 +2,7 @@
 
 use std::ops::Deref;
 use std::sync::OnceLock;
+use std::sync::atomic::AtomicU64;
 
 use prometheus_client::metrics::gauge::Gauge;
 use prost::Message as _;
@@ -88,6 +89,9 @@ pub(crate) struct Entry {
     /// Of `Created`: the IDs of the topics that are deleted with the queue, 16 bytes each.
     #[prost(bytes = "vec", tag = "18")]
     pub(crate) topic_ids: Vec<u8>,
+    /// Of a queue: another protocol has created it, and no client has declared it.
+    #[prost(bool, tag = "19")]
+    pub(crate) is_adopted: bool,
 }
 
 /// An entry of the log, with what is derived from it.
@@ -110,6 +114,8 @@ pub(crate) struct Storage {
     pub(crate) topic_id: TopicId,
     /// Whether the topic was created for the queue.
     pub(crate) is_own: bool,
+    /// The last version of the metadata in which the queue was seen.
+    pub(crate) seen_in: AtomicU64,
     /// This broker's messages that are not confirmed yet.
     pub(crate) unconfirmed: Gauge,
     /// With `reject-publish`: how many more messages fit, and when the queue was counted.
@@ -118,7 +124,14 @@ pub(crate) struct Storage {
 
 impl Storage {
     pub(crate) fn new(topic: TopicName, topic_id: TopicId, is_own: bool) -> Self {
-        Self { topic, topic_id, is_own, unconfirmed: Gauge::default(), room: Mutex::default() }
+        Self {
+            topic,
+            topic_id,
+            is_own,
+            seen_in: AtomicU64::new(0),
+            unconfirmed: Gauge::default(),
+            room: Mutex::default(),
+        }
     }
 }
 
@@ -142,6 +155,10 @@ impl Kind {
 impl Entry {
     pub(crate) fn table(&self) -> Entries<'_> {
         Entries(&self.arguments)
+    }
+
+    pub(crate) fn is_for_replies(&self) -> bool {
+        self.exclusive && self.name == names::REPLY_TO
     }
 
     pub(crate) const fn broker(&self) -> BrokerId {

@@ -35,10 +35,14 @@ impl Topology {
     }
 
     fn matches(&self, exchange: &Declared, keys: &[&[u8]], headers: &Entries<'_>) -> Vec<&Arc<Declared>> {
-        let mut targets = Vec::new();
+        let (mut targets, mut found) = (Vec::new(), HashSet::new());
         let mut add = |beginning: &[u8], is_match: &dyn Fn(&Declared) -> bool| {
             let bindings = self.listed(exchange.id, ROUTES, Some(hash(beginning)));
-            targets.extend(bindings.filter(|it| is_match(it)).filter_map(|it| self.get(it.target)));
+            targets.extend(
+                bindings
+                    .filter(|it| is_match(it) && (keys.len() == 1 || found.insert(it.target)))
+                    .filter_map(|it| self.get(it.target)),
+            );
         };
         match exchange.options.matching {
             Matching::Fanout => add(&[], &|_| true),

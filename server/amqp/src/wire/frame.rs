@@ -40,9 +40,9 @@ pub fn read(input: &mut BytesMut, frame_max: usize) -> Result<Option<(u16, Frame
     ensure!(length <= frame_max, FrameError, "a frame has {length} bytes, but frame_max is {frame_max}");
     let Some(end) = input.get(length + OVERHEAD - 1) else { return Ok(None) };
     ensure!(*end == END, FrameError, "a frame of {length} bytes lacks its end marker");
-    input.advance(OVERHEAD - 1);
-    let mut payload = input.split_to(length).freeze();
-    input.advance(1);
+    // A slice would keep the whole buffer alive, and so take more memory than it is counted for.
+    let mut payload = Bytes::copy_from_slice(&input[OVERHEAD - 1..][..length]);
+    input.advance(OVERHEAD + length);
     let frame = match kind {
         1 => Frame::Method(Method::read(payload)?),
         2 => {
