@@ -34,6 +34,8 @@
 
 pub mod admin;
 pub mod alerts;
+#[cfg(test)]
+mod amqp_tests;
 pub mod broker;
 #[cfg(test)]
 mod kafka_tests;

@@ -32,6 +32,8 @@ mod message;
 mod metrics;
 mod server;
 mod session;
+#[cfg(test)]
+mod tests;
 mod topology;
 pub mod wire;
 

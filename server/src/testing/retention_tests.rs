@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant};
 
 use tidelog_broker::clock::{after, now_ms};
+use tidelog_broker::data_plane::DiskShortage;
 use tidelog_broker::queues::retention::hold;
 use tidelog_broker::replicas::append::write;
 use tidelog_log::{LogConfig, LogIdentity};
@@ -48,6 +49,46 @@ async fn a_hold_ends_an_hour_after_it_is_found_overdue_even_if_dead_letters_fail
         let now_ms = after(now_ms(), Duration::from_secs((day * 24 * 60 + minute) * 60));
         let held = hold(node, &open.group, &config, now_ms).await;
         assert_eq!(held.offset, Some(Offset::new(start)), "day {day}, minute {minute}");
+    }
+    cluster.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_queue_with_on_disk_low_hold_keeps_its_records_on_a_low_or_full_disk() {
+    let (dir, configs) =
+        (tempfile::tempdir().unwrap(), [("cleanup_interval_ms", "3600000"), ("disk_reserve_bytes", "4096")]);
+    let cluster = TestCluster::start_in(dir.path(), 1, &configs).await.unwrap();
+    let (broker, mut partitions) = (cluster.broker(1).unwrap(), Vec::new());
+    let channel = Endpoint::from_shared(format!("http://{}", broker.address())).unwrap().connect().await.unwrap();
+    let (node, partition) = (broker.node(), PartitionId::new(0));
+    for name in ["hold", "evict"] {
+        let topics = vec![v1::NewTopic { name: name.to_owned(), ..Default::default() }];
+        let request = v1::CreateTopicsRequest { topics, validate_only: false };
+        AdminClient::new(channel.clone()).create_topics(request).await.unwrap();
+        let selector = TopicSelector::Name(TopicName::new(name).unwrap());
+        let configs = vec![v1::ConfigChange { key: "on_disk_low".to_owned(), value: Some(name.to_owned()) }];
+        let (name, topic) = (name.to_owned(), Some((&selector).into()));
+        let request = v1::PutQueueRequest { name, topic, configs, ..Default::default() };
+        QueuesClient::new(channel.clone()).put_queue(request).await.unwrap();
+        let topic_id = node.metadata.state().borrow().select(&selector).unwrap().id;
+        let mut builder = BatchBuilder::new(Compression::None);
+        builder.push(&NewRecord { timestamp: now_ms(), value: Some(b"held"), ..NewRecord::default() }).unwrap();
+        write(node, topic_id, partition, vec![builder.finish().unwrap()], &mut 0).await.unwrap();
+        partitions.push(node.partitions().get(&LogIdentity { topic_id, partition }).cloned().unwrap());
+    }
+    let config = LogConfig { retention_ms: Some(1000), ..LogConfig::default() };
+    let held = async |place: usize| hold(node, &partitions[place].group, &config, now_ms() + 60_000).await.offset;
+    let (full, deadline) = (DiskShortage { free_bytes: 0, reserve_bytes: 4096 }, Instant::now() + PATIENCE);
+    for (shortage, of_evicting) in [(None, Some(Offset::new(1))), (Some(full), None)] {
+        let mut is_evicted = false;
+        while !is_evicted {
+            assert!(Instant::now() < deadline, "the record is not evicted");
+            // The broker measures the real disk every second.
+            node.plane.metrics.set_disk(1 << 30, 5000);
+            node.plane.set_disk_shortage(shortage);
+            assert_eq!(held(0).await, Some(Offset::ZERO));
+            is_evicted = held(1).await == of_evicting;
+        }
     }
     cluster.stop().await.unwrap();
 }

@@ -27,6 +27,7 @@ const CHOICES: [u8; 8] = [255, 31, 0b1011, 0x55, 1, 0, 0, 0];
 
 fn main() -> Result<(), Box<dyn Error>> {
     let corpus = std::env::args_os().nth(1).map(PathBuf::from).ok_or("the folder of the corpus is missing")?;
+    Seeds::new(&corpus, "amqp")?.write_amqp()?;
     Seeds::new(&corpus, "batch_decode")?.write_batches()?;
     Seeds::new(&corpus, "frame_scan")?.write_frames()?;
     Seeds::new(&corpus, "index_load")?.write_indexes()?;
@@ -53,6 +54,30 @@ impl Seeds {
 
     fn write(&self, name: &str, parts: &[&[u8]]) -> Result<(), Box<dyn Error>> {
         Ok(fs::write(self.folder.join(name), parts.concat())?)
+    }
+
+    /// Writes tables with every type and with the deepest nesting: alone, in properties, in methods and in frames.
+    fn write_amqp(&self) -> Result<(), Box<dyn Error>> {
+        let sized = |bytes: &[u8]| [&(bytes.len() as u64).to_be_bytes()[4..], bytes].concat();
+        let frame = |kind: u8, payload: &[u8]| [&[kind, 0, 1], &sized(payload)[..], &[0xCE]].concat();
+        let mut types = b"\x01aA\0\0\0\x06S\0\0\0\x01a".to_vec();
+        for (kinds, width) in [("V", 0), ("tbB", 1), ("su", 2), ("IifSxF", 4), ("D", 5), ("lLdT", 8)] {
+            types.extend(kinds.bytes().flat_map(|kind| [vec![1, kind, kind], vec![0; width]].concat()));
+        }
+        let deep = (1..32).fold(b"\0V".to_vec(), |inner, _| [&b"\0F"[..], &sized(&inner)].concat());
+        let publish = b"\0\x3c\0\x28\0\0\x01x\x01k\x01";
+        for (name, table) in [("types", types), ("deep", deep)] {
+            let rest = b"\x02\x09\x01c\x01d\x011\x01e\0\0\0\0\0\0\0\x01\x01f\x01g\x01h\0";
+            let properties = [&b"\xff\xfc\x01a\x01b"[..], &sized(&table), rest].concat();
+            let header = [&b"\0\x3c\0\0\0\0\0\0\0\0\0\x04"[..], &properties].concat();
+            let frames = [frame(1, publish), frame(2, &header), frame(3, b"body"), frame(8, b"")];
+            self.write(&format!("table-{name}"), &[&table])?;
+            self.write(&format!("properties-{name}"), &[&properties])?;
+            self.write(&format!("declare-{name}"), &[b"\0\x32\0\x0a\0\0\x01q\x02", &sized(&table)])?;
+            self.write(&format!("login-{name}"), &[b"\0\x0a\0\x0b", &sized(&table), b"\x05PLAIN\0\0\0\x04\0a\0b\0"])?;
+            self.write(&format!("message-{name}"), &[&frames.concat()])?;
+        }
+        self.write("publish", &[publish])
     }
 
     fn write_batches(&self) -> Result<(), Box<dyn Error>> {

@@ -89,6 +89,8 @@ fn owners_holds_lengths_and_schedules_need_cluster_version_3() {
         put_queue("mails", 1, &[], &[set("length_max", "5")]),
         put_queue("mails", 1, &[], &[set("on_overflow", "drop_oldest")]),
         put_queue("mails", 1, &[], &[set("paused", "restoring")]),
+        put_queue("mails", 1, &[], &[set("priority", "strict")]),
+        put_queue("mails", 1, &[], &[set("on_disk_low", "hold")]),
         change_schedule(Some(schedule("@daily", 1))),
     ] {
         let refused = cluster.apply(&command);

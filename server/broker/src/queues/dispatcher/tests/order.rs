@@ -103,9 +103,10 @@ fn a_repeated_accept_does_not_undo_a_reset_that_waited_for_its_key() {
 }
 
 #[test]
-fn higher_priorities_go_first_but_every_eighth_delivery_takes_the_oldest_record() {
+fn higher_priorities_go_first_but_every_eighth_delivery_takes_the_oldest_record_unless_they_are_strict() {
     let by_priority = vec![3, 4, 5, 6, 7, 8, 9, 0, 10, 2, 1];
-    for (configs, delivered) in [("priority=true", by_priority), ("", Vec::from_iter(0..11))] {
+    let strict = ("priority=strict", vec![3, 4, 5, 6, 7, 8, 9, 10, 2, 0, 1]);
+    for (configs, delivered) in [("priority=true", by_priority), strict, ("", Vec::from_iter(0..11))] {
         let mut leader = Leader::new(configs, &[""; 2]);
         [5].into_iter().chain([9; 8]).for_each(|priority| leader.produce("", &[(PRIORITY, priority)]));
         assert_eq!(leader.drain(), delivered);

@@ -1,0 +1,10 @@
+//! AMQP on real brokers. `tests/interop/amqp` checks the wire format with the clients of others.
+
+mod access;
+mod bad_input;
+mod brokers;
+mod client;
+mod cluster;
+mod native;
+mod permissions;
+mod queues;

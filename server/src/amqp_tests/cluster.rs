@@ -1,0 +1,162 @@
+//! A cluster with its users, and the native calls that the tests need.
+
+use std::time::Duration;
+
+use tempfile::{NamedTempFile, TempDir};
+use tidelog_broker::access::Access;
+use tidelog_broker::access::tokens::new_api_token;
+use tidelog_broker::clock::now_ms;
+use tidelog_broker::cluster::create_topics::create_topics;
+use tidelog_broker::queues::calls::definition::put_queue;
+use tidelog_proto::api::v1;
+use tidelog_proto::api::v1::broker_client::BrokerClient;
+use tidelog_proto::ids::Offset;
+use tidelog_proto::security::{Effect, Grantee, Name, Rule};
+use tidelog_raft::metadata::security::{SecurityCommand, Token};
+use tidelog_raft::metadata::{MetadataCommand, MetadataState};
+use tokio::time::{Instant, sleep};
+use tonic::transport::{Channel, Endpoint};
+
+use super::client::Client;
+use crate::Broker;
+use crate::testing::cluster::TestCluster;
+use crate::testing::server::PATIENCE;
+
+pub(super) const ALL: &str = "all topic:*, all group:*";
+
+pub(super) struct Cluster {
+    pub(super) brokers: TestCluster,
+    /// Tokens of the users `admin` and `ana`; empty in an open cluster.
+    pub(super) admin: String,
+    pub(super) ana: String,
+    _dir: TempDir,
+}
+
+impl Cluster {
+    pub(super) async fn start(count: u32) -> Self {
+        Self::start_in(tempfile::tempdir().unwrap(), count, &[]).await
+    }
+
+    pub(super) async fn start_in(dir: TempDir, count: u32, configs: &[(&str, &str)]) -> Self {
+        let brokers = TestCluster::start_in(dir.path(), count, configs).await.unwrap();
+        Self { brokers, admin: String::new(), ana: String::new(), _dir: dir }
+    }
+
+    /// Starts a cluster with a secret and logins, in which `ana` may use all topics and queues.
+    pub(super) async fn secured(count: u32) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let (_, file) = NamedTempFile::new_in(&dir).unwrap().keep().unwrap();
+        std::fs::write(&file, "0123456789abcdef".repeat(4)).unwrap();
+        let configs = ["admin_password_file", "cluster_secret_file"].map(|key| (key, file.to_str().unwrap()));
+        let mut cluster = Self::start_in(dir, count, &configs).await;
+        cluster.change(SecurityCommand::CreateUser { name: ana(), roles: [].into(), verifiers: Vec::new() }).await;
+        (cluster.admin, cluster.ana) = (cluster.token("admin").await.1, cluster.token("ana").await.1);
+        cluster.allow(ALL).await;
+        cluster
+    }
+
+    pub(super) fn broker(&self, id: u32) -> &Broker {
+        self.brokers.broker(id).unwrap()
+    }
+
+    pub(super) fn state(&self) -> MetadataState {
+        self.broker(1).node().metadata.state().borrow().clone()
+    }
+
+    pub(super) async fn client(&self, id: u32) -> Client {
+        Client::log_in(self.broker(id), &self.admin).await.unwrap()
+    }
+
+    pub(super) async fn as_ana(&self) -> Client {
+        Client::log_in(self.broker(1), &self.ana).await.unwrap()
+    }
+
+    /// Makes a change, and waits until all brokers apply it.
+    pub(super) async fn change(&self, command: SecurityCommand) {
+        self.broker(1).node().metadata.propose(&MetadataCommand::Security(command)).await.unwrap();
+        let version = self.state().security().version;
+        for broker in (1..).map_while(|id| self.brokers.broker(id)) {
+            until("the rules arrive", async || broker.node().plane.gate.security().borrow().version >= version).await;
+        }
+    }
+
+    pub(super) async fn token(&self, user: &str) -> (u64, String) {
+        let ((id, hash, secret), user) = (new_api_token(), Name::new(user).unwrap());
+        let token = Token { user, hash, roles: [].into(), expires_ms: now_ms() + 3_600_000, description: "".into() };
+        self.change(SecurityCommand::CreateToken { id, token, now_ms: now_ms() }).await;
+        (id, secret.expose().to_owned())
+    }
+
+    /// Replaces the rules of `ana` by a list such as `all topic:*, deny read topic:q`.
+    pub(super) async fn allow(&self, rules: &str) {
+        let rule = |text: &str| {
+            let (effect, text) = text.strip_prefix("deny ").map_or((Effect::Allow, text), |it| (Effect::Deny, it));
+            let (operation, resource) = text.split_once(' ').unwrap();
+            Rule { effect, operation: operation.parse().unwrap(), resource: resource.parse().unwrap() }
+        };
+        let add = rules.split_terminator(", ").map(rule).collect();
+        let remove = &self.state().security().users[&ana()].rules - &add;
+        self.change(SecurityCommand::ChangeRules { grantee: Grantee::User(ana()), add, remove }).await;
+    }
+
+    /// Returns the sum of the metrics of broker 1 whose names contain `name`.
+    pub(super) fn metric(&self, name: &str) -> f64 {
+        let text = self.broker(1).metrics()();
+        let lines = text.lines().filter(|line| line.contains(name) && !line.starts_with('#'));
+        lines.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()).reduce(|a, b| a + b).unwrap()
+    }
+
+    pub(super) async fn channel(&self, id: u32) -> Channel {
+        Endpoint::from_shared(format!("http://{}", self.broker(id).address())).unwrap().connect().await.unwrap()
+    }
+
+    /// Creates a native queue, and its topic if that is missing.
+    pub(super) async fn create_native(&self, queue: &str, topic: &str) {
+        let node = self.broker(1).node();
+        let topics = vec![v1::NewTopic { name: topic.into(), partition_count: Some(1), ..Default::default() }];
+        let (access, dead_letter_topic) = (Access::own(&node.plane.gate), Some(String::new()));
+        create_topics(node, &access, v1::CreateTopicsRequest { topics, validate_only: false }).await.unwrap();
+        let (name, topic) = (queue.into(), named(topic));
+        let request = v1::PutQueueRequest { name, topic, dead_letter_topic, ..Default::default() };
+        put_queue(node, &access, request).await.unwrap();
+    }
+
+    /// Returns the records of a topic on broker 1.
+    pub(super) async fn records(&self, topic: &str) -> Vec<v1::Record> {
+        let end = self.brokers.high_watermark(1, topic, 0).map(Offset::get).filter(|end| *end > 0);
+        let Some(end) = end else { return Vec::new() };
+        let (topic, position) = (named(topic), Some(v1::fetch_records_request::Position::Offset(0)));
+        let request = v1::FetchRecordsRequest { topic, position, end_offset: Some(end), ..Default::default() };
+        let (mut client, mut records) = (BrokerClient::new(self.channel(1).await), Vec::new());
+        let mut responses = client.fetch_records(signed(&self.admin, request)).await.unwrap().into_inner();
+        while let Some(response) = responses.message().await.unwrap() {
+            let Some(v1::fetch_records_response::Result::Fetched(found)) = response.result else { break };
+            records.extend(found.records);
+        }
+        records
+    }
+}
+
+pub(super) fn ana() -> Name {
+    Name::new("ana").unwrap()
+}
+
+pub(super) fn named(topic: &str) -> Option<v1::TopicRef> {
+    Some(v1::TopicRef { by: Some(v1::topic_ref::By::Name(topic.into())) })
+}
+
+pub(super) fn signed<T>(token: &str, request: T) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(request);
+    if !token.is_empty() {
+        request.metadata_mut().insert("authorization", format!("Bearer {token}").parse().unwrap());
+    }
+    request
+}
+
+pub(super) async fn until(what: &str, mut is_true: impl AsyncFnMut() -> bool) {
+    let deadline = Instant::now() + PATIENCE;
+    while !is_true().await {
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
+        sleep(Duration::from_millis(10)).await;
+    }
+}
