@@ -211,7 +211,10 @@ impl Channel {
                 (no_wait, Method::ConsumeOk { consumer: self.consume(access, wanted).await? })
             }
             Method::Cancel { consumer, no_wait } => {
-                self.cancel(self.consumer(&consumer).into_iter().collect()).await?;
+                if let Some(source) = self.consumer(&consumer) {
+                    self.deliver_last(source).await?;
+                    self.cancel(vec![source]).await?;
+                }
                 (no_wait, Method::CancelOk { consumer })
             }
             // Some clients answer the broker's `basic.cancel`.

@@ -6,7 +6,7 @@ use tidelog_broker::cluster::extra_listeners;
 use tidelog_broker::queues::{holds, owner};
 use tidelog_broker::replicas::Node;
 use tidelog_proto::security::{AccessMode, Operation, Resource};
-use tidelog_raft::metadata::{ClusterVersion, MetadataState, Queue};
+use tidelog_raft::metadata::{ClusterVersion, MetadataState, Queue, Topic};
 
 /// How many users or queues a warning names.
 const NAMED_MAX: usize = 5;
@@ -23,8 +23,13 @@ pub(super) fn list(node: &Node, access: &Access) -> Vec<String> {
     let mut warnings = Vec::new();
     if security.mode != AccessMode::Open {
         let remedy = format!("for each, run: {upgrade}tidelog queue alter QUEUE --owner USER");
-        let is_privileged =
-            |queue: &Queue| queue.dead_letter_topic.is_some() || queue.configs.retention_hold() > holds::UNASKED_MAX;
+        // A topic with `queue_hold_max_ms` has consented to the holds within it.
+        let is_unlimited = |topic: &Topic| topic.configs.settings(&node.config.topic).queue_hold_max_ms.is_none();
+        let holds_unasked = |queue: &Queue| {
+            queue.configs.retention_hold() > holds::UNASKED_MAX
+                && state.topic(queue.topic_id).is_some_and(|it| is_unlimited(it))
+        };
+        let is_privileged = |queue: &Queue| queue.dead_letter_topic.is_some() || holds_unasked(queue);
         warnings.extend(queues(&state, access, |queue| queue.owner.is_none() && is_privileged(queue)).map(|names| {
             format!(
                 "queues without an owner write dead letters and hold records whatever the rules say ({names}); {remedy}"

@@ -1,5 +1,5 @@
 //! `docs/METRICS.md`: every metric of a broker. Each metric has to change in this test, except for those in
-//! `BY_CHANCE`.
+//! `BY_CHANCE` and those of AMQP.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -196,8 +196,8 @@ async fn every_documented_metric_is_exported_and_changes() {
             known.labels.extend(described.labels.iter().cloned());
         }
         moved.extend(told.iter().filter(|(_, (_, sum))| *sum > 0.0).map(|(name, _)| name.clone()));
-        let missing: Vec<&String> =
-            known.keys().filter(|name| !moved.contains(*name) && !BY_CHANCE.contains(&name.as_str())).collect();
+        let has_own_test = |name: &str| BY_CHANCE.contains(&name) || name.starts_with("tidelog_amqp_");
+        let missing: Vec<&String> = known.keys().filter(|name| !moved.contains(*name) && !has_own_test(name)).collect();
         if missing.is_empty() {
             break;
         }

@@ -93,6 +93,17 @@ impl Channel {
         self.hub.detach(leases.iter().map(|lease| lease.id).collect()).await
     }
 
+    /// Delivers the messages that are on their way to a consumer that cancels, as RabbitMQ does. Without acks, a client
+    /// would drop them.
+    pub(super) async fn deliver_last(&mut self, id: u64) -> Result<()> {
+        let acks = |source: &&mut Source| source.consumer().is_some_and(|it| !it.no_ack && it.lease.is_some());
+        if let Some(answer) = self.sources.get_mut(&id).filter(acks).and_then(Source::withdraw) {
+            drop(timeout(ARRIVAL_TIMEOUT, answer).await);
+            while self.deliver_one(id, &mut no_wait())? {}
+        }
+        Ok(())
+    }
+
     /// Stops the flow from queues, and gives back the messages that were on their way.
     pub(super) async fn withdraw(&mut self, sources: &[u64]) {
         let answers: Vec<_> = sources.iter().filter_map(|id| self.sources.get_mut(id)?.withdraw()).collect();

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use tidelog_broker::access::Access;
 use tidelog_broker::access::permission::{
-    AlterGroup, AlterTopic, CreateTopic, DeleteGroup, DeleteTopic, DescribeGroup, DescribeTopic, ReadTopic, SeekGroup,
-    WriteTopic,
+    AlterGroup, AlterTopic, CreateTopic, DeleteGroup, DeleteTopic, DescribeGroup, DescribeTopic, ReadGroup, ReadTopic,
+    SeekGroup, WriteTopic,
 };
 use tidelog_proto::ids::TopicName;
 
@@ -212,7 +212,19 @@ impl Channel {
         if !is_native || *options != (Options { counts_deliveries: options.counts_deliveries, ..Options::default() }) {
             on_queue::<AlterGroup>(access, &native)?;
         }
-        if !wanted.exclusive && !is_native {
+        if is_native {
+            let topic = self.hub.topic_of(native.clone());
+            on_topic::<DescribeTopic>(access, &topic)?;
+            if !options.configs().is_empty() || options.next_exchange.is_some() {
+                on_topic::<ReadTopic>(access, &topic)?;
+            }
+            let letters = names::dead_letters(&native);
+            // The broker will consume the existing dead letters for this user.
+            if options.next_exchange.is_some() && self.hub.native_queue(&letters).is_some() {
+                on_queue::<ReadGroup>(access, &letters)?;
+                on_topic::<ReadTopic>(access, &self.hub.topic_of(letters))?;
+            }
+        } else if !wanted.exclusive {
             on_topic::<ReadTopic>(access, &native)?;
             let is_compacted = self.hub.settings(&native).is_some_and(|topic| topic.cleanup_policy.compacts());
             ensure!(!is_compacted, PreconditionFailed, "{wanted} would lose messages in the compacted topic {native}");
