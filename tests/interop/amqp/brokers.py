@@ -1,0 +1,62 @@
+"""Starts Tidelog or RabbitMQ for the scripts of this folder, on loopback, on six ports from AMQP_INTEROP_PORT on."""
+
+import os
+import socket
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from subprocess import STDOUT, Popen
+
+HERE = Path(__file__).resolve().parent
+PORT = int(os.environ.get("AMQP_INTEROP_PORT", 19000))
+
+# Clusters and the installation of clients are shared with the scripts for Kafka, which read these variables.
+os.environ["KAFKA_INTEROP_PORT"] = str(PORT)
+os.environ["KAFKA_INTEROP_CLIENTS"] = os.environ.get("AMQP_INTEROP_CLIENTS", f"{HERE}/../../../target/amqp-clients")
+sys.path.append(str(HERE.parent / "kafka"))
+
+from cluster import Brokers, Skipped, each, installed, jars, python, run, until
+
+__all__ = ["HERE", "PORT", "Brokers", "Skipped", "each", "installed", "jars", "python", "rabbitmq", "run"]
+
+
+@contextmanager
+def rabbitmq() -> Iterator[None]:
+    """Runs one node without plugins on PORT, from the conda prefix that AMQP_INTEROP_RABBITMQ names."""
+    prefix = Path(os.environ.get("AMQP_INTEROP_RABBITMQ", HERE / "../../../target/peers/conda")).resolve()
+    if not (server := prefix / "lib/rabbitmq/sbin/rabbitmq-server").exists():
+        raise Skipped(f"micromamba create -p {prefix} -c conda-forge rabbitmq-server=4.2")
+    with tempfile.TemporaryDirectory() as home, open(output := Path(home, "output"), "w") as log:
+        Path(home, "rabbitmq.conf").write_text(f"listeners.tcp.1 = 127.0.0.1:{PORT}\n")
+        environment = {
+            "HOME": home,
+            "LANG": "C.UTF-8",
+            "PATH": f"{prefix}/bin:{os.environ['PATH']}",
+            "ERL_EPMD_ADDRESS": "127.0.0.1",
+            "ERL_EPMD_PORT": str(PORT + 1),
+            "ERL_AFLAGS": "-start_epmd false -kernel inet_dist_use_interface {127,0,0,1}",
+            "RABBITMQ_DIST_PORT": str(PORT + 2),
+            "RABBITMQ_NODENAME": "interop@localhost",
+            "RABBITMQ_CONFIG_FILE": f"{home}/rabbitmq.conf",
+            "RABBITMQ_ENABLED_PLUGINS_FILE": f"{home}/plugins",
+            "RABBITMQ_MNESIA_BASE": f"{home}/data",
+            "RABBITMQ_LOG_BASE": f"{home}/log",
+            # Idle schedulers must not spin.
+            "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": "+sbwt none +sbwtdcpu none +sbwtdio none",
+        }
+        epmd, node = (Popen([it], cwd=home, env=environment, stdout=log, stderr=STDOUT) for it in ("epmd", server))
+
+        def listens() -> bool:
+            assert node.poll() is None, f"RabbitMQ has exited: {output.read_text()[-2000:]}"
+            with socket.socket() as probe:
+                return probe.connect_ex(("127.0.0.1", PORT)) == 0
+
+        try:
+            until("RabbitMQ listens", listens)
+            yield
+        finally:
+            for process in (node, epmd):
+                process.terminate()
+                process.wait()
