@@ -29,6 +29,7 @@ from faults_cluster import HERE, Cluster, clients_python, until
 from faults_history import FLOWS, History, record
 
 FAULTS = ["kill", "restart", "cut", "pause", "transfer", "move"]
+TOPICS = ["steady", "ordered", "shared", "left", "right", "rejected", "rejected.dlq", "dead", "celery"]
 STEADY, VICTIMS = 1, [2, 3, 4]
 # A broker loses its consumers and exclusive queues after 10 s offline. Outages end before, around and after that.
 OUTAGE_SECONDS = [1, 4, 11, 18]
@@ -121,8 +122,7 @@ class Run:
             self.cluster.brokers[broker].send_signal(signal.SIGCONT)
 
     def topics(self, count: int) -> list[str]:
-        names = sorted(it["name"] for it in self.cluster.objects("topic", "topic", "list"))
-        return ["__amqp", *self.random.sample(names, count)]
+        return ["__amqp", *self.random.sample(TOPICS, count)]
 
     def administer(self, *words: str) -> None:
         self.say(command := " ".join(words))

@@ -120,8 +120,9 @@ def consume(channel: Channel, queue: str, ready: threading.Event) -> None:
         note("delivered", flow, int(number), queue)
         if queue == "rejected":
             channel.basic_reject(message.delivery_tag, requeue=False)
-        else:
-            channel.basic_ack(message.delivery_tag)
+        elif message.delivery_tag % 7 == 0:
+            # Most faults then find unacknowledged messages.
+            channel.basic_ack(message.delivery_tag, multiple=True)
 
     if queue == "exclusive":
         channel.queue_declare(queue, exclusive=True)

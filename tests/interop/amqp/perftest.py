@@ -68,7 +68,7 @@ def rabbitmq(folder: Path, home: Path, brokers: int) -> Iterator[System]:
 
         def start(program: str, **variables: object) -> None:
             own = environment | {f"RABBITMQ_{key.upper()}": str(value) for key, value in variables.items()}
-            process = subprocess.Popen(program, env=own, cwd=home, stdout=log, stderr=log, start_new_session=True)
+            process = subprocess.Popen(program, env=own, cwd=home, stdout=log, stderr=log, process_group=0)
             stack.callback(os.killpg, stack.enter_context(process).pid, signal.SIGKILL)
 
         def logs() -> list[str]:
