@@ -106,9 +106,9 @@ impl Broker {
             let node = node.await.map_err(BrokerError::Start)?;
             disk_space::check(&environment, &plane).await;
             let routes = port::routes(&node, queues::service(Arc::clone(&node)));
+            let routes = routes.add_service(AdminService::new(Arc::clone(&node)).into_server());
             let (amqp, routes) = AmqpServer::start(&node, connector, routes);
             let (routes, health) = grpc::with_tools(routes);
-            let routes = routes.add_service(AdminService::new(Arc::clone(&node)).into_server());
             let routes = routes.add_service(SecurityService::server(Arc::clone(&node)));
             let routes = routes.add_service(TrustService::server(Arc::clone(&node)));
             node.plane.metrics.register_collector(AlertGauges(Arc::downgrade(&node)));

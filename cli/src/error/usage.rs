@@ -47,4 +47,8 @@ pub(crate) enum UsageError {
     NoValue,
     #[error("the edit needs a new value; add --value or --file, or set EDITOR")]
     NoEditor,
+    #[error(
+        "AMQP consumers read the headers from amqp-properties; to replace that, add --remove-header amqp-properties"
+    )]
+    AmqpHeaders,
 }

@@ -40,6 +40,9 @@ pub struct RelayedMessage {
     /// The delay of the delivery, in milliseconds.
     #[prost(uint32, tag = "6")]
     pub delay_ms: u32,
+    /// How often the message has been a dead letter since a client published it.
+    #[prost(uint32, tag = "7")]
+    pub deaths: u32,
 }
 /// The messages are in their queues.
 #[derive(Debug)]

@@ -78,7 +78,7 @@ pub(crate) async fn serve(
                     biased;
                     fault = session.failure.wait() => fault.clone().into(),
                     Err(end) = reader.run() => end,
-                    () = session.rights.ended() => fault!(ConnectionForced, "the credentials are no longer valid").into(),
+                    fault = session.rights.ended() => fault.into(),
                     () = ended(&mut stopping) => fault!(ConnectionForced, "broker shutdown").into(),
                 };
                 Box::pin(close(&hub, &session, &mut reader, end)).await;

@@ -143,6 +143,10 @@ impl ExclusiveQueue {
         self.state.lock().consumers.retain(|consumer| consumer.id != id);
     }
 
+    pub(crate) fn withdraw(&self, id: Id) {
+        self.state.lock().consumers.iter_mut().filter(|it| it.id == id).for_each(|consumer| consumer.credit = 0);
+    }
+
     pub(crate) fn request(self: &Arc<Self>, id: Id, count: usize) {
         let mut state = self.state.lock();
         state.consumers.iter_mut().filter(|consumer| consumer.id == id).for_each(|consumer| consumer.credit += count);

@@ -5,7 +5,7 @@
 //! - `send`, `length`, `relay`, `transactions`: take messages to their queues
 //! - `dead_letters`, `sweep`: work without a connection
 
-mod dead_letters;
+pub(crate) mod dead_letters;
 mod exchanges;
 mod length;
 pub(crate) mod log;
@@ -93,7 +93,7 @@ impl Hub {
             metrics,
             topology: RwLock::default(),
             producer: producer(&client).build().await.map_err(unavailable)?,
-            log: log::Log::new(producer(&client).build().await.map_err(unavailable)?),
+            log: log::Log::new(&client).await?,
             client,
             relay: relay::Relay::default(),
             transactions: transactions::Pool::default(),
@@ -106,6 +106,7 @@ impl Hub {
         hub.home.spawn(Box::pin(Arc::clone(&hub).sweep()));
         hub.home.spawn(Box::pin(Arc::clone(&hub).supervise_dead_letters()));
         hub.home.spawn(Box::pin(Arc::clone(&hub).forward_exclusive(of_exclusive_queues)));
+        hub.home.spawn(Box::pin(Arc::clone(&hub.home).watch_brokers()));
         Ok(hub)
     }
 

@@ -1,8 +1,13 @@
 //! Carries the calls of the broker's own client: to this broker without a connection, and to others as their peer.
 
+use std::pin::Pin;
 use std::sync::{Arc, Weak};
+use std::task::{Context, Poll};
+use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, Fuse, FutureExt};
+use http_body::Frame;
 use parking_lot::Mutex;
 use tidelog_broker::access::Access;
 use tidelog_broker::access::permit::OWN_CLIENT;
@@ -11,6 +16,7 @@ use tidelog_broker::connections::origin::Origin;
 use tidelog_broker::replicas::Node;
 use tidelog_client::embedded::{Link, Links};
 use tidelog_proto::api::v1::broker_client::METADATA;
+use tidelog_proto::ids::BrokerId;
 use tidelog_raft::peers::Connector;
 use tokio::sync::{OnceCell, watch};
 use tonic::body::Body;
@@ -21,11 +27,15 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 use tower::ServiceExt as _;
 
+const WATCH_INTERVAL: Duration = Duration::from_millis(250);
+
 /// The broker that the listener runs in.
 pub(crate) struct Home {
     pub(crate) node: Arc<Node>,
     pub(crate) services: Routes,
     pub(crate) connector: Connector,
+    /// The brokers whose heartbeats have stopped.
+    pub(crate) down: watch::Sender<Vec<BrokerId>>,
     /// Closed when the listener has stopped. Whatever holds the node must end then.
     pub(crate) running: watch::Receiver<()>,
 }
@@ -39,12 +49,28 @@ struct ToBroker {
     connection: Mutex<Arc<OnceCell<Channel>>>,
 }
 
+/// A response that fails when its broker is down. A leader that is cut off answers nothing, and the client would wait
+/// for it long after the election of the next.
+struct WhileUp {
+    body: Body,
+    is_down: Fuse<BoxFuture<'static, ()>>,
+}
+
 impl Home {
     pub(crate) fn links(self: &Arc<Self>) -> Links {
         let home = Arc::downgrade(self);
         Arc::new(move |to| {
             Arc::new(ToBroker { home: home.clone(), endpoint: to.clone(), connection: Mutex::default() })
         })
+    }
+
+    pub(crate) async fn watch_brokers(self: Arc<Self>) {
+        loop {
+            let state = self.node.metadata.state().borrow().clone();
+            let down: Vec<_> = state.brokers().map(|(id, _)| id).filter(|id| self.node.peers().is_down(*id)).collect();
+            self.down.send_if_modified(|known| std::mem::replace(known, down) != *known);
+            tokio::time::sleep(WATCH_INTERVAL).await;
+        }
     }
 
     /// Runs a task until the listener stops.
@@ -85,11 +111,30 @@ impl ToBroker {
             request.extensions_mut().insert(Access::own(&node.plane.gate));
             return Ok(home.services.clone().oneshot(request).await?);
         }
-        let open = || {
-            let state = node.metadata.state().borrow().clone();
-            let broker = state.brokers().find(|(_, broker)| broker.address.as_str() == address).map(|(id, _)| id);
-            home.connector.open(self.endpoint.clone(), broker)
-        };
+        let state = node.metadata.state().borrow().clone();
+        let broker = state.brokers().find(|(_, broker)| broker.address.as_str() == address).map(|(id, _)| id);
+        let mut down = home.down.subscribe();
+        let mut is_down =
+            async move { drop(down.wait_for(|down| broker.is_some_and(|id| down.contains(&id))).await) }.boxed();
+        tokio::select! {
+            biased;
+            () = &mut is_down => {
+                *self.connection.lock() = Arc::default();
+                Err(offline().into())
+            }
+            response = self.send_to_peer(home, broker, request) => {
+                Ok(response?.map(|body| Body::new(WhileUp { body, is_down: is_down.fuse() })))
+            }
+        }
+    }
+
+    async fn send_to_peer(
+        &self,
+        home: &Home,
+        broker: Option<BrokerId>,
+        mut request: Request<Body>,
+    ) -> Result<Response<Body>, StdError> {
+        let open = || home.connector.open(self.endpoint.clone(), broker);
         let connection = Arc::clone(&self.connection.lock());
         let channel = connection.get_or_try_init(open).await.map_err(|status| Status::unavailable(status.message()))?;
         request.headers_mut().insert(OWN_CLIENT, HeaderValue::from_static("1"));
@@ -103,4 +148,20 @@ impl ToBroker {
         *self.connection.lock() = Arc::default();
         Err(error)
     }
+}
+
+impl http_body::Body for WhileUp {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        match Pin::new(&mut self.body).poll_frame(context) {
+            Poll::Pending => self.is_down.poll_unpin(context).map(|()| Some(Err(offline()))),
+            frame => frame,
+        }
+    }
+}
+
+fn offline() -> Status {
+    Status::unavailable("the broker is offline")
 }

@@ -21,8 +21,8 @@ pub(crate) const TTL_MS_MAX: i64 = 315_360_000_000;
 /// The memory that a message or a method takes beside its bytes.
 pub(crate) const OVERHEAD_BYTES: usize = 256;
 
-/// What a time to live of 0 stands for. A message is stored before it is offered, so it needs some time.
-const IMMEDIATE_MS: i64 = 100;
+/// The shortest time to live. A message is stored before it is offered, so it needs some time.
+const TTL_MS_MIN: i64 = 100;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Message {
@@ -33,6 +33,8 @@ pub(crate) struct Message {
     pub(crate) body: Bytes,
     /// Set by a delaying exchange.
     pub(crate) delay_ms: u32,
+    /// How often it has been a dead letter since a client published it.
+    pub(crate) deaths: u32,
 }
 
 impl Message {
@@ -47,7 +49,7 @@ impl Message {
     /// Returns a copy that keeps no receive buffer alive.
     pub(crate) fn detached(&self) -> Self {
         let [key, properties, body] = [&self.key, &self.properties, &self.body].map(|it| Bytes::copy_from_slice(it));
-        Self { exchange: self.exchange.clone(), key, properties, body, delay_ms: self.delay_ms }
+        Self { exchange: self.exchange.clone(), key, properties, body, ..*self }
     }
 
     /// Returns the routing key, and those in the headers `CC` and `BCC`.
@@ -72,7 +74,7 @@ impl Message {
     /// Returns when a copy expires that reaches its queue at `due_ms`.
     pub(crate) fn expires_ms(properties: &Properties<'_>, queue_ttl_ms: Option<i64>, due_ms: i64) -> Option<i64> {
         let ttl_ms = properties[Property::Expiration].and_then(expiration_ms).into_iter().chain(queue_ttl_ms).min()?;
-        Some(due_ms + if ttl_ms == 0 { IMMEDIATE_MS } else { ttl_ms })
+        Some(due_ms + ttl_ms.max(TTL_MS_MIN))
     }
 
     pub(crate) fn priority(properties: &Properties<'_>, priority_max: u8) -> u8 {

@@ -48,7 +48,13 @@ impl AmqpServer {
         node.plane.listeners.register(Arc::new(AmqpListener { server, refused: Attempts::default() }));
         let metrics = Arc::new(Metrics::registered(&node.plane.metrics));
         let (stopping, running) = (watch::Sender::new(false), watch::Sender::new(()));
-        let home = Home { node: Arc::clone(node), services: services.clone(), connector, running: running.subscribe() };
+        let home = Home {
+            node: Arc::clone(node),
+            services: services.clone(),
+            connector,
+            down: watch::Sender::default(),
+            running: running.subscribe(),
+        };
         let home = Arc::new(home);
         home.spawn(Box::pin(serve(Arc::clone(&home), metrics, relay.clone(), accepted, stopping.clone())));
         let relay = amqp_server::AmqpServer::new(relay).max_decoding_message_size(MESSAGE_BYTES_MAX);

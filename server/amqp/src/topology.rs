@@ -14,6 +14,7 @@ pub(crate) mod routing;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use entry::{Declared, Id, Kind};
 use tidelog_proto::ids::TopicName;
@@ -45,6 +46,9 @@ impl Topology {
         let mut touched = Vec::new();
         let Some(id) = key.and_then(entry::id_of_key).filter(|id| *id != ROOT) else { return touched };
         self.index.remove(&[ROOT, ORPHANS, 0, id]);
+        if let Some(queue) = self.get(Kind::Closing.mark_of(id)) {
+            queue.is_closing.store(value.is_some(), Ordering::Relaxed);
+        }
         self.remove(id, &mut touched);
         let Some(new) = value.and_then(|value| Declared::read(id, offset, value)) else { return touched };
         self.metadata_version = self.metadata_version.max(new.metadata_version);
@@ -97,6 +101,12 @@ impl Topology {
     /// Checks whether `auto-delete` has come true.
     pub(crate) fn is_abandoned(&self, id: Id) -> bool {
         self.mark(id, Kind::Attached).is_some() && !self.is_in_use(id)
+    }
+
+    /// Returns the `auto-delete` exchanges that lose a binding when an entry is removed.
+    pub(crate) fn sources(&self, id: Id) -> Vec<Id> {
+        let sources = self.of(id, Kind::Binding).chain(self.get(id)).filter_map(|binding| self.get(binding.source));
+        sources.filter(|source| source.auto_delete).map(|source| source.id).collect()
     }
 
     /// Checks whether a queue has neither a declaration, nor a binding, nor a consumer.

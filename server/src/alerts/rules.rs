@@ -142,6 +142,7 @@ fn check_rules(node: &Node) -> Vec<Finding> {
 
     findings.extend(node.queues().reports.lock().values().flat_map(|report| report.findings.clone()));
     findings.extend(tidelog_broker::queues::owner::findings(node));
+    findings.extend(tidelog_amqp::findings(node));
     findings.extend(crate::schedules::ticker::findings(node));
     findings.extend(tidelog_broker::transactions::monitor::findings(node));
     findings.extend(lagging_groups(node, config.alert_group_lag_seconds));

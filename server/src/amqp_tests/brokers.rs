@@ -151,3 +151,23 @@ async fn the_topology_survives_a_restart_without_what_belonged_to_connections() 
     let (stopped, answer) = tokio::join!(cluster.brokers.stop(), async move { client.answer().await });
     assert_eq!((stopped.is_ok(), answer), (true, Err(320)));
 }
+
+/// A publish waited for the former leader, and that broker confirmed messages by its old bindings.
+#[tokio::test]
+async fn a_broker_that_is_cut_off_delays_no_other_and_misses_no_binding() {
+    let cluster = Cluster::start(3).await;
+    let (mut healthy, mut cut) = (cluster.client(1).await, cluster.client(3).await);
+    healthy.run(&[queue("old", "", &[]), queue("new", "", &[]), bind("old", "amq.fanout", "")]).await;
+    lead(&cluster, 3, "old").await;
+    cut.publish("amq.fanout", "", "before").await;
+    assert_eq!(cut.count("old").await, Ok(1));
+    cluster.brokers.cut_off(3);
+    healthy.publish("", "old", "during").await;
+    assert_eq!(healthy.count("old").await, Ok(2));
+    until("the broker knows", async || !cluster.broker(3).node().is_up(BrokerId::new(1))).await;
+    healthy.run(&[bind("new", "amq.fanout", "")]).await;
+    cut.publish("amq.fanout", "", "after").await;
+    until("the publish is read", async || cluster.broker(3).metrics()().contains("amqp_published_total 2")).await;
+    cluster.brokers.heal();
+    assert_eq!(cut.count("new").await, Ok(1));
+}

@@ -178,4 +178,6 @@ async fn a_dead_letter_exchange_for_a_native_queue_needs_the_permission_to_read_
     let declare = [queue("q", "", &[("x-dead-letter-exchange", Value::of_text("x"))])];
     assert_eq!(attempt(&cluster, &declare, &format!("{ALL}, deny read topic:t")).await, Err(403));
     assert_eq!(attempt(&cluster, &declare, ALL).await, Ok(()));
+    // Its letters must not travel with the rights of an earlier owner.
+    assert_eq!(cluster.state().queues().next().unwrap().owner.as_ref().unwrap().user.as_str(), "ana");
 }

@@ -94,3 +94,50 @@ async fn priorities_are_strict_and_a_requeued_message_keeps_its_place() {
         assert_eq!(client.drain(name).await.join(" "), "1 1 2 3 4 5 6 7 8 9 10 11 0", "{name}");
     }
 }
+
+#[tokio::test]
+async fn a_channel_without_room_leaves_messages_to_other_consumers() {
+    let cluster = Cluster::start(1).await;
+    let (mut busy, mut idle) = (cluster.client(1).await, cluster.client(1).await);
+    busy.run(&[queue("a", "", &[]), queue("b", "", &[])]).await;
+    busy.run(&[Method::Qos { prefetch_size: 0, prefetch_count: 1, global: true }]).await;
+    busy.run(&[consume("a", ""), consume("b", "")]).await;
+    idle.publish("", "a", "held").await;
+    assert_eq!(busy.next().await.body, "held");
+    idle.publish("", "b", "free").await;
+    idle.run(&[consume("b", "")]).await;
+    assert_eq!(idle.next().await.body, "free");
+}
+
+#[tokio::test]
+async fn metrics_count_what_became_of_messages() {
+    let cluster = Cluster::start(1).await;
+    let mut client = cluster.client(1).await;
+    client.run(&[queue("q", "exclusive", &ONLY_ONE)]).await;
+    for name in ["q", "q", "q", "missing"] {
+        client.publish("", name, "m").await;
+    }
+    assert_eq!(client.count("missing").await, Err(404));
+    client.run(&[consume("q", ""), PROBE]).await;
+    let names = ["published", "refused", "unroutable", "delivered", "errors", "consumers", "channels"];
+    let counts = || names.map(|name| cluster.metric(&format!("amqp_{name}")));
+    until("all is counted", async || counts() == [4.0, 2.0, 1.0, 1.0, 1.0, 1.0, 1.0]).await;
+}
+
+#[tokio::test]
+async fn a_maximum_length_drops_nothing_that_a_consumer_has_room_for() {
+    let cluster = Cluster::start(1).await;
+    for flag in ["stored", "exclusive"] {
+        let mut client = cluster.client(1).await;
+        client.run(&[queue(flag, flag, &[("x-max-length", ONE)]), consume(flag, ""), Method::TxSelect]).await;
+        for count in [1, 100] {
+            for _ in 0..count {
+                client.publish("", flag, "m").await;
+            }
+            client.run(&[Method::TxCommit]).await;
+            for _ in 0..count {
+                assert_eq!(client.next().await.body, "m");
+            }
+        }
+    }
+}

@@ -40,6 +40,9 @@ const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often `basic.get` looks meanwhile whether the message has gone to another consumer, or has expired.
 const RECOUNT_INTERVAL: Duration = Duration::from_millis(20);
 
+/// With this many unsent bytes, a connection asks for no further message.
+const READING_BYTES: usize = 2 * DELIVERIES_BYTES;
+
 /// The arguments of `basic.consume`.
 pub(super) struct Subscription {
     pub(super) queue: String,
@@ -80,6 +83,10 @@ impl Channel {
     /// Ends consumers. Their unacknowledged messages stay with the client.
     pub(super) async fn cancel(&mut self, sources: Vec<u64>) -> Result<()> {
         self.withdraw(&sources).await;
+        // A queue must know its rejected messages before it is deleted.
+        if sources.iter().any(|id| self.sources.get(id).is_some_and(|source| source.queue.auto_delete)) {
+            self.settled().await?;
+        }
         let (mut leases, mut abandoned) = (Vec::new(), Vec::new());
         for id in sources {
             let Some(source) = self.sources.get_mut(&id) else { continue };
@@ -128,7 +135,7 @@ impl Channel {
         {
             let id = *used.insert(self.getter(&queue)?);
             let Some(source) = self.sources.get_mut(&id) else { break };
-            source.request(1);
+            source.request(1, 1);
             let next = timeout(RECOUNT_INTERVAL, poll_fn(|context| source.poll_next(frame_max, context))).await;
             if let Some(delivery) = next.unwrap_or(Ok(None))? {
                 self.hand_over(id, delivery, no_ack, ready - 1);
@@ -165,12 +172,18 @@ impl Channel {
         // Consumers share the socket, and perhaps a prefetch. The one after the last served comes first.
         let served = turns.partition_point(|id| *id <= self.last_served);
         turns.rotate_left(served);
+        for id in &turns {
+            while self.deliver_one(*id, context)? {}
+        }
+        let consumers = self.session.consumers.get().try_into().unwrap_or(1);
+        let is_reading = self.session.outbox.has_room(self.number, READING_BYTES, context);
         for id in turns {
-            while self.deliver_one(id, context)? {}
             let free = self.free(id);
             let Some(source) = self.sources.get_mut(&id) else { continue };
             if source.consumer().is_none() {
                 source.return_unsent(context);
+            } else if free == 0 && !self.session.is_closing() {
+                source.park(context);
             }
             if source.has_ended()
                 && let Role::Consumer(Consumer { tag, .. }) = std::mem::replace(&mut source.role, Role::Cancelled)
@@ -179,7 +192,7 @@ impl Channel {
                 self.session.outbox.send(self.number, &Method::Cancel { consumer: tag, no_wait: true }, None);
             }
             let is_idle = source.poll_settled(context).is_ready() && source.unacked == 0;
-            source.request(free);
+            source.request(if is_reading { free } else { 0 }, consumers);
             if is_idle && matches!(source.role, Role::Cancelled) {
                 self.sources.remove(&id);
             }
@@ -215,7 +228,11 @@ impl Channel {
         match self.sources.get(&id).and_then(|source| Some((source.consumer()?, source.unacked))) {
             Some((consumer, _)) if !consumer.is_active || self.session.is_closing() => 0,
             Some((consumer, _)) if consumer.no_ack => UNLIMITED,
-            Some((it, unacked)) => left(it.prefetch, unacked).min(left(self.shared_prefetch, self.unacked.len())),
+            Some((it, unacked)) if self.shared_prefetch == 0 => left(it.prefetch, unacked),
+            Some((it, unacked)) => {
+                let consumed = self.sources.values().filter(|source| !matches!(source.role, Role::Get));
+                left(it.prefetch, unacked).min(left(self.shared_prefetch, consumed.map(|source| source.unacked).sum()))
+            }
             None => 0,
         }
     }

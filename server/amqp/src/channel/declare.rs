@@ -34,6 +34,7 @@ struct Binding {
 impl Channel {
     /// Returns the answer, and whether the client does not wait for it.
     pub(super) async fn change_topology(&mut self, access: &Access, method: Method) -> Result<(bool, Method)> {
+        self.hub.catch_up().await?;
         let (binding, is_added, answer) = match method {
             Method::ExchangeDeclare { name, kind, passive, durable, auto_delete, internal, no_wait, arguments } => {
                 let (named, arguments) = (self.session.named(Kind::Exchange, name), arguments.bytes().to_vec());
@@ -143,14 +144,18 @@ impl Channel {
         }
         let retries = Retries::new();
         let (messages, consumers) = loop {
-            let queue = match is_passive {
-                true => self.queue(access, wanted.name.clone()).await?,
-                false => self.create_queue(access, &mut wanted).await?,
+            let declared = async {
+                let queue = match is_passive {
+                    true => self.queue(access, wanted.name.clone()).await?,
+                    false => self.create_queue(access, &mut wanted).await?,
+                };
+                self.hub.touch(&queue).await?;
+                self.hub.counts(&queue).await
             };
-            self.hub.touch(&queue).await?;
-            match self.hub.counts(&queue).await {
+            match declared.await {
+                // Another client has deleted it meanwhile.
                 Err(fault) if fault.code == Code::NotFound && !is_passive => {
-                    retries.after(unavailable(format!("{queue} is being deleted"))).await?;
+                    retries.after(unavailable(fault.text)).await?
                 }
                 counts => break counts?,
             }
@@ -197,6 +202,7 @@ impl Channel {
                     let is_native = hub.native_queue(&native).is_some();
                     ensure!(!(is_native && wanted.exclusive), ResourceLocked, "{wanted} is not exclusive");
                     wanted.creates_topic = !wanted.exclusive && !is_native && !hub.has_topic(&native);
+                    wanted.is_adopted = is_native && !wanted.auto_delete && options == Options::default();
                     is_permitted = self.may_create(access, wanted, &options).map(|()| true)?;
                     let in_memory = wanted.exclusive.then(|| hub.open_exclusive(&self.session, wanted.clone()));
                     let id = in_memory.map_or_else(new_id, |queue| queue.declared.id);
@@ -248,10 +254,7 @@ impl Channel {
         if queue.storage.get().is_some_and(|storage| storage.is_own) {
             on_topic::<DeleteTopic>(access, queue.topic())?;
         }
-        let (messages, consumers) = self.hub.counts(&queue).await?;
-        ensure!(!if_unused || consumers == 0, PreconditionFailed, "{queue} in use");
-        ensure!(!if_empty || messages == 0, PreconditionFailed, "{queue} not empty");
-        self.hub.delete_queue(&queue).await.map(|()| messages)
+        self.hub.delete_checked(&queue, if_unused, if_empty).await
     }
 
     async fn change_binding(&self, access: &Access, binding: Binding, is_added: bool) -> Result<()> {
@@ -265,7 +268,7 @@ impl Channel {
         Options::of(&entry)?;
         let is_valid = source.options.matching != Matching::Headers || header_mode(&entry.table()).is_some();
         ensure!(is_valid, PreconditionFailed, "x-match must be all, any, all-with-x or any-with-x");
-        self.hub.catch_up().await?;
+
         // Applications repeat their declarations at each start.
         if self.hub.topology.read().get(entry.binding_id()).is_some() == is_added {
             return Ok(());

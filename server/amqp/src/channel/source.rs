@@ -1,14 +1,17 @@
 //! A queue as one consumer, or `basic.get`, receives from it. It lasts until its messages are settled.
 
 use std::collections::VecDeque;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use tidelog_client::embedded::{self, ProxyMember, Settled};
 use tidelog_client::{ErrorCode, Job, QueueError};
 use tidelog_proto::api::v1::{self, settlement::Outcome};
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Sleep, sleep};
 
 use super::settle::Verdict;
 use crate::errors::unavailable;
@@ -22,6 +25,12 @@ use crate::wire::table::Value;
 
 /// About this many bytes are on their way to a consumer, so one that does not read takes little memory.
 const WINDOW_BYTES: usize = 1024 * 1024;
+
+/// The same for all consumers of a connection. Each still asks for one message.
+const WINDOWS_BYTES: usize = 4 * WINDOW_BYTES;
+
+/// How long messages wait for a channel whose other consumers have used up its prefetch.
+const PARKED_FOR: Duration = Duration::from_secs(1);
 
 /// The assumed size of a message until one has arrived.
 const FIRST_BYTES: usize = 64 * 1024;
@@ -42,6 +51,8 @@ pub(super) struct Source {
     decided: [Vec<Lock>; Verdict::ALL.len()],
     /// The verdicts that are not stored yet, each with the number of messages that it requeues.
     settling: VecDeque<(Settled, usize)>,
+    /// When the messages go back that the client has no room for.
+    parked: Option<Pin<Box<Sleep>>>,
 }
 
 pub(super) enum Role {
@@ -91,7 +102,18 @@ pub(super) struct Delivery {
 impl Source {
     pub(super) fn new(queue: Arc<Declared>, feed: Feed, role: Role) -> Self {
         let (unacked, unacked_bytes, requested, decided, settling) = Default::default();
-        Self { queue, role, unacked, unacked_bytes, feed, requested, message_bytes: FIRST_BYTES, decided, settling }
+        Self {
+            queue,
+            role,
+            unacked,
+            unacked_bytes,
+            feed,
+            requested,
+            message_bytes: FIRST_BYTES,
+            decided,
+            settling,
+            parked: None,
+        }
     }
 
     pub(super) const fn consumer(&self) -> Option<&Consumer> {
@@ -107,12 +129,18 @@ impl Source {
         self.settling.clear();
     }
 
-    /// Asks for messages, so that at most `free` are on their way.
-    pub(super) fn request(&mut self, free: usize) {
+    /// Asks for messages, so that at most `free` are on their way. `consumers` share the connection.
+    pub(super) fn request(&mut self, free: usize, consumers: usize) {
+        let bytes = WINDOW_BYTES.min(WINDOWS_BYTES / consumers.max(1));
         // A requeued message must be back in its place before the next one is chosen.
         let requeuing: usize = self.settling.iter().map(|(_, count)| count).sum();
-        let window = free.saturating_sub(requeuing).min((WINDOW_BYTES / self.message_bytes).max(1));
-        if self.requested * 2 > window || window == 0 {
+        // A queue that drops waiting messages must know all the room of its consumers.
+        let options = &self.queue.options;
+        let is_urgent =
+            self.queue.exclusive || options.length_max.is_some() || options.ttl_ms.is_some_and(|ms| ms < 1000);
+        let window = if is_urgent { free } else { (bytes / self.message_bytes).max(1) };
+        let window = window.min(free.saturating_sub(requeuing));
+        if self.requested >= window || self.requested * 2 > window && !is_urgent {
             return;
         }
         let count = window - std::mem::replace(&mut self.requested, window);
@@ -148,6 +176,21 @@ impl Source {
         }
         self.requested = self.requested.saturating_sub(1);
         Poll::Ready(Ok(next))
+    }
+
+    /// Leaves the queue to other consumers while the client has no room.
+    pub(super) fn park(&mut self, context: &mut Context<'_>) {
+        if std::mem::take(&mut self.requested) > 0 {
+            match &self.feed {
+                Feed::Stored(member) => drop(member.withdraw()),
+                Feed::Exclusive(queue, Some((id, _))) => queue.withdraw(*id),
+                _ => {}
+            }
+            self.parked = Some(Box::pin(sleep(PARKED_FOR)));
+        }
+        if self.parked.take_if(|until| until.poll_unpin(context).is_ready()).is_some() {
+            self.return_unsent(context);
+        }
     }
 
     /// Cancels all requests. After the answer, call [`Source::return_unsent`].

@@ -10,18 +10,22 @@ use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use parking_lot::Mutex;
 use tidelog_broker::clock::now_ms;
 use tidelog_broker::connections::Attempts;
+use tidelog_broker::finding::{AlertRule, Finding};
 use tidelog_broker::queues::owner::barred_from;
+use tidelog_broker::replicas::Node;
 use tidelog_client::{Job, Operation, Resource, embedded};
 use tidelog_proto::api::v1::{self, settlement};
 use tidelog_proto::ids::{TopicId, TopicName};
 use tidelog_proto::queue::{DLQ_CAUSE, DLQ_INCOMPLETE};
+use tidelog_proto::sorted_map::SortedMap;
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::Hub;
-use super::queues::Phase;
+
 use super::send::{Outcome, Sending};
 use crate::errors::unavailable;
 use crate::exclusive::Dead;
@@ -40,11 +44,26 @@ const BATCH: usize = 256;
 /// The wait of a letter that was not forwarded.
 const RETRY_MS: u32 = 5_000;
 
+/// How long the deletion of a queue waits for its letters.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// The size that the properties of another producer's record may have.
 const FRAME_MAX: usize = 64 * 1024;
 
 /// Returns why the user of a queue may not write to a topic, if that is so.
 type Barred<'a> = &'a (dyn Fn(&TopicName) -> Option<String> + Sync);
+
+/// The last failure of each queue, and its time.
+#[derive(Default)]
+struct Stuck(Mutex<SortedMap<String, (Instant, String)>>);
+
+/// Returns an alert for each queue whose dead letters this broker has just failed to forward.
+pub fn findings(node: &Node) -> Vec<Finding> {
+    let mut stuck = node.plane.extensions.get_or_init(Stuck::default).0.lock();
+    stuck.retain(|_, (at, _)| at.elapsed() < 3 * Duration::from_millis(RETRY_MS.into()));
+    let rule = AlertRule::QueueDeadLettersStuck;
+    stuck.iter().map(|(queue, (_, text))| Finding { rule, group: Some(queue.clone()), message: text.clone() }).collect()
+}
 
 impl Hub {
     /// Forwards the letters of the dead-letter topics that this broker leads.
@@ -53,6 +72,7 @@ impl Hub {
         let (mut running, mut forwarders) = (HashSet::new(), FuturesUnordered::new());
         loop {
             for queue in self.with_dead_letter_exchange() {
+                self.check_topic(&queue);
                 if self.led_letters(&queue).is_some() && running.insert(queue.id) {
                     forwarders.push(async move {
                         if let Err(fault) = hub.forward_stored(&queue, failures).await {
@@ -91,6 +111,44 @@ impl Hub {
         }
     }
 
+    /// Waits until the letters of a queue are forwarded. Returns `false` if some are left.
+    pub(super) async fn await_dead_letters(&self, queue: &Declared) -> bool {
+        let steps = [(self.native_of(queue), false), (self.native_queue(&names::dead_letters(&queue.native)), true)];
+        let deadline = Instant::now() + DRAIN_TIMEOUT;
+        for (native, are_letters) in steps {
+            let Some(native) = native else { continue };
+            let left = |it: &v1::QueuePartition| match are_letters {
+                true => it.undelivered + it.available + it.acquired + it.backoff + it.delayed,
+                false => it.dead,
+            };
+            loop {
+                match timeout_at(deadline, sleep(INTERVAL / 25).then(|()| self.describe(&native))).await {
+                    Ok(Ok(described)) if described.partitions.iter().any(|it| left(it) > 0) => {}
+                    Ok(_) => break,
+                    Err(_) => return false,
+                }
+            }
+        }
+        true
+    }
+
+    /// Reports a queue of this broker whose dead-letter topic an operator has deleted.
+    fn check_topic(&self, queue: &Declared) {
+        let Some(native) = self.native_of(queue).filter(|it| self.leader(it.topic_id, 0) == Ok(self.me())) else {
+            return;
+        };
+        if native.dead_letter_topic.is_none_or(|topic_id| self.metadata.borrow().topic(topic_id).is_none()) {
+            let remedy = format!("tidelog queue alter {0} --dead-letter-topic {0}.dlq", native.name);
+            self.report(queue, &format!("they are dropped, because their topic is deleted; run: {remedy}"));
+        }
+    }
+
+    fn report(&self, queue: &Declared, problem: &str) {
+        let message = format!("the dead letters of queue {} do not reach their exchange: {problem}", queue.native);
+        let stuck = self.node().plane.extensions.get_or_init(Stuck::default);
+        stuck.0.lock().insert(queue.native.to_string(), (Instant::now(), message));
+    }
+
     fn with_dead_letter_exchange(&self) -> Vec<Arc<Declared>> {
         let topology = self.topology.read();
         let stored = topology.all(Kind::Created).filter_map(|mark| topology.get(mark.target));
@@ -99,8 +157,7 @@ impl Hub {
 
     /// Returns the dead-letter topic of a queue, if this broker leads it.
     fn led_letters(&self, queue: &Declared) -> Option<TopicId> {
-        let Phase::Ready(native) = self.phase(queue) else { return None };
-        native.dead_letter_topic.filter(|topic_id| self.leader(*topic_id, 0) == Ok(self.me()))
+        self.native_of(queue)?.dead_letter_topic.filter(|topic_id| self.leader(*topic_id, 0) == Ok(self.me()))
     }
 
     async fn forward_stored(self: &Arc<Self>, queue: &Declared, failures: &Attempts) -> Result<()> {
@@ -146,7 +203,7 @@ impl Hub {
         self.forward(queue, Message::of_record(record, &queue.name, FRAME_MAX), reason, &barred).await
     }
 
-    /// Sends the copies of a letter. As in RabbitMQ, it is dropped without a route, and a full queue gets no copy.
+    /// Sends the copies of a letter. By default, it is dropped without a route, and a full queue gets no copy.
     async fn forward(
         self: &Arc<Self>,
         queue: &Declared,
@@ -161,20 +218,27 @@ impl Hub {
             message.set_header("CC", None);
         }
         let mut targets = match self.route(&queue.virtual_host, &mut message).await {
-            Err(fault) if fault.code == Code::NotFound => Vec::new(),
+            Err(fault) if fault.code == Code::NotFound => {
+                self.metrics.unroutable.inc();
+                Vec::new()
+            }
             routed => routed?,
         };
+        let keeps = queue.options.keeps_letters;
+        ensure!(!(keeps && targets.is_empty()), NotFound, "no queue is bound for them");
         targets.retain(|target| !message.would_circle(&target.name));
         let refusal = match &*message.exchange {
             "" => targets.iter().find_map(|target| barred(target.topic())),
             name => barred(&names::topic(&queue.virtual_host, name)),
         };
         refusal.map_or(Ok(()), |reason| Err(Code::AccessRefused.because(&reason)))?;
-        let mut copies = Vec::new();
+        let mut with_room = Vec::new();
         for target in targets {
-            copies.extend(self.has_room(&target).await?.then(|| self.send(target, &message)));
+            let has_room = self.has_room(&target).await?;
+            ensure!(has_room || !keeps, PreconditionFailed, "{target} is full");
+            with_room.extend(has_room.then_some(target));
         }
-        Ok(copies)
+        Ok(with_room.into_iter().map(|target| self.send(target, &message)).collect())
     }
 
     /// Waits for the copies of a letter, and logs a failure.
@@ -192,7 +256,7 @@ impl Hub {
             }
         }
         let Some(error) = failure else { return true };
-        self.metrics.refused.inc();
+        self.report(queue, &error);
         if let Some(letters) = failures.count() {
             tracing::warn!(queue = queue.name, error, letters, "failed to publish to a dead-letter exchange");
         }

@@ -51,27 +51,35 @@ impl Hub {
             *end = self.known(Kind::Exchange, end.native.as_str()).ok_or_else(|| fault!(NotFound, "no {end}"))?;
         }
         let binding = Entry { source: ends[0].id, target: ends[1].id, ..binding };
-        self.add(binding.binding_id(), binding, self.first_use(&ends[0])).await
+        self.add(binding.binding_id(), binding, self.first_use(&ends[0])).await?;
+        let deleted = ends.iter().find(|end| self.topology.read().get(end.id).is_none());
+        deleted.map_or(Ok(()), |end| Err(fault!(NotFound, "no {end}")))
     }
 
     /// Removes entries, and the `auto-delete` exchanges that lose their last binding with them.
-    pub(crate) fn remove(&self, mut ids: Vec<Id>) -> BoxFuture<'_, Result<()>> {
+    pub(crate) fn remove(&self, ids: Vec<Id>) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             ids.iter().for_each(|id| self.close_exclusive(*id));
-            while !ids.is_empty() {
-                let (mut tombstones, mut sources) = (Vec::new(), Vec::new());
-                for id in ids {
-                    let topology = self.topology.read();
-                    let Some(entry) = topology.get(id) else { continue };
-                    tombstones.push((id, None));
-                    sources.extend(topology.of(id, Kind::Binding).chain([entry]).map(|binding| binding.source));
-                }
-                self.write(tombstones).await?;
-                sources.retain(|source| self.topology.read().is_abandoned(*source));
-                ids = sources;
+            let (mut tombstones, mut sources) = (Vec::new(), Vec::new());
+            for id in ids {
+                let topology = self.topology.read();
+                tombstones.extend(topology.get(id).map(|_| (id, None)));
+                sources.extend(topology.sources(id));
             }
-            Ok(())
+            self.write(tombstones).await?;
+            self.remove_abandoned(sources).await
         })
+    }
+
+    /// Removes those of the exchanges whose `auto-delete` has come true, unless a new binding comes first.
+    pub(super) async fn remove_abandoned(&self, mut exchanges: Vec<Id>) -> Result<()> {
+        while let Some(id) = exchanges.pop() {
+            let sources = self.topology.read().sources(id);
+            if self.write_if(&|topology| topology.is_abandoned(id), (id, None)).await? {
+                exchanges.extend(sources);
+            }
+        }
+        Ok(())
     }
 
     /// Returns the mark that arms `auto-delete`, unless it is set.

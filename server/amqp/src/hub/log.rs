@@ -1,8 +1,8 @@
 //! Follows and writes `__amqp`.
 //!
 //! A change is answered after every broker that is up has applied it, or has had [`ANNOUNCE_TIMEOUT`] to do so. Before
-//! a broker reports that something is missing, it checks that it has caught up within half of that time. So a missing
-//! name is never an old truth, while known routes keep working without a leader of the topic.
+//! a broker routes by bindings or reports that something is missing, it checks that it has caught up within half of that
+//! time. So a broker that was paused or cut off never confirms a message that has missed a queue.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use tidelog_broker::access::Access;
 use tidelog_broker::clock::now_ms;
 use tidelog_broker::cluster::create_topics::{TopicPlan, create_planned};
 use tidelog_broker::replicas::Node;
-use tidelog_client::{ErrorCode, Offset, OutOfRange, Position, Producer, RecordRef, embedded};
+use tidelog_client::{AppendError, Client, ErrorCode, Offset, OutOfRange, Position, Producer, RecordRef, embedded};
 use tidelog_proto::api::v1::{self, broker_client, list_offsets_query, list_offsets_result};
 use tidelog_proto::api::{TopicSelector, peer};
 use tidelog_proto::ids::{TopicId, TopicName};
@@ -26,6 +26,7 @@ use super::storage::{CALL_TIMEOUT, new_configs};
 use super::{Hub, Live};
 use crate::errors::{PATIENCE, Retries, unavailable};
 use crate::session::rights::on_topic;
+use crate::topology::Topology;
 use crate::topology::entry::{Change, Entry, key_of, new_id};
 use crate::wire::fault::{Result, ensure, fault};
 
@@ -33,6 +34,9 @@ const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often a broker looks whether its reader has passed a compacted end of the log, or can start again.
 const PAUSE: Duration = Duration::from_secs(1);
+
+/// The tries of a conditional change.
+const CONFLICTS_MAX: usize = 8;
 
 /// The replicas of the topic, once there are that many brokers.
 const REPLICAS: u32 = 3;
@@ -48,6 +52,8 @@ const CONFIGS: [(&str, &str); 5] = [
 pub(super) struct Log {
     /// A producer of its own, so that declarations do not wait behind messages.
     producer: Producer,
+    /// Another for conditional changes, whose refusals must not affect the others.
+    conditional: Producer,
     /// The offset after the last applied record.
     applied: watch::Sender<u64>,
     /// When the last successful catching up began. Locked during the next, so that concurrent misses share it.
@@ -57,8 +63,11 @@ pub(super) struct Log {
 }
 
 impl Log {
-    pub(super) fn new(producer: Producer) -> Self {
-        Self { producer, applied: watch::Sender::new(0), caught_up: Mutex::default(), ready: Default::default() }
+    pub(super) async fn new(client: &Client) -> Result<Self> {
+        // A change must not take effect long after its method has failed.
+        let new = async || super::producer(client).delivery_timeout(PATIENCE).build().await.map_err(unavailable);
+        let (producer, conditional, applied) = (new().await?, new().await?, watch::Sender::new(0));
+        Ok(Self { producer, conditional, applied, caught_up: Mutex::default(), ready: Default::default() })
     }
 }
 
@@ -95,6 +104,34 @@ impl Hub {
         })
     }
 
+    pub(super) fn is_caught_up(&self) -> bool {
+        self.log.caught_up.try_lock().is_ok_and(|at| at.is_some_and(|at| at.elapsed() < ANNOUNCE_TIMEOUT / 2))
+    }
+
+    /// Stores a change only if `holds` is true of the topology right before it. Returns whether it has. Gives up if
+    /// other changes keep coming between, so that a later sweep decides.
+    pub(super) fn write_if<'a>(
+        &'a self,
+        holds: &'a (dyn Fn(&Topology) -> bool + Sync),
+        change: Change,
+    ) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(async move {
+            let (key, value) = self.encode(change);
+            for _ in 0..CONFLICTS_MAX {
+                let expected = Offset::new(*self.log.applied.borrow());
+                if !holds(&self.topology.read()) {
+                    break;
+                }
+                match self.log.conditional.append_at(AMQP_TOPIC, 0, expected, &[record(&key, value.as_deref())]).await {
+                    Ok(end) => return self.announce(end.get()).await.map(|()| true),
+                    Err(AppendError::Mismatch { end, .. }) => self.read_to(end.get()).await?,
+                    Err(error) => return Err(unavailable(error)),
+                }
+            }
+            Ok(false)
+        })
+    }
+
     /// Stores changes in their order, and waits until the brokers have applied them.
     pub(super) fn write(&self, changes: Vec<Change>) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
@@ -102,24 +139,32 @@ impl Hub {
                 return Ok(());
             }
             embedded::learn_topic(&self.client, &name(), self.log_topic()?).await?;
-            let (state, broker_id, mut deliveries) = (self.metadata(), self.me().get(), Vec::new());
-            for (id, entry) in changes {
-                let (key, time_ms, metadata_version) = (key_of(id), now_ms(), state.metadata_version().get());
-                let value = entry.map(|entry| Entry { broker_id, time_ms, metadata_version, ..entry }.encode_to_vec());
-                let record = RecordRef::new().key(&key);
-                let record = value.as_ref().map_or(record, |value| record.value(value));
-                let sent = embedded::try_send(&self.log.producer, AMQP_TOPIC, &record);
+            let mut deliveries = Vec::new();
+            for change in changes {
+                let (key, value) = self.encode(change);
+                let sent = embedded::try_send(&self.log.producer, AMQP_TOPIC, &record(&key, value.as_deref()));
                 deliveries.push(sent.ok_or_else(|| unavailable("too many changes wait"))?.map_err(unavailable)?);
             }
             let mut last = None;
             for delivery in deliveries {
-                last = timeout(PATIENCE, delivery).await?.map_err(unavailable)?.offset;
+                last = delivery.await.map_err(unavailable)?.offset;
             }
-            let topology_end = if let Some(last) = last { last.get() + 1 } else { self.log_end().await? };
+            self.announce(if let Some(last) = last { last.get() + 1 } else { self.log_end().await? }).await
+        })
+    }
+
+    fn encode(&self, (id, entry): Change) -> (String, Option<Vec<u8>>) {
+        let (broker_id, metadata_version) = (self.me().get(), self.metadata.borrow().metadata_version().get());
+        (key_of(id), entry.map(|it| Entry { broker_id, time_ms: now_ms(), metadata_version, ..it }.encode_to_vec()))
+    }
+
+    fn announce(&self, topology_end: u64) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let (state, broker_id) = (self.metadata(), self.me().get());
             let request = peer::RelayRequest { broker_id, request_id: new_id(), topology_end, messages: Vec::new() };
             let others = state.brokers().map(|(id, _)| id).filter(|id| *id != self.me() && self.node().is_up(*id));
             let calls: Vec<_> = others.map(|id| self.call_relay(id, &request, ANNOUNCE_TIMEOUT)).collect();
-            // A broker that does not answer catches up at its next miss.
+            // A broker that does not answer catches up before its next message.
             join_all(calls).await;
             self.read_to(topology_end).await
         })
@@ -216,6 +261,11 @@ impl Hub {
 /// Waits until the topic exists.
 pub(crate) async fn created(node: &Node) {
     drop(node.metadata.state().wait_for(|state| state.topic_by_name(&name()).is_some()).await);
+}
+
+fn record<'a>(key: &'a str, value: Option<&'a [u8]>) -> RecordRef<'a> {
+    let record = RecordRef::new().key(key);
+    value.map_or(record, |value| record.value(value))
 }
 
 fn name() -> TopicName {

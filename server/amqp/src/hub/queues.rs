@@ -21,8 +21,8 @@ use crate::exclusive::ExclusiveQueue;
 use crate::session::Session;
 use crate::session::meter::Meter;
 use crate::topology::entry::{Change, Declared, Entry, Id, Kind, Storage, new_id};
-use crate::topology::names;
-use crate::wire::fault::{Code, Result, fault};
+use crate::topology::{Topology, names};
+use crate::wire::fault::{Code, Result, ensure, fault};
 
 /// How the entry of a stored queue relates to the metadata.
 pub(super) enum Phase {
@@ -111,7 +111,8 @@ impl Hub {
                 Err(fault) if fault.code == Code::Unavailable => retries.after(fault).await?,
                 Err(fault) => {
                     // Another declaration may have succeeded meanwhile, or may be about to.
-                    if !queue.creates_topic || self.native_queue(&queue.native).is_none() {
+                    let is_failed = !queue.creates_topic || self.native_queue(&queue.native).is_none();
+                    if is_failed && matches!(self.phase(queue), Phase::Creating) {
                         self.delete_topics(self.new_topics(queue)).await?;
                         self.remove(vec![queue.id]).await?;
                     }
@@ -132,6 +133,43 @@ impl Hub {
             }
             self.remove(vec![queue.id]).await
         })
+    }
+
+    /// Deletes a stored queue, unless a consumer or a use comes first.
+    pub(super) async fn delete_if(
+        &self,
+        queue: &Declared,
+        is_unused: &(dyn Fn(&Topology) -> bool + Sync),
+    ) -> Result<()> {
+        if self.write_if(is_unused, Kind::Deleting.on(queue.id)).await? {
+            self.delete_queue(queue).await
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Deletes a queue for a client, and returns the number of its messages.
+    pub(crate) async fn delete_checked(&self, queue: &Declared, if_unused: bool, if_empty: bool) -> Result<u64> {
+        let check = |(messages, consumers): (u64, u64)| {
+            ensure!(!if_unused || consumers == 0, PreconditionFailed, "{queue} in use");
+            ensure!(!if_empty || messages == 0, PreconditionFailed, "{queue} not empty");
+            Ok(messages)
+        };
+        let messages = check(self.counts(queue).await?)?;
+        if if_empty && !queue.exclusive {
+            // A publish is either confirmed before the mark, and counted now, or not confirmed.
+            self.write(vec![Kind::Closing.on(queue.id)]).await?;
+            if let Err(fault) = self.counts(queue).await.and_then(check) {
+                return self.remove(vec![Kind::Closing.mark_of(queue.id)]).await.and(Err(fault));
+            }
+        }
+        self.delete_queue(queue).await.map(|()| messages)
+    }
+
+    /// Returns the native queue of an entry, also during its deletion.
+    pub(super) fn native_of(&self, queue: &Declared) -> Option<Arc<Queue>> {
+        let number = self.topology.read().mark(queue.id, Kind::Created)?.queue_number;
+        self.native_queue(&queue.native).filter(|native| native.number.get() == number)
     }
 
     /// Creates an exclusive queue in memory. Other connections find it only after it is [claimed](Self::claim).
@@ -165,6 +203,7 @@ impl Hub {
         };
         if !is_excluded() {
             self.add(lease.id, Entry { target: queue.id, ..entry }, self.first_use(queue)).await?;
+            ensure!(matches!(self.phase(queue), Phase::Ready(_)), NotFound, "no {queue}");
             if !is_excluded() {
                 return Ok(lease);
             }
@@ -186,9 +225,7 @@ impl Hub {
             }
             self.write(changes).await?;
             for queue in queues {
-                if self.topology.read().is_abandoned(queue.id) {
-                    self.delete_queue(&queue).await?;
-                }
+                self.delete_if(&queue, &|topology| topology.is_abandoned(queue.id)).await?;
             }
             Ok(())
         })

@@ -43,8 +43,9 @@ pub(crate) struct RelayService(pub(crate) Arc<OnceLock<Weak<Hub>>>);
 
 impl Hub {
     pub(super) fn relay(self: &Arc<Self>, queue: &Declared, message: &Message) -> oneshot::Receiver<Outcome> {
-        let (Message { exchange, key, properties, body, delay_ms }, to) = (message.clone(), queue.broker());
-        let message = RelayedMessage { queue_id: queue.id, exchange, routing_key: key, properties, body, delay_ms };
+        let (Message { exchange, key, properties, body, delay_ms, deaths }, to) = (message.clone(), queue.broker());
+        let message =
+            RelayedMessage { queue_id: queue.id, exchange, routing_key: key, properties, body, delay_ms, deaths };
         let start = || {
             let (sender, waiting) = mpsc::unbounded_channel();
             self.home.spawn(Box::pin(Arc::clone(self).relay_all(to, waiting)));
@@ -101,9 +102,10 @@ impl Hub {
         if std::mem::replace(last, request.request_id) != request.request_id {
             response.refused.clear();
             for (place, message) in (0..).zip(request.messages) {
-                let RelayedMessage { queue_id, exchange, routing_key: key, properties, body, delay_ms } = message;
+                let RelayedMessage { queue_id, exchange, routing_key: key, properties, body, delay_ms, deaths } =
+                    message;
                 let is_valid = Properties::are_valid(&properties);
-                if !(is_valid && self.push(queue_id, &Message { exchange, key, properties, body, delay_ms })) {
+                if !(is_valid && self.push(queue_id, &Message { exchange, key, properties, body, delay_ms, deaths })) {
                     response.refused.push(place);
                 }
             }

@@ -1,6 +1,7 @@
 //! Routes a message, and sends one copy to each of its queues.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 
 use futures_util::FutureExt;
@@ -25,7 +26,7 @@ pub(crate) enum Outcome {
     /// The queue has it, or was deleted.
     #[default]
     Done,
-    /// The queue is full, or exclusive on a broker that does not answer.
+    /// The queue is full, closing, or exclusive on a broker that does not answer.
     Refused,
     /// The copy may or may not be stored.
     Failed(String),
@@ -63,7 +64,7 @@ impl Hub {
             match embedded::try_send(&self.producer, queue.topic().as_str(), &message.record(&headers.borrowed())) {
                 Some(Ok(delivery)) => return Sending::Stored { delivery, queue: Arc::clone(&queue), _counted },
                 Some(Err(error)) => error.to_string(),
-                None if !self.has_topic(queue.topic()) => return Sending::Ended(Outcome::Done),
+                None if !self.has_topic(queue.topic()) => return Sending::Ended(stored_in(&queue)),
                 None => "its topic was replaced, or too many messages wait".to_owned(),
             };
         Sending::Ended(Outcome::Failed(format!("{queue} has not stored a message: {failure}")))
@@ -82,6 +83,7 @@ impl Hub {
     fn known_route(&self, virtual_host: &str, message: &mut Message) -> Option<Targets> {
         let topology = self.topology.read();
         if !message.exchange.is_empty() {
+            self.is_caught_up().then_some(())?;
             let exchange = topology.named(Kind::Exchange, &names::native(virtual_host, &message.exchange))?;
             return Some(topology.route(exchange, message));
         }
@@ -121,7 +123,7 @@ impl Sending {
             Self::Ended(outcome) => outcome.clone(),
             Self::Relayed(answer) => ready!(answer.poll_unpin(context)).unwrap_or(Outcome::Refused),
             Self::Stored { delivery, queue, .. } => match ready!(delivery.poll_unpin(context)) {
-                Ok(_) => Outcome::Done,
+                Ok(_) => stored_in(queue),
                 Err(error) => Outcome::Failed(format!("{queue} may not have stored a message: {error}")),
             },
         })
@@ -129,8 +131,10 @@ impl Sending {
 
     /// Stops waiting if the queue's topic is deleted. The producer would wait for a new one.
     pub(crate) fn end_if_deleted(&mut self, hub: &Hub) {
-        if matches!(self, Self::Stored { queue, .. } if !hub.has_topic(queue.topic())) {
-            *self = Self::Ended(Outcome::Done);
+        if let Self::Stored { queue, .. } = self
+            && !hub.has_topic(queue.topic())
+        {
+            *self = Self::Ended(stored_in(queue));
         }
     }
 }
@@ -144,7 +148,12 @@ pub(crate) fn reply_queue(name: &str) -> Option<Arc<Declared>> {
 }
 
 pub(super) fn record_headers<'a>(queue: &'a Declared, message: &'a Message) -> Headers<'a> {
-    let only_for = queue.storage.get().is_some_and(|storage| !storage.is_own).then(|| queue.native.as_str());
+    let only_for = (*queue.topic() != queue.native).then(|| queue.native.as_str());
     let (ttl_ms, priority_max) = (queue.options.ttl_ms, queue.options.priority_max);
     message.record_headers(&Terms { ttl_ms, priority_max, only_for, now_ms: now_ms() })
+}
+
+/// A deletion with `if-empty` may not have counted the message.
+fn stored_in(queue: &Declared) -> Outcome {
+    if queue.is_closing.load(Ordering::Relaxed) { Outcome::Refused } else { Outcome::Done }
 }

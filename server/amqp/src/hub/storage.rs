@@ -84,10 +84,9 @@ impl Hub {
             if let Some(exclusive) = self.exclusive(queue.id) {
                 return Ok(exclusive.counts());
             }
-            let described = self.describe(queue).await?;
-            // The leader drops the excess a moment after it is stored.
-            let length_max = queue.options.length_max.filter(|_| !queue.options.rejects_overflow);
-            let length_max = length_max.map_or(u64::MAX, i64::unsigned_abs);
+            let native = self.ready(queue)?;
+            let described = self.describe(&native).await?;
+            let length_max = length_max(queue, &native);
             let messages = described.partitions.iter().map(|partition| ready(partition).min(length_max)).sum();
             let native = described.members.iter().filter(|member| !member.client_id.starts_with(MEMBER_PREFIX));
             Ok((messages, (native.count() + self.topology.read().of(queue.id, Kind::Consumer).count()) as u64))
@@ -97,24 +96,30 @@ impl Hub {
     /// Discards the ready messages, and returns their number.
     pub(crate) async fn purge(&self, queue: &Declared) -> Result<u64> {
         let Some(storage) = queue.storage.get() else { return Ok(self.exclusive(queue.id).map_or(0, |it| it.purge())) };
-        let (described, mut purged) = (self.describe(queue).await?, 0);
+        let native = self.ready(queue)?;
+        let (described, mut purged) = (self.describe(&native).await?, 0);
         for partition in described.partitions.into_iter().filter(|it| ready(it) > 0) {
             let (mut next, mut retries) = (Some(partition.first_unsettled_offset), Retries::new());
             // A seek takes one step. But it also discards records that are not ready, and repeats those that a member
             // has settled meanwhile.
             if described.members.is_empty() && partition.acquired + partition.dead + partition.delayed == 0 {
+                // Records behind an open transaction count as ready, and stay.
+                let count =
+                    ready(&partition).min(partition.end_offset.saturating_sub(partition.first_unsettled_offset));
+                let count = count.min(length_max(queue, &native));
                 let (queue, offset, partition) = (queue.native.to_string(), partition.end_offset, partition.partition);
                 let request = v1::SeekQueueRequest { queue, partition, offset };
                 let sought = self.call(storage.topic_id, partition, queues_client::SEEK_QUEUE, request).await;
-                next = next.filter(|_| sought.is_err());
+                if sought.is_ok() {
+                    (next, purged) = (None, purged + count);
+                }
             }
             while let Some(from) = next {
                 match self.purge_page(queue.native.to_string(), storage.topic_id, &partition, from).await {
-                    Ok(rest) => (next, retries) = (rest, Retries::new()),
+                    Ok((count, rest)) => (next, purged, retries) = (rest, purged + count, Retries::new()),
                     Err(fault) => retries.after(fault).await?,
                 }
             }
-            purged += ready(&partition);
         }
         Ok(purged)
     }
@@ -144,6 +149,8 @@ impl Hub {
             start: (!own.is_empty()).then_some(v1::QueueStart::Earliest.into()),
             dead_letter_topic: (!wants_letters).then(String::new),
             attach_dead_letter_topic: wants_letters,
+            // Letters are published with the rights of the owner, which must be the user that names the exchange.
+            owner: queue.options.next_exchange.as_ref().and(access.identity().user()).map(ToString::to_string),
             configs,
             ..Default::default()
         }];
@@ -180,6 +187,10 @@ impl Hub {
     pub(super) async fn delete_storage(&self, queue: &Declared) -> Result<()> {
         self.catch_up().await?;
         let (mut topics, letters) = (self.own_topics(queue), names::dead_letters(&queue.native));
+        if queue.options.next_exchange.is_some() && !self.await_dead_letters(queue).await {
+            tracing::warn!(queue = queue.name, topic = %letters, "deleted queue leaves dead letters in their topic");
+            topics.truncate(1);
+        }
         for other in self.metadata().queues() {
             if ![queue.native.as_str(), letters.as_str()].contains(&other.name.as_str()) {
                 topics.retain(|id| *id != other.topic_id && Some(*id) != other.dead_letter_topic);
@@ -187,9 +198,9 @@ impl Hub {
         }
         // A topic takes its queues with it, and unlike them it is named by an ID that no successor has.
         self.delete_topics(topics).await?;
-        let number = self.topology.read().mark(queue.id, Kind::Created).map(|mark| mark.queue_number);
+
         let (access, retries) = (Access::own(&self.node().plane.gate), Retries::new());
-        while self.native_queue(&queue.native).is_some_and(|native| Some(native.number.get()) == number) {
+        while self.native_of(queue).is_some() {
             if let Err(error) = timeout(PATIENCE, delete_queue(self.node(), &access, queue.native.as_str())).await? {
                 retries.after(unavailable(error.message)).await?;
             }
@@ -229,7 +240,10 @@ impl Hub {
             replication_factor: None,
             configs: new_configs(&TOPIC_CONFIGS),
         };
-        let request = v1::CreateTopicsRequest { topics: names.iter().map(new).collect(), validate_only: false };
+        let request = v1::CreateTopicsRequest {
+            topics: names.iter().filter(|name| !self.has_topic(name)).map(new).collect(),
+            validate_only: false,
+        };
         for it in create_topics(self.node(), access, request).await.map_err(unavailable)?.results {
             if let Some(v1::create_topics_result::Result::Error(error)) = it.result
                 && error.known_code() != Some(ErrorCode::TopicAlreadyExists)
@@ -241,17 +255,26 @@ impl Hub {
         Ok(())
     }
 
+    fn ready(&self, queue: &Declared) -> Result<Arc<Queue>> {
+        if let Phase::Ready(native) = self.phase(queue) { Ok(native) } else { Err(fault!(NotFound, "no {queue}")) }
+    }
+
     /// Describes all partitions.
-    async fn describe(&self, queue: &Declared) -> Result<v1::DescribeQueueResponse> {
+    pub(super) async fn describe(&self, native: &Queue) -> Result<v1::DescribeQueueResponse> {
         let (mut all, retries) = (v1::DescribeQueueResponse::default(), Retries::new());
         loop {
-            let Phase::Ready(native) = self.phase(queue) else { return Err(fault!(NotFound, "no {queue}")) };
+            let name = &native.name;
+            ensure!(
+                self.metadata().queue(name).is_some_and(|it| it.number == native.number),
+                NotFound,
+                "no queue '{name}'"
+            );
             let count = self.metadata().topic(native.topic_id).map_or(0, |topic| topic.partition_count());
             let next = u32::try_from(all.partitions.len()).unwrap_or(u32::MAX);
             if next >= count {
                 return Ok(all);
             }
-            let request = v1::DescribeQueueRequest { name: queue.native.to_string() };
+            let request = v1::DescribeQueueRequest { name: name.to_string() };
             let fault = match self.call(native.topic_id, next, queues_client::DESCRIBE_QUEUE, request).await {
                 Ok(answer) => match answer.partitions.into_iter().find(|it| it.partition == next) {
                     Some(partition) => {
@@ -259,24 +282,24 @@ impl Hub {
                         all.members = answer.members;
                         continue;
                     }
-                    None => fault!(Unavailable, "{queue} has no leader"),
+                    None => fault!(Unavailable, "queue '{name}' has no leader"),
                 },
                 // The leader may not know a new queue yet.
-                Err(fault) if fault.code == Code::NotFound => fault!(Unavailable, "{queue} has no leader"),
+                Err(fault) if fault.code == Code::NotFound => fault!(Unavailable, "queue '{name}' has no leader"),
                 Err(fault) => fault,
             };
             retries.after(fault).await?;
         }
     }
 
-    /// Discards ready records from an offset on. Returns where to continue.
+    /// Discards ready records from an offset on. Returns their number, and where to continue.
     async fn purge_page(
         &self,
         queue: String,
         topic: TopicId,
         of: &v1::QueuePartition,
         from: u64,
-    ) -> Result<Option<u64>> {
+    ) -> Result<(u64, Option<u64>)> {
         let partition = of.partition;
         let request = v1::ListRecordsRequest {
             queue: queue.clone(),
@@ -291,8 +314,16 @@ impl Hub {
         let offsets = page.records.iter().filter_map(|it| Some(it.record.as_ref()?.offset)).collect();
         let action = v1::RecordAction::Settle.into();
         let request = v1::ChangeRecordsRequest { queue, partition, offsets, action, follow_duplicates: false };
-        self.call(topic, partition, queues_client::CHANGE_RECORDS, request).await.map(|_| page.next_offset)
+        self.call(topic, partition, queues_client::CHANGE_RECORDS, request)
+            .await
+            .map(|it| (it.changed.len() as u64, page.next_offset))
     }
+}
+
+/// Returns the most that a partition counts as ready. The leader drops the excess a moment after it is stored.
+fn length_max(queue: &Declared, native: &Queue) -> u64 {
+    let config = native.configs.iter().find(|(key, _)| *key == "length_max" && queue.options.length_max.is_some());
+    config.and_then(|(_, value)| value.parse().ok()).unwrap_or(u64::MAX)
 }
 
 const fn ready(partition: &v1::QueuePartition) -> u64 {

@@ -16,6 +16,7 @@ const LAST: [&str; 3] = ["x-last-death-queue", "x-last-death-reason", "x-last-de
 impl Message {
     /// Adds a death to the history, and removes the expiration.
     pub(crate) fn record_death(&mut self, queue: &str, reason: &str, now_ms: i64) {
+        self.deaths = self.deaths.saturating_add(1);
         let properties = self.properties();
         let facts = [queue, reason, &self.exchange].map(Value::of_text);
         let is_same = |death: &Value<'_>| {
@@ -39,10 +40,13 @@ impl Message {
         self.properties = properties.with(Property::Expiration, None).encode();
     }
 
-    /// Checks whether the message has died in `queue`, and no consumer has rejected it since. It would circle forever.
+    /// Checks whether the message has died in `queue`, and no client has rejected or published it since.
     pub(crate) fn would_circle(&self, queue: &str) -> bool {
         let has = |death: &Value<'_>, key, text| death.entries().get(key) == Some(Value::of_text(text));
-        self.deaths().take_while(|death| !has(death, "reason", REJECTED)).any(|death| has(&death, "queue", queue))
+        self.deaths()
+            .take(self.deaths as usize)
+            .take_while(|death| !has(death, "reason", REJECTED))
+            .any(|death| has(&death, "queue", queue))
     }
 
     fn deaths(&self) -> impl Iterator<Item = Value<'_>> {

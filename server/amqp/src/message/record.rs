@@ -15,6 +15,7 @@ use super::json::json;
 use crate::wire::properties::{Properties, Property};
 use crate::wire::table::{Table, Value};
 
+const DEATHS: &str = "amqp-deaths";
 const EXCHANGE: &str = "amqp-exchange";
 const PROPERTIES: &str = "amqp-properties";
 
@@ -68,6 +69,7 @@ impl Message {
         let number = |number: i64| Cow::Owned(number.to_string().into_bytes());
         add(PROPERTIES, Some(Cow::Borrowed(&self.properties)));
         add(EXCHANGE, (!self.exchange.is_empty()).then(|| self.exchange.as_bytes().into()));
+        add(DEATHS, (self.deaths > 0).then(|| number(self.deaths.into())));
         add(ONLY_FOR_QUEUE, terms.only_for.map(|queue| queue.as_bytes().into()));
         add(DELIVER_AT, (self.delay_ms > 0).then(|| number(due_ms)));
         add(EXPIRES_AT, Self::expires_ms(&properties, terms.ttl_ms, due_ms).map(number));
@@ -101,6 +103,7 @@ impl Message {
             exchange: exchange.unwrap_or_default().to_owned(),
             key: key.cloned().unwrap_or_else(|| queue.to_owned().into()),
             properties: stored.cloned().unwrap_or_else(|| foreign_properties(&record, frame_max)),
+            deaths: header(&record, DEATHS).and_then(|count| str::from_utf8(count).ok()?.parse().ok()).unwrap_or(0),
             body: record.value.unwrap_or_default(),
             delay_ms: 0,
         }

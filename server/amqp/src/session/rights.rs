@@ -2,6 +2,7 @@
 //! here first.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -16,9 +17,13 @@ use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::TopicName;
 use tidelog_proto::security::Name;
 use tokio::sync::Notify;
+use tokio::time::sleep;
 
 use crate::topology::names;
-use crate::wire::fault::Result;
+use crate::wire::fault::{Code, Fault, Result};
+
+/// How often an anonymous connection counts as a call, so that operators see it before they require logins.
+const ANONYMOUS_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(crate) struct Rights {
@@ -66,14 +71,17 @@ impl Rights {
     }
 
     /// Waits until the credentials have expired or are revoked.
-    pub(crate) async fn ended(&self) {
+    pub(crate) async fn ended(&self) -> Fault {
+        let why = if self.user.is_some() { "the credentials are no longer valid" } else { "logins are required now" };
         loop {
             tokio::select! {
                 biased;
                 () = self.replaced.notified() => {}
-                _ = self.access("connection.open").until(Access::authenticated) => return,
+                () = sleep(ANONYMOUS_INTERVAL), if self.user.is_none() => self.gate.note_anonymous(&self.origin),
+                _ = self.access("connection.open").until(Access::authenticated) => break,
             }
         }
+        Code::ConnectionForced.because(&why)
     }
 
     /// Waits until the quota allows a part of `amount`, and returns that part.

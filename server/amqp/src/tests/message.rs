@@ -16,7 +16,7 @@ const PLAIN: Terms<'static> = Terms { ttl_ms: None, priority_max: 0, only_for: N
 
 fn message(values: &[(Property, &[u8])]) -> Message {
     let properties = values.iter().fold(Properties::default(), |all, (it, value)| all.with(*it, Some(value))).encode();
-    Message { exchange: "x".into(), key: "k".into(), properties, body: "body".into(), delay_ms: 0 }
+    Message { exchange: "x".into(), key: "k".into(), properties, body: "body".into(), ..Message::default() }
 }
 
 fn record_header(key: &str, value: Option<&[u8]>) -> v1::RecordHeader {
@@ -47,9 +47,9 @@ fn a_record_keeps_the_message_and_repeats_a_bounded_part_without_reserved_names(
 #[test]
 fn delays_expirations_and_priorities_become_native_headers() {
     for (delay_ms, expiration, ttl_ms, priority, priority_max, expected) in [
-        (0, "50", None, 5, 0, ["", "1050", ""]),
-        (0, "50", Some(20), 5, 3, ["", "1020", "3"]),
-        (500, "50", Some(70), 1, 255, ["1500", "1550", "1"]),
+        (0, "500", None, 5, 0, ["", "1500", ""]),
+        (0, "500", Some(200), 5, 3, ["", "1200", "3"]),
+        (500, "50", Some(70), 1, 255, ["1500", "1600", "1"]),
         (0, "0", None, 255, 255, ["", "1100", "9"]),
     ] {
         let sent = message(&[(Property::Expiration, expiration.as_bytes()), (Property::Priority, &[priority])]);

@@ -16,11 +16,12 @@ const LENGTH_MAX: i64 = 100_000;
 const ATTEMPTS_MAX: i64 = 1_000;
 
 /// The arguments that must be the same when a queue or an exchange is declared again.
-const COMPARED: [&str; 12] = [
+const COMPARED: [&str; 13] = [
     "alternate-exchange",
     "x-consumer-timeout",
     "x-dead-letter-exchange",
     "x-dead-letter-routing-key",
+    "x-dead-letter-strategy",
     "x-delayed-type",
     "x-delivery-limit",
     "x-expires",
@@ -48,6 +49,8 @@ pub(crate) struct Options {
     /// The alternate exchange of an exchange, or the dead-letter exchange of a queue.
     pub(crate) next_exchange: Option<String>,
     pub(crate) dead_letter_key: Option<String>,
+    /// Whether a dead letter waits for a route, and for room in its queues.
+    pub(crate) keeps_letters: bool,
     pub(crate) ttl_ms: Option<i64>,
     pub(crate) expires_ms: Option<i64>,
     pub(crate) consumer_timeout_ms: Option<i64>,
@@ -97,9 +100,15 @@ impl Options {
     }
 
     fn of_queue(entry: &Entry) -> Result<Self> {
-        let for_stored_queues = ["x-delivery-limit", "x-consumer-timeout"].into_iter().filter(|_| entry.exclusive);
+        let for_stored_queues = ["x-delivery-limit", "x-consumer-timeout", "x-dead-letter-strategy"]
+            .into_iter()
+            .filter(|_| entry.exclusive);
         for name in for_stored_queues.chain(["x-max-length-bytes", "x-message-deduplication"]) {
-            ensure!(entry.table().get(name).is_none(), NotImplemented, "the argument '{name}' for {entry}");
+            ensure!(
+                entry.table().get(name).is_none_or(|value| value.flag() == Some(false)),
+                NotImplemented,
+                "the argument '{name}' for {entry}"
+            );
         }
         let rejects_overflow = match entry.text("x-overflow")? {
             None | Some("drop-head") => false,
@@ -123,6 +132,7 @@ impl Options {
         Ok(Self {
             next_exchange: next_exchange.map(str::to_owned),
             dead_letter_key: key.map(str::to_owned),
+            keeps_letters: entry.text("x-dead-letter-strategy")? == Some("at-least-once"),
             ttl_ms: entry.number("x-message-ttl", 0..=TTL_MS_MAX)?,
             expires_ms: entry.number("x-expires", 1..=TTL_MS_MAX)?,
             consumer_timeout_ms: entry.number("x-consumer-timeout", 30_000..=604_800_000)?,

@@ -2,7 +2,7 @@
 
 use std::ops::Deref;
 use std::sync::OnceLock;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use prometheus_client::metrics::gauge::Gauge;
 use prost::Message as _;
@@ -38,6 +38,8 @@ pub(crate) enum Kind {
     Used = 7,
     /// A queue or an exchange with `auto-delete` has had a consumer or a binding.
     Attached = 8,
+    /// The queue is counted for a deletion with `if-empty`, and confirms no publish meanwhile.
+    Closing = 9,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -89,7 +91,7 @@ pub(crate) struct Entry {
     /// Of `Created`: the IDs of the topics that are deleted with the queue, 16 bytes each.
     #[prost(bytes = "vec", tag = "18")]
     pub(crate) topic_ids: Vec<u8>,
-    /// Of a queue: another protocol has created it, and no client has declared it.
+    /// Of a queue: another protocol has created it, and no client has given it arguments.
     #[prost(bool, tag = "19")]
     pub(crate) is_adopted: bool,
 }
@@ -104,6 +106,8 @@ pub(crate) struct Declared {
     pub(crate) options: Options,
     /// Set for a queue once this broker's client knows its topic.
     pub(crate) storage: OnceLock<Storage>,
+    /// Whether the queue has the mark `Closing`, or was removed with it.
+    pub(crate) is_closing: AtomicBool,
     entry: Entry,
 }
 
@@ -136,7 +140,7 @@ impl Storage {
 }
 
 impl Kind {
-    pub(super) const COUNT: usize = Self::Attached as usize + 1;
+    pub(super) const COUNT: usize = Self::Closing as usize + 1;
 
     pub(crate) fn entry(self) -> Entry {
         Entry { kind: self.into(), ..Entry::default() }
@@ -192,7 +196,15 @@ impl std::fmt::Display for Entry {
 impl Declared {
     pub(crate) fn new(id: Id, entry: Entry) -> Self {
         let (native, options) = (names::topic(&entry.virtual_host, &entry.name), Options::of(&entry));
-        Self { id, offset: 0, native, options: options.unwrap_or_default(), storage: OnceLock::new(), entry }
+        Self {
+            id,
+            offset: 0,
+            native,
+            options: options.unwrap_or_default(),
+            storage: OnceLock::new(),
+            is_closing: false.into(),
+            entry,
+        }
     }
 
     pub(super) fn read(id: Id, offset: u64, value: &[u8]) -> Option<Self> {

@@ -22,7 +22,7 @@ pub(crate) fn native<'a>(virtual_host: &str, name: &'a str) -> Cow<'a, str> {
     };
     let is_plain = |it: char| it.is_ascii_alphanumeric() || matches!(it, '.' | '-' | '_');
     let is_reserved = matches!(&*full, "" | "." | "..") || full.starts_with("__") || full.ends_with(DLQ_SUFFIX);
-    if !is_reserved && full.len() <= BYTES_MAX && full.chars().all(is_plain) {
+    if !is_reserved && full.len() <= BYTES_MAX && full.bytes().all(|byte| is_plain(byte.into())) {
         return full;
     }
     let plain: String = full.chars().take(BYTES_MAX - 17).map(|it| if is_plain(it) { it } else { '_' }).collect();

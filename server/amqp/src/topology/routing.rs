@@ -17,11 +17,19 @@ impl Topology {
     /// Returns each queue that a message reaches from an exchange once, and sets the delay of the message.
     pub(crate) fn route(&self, first: &Declared, message: &mut Message) -> Vec<Arc<Declared>> {
         let (keys, headers) = (message.keys(), message.properties().headers());
+        let mut matched = Some(self.matches(first, &keys, &headers));
+        // Most messages reach one queue in one step.
+        if let Some([queue]) = matched.as_deref()
+            && queue.kind() == Kind::Queue
+            && !first.options.is_delaying
+        {
+            return vec![Arc::clone(queue)];
+        }
         let (mut left, mut seen, mut queues) = (vec![first], HashSet::from([first.id]), Vec::new());
         let mut delay = None;
         while let Some(exchange) = left.pop() {
             delay = delay.or_else(|| exchange.options.is_delaying.then(|| headers.get("x-delay")).flatten());
-            let mut targets = self.matches(exchange, &keys, &headers);
+            let mut targets = matched.take().unwrap_or_else(|| self.matches(exchange, &keys, &headers));
             if let Some(alternate) = exchange.options.next_exchange.as_ref().filter(|_| targets.is_empty()) {
                 targets.extend(self.named(Kind::Exchange, &names::native(&exchange.virtual_host, alternate)));
             }

@@ -7,7 +7,7 @@ use tidelog_broker::cluster::checks::{check_count, check_distinct, find_topic, i
 use tidelog_broker::replicas::Node;
 use tidelog_broker::reply_error::CallError;
 use tidelog_proto::api::v1;
-use tidelog_raft::metadata::{MetadataCommand, canonical_config};
+use tidelog_raft::metadata::{MetadataCommand, TopicConfigs, canonical_config};
 
 /// Changes the configs of each topic independently. A topic with any invalid change is left unchanged.
 pub(crate) async fn alter_topic_configs(
@@ -41,7 +41,15 @@ async fn alter(
         return Err(invalid(format!("{path}.changes"), "no changes are given"));
     }
     let (found, permit) = find_topic::<AlterTopicConfigs>(node, access, topic.topic.as_ref(), &path)?;
-    let changes = topic.changes.into_iter().map(|change| canonical_config(change.key, change.value)).collect();
+    let changes: Vec<_> = topic.changes.into_iter().map(|change| canonical_config(change.key, change.value)).collect();
+    let compacts = |configs: &TopicConfigs| configs.settings(&node.config.topic).cleanup_policy.compacts();
+    if !compacts(&found.configs) && found.configs.altered(&changes).is_ok_and(|configs| compacts(&configs)) {
+        let state = node.metadata.state().borrow().clone();
+        if state.queues().any(|queue| queue.topic_id == found.id && queue.configs.hold_on_low_disk()) {
+            let message = "compaction would delete unsettled records of a queue with on_disk_low=hold, as AMQP sets it";
+            return Err(invalid(format!("{path}.changes"), message));
+        }
+    }
     change::apply(node, &permit, &MetadataCommand::AlterTopicConfigs { topic_id: found.id, changes }, validate_only)
         .await
 }

@@ -10,7 +10,7 @@ use tidelog_grpc::leader_hints::readdressed;
 use tidelog_proto::api::{TopicSelector, offset, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{Offset, PartitionId};
-use tidelog_proto::security::AUDIT_TOPIC;
+use tidelog_proto::security::{AMQP_TOPIC, AUDIT_TOPIC};
 
 /// Deletes records from the requested partitions. A failure for one partition does not affect the others.
 pub(crate) async fn delete_records(
@@ -59,6 +59,12 @@ async fn delete(
         return Err(Box::new(v1::Error::new(
             ErrorCode::InvalidTopic,
             "only retention deletes records of the audit log",
+        )));
+    }
+    if permit.target().name.as_str() == AMQP_TOPIC {
+        return Err(Box::new(v1::Error::new(
+            ErrorCode::InvalidTopic,
+            "only AMQP clients delete exchanges and bindings",
         )));
     }
     in_time(&node.plane, async {

@@ -47,6 +47,11 @@ impl Edit {
         output: &mut Output,
     ) -> Result<(), CommandError> {
         let (letter, topic) = (self.record.find(queue, letters).await?, queue.topic());
+        let is_kept = |name: &str| name == "amqp-properties" && self.remove_header.iter().all(|other| other != name);
+        let has_new_headers = !self.header.is_empty() || !self.remove_header.is_empty();
+        if has_new_headers && letter.record.headers.iter().any(|header| is_kept(header.key)) {
+            return Err(UsageError::AmqpHeaders.into());
+        }
         note(format_args!("an edited record is produced to topic {topic}, so its consumer groups read it too"));
         let key = self.key.clone().map(Bytes::from).or_else(|| letter.record.key.clone());
         let is_replaced = |name: &String| self.header.iter().any(|(other, _)| other == name);
