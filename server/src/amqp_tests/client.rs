@@ -88,7 +88,7 @@ impl Client {
             let received = self.receive().await;
             match received.method.clone() {
                 Method::Deliver { .. } | Method::Return { .. } | Method::Cancel { .. } => {
-                    self.inbox.push_back(received)
+                    self.inbox.push_back(received);
                 }
                 method @ Method::GetOk { .. } => {
                     self.inbox.push_back(received);

@@ -20,7 +20,7 @@ use crate::topology::names::REPLY_TO;
 use crate::wire::fault::{Result, ensure, fault};
 use crate::wire::field::Short;
 use crate::wire::method::Method;
-use crate::wire::table::Table;
+use crate::wire::table::{Table, Value};
 
 /// The consumers of a connection.
 const CONSUMERS_MAX: i64 = 4096;
@@ -60,7 +60,7 @@ impl Channel {
         ensure!(self.consumer(&tag).is_none(), NotAllowed, "attempt to reuse consumer tag '{tag}'");
         let has_room = self.session.consumers.get() < CONSUMERS_MAX;
         ensure!(has_room, NotAllowed, "the connection has reached its limit of {CONSUMERS_MAX} consumers");
-        let priority = arguments.entries().get("x-priority").map_or(Some(0), |priority| priority.integer());
+        let priority = arguments.entries().get("x-priority").map_or(Some(0), Value::integer);
         ensure!(priority == Some(0), NotImplemented, "x-priority: consumers have no priorities");
         ensure!(arguments.entries().get("x-stream-offset").is_none(), NotImplemented, "x-stream-offset");
         self.barrier().await?;

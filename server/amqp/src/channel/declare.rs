@@ -155,7 +155,7 @@ impl Channel {
             match declared.await {
                 // Another client has deleted it meanwhile.
                 Err(fault) if fault.code == Code::NotFound && !is_passive => {
-                    retries.after(unavailable(fault.text)).await?
+                    retries.after(unavailable(fault.text)).await?;
                 }
                 counts => break counts?,
             }

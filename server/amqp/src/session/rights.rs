@@ -59,7 +59,7 @@ impl Rights {
         rules.mark_unchanged();
         Box::pin(async move {
             if rules.changed().await.is_err() {
-                std::future::pending().await
+                std::future::pending::<()>().await;
             }
         })
     }
