@@ -141,3 +141,15 @@ async fn a_maximum_length_drops_nothing_that_a_consumer_has_room_for() {
         }
     }
 }
+
+#[tokio::test]
+async fn large_messages_that_waited_without_a_consumer_arrive_whole() {
+    let cluster = Cluster::start(1).await;
+    let (mut client, bodies) = (cluster.client(1).await, ["a".repeat(100_000), "b".into(), "c".repeat(100_000)]);
+    client.run(&[queue("q", "", &[])]).await;
+    for (count, body) in (1..).zip(&bodies) {
+        client.publish("", "q", body).await;
+        assert_eq!(client.count("q").await, Ok(count));
+    }
+    assert!(client.drain("q").await == bodies);
+}

@@ -17,7 +17,7 @@ const LAYERS: [(&str, &str, &str); 24] = [
     ("server/kafka", "tidelog-kafka", "proto log state raft broker tokio prost"),
     ("server/amqp", "tidelog-amqp", "proto log state raft broker client tokio tonic prost"),
     ("server/grpc", "tidelog-grpc", "proto log state raft broker tokio tonic hyper prost"),
-    ("server", "tidelog-server", "proto log state raft broker grpc kafka amqp tokio tonic hyper prost"),
+    ("server", "tidelog-server", "proto log state raft broker grpc kafka amqp client tokio tonic hyper prost"),
     ("client", "tidelog-client", "proto tokio tonic hyper prost"),
     ("cli/records", "tidelog-records", "proto client tokio"),
     ("cli/console", "tidelog-console", "proto client server records tokio"),

@@ -263,6 +263,7 @@ impl QueueTask {
         let numbers: Vec<PartitionId> = self.led.keys().copied().collect();
         numbers.iter().for_each(|number| self.resume_waiters(*number, now));
         for led in self.led.values_mut() {
+            led.dispatcher.attend(!self.members.is_empty());
             led.dispatcher.run_timers(now);
             led.follow_log_start();
         }

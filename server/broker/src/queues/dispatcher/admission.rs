@@ -147,9 +147,16 @@ impl Dispatcher {
 
     /// Frees the cached content of all records except the next one, whose expiry the dispatcher watches.
     pub(crate) fn unload(&mut self) {
-        let next = self.available.next().and_then(|offset| self.loaded.take(offset));
-        self.loaded.clear();
-        next.into_iter().for_each(|record| self.loaded.offer(*record));
+        self.loaded.keep_only(self.available.next());
+    }
+
+    /// Frees large content while the queue has no members, and has it reloaded for the first. Call it before deliveries.
+    pub(crate) fn attend(&mut self, has_members: bool) {
+        if !has_members {
+            self.loaded.hollow();
+        } else if self.loaded.is_hollow {
+            self.loaded.clear();
+        }
     }
 
     /// Caches the content of records that were reloaded from the log. An entry is `None` if the log no longer has the

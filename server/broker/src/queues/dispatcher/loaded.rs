@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use tidelog_proto::api::v1;
 use tidelog_proto::ids::Offset;
 
 use crate::queues::record::QueuedRecord;
@@ -10,10 +11,15 @@ use crate::queues::record::QueuedRecord;
 /// The cache accepts no further records once it has reached this size.
 const BYTES_MAX: usize = 4 * 1024 * 1024;
 
+/// The content that a queue without members keeps.
+const IDLE_BYTES_MAX: usize = 64 * 1024;
+
 #[derive(Debug, Default)]
 pub(super) struct Loaded {
     records: BTreeMap<Offset, Box<QueuedRecord>>,
     content_bytes: usize,
+    /// Whether records have lost their content, and must not be delivered.
+    pub(super) is_hollow: bool,
 }
 
 impl Loaded {
@@ -40,6 +46,24 @@ impl Loaded {
 
     pub(super) fn take(&mut self, offset: Offset) -> Option<Box<QueuedRecord>> {
         self.records.remove(&offset).inspect(|record| self.content_bytes -= record.bytes)
+    }
+
+    /// Keeps only the terms of the records, unless they are small.
+    pub(super) fn hollow(&mut self) {
+        if self.content_bytes > IDLE_BYTES_MAX {
+            for record in self.records.values_mut() {
+                (record.content, record.bytes) =
+                    (v1::Record { offset: record.content.offset, ..Default::default() }, 0);
+            }
+            (self.content_bytes, self.is_hollow) = (0, true);
+        }
+    }
+
+    /// Removes all records but one.
+    pub(super) fn keep_only(&mut self, offset: Option<Offset>) {
+        let kept = offset.and_then(|offset| self.take(offset));
+        *self = Self { is_hollow: self.is_hollow, ..Self::default() };
+        kept.into_iter().for_each(|record| self.offer(*record));
     }
 
     pub(super) fn clear(&mut self) {
