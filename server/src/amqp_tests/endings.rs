@@ -1,4 +1,4 @@
-//! Queues and exchanges that end while other work goes on. Each case once lost messages, or left no way out.
+//! The broker keeps confirmed messages and dead letters through deletions, restarts and a full disk.
 
 use std::time::{Duration, Instant};
 
@@ -60,6 +60,7 @@ async fn a_queue_does_not_expire_while_the_cluster_is_down() {
     let (mut cluster, expires) = (Cluster::start(1).await, Duration::from_secs(3));
     cluster.client(1).await.run(&[queue("q", "", &[("x-expires", Value(b's', &3000_i16.to_be_bytes()))])]).await;
     cluster.brokers.kill(1).unwrap();
+    // The outage must last as long as `x-expires`, by the wall clock.
     tokio::time::sleep(expires).await;
     let restarted = Instant::now();
     cluster.brokers.restart(1).await.unwrap();

@@ -145,15 +145,10 @@ async fn serve(
     broker.set_pages(Arc::new(console));
     tracing::info!(node_id, %address, %http_address, "broker started");
     let mut output = Output::new(options.output);
-    let protocols = match (config.kafka, config.amqp) {
-        (true, true) => "gRPC, Kafka and AMQP",
-        (true, false) => "gRPC and Kafka",
-        (false, true) => "gRPC and AMQP",
-        (false, false) => "gRPC",
-    };
     let scheme = if config.tls == TlsMode::Required { "https" } else { "http" };
+    // Scripts wait for this line and read the address from it, so it does not name the other protocols.
     output.line(
-        format_args!("broker {node_id} serves {protocols} at {address}, HTTP at {scheme}://{http_address}"),
+        format_args!("broker {node_id} serves gRPC at {address}, HTTP at {scheme}://{http_address}"),
         || {
             json!({
                 "type": "ready",

@@ -40,7 +40,7 @@ impl Input {
         while self.buffer.len() < PROTOCOL_HEADER.len() {
             self.fill().await?;
         }
-        // Older versions of py-amqp write the version like this, and RabbitMQ takes it.
+        // Some older clients write the version in the second form.
         let is_known = [&PROTOCOL_HEADER, b"AMQP\x01\x01\0\x09"].iter().any(|it| self.buffer.starts_with(*it));
         self.buffer.advance(PROTOCOL_HEADER.len());
         Ok(is_known)

@@ -17,8 +17,9 @@ use crate::wire::fault::Result;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 
-/// A broker that is offline for this long loses its consumers and exclusive queues. By then, their unacknowledged
-/// messages are back, so the next single active consumer gets them first.
+/// A broker that is offline for this long loses its consumers and exclusive queues. After a crash, their
+/// unacknowledged messages are back by then, so the next single active consumer gets them first. A broker that hangs
+/// keeps them longer.
 const OFFLINE: Duration = Duration::from_secs(10);
 
 /// An unfinished creation waits this long for the next declaration.

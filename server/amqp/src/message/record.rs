@@ -43,7 +43,7 @@ const PROPERTIES_BYTES: usize = 1536;
 pub(crate) struct Terms<'a> {
     pub(crate) ttl_ms: Option<i64>,
     pub(crate) priority_max: u8,
-    /// The queue's name, if it shares its topic.
+    /// The queue's name, if its topic has another one.
     pub(crate) only_for: Option<&'a str>,
     pub(crate) now_ms: i64,
 }
