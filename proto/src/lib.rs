@@ -9,6 +9,7 @@
 //! - [`filter`]: expressions that select records
 //! - [`value`]: values in JSON and Protobuf
 //! - [`queue`]: the record headers and limits of queues
+//! - [`record_json`]: records as JSON objects
 //! - [`security`]: secrets, rules and logins
 //! - [`text`]: times, durations and sizes as users write them
 //! - [`sorted_map`]: a map and a set that are cheap to compile, for all crates
@@ -62,6 +63,7 @@ pub mod group;
 pub mod ids;
 pub mod key_hash;
 pub mod queue;
+pub mod record_json;
 pub mod security;
 pub mod segment_header;
 pub mod sorted_map;

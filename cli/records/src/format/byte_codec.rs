@@ -2,6 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+pub(crate) use tidelog_proto::record_json::read_hex;
 
 const DIGITS: &[u8; 16] = b"0123456789abcdef";
 
@@ -10,16 +11,6 @@ pub(crate) fn write_hex(bytes: &[u8], to: &mut Vec<u8>) {
     for byte in bytes {
         to.extend([DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 15)]]);
     }
-}
-
-/// Decodes hexadecimal text, two digits per byte; `None` if the text is invalid.
-pub(crate) fn read_hex(text: &[u8]) -> Option<Vec<u8>> {
-    let digit = |byte: u8| char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
-    let pairs = text.chunks_exact(2);
-    if !pairs.remainder().is_empty() {
-        return None;
-    }
-    pairs.map(|pair| Some(digit(pair[0])? << 4 | digit(pair[1])?)).collect()
 }
 
 /// Appends `bytes` encoded as base64.

@@ -2,6 +2,8 @@
 
 use serde_json::{Value, json};
 use tidelog_client::{ConsumedRecord, Headers};
+use tidelog_proto::batch::RecordView;
+use tidelog_proto::record_json;
 use tidelog_proto::text::Timestamp;
 
 use crate::format::byte_codec::{write_base64, write_hex};
@@ -40,7 +42,12 @@ impl OutputRecord {
                     }
                 }
             }
-            Self::Json => line(&record_object(record), to),
+            Self::Json => {
+                let (key, value, headers) = (record.key.as_deref(), record.value.as_deref(), record.headers.iter());
+                let view = RecordView { offset: record.offset, timestamp: record.timestamp_ms, key, value, headers };
+                record_json::write(&record.topic, record.partition.get(), &view, to);
+                to.push(b'\n');
+            }
             Self::MetaJson => {
                 let mut object = place(record);
                 object["key_bytes"] = length(&record.key).into();

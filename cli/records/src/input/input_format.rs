@@ -4,7 +4,8 @@ use std::str::FromStr;
 
 use bytes::{Buf, Bytes};
 use memchr::{memchr, memmem};
-use tidelog_proto::text::{Basis, Counted, TimeError, parse_time};
+use tidelog_proto::record_json::record_timestamp;
+use tidelog_proto::text::Counted;
 
 use crate::clock::clock;
 use crate::format::byte_codec::{read_base64, read_hex};
@@ -191,7 +192,7 @@ impl InputRecord {
                 self.partition = Some(partition.ok_or(refused("partition", "a whole number"))?);
             }
             Field::Timestamp => {
-                let at = str::from_utf8(&text).ok().and_then(record_timestamp);
+                let at = str::from_utf8(&text).ok().and_then(|text| record_timestamp(text, &clock()));
                 let expected = "a time such as 1772347080000 (milliseconds since 1970) or 2026-03-01T06:38:00Z";
                 self.timestamp_ms = Some(at.ok_or(refused("timestamp", expected))?);
             }
@@ -200,16 +201,6 @@ impl InputRecord {
             Field::Topic | Field::Offset => {}
         }
         Ok(())
-    }
-}
-
-/// Parses the timestamp of a record to milliseconds since 1970. Rejects times relative to now. Unlike the parser for
-/// flags, accepts times in the first days of 1970.
-pub(crate) fn record_timestamp(text: &str) -> Option<i64> {
-    match parse_time(text, &clock()) {
-        Ok(time) => Some(time.ms).filter(|_| time.basis != Basis::Now),
-        Err(TimeError::Early { ms }) => Some(ms),
-        Err(_) => None,
     }
 }
 
