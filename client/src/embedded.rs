@@ -4,13 +4,18 @@
 
 #![allow(clippy::missing_errors_doc, reason = "an internal module")]
 
+use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use tidelog_proto::api::grpc::{Method, Payload};
+use tidelog_proto::api::v1::{self, queues_client::QueuesClient};
 
 use crate::cluster::Target;
 pub use crate::connection::channel::Link;
 pub use crate::connection::connector::Links;
 pub use crate::queue::proxy::{ProxyMember, Settled, batch, settle};
-use crate::{BrokerId, CallError, Client, ClientBuilder, Delivery, Producer, RecordRef, SendError, TopicId, TopicName};
+use crate::{
+    BrokerId, CallError, Client, ClientBuilder, Delivery, Producer, Queue, QueueError, Record, RecordRef, SendError,
+    TopicId, TopicName,
+};
 
 /// Returns a client whose calls go through `links`. Calls no broker.
 pub fn client(mut builder: ClientBuilder, links: Links) -> Result<Client, CallError> {
@@ -41,4 +46,38 @@ pub async fn learn_topic(client: &Client, topic: &TopicName, id: TopicId) -> Res
 #[must_use]
 pub fn try_send(producer: &Producer, topic: &str, record: &RecordRef<'_>) -> Option<Result<Delivery, SendError>> {
     producer.try_send(topic, record)
+}
+
+/// Checks whether the client knows this many partitions of a topic with this ID.
+#[must_use]
+pub fn knows_topic(client: &Client, topic: &TopicName, id: TopicId, partition_count: usize) -> bool {
+    let known = client.cluster.metadata.known_topic(topic.as_str());
+    known.is_some_and(|known| known.id == id && known.partitions.len() >= partition_count)
+}
+
+/// Looks a topic up.
+pub async fn refresh_topic(client: &Client, topic: &TopicName) -> Result<(), CallError> {
+    client.cluster.metadata.find(topic.clone()).await.map(drop)
+}
+
+/// Checks that a queue could deliver a record.
+pub async fn check_task(queue: &Queue, record: &Record) -> Result<(), QueueError> {
+    queue.check_task(record).await
+}
+
+/// Opens a `Consume` stream to the broker at an address, without a timeout.
+#[must_use]
+pub fn consume(
+    client: &Client,
+    address: &str,
+    mut requests: tokio::sync::mpsc::UnboundedReceiver<v1::ConsumeRequest>,
+) -> BoxStream<'static, Result<v1::ConsumeResponse, CallError>> {
+    let (connections, address) = (client.cluster.connections.clone(), address.to_owned());
+    let requests = stream::poll_fn(move |context| requests.poll_recv(context));
+    let open = async move {
+        let mut stub = QueuesClient::new(connections.channel(&address)?).max_decoding_message_size(usize::MAX);
+        let error = move |status| connections.error(&address, &status);
+        Ok::<_, CallError>(stub.consume(requests).await.map_err(&error)?.into_inner().map_err(error))
+    };
+    stream::once(open).try_flatten().boxed()
 }

@@ -7,6 +7,7 @@
 //! - [`crypto`]: random bytes and keyed hashes
 
 pub mod crypto;
+pub mod host;
 mod name;
 mod rule;
 pub mod scram;
@@ -24,9 +25,12 @@ pub const AUDIT_TOPIC: &str = "__audit";
 /// The internal topic with the exchanges, queues, bindings and consumers of AMQP clients.
 pub const AMQP_TOPIC: &str = "__amqp";
 
+/// The internal topic that lists the subjects in each room of the HTTP API.
+pub const PRESENCE_TOPIC: &str = "__presence";
+
 /// The names of all internal topics, present and planned. Other names with a leading `__` belong to users.
 pub const RESERVED_TOPICS: [&str; 5] =
-    [crate::group::COORDINATOR_TOPIC, AUDIT_TOPIC, AMQP_TOPIC, "__amqp_inbox", "__presence"];
+    [crate::group::COORDINATOR_TOPIC, AUDIT_TOPIC, AMQP_TOPIC, "__amqp_inbox", PRESENCE_TOPIC];
 
 /// Where Linux distributions and macOS keep the certificates of the authorities that they trust, as PEM.
 pub const SYSTEM_CA_FILES: [&str; 4] = [

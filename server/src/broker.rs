@@ -13,7 +13,6 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use tidelog_amqp::AmqpServer;
 use tidelog_broker::cluster::extra_listeners;
 use tidelog_broker::config::{BrokerConfig, ConfigError, Settings};
 use tidelog_broker::data_plane::DataPlane;
@@ -26,6 +25,7 @@ use tidelog_grpc::platform::Platform;
 use tidelog_grpc::port;
 use tidelog_grpc::tls::dialer::Dialer;
 use tidelog_kafka::KafkaServer;
+use tidelog_link::Running;
 use tidelog_log::environment::{Environment, RealEnvironment};
 use tidelog_proto::ids::BrokerId;
 use tidelog_raft::metadata::{Address, AddressError, ListenerAddresses, RackError};
@@ -53,7 +53,7 @@ use crate::transport::{grpc, visitors};
 pub struct Broker {
     process: Process,
     kafka: KafkaServer,
-    amqp: AmqpServer,
+    amqp: Running,
     node: Arc<Node>,
     address: SocketAddr,
     http_address: SocketAddr,
@@ -107,7 +107,7 @@ impl Broker {
             disk_space::check(&environment, &plane).await;
             let routes = port::routes(&node, queues::service(Arc::clone(&node)));
             let routes = routes.add_service(AdminService::new(Arc::clone(&node)).into_server());
-            let (amqp, routes) = AmqpServer::start(&node, connector, routes);
+            let (amqp, routes) = tidelog_amqp::start(&node, connector, routes);
             let (routes, health) = grpc::with_tools(routes);
             let routes = routes.add_service(SecurityService::server(Arc::clone(&node)));
             let routes = routes.add_service(TrustService::server(Arc::clone(&node)));

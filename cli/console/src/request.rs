@@ -1,10 +1,10 @@
 //! Decodes URLs and forms, and checks the host names of requests.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use tidelog_client::QueueError;
+pub(crate) use tidelog_proto::security::host::{host_name, is_allowed_host};
 
 use crate::views::error::RequestError;
 
@@ -58,26 +58,6 @@ fn decoded(text: &str) -> String {
 /// Escapes a text for a URL.
 pub(crate) fn encoded(text: &str) -> String {
     utf8_percent_encode(text, ESCAPED).to_string()
-}
-
-/// Returns the name or IP address in a `Host` header, without the port.
-pub(crate) fn host_name(host: &str) -> &str {
-    let is_port = |port: &str| port.bytes().all(|byte| byte.is_ascii_digit());
-    let name = match host.rsplit_once(':') {
-        // In an IPv6 address without brackets, the last colon does not start a port.
-        Some((name, port)) if is_port(port) && (!name.contains(':') || name.ends_with(']')) => name,
-        _ => host,
-    };
-    name.trim_matches(['[', ']'])
-}
-
-/// Checks the `Host` header to prevent DNS rebinding, in which a website points its own name at this address to read
-/// the console. Allows IP addresses, names without a dot, and the names in the config `console_allowed_hosts`.
-pub(crate) fn is_allowed_host(host: &str, allowed_hosts: &[String]) -> bool {
-    let name = host_name(host);
-    name.parse::<IpAddr>().is_ok()
-        || !name.contains('.')
-        || allowed_hosts.iter().any(|allowed| name.trim_end_matches('.').eq_ignore_ascii_case(allowed))
 }
 
 /// The error of a rejected form.

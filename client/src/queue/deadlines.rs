@@ -23,7 +23,7 @@ pub(super) struct TaskLimits {
 impl Queue {
     /// Checks that the queue could deliver a record. Calls a broker only for the first delayed record, and before it
     /// rejects one, because the configs may have changed.
-    pub(super) async fn check_task(&self, record: &Record) -> Result<(), QueueError> {
+    pub(crate) async fn check_task(&self, record: &Record) -> Result<(), QueueError> {
         if values(record, ONLY_FOR_QUEUE).last().is_some_and(|name| name != self.name().as_bytes()) {
             let expected = "the name of the queue to which the task is submitted";
             return Err(QueueError::InvalidHeader { header: ONLY_FOR_QUEUE, expected });

@@ -3885,6 +3885,11 @@ pub struct ConsumeOpen {
     /// failed attempt. See `DeliveredRecord.is_suspect`.
     #[prost(bool, tag = "6")]
     pub reports_starts: bool,
+    /// Set by a member that keeps no connection while it processes its records. Its locks outlast the stream, and end only
+    /// by a settlement or after `lock_ms`. It may have several streams at once, and `leave` releases nothing. Needs
+    /// cluster version 3.
+    #[prost(bool, tag = "7")]
+    pub detached: bool,
 }
 /// Consecutive records with consecutive lock IDs.
 #[derive(Debug)]

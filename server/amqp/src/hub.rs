@@ -27,6 +27,7 @@ use tidelog_broker::connections::Attempts;
 use tidelog_broker::connections::origin::Origin;
 use tidelog_broker::replicas::Node;
 use tidelog_client::{Client, Producer, ProducerBuilder, embedded};
+use tidelog_link::Home;
 use tidelog_log::LogIdentity;
 use tidelog_proto::ids::{BrokerId, PartitionId, TopicId};
 use tidelog_raft::metadata::MetadataState;
@@ -34,7 +35,6 @@ use tokio::sync::{mpsc, watch};
 
 use crate::errors::unavailable;
 use crate::exclusive::{Dead, ExclusiveQueue};
-use crate::link::Home;
 use crate::metrics::Metrics;
 use crate::topology::Topology;
 use crate::topology::entry::{Id, new_id};
@@ -106,7 +106,7 @@ impl Hub {
         hub.home.spawn(Box::pin(Arc::clone(&hub).sweep()));
         hub.home.spawn(Box::pin(Arc::clone(&hub).supervise_dead_letters()));
         hub.home.spawn(Box::pin(Arc::clone(&hub).forward_exclusive(of_exclusive_queues)));
-        hub.home.spawn(Box::pin(Arc::clone(&hub.home).watch_brokers()));
+        hub.home.watch_brokers();
         Ok(hub)
     }
 

@@ -10,7 +10,7 @@
 //! server                      accepts connections, and stops them
 //! connection                  handshake, heartbeats, flow control
 //! channel                     the methods, with their permissions
-//! hub, link                   what the broker does in the cluster
+//! hub                         what the broker does in the cluster
 //! exclusive, session          queues in memory; what the channels of a connection share
 //! topology, listing           exchanges, queues and bindings; routing
 //! message, wire               messages and records; the codec
@@ -26,7 +26,6 @@ mod connection;
 mod errors;
 mod exclusive;
 mod hub;
-mod link;
 pub mod listing;
 mod message;
 mod metrics;
@@ -38,7 +37,7 @@ mod topology;
 pub mod wire;
 
 pub use hub::dead_letters::findings;
-pub use server::AmqpServer;
+pub use server::start;
 
 /// Starts a task. Tokio compiles its task code for each type of future, so there is only this one.
 fn spawn(task: futures_util::future::BoxFuture<'static, ()>) -> tokio::task::JoinHandle<()> {

@@ -2,23 +2,10 @@
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
+pub(crate) use tidelog_link::Counted;
 
-macro_rules! metrics {
-    ($($field:ident: $type:ty, $help:literal;)*) => {
-        #[derive(Debug, Default)]
-        pub(crate) struct Metrics { $(pub(crate) $field: $type,)* }
-
-        impl Metrics {
-            pub(crate) fn registered(registry: &tidelog_broker::metrics::Metrics) -> Self {
-                let metrics = Self::default();
-                $(registry.register(concat!("amqp_", stringify!($field)), $help, metrics.$field.clone());)*
-                metrics
-            }
-        }
-    };
-}
-
-metrics! {
+tidelog_link::metrics! {
+    "amqp_";
     connections: Gauge, "Open AMQP connections";
     blocked_connections: Gauge, "AMQP connections whose publishes wait for earlier ones to be stored";
     channels: Gauge, "Open AMQP channels";
@@ -30,21 +17,4 @@ metrics! {
     refused: Counter, "AMQP messages that a queue refused or failed to store";
     delivered: Counter, "Messages delivered to AMQP clients";
     errors: Counter, "AMQP channels and connections that the broker closed with an error";
-}
-
-/// Adds one to a gauge until it is dropped.
-#[derive(Debug)]
-pub(crate) struct Counted(Gauge);
-
-impl Counted {
-    pub(crate) fn new(gauge: &Gauge) -> Self {
-        gauge.inc();
-        Self(gauge.clone())
-    }
-}
-
-impl Drop for Counted {
-    fn drop(&mut self) {
-        self.0.dec();
-    }
 }

@@ -1,37 +1,23 @@
 //! Accepts the connections of AMQP clients. Until a cluster has its first, nothing else runs.
 
-use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use tidelog_broker::connections::{Attempts, ByteStream, Caller, Head, Listener};
 use tidelog_broker::limits::MESSAGE_BYTES_MAX;
 use tidelog_broker::replicas::Node;
+use tidelog_link::{Home, Running};
 use tidelog_proto::api::peer::amqp_server;
 use tidelog_raft::peers::Connector;
-use tokio::sync::{mpsc, watch};
-use tokio::time::{sleep, timeout};
+use tokio::sync::mpsc;
 use tonic::service::Routes;
 
 use crate::connection;
 use crate::hub::relay::RelayService;
 use crate::hub::{Hub, log};
-use crate::link::Home;
 use crate::metrics::Metrics;
 
-/// How long a stopping broker lets its connections store their messages and close.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-
 type Accepted = (Box<dyn ByteStream>, Caller);
-
-/// Serves AMQP clients until it is stopped or dropped.
-#[derive(Debug)]
-pub struct AmqpServer {
-    /// Each connection has a receiver.
-    stopping: watch::Sender<bool>,
-    running: watch::Sender<()>,
-    home: Weak<Home>,
-}
 
 #[derive(Debug)]
 struct AmqpListener {
@@ -40,38 +26,16 @@ struct AmqpListener {
     refused: Attempts,
 }
 
-impl AmqpServer {
-    /// Starts the listener, which calls `services` as the broker's own client. Returns them with its service for peers.
-    pub fn start(node: &Arc<Node>, connector: Connector, services: Routes) -> (Self, Routes) {
-        let ((sender, accepted), relay) = (mpsc::unbounded_channel(), RelayService::default());
-        let server = node.config.amqp.then_some(sender);
-        node.plane.listeners.register(Arc::new(AmqpListener { server, refused: Attempts::default() }));
-        let metrics = Arc::new(Metrics::registered(&node.plane.metrics));
-        let (stopping, running) = (watch::Sender::new(false), watch::Sender::new(()));
-        let home = Home {
-            node: Arc::clone(node),
-            services: services.clone(),
-            connector,
-            down: watch::Sender::default(),
-            running: running.subscribe(),
-        };
-        let home = Arc::new(home);
-        home.spawn(Box::pin(serve(Arc::clone(&home), metrics, relay.clone(), accepted, stopping.clone())));
-        let relay = amqp_server::AmqpServer::new(relay).max_decoding_message_size(MESSAGE_BYTES_MAX);
-        (Self { stopping, running, home: Arc::downgrade(&home) }, services.add_service(relay))
-    }
-
-    /// Closes all connections, and waits until nothing holds the node. The broker must still serve its partitions.
-    pub fn stop(self) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            self.stopping.send_replace(true);
-            drop(timeout(DRAIN_TIMEOUT, self.stopping.closed()).await);
-            drop(self.running);
-            while self.home.strong_count() > 0 {
-                sleep(Duration::from_millis(1)).await;
-            }
-        })
-    }
+/// Starts the listener, which calls `services` as the broker's own client. Returns them with its service for peers.
+pub fn start(node: &Arc<Node>, connector: Connector, services: Routes) -> (Running, Routes) {
+    let ((sender, accepted), relay) = (mpsc::unbounded_channel(), RelayService::default());
+    let server = node.config.amqp.then_some(sender);
+    node.plane.listeners.register(Arc::new(AmqpListener { server, refused: Attempts::default() }));
+    let metrics = Arc::new(Metrics::registered(&node.plane.metrics));
+    let (home, running) = Home::new(node, connector, services.clone());
+    home.spawn(Box::pin(serve(Arc::clone(&home), metrics, relay.clone(), accepted)));
+    let relay = amqp_server::AmqpServer::new(relay).max_decoding_message_size(MESSAGE_BYTES_MAX);
+    (running, services.add_service(relay))
 }
 
 async fn serve(
@@ -79,7 +43,6 @@ async fn serve(
     metrics: Arc<Metrics>,
     relay: RelayService,
     mut accepted: mpsc::UnboundedReceiver<Accepted>,
-    stopping: watch::Sender<bool>,
 ) {
     home.node.joined().await;
     // A broker without clients of its own still sweeps and forwards dead letters for the partitions that it leads.
@@ -94,7 +57,12 @@ async fn serve(
     };
     relay.0.get_or_init(|| Arc::downgrade(&hub));
     while let Some((stream, caller)) = if next.is_some() { next.take() } else { accepted.recv().await } {
-        hub.home.spawn(Box::pin(connection::serve(Arc::clone(&hub), stream, caller.origin, stopping.subscribe())));
+        hub.home.spawn(Box::pin(connection::serve(
+            Arc::clone(&hub),
+            stream,
+            caller.origin,
+            hub.home.stopping.subscribe(),
+        )));
     }
 }
 

@@ -7,7 +7,7 @@
 //! - `gate`, `scram`: authentication of callers
 //! - `identity`: a caller
 //! - `permission`, `permit`: authorization
-//! - `cluster_secret`, `tokens`, `jwt`, `claims`, `subject`: keys and credentials
+//! - `cluster_secret`, `tokens`, `ticket`, `jwt`, `claims`, `subject`: keys and credentials
 //! - `failed_logins`: slows down the guessing of passwords
 //! - `quota`: limits the rates of each user
 //! - `audit`, `changes`, `unauthorized`: what callers did, with which outcome, and what a required login would refuse
@@ -25,6 +25,7 @@ pub mod permit;
 pub mod quota;
 pub mod scram;
 pub mod subject;
+pub mod ticket;
 pub mod tokens;
 mod unauthorized;
 

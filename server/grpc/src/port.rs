@@ -26,6 +26,7 @@ use tower::util::{MapRequestLayer, MapResponseLayer};
 
 use crate::access_layer::AccessLayer;
 use crate::call_deadline::DeadlineLayer;
+use crate::http_api::WithHttpApi;
 use crate::listener::peer_connection::{confine, is_peer};
 use crate::listener::{Connection, connections};
 use crate::platform::Port;
@@ -119,7 +120,7 @@ async fn serve_connections(
 ) -> Result<(), tonic::transport::Error> {
     let config = Arc::clone(&plane.config);
     let window = |configured: Option<u32>| configured.max(are_peers.then_some(PEER_WINDOW_BYTES));
-    let counting = Arc::clone(plane);
+    let (counting, extended) = (Arc::clone(plane), Arc::clone(plane));
     let count = move |answer: Response<Body>| {
         count_failure(&counting.metrics, answer.headers());
         answer
@@ -137,6 +138,7 @@ async fn serve_connections(
         .http2_max_local_error_reset_streams(Some(LOCAL_RESETS_MAX))
         .http2_keepalive_interval(Some(config.keepalive_interval))
         .http2_keepalive_timeout(Some(config.keepalive_timeout))
+        .layer(tower::layer::layer_fn(move |grpc| WithHttpApi(Arc::clone(&extended), grpc)))
         .layer(MapResponseLayer::new(count))
         .layer(MapRequestLayer::new(move |request: Request<Body>| if are_peers { confine(request) } else { request }))
         .layer(AccessLayer(Arc::clone(&plane.gate)))

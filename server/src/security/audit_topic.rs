@@ -3,11 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_broker::access::Access;
 use tidelog_broker::clock::now_ms;
-use tidelog_broker::cluster::create_topics::{TopicPlan, create_planned};
+use tidelog_broker::cluster::create_topics::create_internal;
 use tidelog_broker::replicas::{Node, append};
-use tidelog_proto::api::{TopicSelector, v1};
+use tidelog_proto::api::v1;
 use tidelog_proto::batch::{BatchBuilder, Compression, NewRecord};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{PartitionId, TopicName};
@@ -22,9 +21,6 @@ const BATCH_BYTES: usize = 256 * 1024;
 
 /// The timeout of a write, and the longest pause after a failed one.
 const PATIENCE: Duration = Duration::from_secs(10);
-
-/// The replicas of the topic, once there are that many brokers.
-const REPLICAS: u32 = 3;
 
 /// Records stay for 90 days. Any client can cause records, so the size has a limit too.
 const CONFIGS: [(&str, &str); 4] = [
@@ -74,19 +70,7 @@ async fn write_all(node: &Node) {
 async fn write(node: &Node, records: &[String]) -> Result<(), v1::Error> {
     let (name, state) = (TopicName::new(AUDIT_TOPIC).map_err(failed)?, node.metadata.state().borrow().clone());
     let Some(topic) = state.topic_by_name(&name) else {
-        let brokers = u32::try_from(state.brokers().len()).unwrap_or(u32::MAX);
-        let configs = CONFIGS.map(|(key, value)| v1::NewConfig { key: key.to_owned(), value: value.to_owned() });
-        let plan = TopicPlan {
-            permit: &Access::own(&node.plane.gate).topic(&TopicSelector::Name(name), None)?,
-            internal: true,
-            partition_count: 1,
-            replication_factor: REPLICAS.min(brokers),
-            replicas_wanted: (brokers < REPLICAS).then_some(REPLICAS),
-            configs: &configs,
-            assigned: &[],
-            validate_only: false,
-        };
-        return create_planned(node, plan).await.and_then(|_| Err(failed("the topic is new")));
+        return create_internal(node, name, &CONFIGS).await.and_then(|()| Err(failed("the topic is new")));
     };
     let mut builder = BatchBuilder::new(Compression::None);
     for record in records {

@@ -4,7 +4,7 @@ use crate::tree::Manifest;
 
 /// Each crate's folder, its package name, and the crates of ours (without the prefix `tidelog-`) and `CONFINED`
 /// libraries that it may use.
-const LAYERS: [(&str, &str, &str); 24] = [
+const LAYERS: [(&str, &str, &str); 26] = [
     ("proto", "tidelog-proto", "tonic prost"),
     ("proto/generator", "tidelog-proto-generator", "prost"),
     ("log", "tidelog-log", "proto"),
@@ -15,9 +15,11 @@ const LAYERS: [(&str, &str, &str); 24] = [
     ("raft/chrono-tz", "chrono-tz", ""),
     ("server/broker", "tidelog-broker", "proto log state raft tokio prost"),
     ("server/kafka", "tidelog-kafka", "proto log state raft broker tokio prost"),
-    ("server/amqp", "tidelog-amqp", "proto log state raft broker client tokio tonic prost"),
+    ("server/link", "tidelog-link", "proto raft broker client tokio tonic"),
+    ("server/web", "tidelog-web", "proto log raft broker grpc link client tokio tonic hyper prost"),
+    ("server/amqp", "tidelog-amqp", "proto log state raft broker link client tokio tonic prost"),
     ("server/grpc", "tidelog-grpc", "proto log state raft broker tokio tonic hyper prost"),
-    ("server", "tidelog-server", "proto log state raft broker grpc kafka amqp client tokio tonic hyper prost"),
+    ("server", "tidelog-server", "proto log state raft broker grpc kafka link amqp web client tokio tonic hyper prost"),
     ("client", "tidelog-client", "proto tokio tonic hyper prost"),
     ("cli/records", "tidelog-records", "proto client tokio"),
     ("cli/console", "tidelog-console", "proto client server records tokio"),

@@ -231,7 +231,9 @@ fn with_broker_crates(filter: &str) -> String {
     let copies = filter.split(',').filter_map(|directive| directive.strip_prefix("tidelog_server")).map(|rest| {
         match rest.strip_prefix("::kafka") {
             Some(rest) => format!(",tidelog_kafka{rest}"),
-            None => format!(",tidelog_broker{rest},tidelog_grpc{rest},tidelog_kafka{rest},tidelog_amqp{rest}"),
+            None => format!(
+                ",tidelog_broker{rest},tidelog_grpc{rest},tidelog_kafka{rest},tidelog_amqp{rest},tidelog_web{rest}"
+            ),
         }
     });
     copies.fold(filter.to_owned(), |all, copy| all + &copy)
@@ -244,7 +246,7 @@ mod tests {
         assert_eq!(
             super::with_broker_crates("warn,tidelog_server=info,tidelog_server::kafka=debug"),
             "warn,tidelog_server=info,tidelog_server::kafka=debug,tidelog_broker=info,tidelog_grpc=info,\
-             tidelog_kafka=info,tidelog_amqp=info,tidelog_kafka=debug"
+             tidelog_kafka=info,tidelog_amqp=info,tidelog_web=info,tidelog_kafka=debug"
         );
     }
 }

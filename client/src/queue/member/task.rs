@@ -285,7 +285,8 @@ impl MemberTask {
                 self.held.renew(run.partition);
             }
         }
-        let open = v1::ConsumeOpen { queue, member_id, client_id, acquired, bytes_max, reports_starts };
+        let open =
+            v1::ConsumeOpen { queue, member_id, client_id, acquired, bytes_max, reports_starts, detached: false };
         self.streams.open(broker, address, open);
         self.credits.open(broker);
     }

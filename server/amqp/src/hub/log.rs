@@ -9,11 +9,10 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use prost::Message as _;
-use tidelog_broker::access::Access;
 use tidelog_broker::clock::now_ms;
-use tidelog_broker::cluster::create_topics::{TopicPlan, create_planned};
+use tidelog_broker::cluster::create_topics::create_internal;
 use tidelog_broker::replicas::Node;
-use tidelog_client::{AppendError, Client, ErrorCode, Offset, OutOfRange, Position, Producer, RecordRef, embedded};
+use tidelog_client::{AppendError, Client, Offset, OutOfRange, Position, Producer, RecordRef, embedded};
 use tidelog_proto::api::v1::{self, broker_client, list_offsets_query, list_offsets_result};
 use tidelog_proto::api::{TopicSelector, peer};
 use tidelog_proto::ids::{TopicId, TopicName};
@@ -22,10 +21,9 @@ use tidelog_raft::metadata::ClusterVersion;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::storage::{CALL_TIMEOUT, new_configs};
+use super::storage::CALL_TIMEOUT;
 use super::{Hub, Live};
 use crate::errors::{PATIENCE, Retries, unavailable};
-use crate::session::rights::on_topic;
 use crate::topology::Topology;
 use crate::topology::entry::{Change, Entry, key_of, new_id};
 use crate::wire::fault::{Result, ensure, fault};
@@ -37,9 +35,6 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// The tries of a conditional change.
 const CONFLICTS_MAX: usize = 8;
-
-/// The replicas of the topic, once there are that many brokers.
-const REPLICAS: u32 = 3;
 
 const CONFIGS: [(&str, &str); 5] = [
     ("batch_bytes_max", "1048576"),
@@ -78,7 +73,8 @@ impl Hub {
         ensure!(is_upgraded, NotImplemented, "AMQP needs cluster version 3; run: tidelog cluster upgrade");
         let retries = Retries::new();
         while let Err(missing) = self.log_topic() {
-            retries.after(timeout(PATIENCE, self.create_log()).await?.err().unwrap_or(missing)).await?;
+            let created = timeout(PATIENCE, create_internal(self.node(), name(), &CONFIGS)).await?;
+            retries.after(created.err().map_or(missing, Into::into)).await?;
         }
         if self.log.ready.get().is_some() { Ok(()) } else { self.catch_up().await }
     }
@@ -236,24 +232,6 @@ impl Hub {
             Some(list_offsets_result::Result::Listed(listed)) => Ok(listed.offset.unwrap_or(0)),
             Some(list_offsets_result::Result::Error(error)) => Err(unavailable(error.message)),
             None => Err(unavailable("the leader has returned no offset")),
-        }
-    }
-
-    async fn create_log(&self) -> Result<()> {
-        let brokers = u32::try_from(self.metadata().brokers().len()).unwrap_or(u32::MAX);
-        let plan = TopicPlan {
-            permit: &on_topic(&Access::own(&self.node().plane.gate), &name())?,
-            internal: true,
-            partition_count: 1,
-            replication_factor: REPLICAS.min(brokers),
-            replicas_wanted: (brokers < REPLICAS).then_some(REPLICAS),
-            configs: &new_configs(&CONFIGS),
-            assigned: &[],
-            validate_only: false,
-        };
-        match create_planned(self.node(), plan).await {
-            Err(error) if error.known_code() != Some(ErrorCode::TopicAlreadyExists) => Err(error.into()),
-            _ => Ok(()),
         }
     }
 }

@@ -32,6 +32,7 @@ pub enum Purpose {
     JoinToken,
     ReceiverProof,
     Session,
+    Ticket,
 }
 
 /// A key that is derived from the cluster secret.
@@ -111,6 +112,7 @@ fn derived(line: &Secret, purpose: Purpose) -> Key {
         Purpose::JoinToken => b"tidelog join token",
         Purpose::ReceiverProof => b"tidelog receiver",
         Purpose::Session => b"tidelog session",
+        Purpose::Ticket => b"tidelog ticket",
     };
     Zeroizing::new(keyed_hash(line.expose().as_bytes(), &[label]))
 }

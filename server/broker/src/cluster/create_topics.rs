@@ -3,6 +3,7 @@
 //! The response waits up to 10 s until the new partitions have leaders, so that clients without retries can produce at
 //! once.
 
+use futures_util::future::BoxFuture;
 use tidelog_proto::api::{self, TopicSelector, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{TopicId, TopicName};
@@ -53,6 +54,34 @@ pub async fn create_assigned_topics(
         node.wait_until_led(&names.map(TopicSelector::Name).collect::<Vec<_>>()).await;
     }
     Ok(v1::CreateTopicsResponse { results })
+}
+
+/// Creates an internal topic of one partition, unless it exists. It gets three replicas once there are three brokers.
+pub fn create_internal<'a>(
+    node: &'a Node,
+    name: TopicName,
+    configs: &[(&str, &str)],
+) -> BoxFuture<'a, Result<(), v1::Error>> {
+    const REPLICAS: u32 = 3;
+    let configs: Vec<_> =
+        configs.iter().map(|&(key, value)| v1::NewConfig { key: key.into(), value: value.into() }).collect();
+    Box::pin(async move {
+        let brokers = u32::try_from(node.metadata.state().borrow().brokers().len()).unwrap_or(u32::MAX);
+        let plan = TopicPlan {
+            permit: &Access::own(&node.plane.gate).topic(&TopicSelector::Name(name), None)?,
+            internal: true,
+            partition_count: 1,
+            replication_factor: REPLICAS.min(brokers),
+            replicas_wanted: (brokers < REPLICAS).then_some(REPLICAS),
+            configs: &configs,
+            assigned: &[],
+            validate_only: false,
+        };
+        match create_planned(node, plan).await {
+            Err(error) if error.known_code() != Some(ErrorCode::TopicAlreadyExists) => Err(error),
+            _ => Ok(()),
+        }
+    })
 }
 
 /// Creates a topic, or only validates the request.

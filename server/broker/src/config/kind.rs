@@ -40,6 +40,8 @@ pub enum Kind {
     NamedAddresses,
     /// A TOML table of issuers of JWTs, by name.
     JwtIssuers,
+    /// Origins of web pages, `scheme://host[:port],...`.
+    WebOrigins,
 }
 
 impl fmt::Display for Kind {
@@ -55,6 +57,9 @@ impl fmt::Display for Kind {
             Self::CollectorUrl => f.write_str("an address such as http://127.0.0.1:4317"),
             Self::HostPorts => f.write_str("addresses such as broker-1:7420,broker-2:7420"),
             Self::HostNames => f.write_str("host names without ports, such as console.example.org,tidelog.example.org"),
+            Self::WebOrigins => {
+                f.write_str("origins without paths or wildcards, such as https://example.org,http://localhost:3000")
+            }
             Self::Word => f.write_str("a word of at most 64 characters"),
             Self::WebhookUrl => f.write_str("an address such as https://monitor/alerts"),
             Self::File => f.write_str("the path of a file"),

@@ -75,7 +75,10 @@ parsed! {
     Address = |text, _| value::collector_address(text);
     WebhookUrl = |text, _| Self::parse(text).map_err(ValueProblem::Webhook);
     Vec<Address> = |text, _| value::addresses(text, GRPC_PORT), Vec::new();
-    Vec<String> = |text, _| value::host_names(text), Vec::new();
+    Vec<String> = |text, row| match row.kind.0 {
+        Kind::WebOrigins => value::web_origins(text),
+        _ => value::host_names(text),
+    }, Vec::new();
     BTreeMap<ListenerName, SocketAddr> = |text, _| listeners::bound(text), BTreeMap::new();
     ListenerAddresses = |text, _| listeners::advertised(text), BTreeMap::new();
     // `BrokerConfig::new` replaces the error with one that names the issuer and its key.

@@ -108,6 +108,10 @@ broker_configs! {
         "Also serve Kafka clients, on the port of gRPC.";
     Amqp amqp: bool = "amqp", (Kind::Flag, None), Some("true"),
         "Also serve AMQP 0-9-1 clients, on the port of gRPC.";
+    HttpApi http_api: bool = "http_api", (Kind::Flag, None), Some("true"),
+        "Also serve the HTTP API, on the port of gRPC.";
+    WebOrigins web_origins: Vec<String> = "web_origins", (Kind::WebOrigins, None), None,
+        "Origins whose pages may call the HTTP API. The broker refuses the requests of all other pages.";
     AdminPasswordFile admin_password_file: Option<PathBuf> = "admin_password_file", (Kind::File, None), None,
         "File with the password of the user admin. A broker that creates a cluster then requires logins from the \
          start. Other brokers ignore it.";
@@ -174,7 +178,7 @@ broker_configs! {
     ConsoleAllowedHosts console_allowed_hosts: Vec<String> = "console_allowed_hosts", (Kind::HostNames, None), None,
         "Host names under which the console can be opened. IP addresses, localhost and names without a dot always \
          work. A name with a dot, such as that of a reverse proxy, must be listed here. The broker's own \
-         certificate is also valid for these names.";
+         certificate is also valid for these names. Until logins are required, the list also applies to the HTTP API.";
     DiskReserveBytes disk_reserve_bytes: u64 = "disk_reserve_bytes", bytes(0, 1024 * GIB), Some("1073741824"),
         "The broker rejects records when the disk has less free space than this.";
     AlertWebhook alert_webhook: Option<WebhookUrl> = "alert_webhook", (Kind::WebhookUrl, None), None,
@@ -344,7 +348,7 @@ impl BrokerConfigKey {
     /// Returns whether the value is a list: comma-separated text, or an array in a file.
     #[must_use]
     pub const fn is_list(self) -> bool {
-        matches!(self.kind(), Kind::HostPorts | Kind::HostNames | Kind::NamedAddresses)
+        matches!(self.kind(), Kind::HostPorts | Kind::HostNames | Kind::WebOrigins | Kind::NamedAddresses)
     }
 
     /// Returns whether the value may hold a secret, which is neither logged nor sent to clients.

@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use tidelog_proto::security::host::host_name;
 use tidelog_raft::metadata::{Address, AddressError, Rack};
 
 use crate::config::WebhookError;
@@ -117,6 +118,17 @@ const OTLP_PORT: u16 = 4317;
 pub(super) fn host_names(text: &str) -> Result<Vec<String>, ValueProblem> {
     let names: Vec<String> = text.split(',').map(|name| name.trim().to_ascii_lowercase()).collect();
     if names.iter().all(|name| is_host_name(name)) { Ok(names) } else { Err(ValueProblem::Kind) }
+}
+
+/// Parses comma-separated origins, and spells them as browsers do: in lower case, without a default port or a slash.
+pub(super) fn web_origins(text: &str) -> Result<Vec<String>, ValueProblem> {
+    let origin = |text: &str| {
+        let (scheme, host) = text.trim().trim_end_matches('/').split_once("://")?;
+        let (name, default_port) = (host_name(host), if scheme == "https" { ":443" } else { ":80" });
+        let is_valid = is_host_name(scheme) && (is_host_name(name) || name.parse::<IpAddr>().is_ok());
+        is_valid.then(|| format!("{scheme}://{}", host.strip_suffix(default_port).unwrap_or(host)))
+    };
+    text.to_ascii_lowercase().split(',').map(origin).collect::<Option<_>>().ok_or(ValueProblem::Kind)
 }
 
 fn is_host_name(name: &str) -> bool {

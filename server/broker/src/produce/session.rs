@@ -14,7 +14,7 @@ use tidelog_proto::api::{Acks, TopicSelector, TraceContext, v1};
 use tidelog_proto::batch::TimestampType;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::PartitionId;
-use tidelog_proto::security::{AMQP_TOPIC, AUDIT_TOPIC};
+use tidelog_proto::security::{AMQP_TOPIC, AUDIT_TOPIC, PRESENCE_TOPIC};
 use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::{AppendedBatch, BatchObserver, Pending, ProduceError};
 use tokio::time::{Instant, timeout_at};
@@ -263,7 +263,9 @@ impl ProduceSession {
         // Brokers send their own records to the leader. Without a cluster secret, they call without an identity.
         let is_of_broker = || match topic.name.as_str() {
             AUDIT_TOPIC => *self.access.identity() == Identity::Broker,
-            AMQP_TOPIC => *self.access.identity() == Identity::Broker || self.access.is_of_unproven_broker(),
+            AMQP_TOPIC | PRESENCE_TOPIC => {
+                *self.access.identity() == Identity::Broker || self.access.is_of_unproven_broker()
+            }
             _ => false,
         };
         Ok((topic.is_internal && !is_of_broker(), Arc::clone(hosted)))

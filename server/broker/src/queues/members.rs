@@ -30,6 +30,9 @@ const DELIVERY_BYTES: usize = 48;
 /// Bytes reserved for each refused settlement and its error.
 const REFUSAL_BYTES: usize = 400;
 
+/// The most detached members that are listed. Further ones work too.
+const DETACHED_MAX: usize = 1000;
+
 /// Identifies a stream of a member. A member gets a new stream ID each time it connects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamId(pub(super) u64);
@@ -56,6 +59,8 @@ pub(super) struct Members {
     touched: SortedSet<StreamId>,
     /// The disconnected members, each with a deadline. A member that reconnects by then keeps its records.
     lost: SortedSet<(Instant, StreamId)>,
+    /// The detached members, each with the time until which it is listed. Their streams are not in `by_id`.
+    detached: SortedMap<Arc<str>, (Arc<Holder>, Instant)>,
 }
 
 #[derive(Debug)]
@@ -66,6 +71,7 @@ pub(super) struct Member {
     unread: Arc<Semaphore>,
     /// Whether the member is in `turns` or `laden`.
     is_queued: bool,
+    is_detached: bool,
     /// `granted` counts the records that the member has asked for on this stream, and `delivered` those sent to it.
     granted: u64,
     delivered: u64,
@@ -77,13 +83,13 @@ pub(super) struct Member {
 
 impl Members {
     pub(super) fn is_empty(&self) -> bool {
-        self.by_stream.is_empty()
+        self.by_stream.is_empty() && self.detached.is_empty()
     }
 
     /// Adds a member, or replaces its stream. Returns `None` if the member has a newer stream already.
     pub(super) fn join(&mut self, stream: StreamId, open: &v1::ConsumeOpen, answers: Answers) -> Option<Arc<Holder>> {
         let replaced = || Err(CallError::Replaced);
-        let other = self.stream_of(&open.member_id);
+        let other = self.stream_of(&open.member_id).filter(|_| !open.detached);
         if other > Some(stream) {
             drop(answers.send(replaced()));
             return None;
@@ -97,6 +103,7 @@ impl Members {
             answers: Some(answers),
             unread: Arc::new(Semaphore::new(UNREAD_BYTES_MAX)),
             is_queued: false,
+            is_detached: open.detached,
             granted: 0,
             delivered: 0,
             bytes_max: if open.bytes_max == 0 {
@@ -108,32 +115,47 @@ impl Members {
             outgoing_bytes: 0,
         };
         other.into_iter().for_each(|other| self.unlist(other));
-        self.by_id.insert(Arc::clone(&holder.member_id), stream);
+        if !open.detached {
+            self.by_id.insert(Arc::clone(&holder.member_id), stream);
+        }
         self.by_stream.insert(stream, member);
         self.uninformed.insert(stream);
         Some(holder)
     }
 
-    /// Removes a member, which ends its stream.
+    /// Lists a detached member until the given time, so that operators see it between its streams.
+    pub(super) fn list_detached(&mut self, holder: &Arc<Holder>, until: Instant) {
+        if self.detached.len() < DETACHED_MAX || self.detached.contains_key(&holder.member_id) {
+            self.detached.insert(Arc::clone(&holder.member_id), (Arc::clone(holder), until));
+        }
+    }
+
+    /// Ends a stream. Returns its member, unless that is detached and keeps its records.
     pub(super) fn remove(&mut self, stream: StreamId) -> Option<Arc<Holder>> {
         self.flush();
-        let holder = self.by_stream.remove(&stream)?.holder;
-        self.by_id.remove(&holder.member_id);
+        let Member { holder, is_detached, .. } = self.by_stream.remove(&stream)?;
         self.unlist(stream);
-        Some(holder)
+        (!is_detached).then_some(holder).inspect(|holder| _ = self.by_id.remove(&holder.member_id))
     }
 
     pub(super) fn holder(&self, stream: StreamId) -> Option<Arc<Holder>> {
         self.by_stream.get(&stream).map(|member| Arc::clone(&member.holder))
     }
 
-    /// Lists the members, ordered by ID.
+    /// Lists the members.
     pub(super) fn holders(&self) -> impl Iterator<Item = Arc<Holder>> {
-        self.by_id.values().filter_map(|stream| self.holder(*stream))
+        let detached = self.detached.values().map(|(holder, _)| Arc::clone(holder));
+        self.by_id.values().filter_map(|stream| self.holder(*stream)).chain(detached)
     }
 
     pub(super) fn stream_of(&self, member_id: &str) -> Option<StreamId> {
         self.by_id.get(member_id).copied()
+    }
+
+    /// Lists the open streams of a detached member.
+    pub(super) fn detached_streams_of(&self, member_id: &str) -> Vec<StreamId> {
+        let streams = self.by_stream.iter().filter(|(_, it)| it.is_detached && *it.holder.member_id == *member_id);
+        streams.map(|(stream, _)| *stream).collect()
     }
 
     /// Records that a member asks for more records. `total` is cumulative: it counts from the start of the stream.
@@ -151,15 +173,19 @@ impl Members {
 
     /// Notes that the connection of a member is lost. The member keeps its records until the given time.
     pub(super) fn lose(&mut self, stream: StreamId, until: Instant) {
-        if let Some(member) = self.by_stream.get_mut(&stream) {
-            member.answers = None;
+        let Some(member) = self.by_stream.get_mut(&stream) else { return };
+        member.answers = None;
+        if member.is_detached {
+            self.remove(stream);
+        } else {
             self.lost.insert((until, stream));
         }
     }
 
     /// Removes the next member that did not reconnect in time.
     pub(super) fn next_expired(&mut self, now: Instant) -> Option<Arc<Holder>> {
-        while self.next_due()? <= now {
+        self.detached.retain(|_, (_, until)| *until > now);
+        while self.lost.first()?.0 <= now {
             if let Some(holder) = self.lost.pop_first().and_then(|(_, stream)| self.remove(stream)) {
                 return Some(holder);
             }
@@ -169,7 +195,7 @@ impl Members {
 
     /// Returns when the next disconnected member expires.
     pub(super) fn next_due(&self) -> Option<Instant> {
-        self.lost.first().map(|(until, _)| *until)
+        self.detached.values().map(|(_, until)| *until).chain(self.lost.first().map(|(until, _)| *until)).min()
     }
 
     /// Puts byte-limited members (`laden`) back into the delivery rotation, because they may have settled records

@@ -10,7 +10,7 @@ use tidelog_grpc::leader_hints::readdressed;
 use tidelog_proto::api::{TopicSelector, offset, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{Offset, PartitionId};
-use tidelog_proto::security::{AMQP_TOPIC, AUDIT_TOPIC};
+use tidelog_proto::security::{AMQP_TOPIC, AUDIT_TOPIC, PRESENCE_TOPIC};
 
 /// Deletes records from the requested partitions. A failure for one partition does not affect the others.
 pub(crate) async fn delete_records(
@@ -55,17 +55,14 @@ async fn delete(
         }
     };
     let (partition, permit) = find::<DeleteTopic>(&node.plane, access, &selector, PartitionId::new(request.partition))?;
-    if permit.target().name.as_str() == AUDIT_TOPIC {
-        return Err(Box::new(v1::Error::new(
-            ErrorCode::InvalidTopic,
-            "only retention deletes records of the audit log",
-        )));
-    }
-    if permit.target().name.as_str() == AMQP_TOPIC {
-        return Err(Box::new(v1::Error::new(
-            ErrorCode::InvalidTopic,
-            "only AMQP clients delete exchanges and bindings",
-        )));
+    let refusal = match permit.target().name.as_str() {
+        AUDIT_TOPIC => Some("only retention deletes records of the audit log"),
+        AMQP_TOPIC => Some("only AMQP clients delete exchanges and bindings"),
+        PRESENCE_TOPIC => Some("only brokers delete entries of presence"),
+        _ => None,
+    };
+    if let Some(refusal) = refusal {
+        return Err(Box::new(v1::Error::new(ErrorCode::InvalidTopic, refusal)));
     }
     in_time(&node.plane, async {
         let before = match before {

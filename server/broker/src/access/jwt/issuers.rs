@@ -12,8 +12,8 @@ pub struct JwtIssuers(Vec<(JwtIssuer, JwtKeys)>);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Signer {
     /// The position in [`JwtIssuers`].
-    issuer: usize,
-    fingerprint: u64,
+    pub(crate) issuer: usize,
+    pub(crate) fingerprint: u64,
 }
 
 impl JwtIssuers {
@@ -34,7 +34,7 @@ impl JwtIssuers {
 
     /// Checks whether its issuer still publishes a key.
     pub(crate) fn has(&self, signer: Signer) -> bool {
-        self.0[signer.issuer].1.has(signer.fingerprint)
+        self.0.get(signer.issuer).is_some_and(|(_, keys)| keys.has(signer.fingerprint))
     }
 
     /// Waits until its issuer no longer publishes a key.

@@ -76,8 +76,13 @@ impl QueueTask {
     pub(super) fn send_notices(&mut self, number: PartitionId) {
         let Some(led) = self.led.get_mut(&number) else { return };
         for Notice { member_id, offset, lock_id, is_cancellation } in led.dispatcher.take_notices() {
-            let Some(stream) = self.members.stream_of(&member_id) else { continue };
             let record = v1::RevokedRecord { partition: number.get(), offset: offset.get(), lock_id };
+            if is_cancellation {
+                for stream in self.members.detached_streams_of(&member_id) {
+                    self.members.tell(stream, |outgoing| outgoing.cancelled.push(record));
+                }
+            }
+            let Some(stream) = self.members.stream_of(&member_id) else { continue };
             self.members.tell(stream, |outgoing| match is_cancellation {
                 true => outgoing.cancelled.push(record),
                 false => outgoing.revoked.push(record),

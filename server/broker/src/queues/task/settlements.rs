@@ -26,12 +26,18 @@ pub(crate) const REASON_BYTES_MAX: usize = 256;
 /// rejected instead.
 const WAITERS_MAX: usize = 4096;
 
+/// How long a detached member is listed after it has opened a stream, at least.
+const DETACHED_LISTED_MIN: Duration = Duration::from_secs(60);
+
 impl QueueTask {
     /// Adds or reconnects a member. The member keeps the records listed in `open`; its other records are released.
     pub(super) fn join(&mut self, stream: StreamId, open: &v1::ConsumeOpen, answers: Answers) {
-        let is_back = self.members.stream_of(&open.member_id).is_some();
+        let is_back = !open.detached && self.members.stream_of(&open.member_id).is_some();
         let Some(holder) = self.members.join(stream, open, answers) else { return };
         let (now, mut kept) = (now(), SortedMap::<u32, BTreeSet<Offset>>::new());
+        if open.detached {
+            self.members.list_detached(&holder, now.instant + self.policy.lock.max(DETACHED_LISTED_MIN));
+        }
         for &v1::AcquiredRecords { partition, offset: first, count, lock_id } in &open.acquired {
             let led = self.led.get_mut(&PartitionId::new(partition));
             let Some(led) = led.filter(|led| !led.is_of_later_leader(lock_id)) else { continue };

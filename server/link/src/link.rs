@@ -3,7 +3,6 @@
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, Fuse, FutureExt};
@@ -13,40 +12,29 @@ use tidelog_broker::access::Access;
 use tidelog_broker::access::permit::OWN_CLIENT;
 use tidelog_broker::connections::Caller;
 use tidelog_broker::connections::origin::Origin;
-use tidelog_broker::replicas::Node;
 use tidelog_client::embedded::{Link, Links};
 use tidelog_proto::api::v1::broker_client::METADATA;
 use tidelog_proto::ids::BrokerId;
-use tidelog_raft::peers::Connector;
-use tokio::sync::{OnceCell, watch};
+use tokio::sync::OnceCell;
 use tonic::body::Body;
 use tonic::codegen::StdError;
 use tonic::codegen::http::{HeaderValue, Request, Response};
-use tonic::service::Routes;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 use tower::ServiceExt as _;
 
-const WATCH_INTERVAL: Duration = Duration::from_millis(250);
+use crate::home::Home;
 
-/// The broker that the listener runs in.
-pub(crate) struct Home {
-    pub(crate) node: Arc<Node>,
-    pub(crate) services: Routes,
-    pub(crate) connector: Connector,
-    /// The brokers whose heartbeats have stopped.
-    pub(crate) down: watch::Sender<Vec<BrokerId>>,
-    /// Closed when the listener has stopped. Whatever holds the node must end then.
-    pub(crate) running: watch::Receiver<()>,
-}
+/// A connection to a peer. Each open call holds a reference.
+type Connection = Arc<OnceCell<Channel>>;
 
 #[derive(Debug)]
 struct ToBroker {
     /// Weak, because the tasks of the client end some time after the listener.
     home: Weak<Home>,
     endpoint: Endpoint,
-    /// Replaced after a failure, because only a new connection is authenticated.
-    connection: Mutex<Arc<OnceCell<Channel>>>,
+    /// One is dropped after a failure, because only a new connection is authenticated.
+    connections: Mutex<Vec<Connection>>,
 }
 
 /// A response that fails when its broker is down. A leader that is cut off answers nothing, and the client would wait
@@ -54,35 +42,15 @@ struct ToBroker {
 struct WhileUp {
     body: Body,
     is_down: Fuse<BoxFuture<'static, ()>>,
+    _connection: Connection,
 }
 
 impl Home {
-    pub(crate) fn links(self: &Arc<Self>) -> Links {
+    pub fn links(self: &Arc<Self>) -> Links {
         let home = Arc::downgrade(self);
         Arc::new(move |to| {
-            Arc::new(ToBroker { home: home.clone(), endpoint: to.clone(), connection: Mutex::default() })
+            Arc::new(ToBroker { home: home.clone(), endpoint: to.clone(), connections: Mutex::default() })
         })
-    }
-
-    pub(crate) async fn watch_brokers(self: Arc<Self>) {
-        loop {
-            let state = self.node.metadata.state().borrow().clone();
-            let down: Vec<_> = state.brokers().map(|(id, _)| id).filter(|id| self.node.peers().is_down(*id)).collect();
-            self.down.send_if_modified(|known| std::mem::replace(known, down) != *known);
-            tokio::time::sleep(WATCH_INTERVAL).await;
-        }
-    }
-
-    /// Runs a task until the listener stops.
-    pub(crate) fn spawn(&self, task: BoxFuture<'static, ()>) {
-        let mut running = self.running.clone();
-        crate::spawn(Box::pin(async move {
-            tokio::select! {
-                biased;
-                _ = running.changed() => {}
-                () = task => {}
-            }
-        }));
     }
 }
 
@@ -113,29 +81,37 @@ impl ToBroker {
         }
         let state = node.metadata.state().borrow().clone();
         let broker = state.brokers().find(|(_, broker)| broker.address.as_str() == address).map(|(id, _)| id);
+        let connection = self.connection_with_room(node.config.streams_per_connection_max as usize);
         let mut down = home.down.subscribe();
         let mut is_down =
             async move { drop(down.wait_for(|down| broker.is_some_and(|id| down.contains(&id))).await) }.boxed();
         tokio::select! {
             biased;
             () = &mut is_down => {
-                *self.connection.lock() = Arc::default();
+                self.connections.lock().clear();
                 Err(offline().into())
             }
-            response = self.send_to_peer(home, broker, request) => {
-                Ok(response?.map(|body| Body::new(WhileUp { body, is_down: is_down.fuse() })))
+            response = self.send_to_peer(home, broker, &connection, request) => {
+                Ok(response?.map(|body| Body::new(WhileUp { body, is_down: is_down.fuse(), _connection: connection })))
             }
         }
+    }
+
+    /// Returns a connection with room for a call. Beyond the peer's limit, a call would wait for the end of a stream.
+    fn connection_with_room(&self, calls_max: usize) -> Connection {
+        let mut connections = self.connections.lock();
+        let found = connections.iter().find(|it| Arc::strong_count(it) <= calls_max.div_ceil(2)).cloned();
+        found.unwrap_or_else(|| Arc::clone(connections.push_mut(Arc::default())))
     }
 
     async fn send_to_peer(
         &self,
         home: &Home,
         broker: Option<BrokerId>,
+        connection: &Connection,
         mut request: Request<Body>,
     ) -> Result<Response<Body>, StdError> {
         let open = || home.connector.open(self.endpoint.clone(), broker);
-        let connection = Arc::clone(&self.connection.lock());
         let channel = connection.get_or_try_init(open).await.map_err(|status| Status::unavailable(status.message()))?;
         request.headers_mut().insert(OWN_CLIENT, HeaderValue::from_static("1"));
         let error = match channel.clone().oneshot(request).await {
@@ -145,7 +121,7 @@ impl ToBroker {
             },
             Err(error) => error.into(),
         };
-        *self.connection.lock() = Arc::default();
+        self.connections.lock().retain(|other| !Arc::ptr_eq(other, connection));
         Err(error)
     }
 }
