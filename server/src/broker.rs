@@ -44,7 +44,7 @@ use crate::security::trust::TrustService;
 use crate::security::{audit_topic, upkeep};
 use crate::trace_exporter::Exporter;
 use crate::transport::http::Pages;
-use crate::transport::{grpc, visitors};
+use crate::transport::{greeting, grpc, visitors};
 
 /// A running broker. A single broker is a complete cluster.
 ///
@@ -54,6 +54,7 @@ pub struct Broker {
     process: Process,
     kafka: KafkaServer,
     amqp: Running,
+    web: Running,
     node: Arc<Node>,
     address: SocketAddr,
     http_address: SocketAddr,
@@ -107,6 +108,8 @@ impl Broker {
             disk_space::check(&environment, &plane).await;
             let routes = port::routes(&node, queues::service(Arc::clone(&node)));
             let routes = routes.add_service(AdminService::new(Arc::clone(&node)).into_server());
+            let signpost = Box::new(move |headers: &_| greeting::pointer(headers, Some(http_address)));
+            let web = tidelog_web::start(&node, connector.clone(), routes.clone(), signpost);
             let (amqp, routes) = tidelog_amqp::start(&node, connector, routes);
             let (routes, health) = grpc::with_tools(routes);
             let routes = routes.add_service(SecurityService::server(Arc::clone(&node)));
@@ -122,7 +125,7 @@ impl Broker {
             let kafka = KafkaServer::start(&node, &FOR_KAFKA);
             ports.grpc = extra_ports::joined(&node, ports.grpc, std::mem::take(&mut ports.extra), &extra);
             let process = Process::start(ports, (routes, health), plane, environment);
-            let broker = Self { process, kafka, amqp, node, address, http_address, exporter, dialer };
+            let broker = Self { process, kafka, amqp, web, node, address, http_address, exporter, dialer };
             if let Err(error) = broker.node.join_or_found(first_admin).await {
                 // Ignore a failure of the shutdown, and report why the start failed.
                 drop(broker.stop().await);
@@ -205,7 +208,7 @@ impl Broker {
     /// A partition or a port failed to close. Acknowledged records are on disk nevertheless.
     pub fn stop(self) -> BoxFuture<'static, Result<(), BrokerError>> {
         async move {
-            self.amqp.stop().await;
+            tokio::join!(self.amqp.stop(), self.web.stop());
             self.node.transfer_leadership(2).await;
             self.kafka.wait_for_new_members().await;
             self.node.peers().end_streams();

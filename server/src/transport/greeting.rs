@@ -1,4 +1,5 @@
-//! Points HTTP/1 clients on the main port to the HTTP port, to help users find their mistake.
+//! Points HTTP/1 clients on the main port to the HTTP port, to help users find their mistake. While the HTTP API is
+//! on, it takes their connections, and uses the same text for paths that are not its own.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -45,7 +46,7 @@ impl Listener for Signpost {
 
 /// Returns a text with the URL of the HTTP port. If the port listens on all interfaces, the URL uses the host name of
 /// the request.
-fn pointer(headers: &HeaderMap, http_address: Option<SocketAddr>) -> String {
+pub(crate) fn pointer(headers: &HeaderMap, http_address: Option<SocketAddr>) -> String {
     let beginning = "This is the gRPC port of a Tidelog broker.";
     let Some(address) = http_address else { return format!("{beginning}\n") };
     let called = headers.get(header::HOST).and_then(|host| host.to_str().ok()?.parse::<Authority>().ok());

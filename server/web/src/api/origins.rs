@@ -1,0 +1,64 @@
+//! Keeps the pages of other sites from using a visitor's browser to reach the broker.
+
+use http::request::Parts;
+use http::{Method, header as name};
+use tidelog_broker::access::gate::{Gate, Requirement};
+use tidelog_proto::security::host::is_allowed_host;
+
+use super::header;
+use super::reply::{self, Content, Reply, WithHeader};
+use crate::failure::{Result, ensure};
+
+/// Refuses a request of a foreign page. Browsers send a form or a simple `POST` without asking first, so to leave out
+/// the headers of CORS would only hide the answer.
+pub(crate) fn check(gate: &Gate, head: &Parts) -> Result<()> {
+    let [origin, host, site, mode] =
+        ["origin", "host", "sec-fetch-site", "sec-fetch-mode"].map(|it| header(&head.headers, it));
+    if head.headers.contains_key(name::ORIGIN) {
+        ensure!(
+            is_listed(gate, origin),
+            403,
+            ClusterAuthorizationFailed,
+            "the origin {origin:?} is not in the broker's config web_origins"
+        );
+    } else {
+        // An image or a script names no origin.
+        let is_embedded =
+            matches!(site, "cross-site" | "same-site") && (mode != "navigate" || head.method != Method::GET);
+        ensure!(!is_embedded, 403, ClusterAuthorizationFailed, "a page of another site must name its origin");
+    }
+    // A site can point its own name at the broker's address, and is then not another origin.
+    let host = head.uri.host().unwrap_or(host);
+    let is_allowed =
+        is_allowed_host(host, &gate.config.console_allowed_hosts) || gate.requirement() == Requirement::Login;
+    ensure!(
+        is_allowed,
+        403,
+        ClusterAuthorizationFailed,
+        "the name in {host:?} is not in the broker's config console_allowed_hosts, and the cluster requires no logins"
+    );
+    Ok(())
+}
+
+/// Answers the question that a browser asks before a request with headers.
+pub(crate) fn preflight(head: &Parts) -> Option<Reply> {
+    (head.method == Method::OPTIONS && head.headers.contains_key(name::ACCESS_CONTROL_REQUEST_METHOD)).then(|| {
+        reply::new(204, Content::Whole(Vec::new()))
+            .with("access-control-allow-methods", "GET, POST")
+            .with("access-control-allow-headers", header(&head.headers, "access-control-request-headers"))
+            .with("access-control-max-age", "3600")
+    })
+}
+
+/// Lets a listed page read a reply. No cache stores replies, so they need no `Vary`.
+pub(crate) fn share(gate: &Gate, head: &Parts, reply: Reply) -> Reply {
+    let origin = header(&head.headers, "origin");
+    if !is_listed(gate, origin) {
+        return reply;
+    }
+    reply.with("access-control-allow-origin", origin).with("access-control-expose-headers", "*")
+}
+
+fn is_listed(gate: &Gate, origin: &str) -> bool {
+    gate.config.web_origins.iter().any(|listed| listed == origin)
+}

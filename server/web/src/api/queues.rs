@@ -1,0 +1,195 @@
+//! Submits tasks, and receives and settles jobs.
+
+use std::io::Write as _;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use serde_json::{Value, json};
+use tidelog_broker::access::permission::{DescribeGroup, DescribeTopic, ReadGroup, ReadTopic};
+use tidelog_broker::access::permit::Permit;
+use tidelog_broker::access::quota::Rate;
+use tidelog_client::{Headers, Offset, RecordHeader, RecordView, TaskId};
+use tidelog_proto::api::v1::{self, settlement::Outcome};
+use tidelog_proto::group::GroupId;
+use tidelog_proto::queue::{DELIVER_AT, EXPIRES_AT, ONLY_FOR_QUEUE, PRIORITY, RESULT_BYTES_MAX, RETRY_DELAY_MAX};
+use tidelog_proto::record_json;
+use tidelog_raft::metadata::Topic;
+use tokio::time::Instant;
+
+use super::reply::{self, Reply};
+use super::{Call, body, write};
+use crate::cluster::jobs::has_ended;
+use crate::cursor::Receipt;
+use crate::failure::{Failure, Result, ensure, failure, invalid};
+use crate::rights::{on_topic, topic_name};
+
+const JOBS_MAX: u32 = 100;
+
+/// Starts the ID of each member. All requests of a user are one member.
+const MEMBER: &str = "http";
+
+pub(super) async fn submit(mut call: Call<'_>) -> Result<Reply> {
+    let (name, access, cluster) = (queue_name(&call.names[0])?, call.rights.full()?, &call.api.cluster);
+    let (mut record, wait) = (write::parameters(&mut call.query)?, call.query.wait()?);
+    let reader = wait.map(|_| access.permit(name.clone())).transpose()?;
+    let (queue, topic) = cluster.queue(&access.permit::<DescribeGroup>(name)?).await?;
+    let permit = call.rights.write(&topic.name)?;
+    ensure!(
+        !write::has_lines(&call),
+        415,
+        InvalidRequest,
+        "this call takes one task; send JSON lines to /v1/topics/{}/records",
+        topic.name
+    );
+    record.value = Some(call.body(body::BYTES_MAX).await?);
+    if record
+        .headers
+        .iter()
+        .any(|(name, _)| [DELIVER_AT, EXPIRES_AT, ONLY_FOR_QUEUE, PRIORITY].contains(&name.as_str()))
+    {
+        Box::pin(cluster.check_task(&queue, &record)).await?;
+    }
+    let stored = call.api.send_one(&call.rights, &permit, record).await?.await?;
+    let offset = stored
+        .offset
+        .ok_or_else(|| failure!(504, RequestTimedOut, "the task is stored, but the answer with its offset was lost"))?;
+    let task = TaskId { queue: queue.name.to_string(), partition: stored.partition.get(), offset: offset.get() };
+    let Some((reader, wait)) = reader.zip(wait) else { return Ok(reply::json(task_object(&task, None))) };
+    // The task is stored, so no error may invite the caller to submit it again.
+    let found = wait_for(&mut call, reader, &topic, &task, wait).await.ok();
+    let status = if found.as_ref().is_some_and(has_ended) { 200 } else { 202 };
+    Ok(reply::json_with_status(status, task_object(&task, found)))
+}
+
+pub(super) async fn status(mut call: Call<'_>) -> Result<Reply> {
+    let (task, wait) = (call.names.join("/").parse::<TaskId>().map_err(invalid)?, call.query.wait()?);
+    call.no_body().await?;
+    let permit = call.rights.full()?.permit(queue_name(&task.queue)?)?;
+    let (_, topic) = call.api.cluster.queue(&permit).await?;
+    on_topic::<DescribeTopic>(call.rights.full()?, &topic.name)?;
+    Ok(reply::json(task_object(
+        &task,
+        Some(wait_for(&mut call, permit, &topic, &task, wait.unwrap_or_default()).await?),
+    )))
+}
+
+pub(super) async fn receive(mut call: Call<'_>) -> Result<Reply> {
+    let (max, wait) = (call.query.number("max", 1..=JOBS_MAX)?.unwrap_or(1), call.query.wait()?.unwrap_or_default());
+    call.no_body().await?;
+    let (rights, cluster) = (&call.rights, &call.api.cluster);
+    let mut permit = rights.full()?.permit::<ReadGroup>(queue_name(&call.names[0])?)?;
+    let (queue, topic) = cluster.queue(&permit).await?;
+    let mut of_topic = on_topic::<ReadTopic>(rights.full()?, &topic.name)?;
+    cluster.check_version("receiving over HTTP")?;
+    rights.admit(Rate::FetchBytes, 0).await?;
+    let member = rights.user().map_or_else(|| MEMBER.to_owned(), |user| format!("{MEMBER}:{:.60}", user.as_str()));
+    let revoked = rights.revoked(Box::new(move |access| access.renew(&mut permit).and(access.renew(&mut of_topic))));
+    let jobs = unless(revoked, cluster.receive(&queue, &member, max as usize, Instant::now() + wait)).await?;
+    let mut lines = Vec::new();
+    for v1::DeliveredRecord { partition, record, lock_id, lock_ms, attempt, .. } in jobs {
+        let v1::Record { offset, timestamp_ms: timestamp, key, value, headers, .. } = record.unwrap_or_default();
+        let headers: Headers =
+            headers.iter().map(|it| RecordHeader { key: &it.key, value: it.value.as_deref() }).collect();
+        let (key, value, headers) = (key.as_deref(), value.as_deref(), headers.iter());
+        let view = RecordView { offset: Offset::new(offset), timestamp, key, value, headers };
+        record_json::write(&topic.name, partition, &view, &mut lines);
+        lines.pop();
+        let (queue, queue_number, member) = (queue.name.to_string(), queue.number.get(), member.clone());
+        let receipt = Receipt { queue, queue_number, member, partition, offset, lock_id };
+        let (task, receipt) = (receipt.task(), receipt.text());
+        let _ = writeln!(lines, r#","task":"{task}","attempt":{attempt},"lock_ms":{lock_ms},"receipt":"{receipt}"}}"#);
+    }
+    rights.charge(Rate::FetchBytes, lines.len());
+    Ok(reply::lines(lines))
+}
+
+pub(super) async fn settle(mut call: Call<'_>) -> Result<Reply> {
+    let (receipt, cluster) = (Receipt::parse(&call.names[0])?, &call.api.cluster);
+    let (queue, topic) = cluster.queue(&call.rights.full()?.permit::<ReadGroup>(queue_name(&receipt.queue)?)?).await?;
+    on_topic::<ReadTopic>(call.rights.full()?, &topic.name)?;
+    cluster.check_version("settling over HTTP")?;
+    let is_ours = queue.number.get() == receipt.queue_number && receipt.member.starts_with(MEMBER);
+    ensure!(is_ours, 409, InvalidRecordState, "the receipt belongs to an earlier queue of this name");
+    let outcome = outcome(&mut call).await?;
+    let (is_renewal, task) = (matches!(outcome, Outcome::Renew(_)), receipt.task());
+    let answer = match cluster.settle(&topic, &receipt, outcome).await {
+        Ok(is_cancelled) if is_renewal => json!({ "task": task, "cancelled": is_cancelled }),
+        Ok(_) => json!({ "task": task }),
+        Err(Failure { status: 409, .. }) => {
+            return Err(failure!(
+                409,
+                InvalidRecordState,
+                "the lock of this receipt has ended; /v1/tasks/{task} has the state of the job"
+            ));
+        }
+        Err(failure) => return Err(failure),
+    };
+    Ok(reply::json(answer.to_string()))
+}
+
+async fn outcome(call: &mut Call<'_>) -> Result<Outcome> {
+    let verb = call.names[1].clone();
+    let delay = matches!(&*verb, "retry" | "release").then(|| call.query.duration("delay", RETRY_DELAY_MAX));
+    let delay_ms = delay.transpose()?.flatten().and_then(|delay| u32::try_from(delay.as_millis()).ok());
+    if matches!(&*verb, "release" | "renew") {
+        call.no_body().await?;
+    }
+    let body = call.body(RESULT_BYTES_MAX).await?;
+    if !body.is_empty() {
+        call.rights.admit(Rate::ProduceBytes, body.len()).await?;
+    }
+    let reason = || String::from_utf8_lossy(&body).into_owned();
+    Ok(match &*verb {
+        "accept" => Outcome::Accept(v1::Accept { result: Some(body).filter(|body| !body.is_empty()) }),
+        "retry" => Outcome::Retry(v1::Retry { delay_ms, reason: reason() }),
+        "release" => Outcome::Release(v1::Release { delay_ms: delay_ms.unwrap_or(0) }),
+        "reject" => Outcome::Reject(v1::Reject { reason: reason() }),
+        "renew" => Outcome::Renew(v1::Renew::default()),
+        _ => return Err(failure!(404, ResourceNotFound, "a receipt takes accept, retry, release, reject and renew")),
+    })
+}
+
+async fn wait_for(
+    call: &mut Call<'_>,
+    mut permit: Permit<ReadGroup>,
+    topic: &Topic,
+    task: &TaskId,
+    wait: Duration,
+) -> Result<v1::AwaitRecordResponse> {
+    let TaskId { queue, partition, offset } = task.clone();
+    let request = v1::AwaitRecordRequest { queue, partition, offset, wait_ms: 0 };
+    let revoked = call.rights.revoked(Box::new(move |access| access.renew(&mut permit)));
+    unless(revoked, call.api.cluster.task_status(topic, request, Instant::now() + wait)).await
+}
+
+async fn unless<T>(revoked: BoxFuture<'static, Failure>, work: impl Future<Output = Result<T>>) -> Result<T> {
+    tokio::select! {
+        biased;
+        failure = revoked => Err(failure),
+        result = work => result,
+    }
+}
+
+fn task_object(task: &TaskId, found: Option<v1::AwaitRecordResponse>) -> Vec<u8> {
+    let mut object: Value =
+        json!({ "task": task.to_string(), "queue": task.queue, "partition": task.partition, "offset": task.offset });
+    let Some(v1::AwaitRecordResponse { status: Some(status), result }) = found else {
+        return object.to_string().into();
+    };
+    object["state"] = status.state().as_str_name().trim_start_matches("RECORD_STATE_").to_ascii_lowercase().into();
+    (object["attempts"], object["due_ms"]) = (status.attempts.into(), status.due_ms.into());
+    (object["cause"], object["reason"]) = (status.cause.into(), status.reason.into());
+    let mut bytes = object.to_string().into_bytes();
+    bytes.pop();
+    record_json::write_bytes("result", result.as_deref(), &mut bytes);
+    bytes.push(b'}');
+    bytes
+}
+
+/// A queue is named like a topic.
+fn queue_name(name: &str) -> Result<GroupId> {
+    let name = topic_name(name).ok().and_then(|name| GroupId::new(name.as_str()).ok());
+    name.ok_or_else(|| {
+        failure!(400, InvalidGroupId, "the name of a queue has only letters, digits, dots, hyphens and underscores")
+    })
+}

@@ -1,0 +1,111 @@
+//! Reads a page of records, or opens a stream of events.
+
+use std::sync::Arc;
+
+use tidelog_broker::access::quota::Rate;
+use tidelog_client::RecordView;
+use tidelog_proto::record_json;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
+
+use super::reply::{self, Content, Reply, WithHeader};
+use super::{Call, header};
+use crate::cluster::Retries;
+use crate::cursor::{Cursor, Start};
+use crate::failure::Result;
+use crate::rights::topic_name;
+use crate::selection::Selection;
+use crate::streams::inbox::MESSAGE;
+use crate::streams::subscription::{Subscription, Wanted};
+
+const PAGE_BYTES: usize = 1024 * 1024;
+const LIMIT_DEFAULT: u32 = 1000;
+const LIMIT_MAX: u32 = 10_000;
+
+struct Page {
+    lines: Vec<u8>,
+    cursor: Arc<Cursor>,
+    is_caught_up: bool,
+}
+
+pub(super) async fn records(mut call: Call<'_>) -> Result<Reply> {
+    let wanted = wanted(&mut call, "start")?;
+    let (limit, wait) = (call.query.number("limit", 1..=LIMIT_MAX)?.unwrap_or(LIMIT_DEFAULT), call.query.wait()?);
+    call.no_body().await?;
+    let deadline = Instant::now() + wait.unwrap_or_default();
+    let mut page = stored(&mut call, &wanted, limit).await?;
+    if page.lines.is_empty() && Instant::now() < deadline {
+        let wanted = Wanted { start: Start::Cursor(Arc::clone(&page.cursor)), ..wanted };
+        let subscription = call.api.streams.subscribe(watch::channel(call.rights).1, wanted).await?;
+        timeout_at(deadline, page.wait(subscription, limit)).await.unwrap_or(Ok(()))?;
+    }
+    let reply = reply::lines(page.lines).with("tidelog-cursor", page.cursor.text());
+    Ok(reply.with("tidelog-caught-up", &page.is_caught_up.to_string()))
+}
+
+pub(super) async fn events(mut call: Call<'_>) -> Result<Reply> {
+    let mut wanted = Wanted { has_presence: call.query.flag("presence")?, ..wanted(&mut call, "end")? };
+    call.no_body().await?;
+    // A browser reconnects to its first address, so the header is newer than `from`.
+    if call.head.headers.get("last-event-id").is_some_and(|id| !id.is_empty()) {
+        wanted.start = Start::Cursor(Cursor::parse(header(&call.head.headers, "last-event-id"))?);
+    }
+    Ok(reply::events(Content::Events(call.api.streams.subscribe(watch::channel(call.rights).1, wanted).await?)))
+}
+
+fn wanted(call: &mut Call<'_>, default_start: &str) -> Result<Wanted> {
+    let start = Start::parse(call.query.text("from")?.as_deref().unwrap_or(default_start))?;
+    Ok(Wanted {
+        topic: topic_name(&call.names[0])?,
+        selection: Selection::of_query(&mut call.query)?,
+        start,
+        has_presence: false,
+    })
+}
+
+/// Returns the first records that the log has now.
+async fn stored(call: &mut Call<'_>, wanted: &Wanted, mut limit: u32) -> Result<Page> {
+    let (Wanted { topic, selection, start, .. }, cluster, retries) = (wanted, &call.api.cluster, Retries::new());
+    let (permit, mut lines) = (call.rights.read(topic, selection, false)?, Vec::new());
+    call.rights.admit(Rate::FetchBytes, 0).await?;
+    let mut take = |partition, record: &RecordView<'_>, _: &[u64]| {
+        record_json::write(topic, partition, record, &mut lines);
+        lines.push(b'\n');
+        limit -= 1;
+        limit > 0 && lines.len() < PAGE_BYTES
+    };
+    let range = loop {
+        let (mut range, gap) = cluster.locate(&permit, start, selection.partition).await?;
+        gap.map_or(Ok(()), Err)?;
+        match if range.is_empty() { Ok(0) } else { cluster.page(&mut range, selection, &mut take).await } {
+            Ok(_) => break range,
+            Err(failure) => retries.after(failure).await?,
+        }
+    };
+    call.rights.charge(Rate::FetchBytes, lines.len());
+    Ok(Page { lines, is_caught_up: range.is_empty(), cursor: range.cursor })
+}
+
+impl Page {
+    /// Waits for the first records of a stream. Cancel safe.
+    async fn wait(&mut self, mut subscription: Box<Subscription>, mut limit: u32) -> Result<()> {
+        while self.lines.is_empty() {
+            let Some(events) = subscription.next().await else { return subscription.failure.map_or(Ok(()), Err) };
+            self.is_caught_up = false;
+            for (event, cursor) in events {
+                // The cursor stays before a gap, so the next request reports that.
+                if limit == 0 || event.name == "reset" {
+                    return Ok(());
+                }
+                if event.name == MESSAGE {
+                    self.lines.extend_from_slice(event.data.as_bytes());
+                    self.lines.push(b'\n');
+                    limit -= 1;
+                }
+                self.cursor = cursor;
+            }
+            self.is_caught_up = subscription.is_caught_up();
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,187 @@
+//! What the broker does in the cluster for its callers. Its client has all rights, so a topic or a queue is found only
+//! with a permit.
+
+pub(crate) mod jobs;
+pub(crate) mod locate;
+pub(crate) mod page;
+pub(crate) mod write;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use tidelog_broker::access::permission::{NamedTopic, Permission};
+use tidelog_broker::access::permit::Permit;
+use tidelog_broker::data_plane::ended;
+use tidelog_broker::replicas::Node;
+use tidelog_client::{BrokerId, CallError, Client, PartitionId, Producer, TopicName, embedded};
+use tidelog_link::Home;
+use tidelog_log::LogIdentity;
+use tidelog_proto::group::GroupId;
+use tidelog_raft::metadata::{MetadataState, Queue, Topic};
+use tokio::sync::{Semaphore, watch};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::failure::{Failure, Result, ensure, failure};
+use crate::metrics::Metrics;
+
+/// How long a request waits for a leader.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(15);
+
+/// How long one try of a call may take.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long the broker waits for a topic or a queue that another broker may have just created.
+const METADATA_LAG: Duration = Duration::from_millis(250);
+
+/// The pages that are read at the same time. Each holds a few MiB.
+const PAGES_MAX: usize = 32;
+
+pub(crate) struct Cluster {
+    pub(crate) home: Arc<Home>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) metadata: watch::Receiver<MetadataState>,
+    client: Client,
+    /// One for each `batch_bytes_max` of the topics in use.
+    producers: Mutex<Vec<(u32, Producer)>>,
+    pages: Semaphore,
+}
+
+/// A task that ends when this is dropped.
+pub(crate) struct Task(pub(crate) JoinHandle<()>);
+
+/// The tries of one operation, since its start.
+pub(crate) struct Retries(Instant);
+
+impl Cluster {
+    pub(crate) fn start(home: Arc<Home>, metrics: Arc<Metrics>) -> Result<Self> {
+        let builder = Client::builder(home.node.address.as_str()).allow_auto_create_topics(false);
+        let client = embedded::client(builder.request_timeout(PATIENCE).retries_max(u32::MAX), home.links())?;
+        home.watch_brokers();
+        let (metadata, pages) = (home.node.metadata.state(), Semaphore::new(PAGES_MAX));
+        Ok(Self { home, metrics, metadata, client, producers: Mutex::default(), pages })
+    }
+
+    pub(crate) fn node(&self) -> &Node {
+        &self.home.node
+    }
+
+    pub(crate) fn id(&self) -> String {
+        self.metadata.borrow().cluster_id().map(|id| id.to_string()).unwrap_or_default()
+    }
+
+    pub(crate) fn spawn(&self, task: BoxFuture<'static, ()>) -> Task {
+        Task(self.home.spawn_with_handle(task))
+    }
+
+    /// Waits until the broker begins to stop.
+    pub(crate) async fn stopping(&self) {
+        ended(&mut self.home.stopping.subscribe()).await;
+    }
+
+    pub(crate) fn check_version(&self, feature: &str) -> Result<()> {
+        self.node().plane.check_third_version(feature).map_err(|error| Failure { status: 409, ..error.into() })
+    }
+
+    /// Returns a topic, once the client knows all its partitions.
+    pub(crate) fn topic<'a>(
+        &'a self,
+        permit: &'a Permit<impl Permission<Target = NamedTopic>>,
+    ) -> BoxFuture<'a, Result<Arc<Topic>>> {
+        Box::pin(self.find_topic(&permit.target().name))
+    }
+
+    pub(crate) fn queue<'a>(
+        &'a self,
+        permit: &'a Permit<impl Permission<Target = GroupId>>,
+    ) -> BoxFuture<'a, Result<(Arc<Queue>, Arc<Topic>)>> {
+        Box::pin(self.find_queue(permit.target()))
+    }
+
+    /// Checks that a topic still exists, and has no further partitions.
+    pub(crate) fn is_current(&self, topic: &Topic) -> bool {
+        self.metadata.borrow().topic(topic.id).is_some_and(|now| now.partitions.len() == topic.partitions.len())
+    }
+
+    /// Returns the leader of a partition, if this broker hears from it.
+    pub(crate) fn leader(&self, topic: &Topic, partition: u32) -> Result<BrokerId> {
+        let identity = LogIdentity { topic_id: topic.id, partition: PartitionId::new(partition) };
+        let leader = self.node().leadership(identity).and_then(|it| it.leader);
+        leader.filter(|id| !self.home.down.borrow().contains(id)).ok_or_else(|| CallError::NoLeader.into())
+    }
+
+    /// Returns the brokers that lead partitions of a topic, each once.
+    pub(crate) fn leaders(&self, topic: &Topic) -> Vec<BrokerId> {
+        let mut leaders = Vec::new();
+        for leader in partitions(topic).filter_map(|partition| self.leader(topic, partition).ok()) {
+            leaders.extend((!leaders.contains(&leader)).then_some(leader));
+        }
+        leaders
+    }
+
+    async fn find_topic(&self, name: &TopicName) -> Result<Arc<Topic>> {
+        self.wait_for(&|state| state.topic_by_name(name).is_some()).await;
+        let topic = self.metadata.borrow().topic_by_name(name).cloned().ok_or_else(|| {
+            failure!(
+                404,
+                UnknownTopicOrPartition,
+                "there is no topic {name}; to create it, run: tidelog topic create {name}"
+            )
+        })?;
+        if !embedded::knows_topic(&self.client, name, topic.id, topic.partitions.len()) {
+            embedded::refresh_topic(&self.client, name).await?;
+        }
+        Ok(topic)
+    }
+
+    async fn find_queue(&self, name: &GroupId) -> Result<(Arc<Queue>, Arc<Topic>)> {
+        self.wait_for(&|state| state.queue(name).is_some()).await;
+        let state = self.metadata.borrow();
+        let found = state.queue(name).and_then(|queue| Some((queue.clone(), state.topic(queue.topic_id)?.clone())));
+        found.ok_or_else(|| failure!(404, GroupIdNotFound, "there is no queue {name}; tidelog queue create makes one"))
+    }
+
+    async fn wait_for(&self, is_there: &(dyn Fn(&MetadataState) -> bool + Sync)) {
+        if !is_there(&self.metadata.borrow()) {
+            drop(timeout(METADATA_LAG, self.metadata.clone().wait_for(is_there)).await);
+        }
+    }
+}
+
+impl Drop for Task {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+impl Retries {
+    pub(crate) fn new() -> Self {
+        Self(Instant::now())
+    }
+
+    /// Waits for the next try, or returns the failure if there is none.
+    pub(crate) async fn after(&self, failure: Failure) -> Result<()> {
+        if failure.status != 503 || self.0.elapsed() >= PATIENCE {
+            return Err(failure);
+        }
+        sleep((self.0.elapsed() / 4).clamp(Duration::from_millis(10), Duration::from_millis(250))).await;
+        Ok(())
+    }
+}
+
+fn partitions(topic: &Topic) -> std::ops::Range<u32> {
+    0..u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX)
+}
+
+fn check_partition(topic: &Topic, partition: Option<u32>) -> Result<()> {
+    let (name, count, partition) = (&topic.name, partitions(topic).end, partition.unwrap_or(0));
+    ensure!(
+        partition < count,
+        404,
+        UnknownTopicOrPartition,
+        "topic {name} has no partition {partition}; its partition count is {count}"
+    );
+    Ok(())
+}

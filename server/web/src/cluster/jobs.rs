@@ -1,0 +1,220 @@
+//! Receives and settles jobs as a detached member, whose locks outlast its streams.
+
+use std::task::Poll;
+use std::time::Duration;
+
+use futures_util::stream::{BoxStream, StreamExt};
+use tidelog_client::{BrokerId, CallError, QueueError, Record, embedded};
+use tidelog_proto::api::v1::consume_request::Step;
+use tidelog_proto::api::v1::{self, queues_client};
+use tidelog_proto::record_json::JsonRecord;
+use tidelog_raft::metadata::{Queue, Topic};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::{CALL_TIMEOUT, Cluster, Retries, check_partition};
+use crate::cursor::Receipt;
+use crate::failure::{Failure, Result, invalid, unavailable};
+
+/// A leader adds no job to a response once its jobs have this size.
+const JOBS_BYTES_MAX: u32 = 1024 * 1024;
+
+/// How often a waiting call looks for new leaders.
+const LEADERS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The longest wait of one call for the status of a task.
+const POLL_MAX: Duration = Duration::from_secs(3);
+
+/// The stream of a member to one leader.
+struct Member {
+    broker: BrokerId,
+    requests: mpsc::UnboundedSender<v1::ConsumeRequest>,
+    responses: BoxStream<'static, std::result::Result<v1::ConsumeResponse, CallError>>,
+    may_have_jobs: bool,
+}
+
+impl Cluster {
+    /// Locks up to `max` jobs. Waits for the first until `deadline`, or until the broker stops.
+    pub(crate) async fn receive(
+        &self,
+        queue: &Queue,
+        member_id: &str,
+        max: usize,
+        deadline: Instant,
+    ) -> Result<Vec<v1::DeliveredRecord>> {
+        let (mut members, mut jobs, mut retries) = (Vec::<Member>::new(), Vec::new(), Retries::new());
+        loop {
+            let (current, topic) = self.find_queue(&queue.name).await?;
+            if current.number != queue.number {
+                return Err(unavailable("the queue was deleted and created again"));
+            }
+            let mut leaders = self.leaders(&topic);
+            let mut failure = leaders.is_empty().then(|| CallError::NoLeader.into());
+            members.retain(|member| leaders.contains(&member.broker));
+            // No partition waits for the backlog of another.
+            fastrand::shuffle(&mut leaders);
+            for leader in leaders {
+                let known = members.iter().position(|member| member.broker == leader);
+                let mut member = known
+                    .map_or_else(|| self.join(leader, queue.name.as_str(), member_id), |at| members.swap_remove(at));
+                match member.take(max, &mut jobs).await {
+                    Ok(()) => members.push(member),
+                    Err(error) => failure = Some(error),
+                }
+            }
+            match failure {
+                _ if !jobs.is_empty() => return Ok(jobs),
+                Some(failure) if members.is_empty() => retries.after(failure).await?,
+                _ if Instant::now() >= deadline => return Ok(jobs),
+                _ => {
+                    tokio::select! {
+                        () = news(&mut members) => {}
+                        () = sleep_until(deadline.min(Instant::now() + LEADERS_INTERVAL)) => {}
+                        () = self.stopping() => return Ok(jobs),
+                    }
+                    retries = Retries::new();
+                }
+            }
+        }
+    }
+
+    /// Settles a job or renews its lock. Returns whether the leader reports the job as cancelled.
+    pub(crate) async fn settle(
+        &self,
+        topic: &Topic,
+        receipt: &Receipt,
+        outcome: v1::settlement::Outcome,
+    ) -> Result<bool> {
+        let (&Receipt { partition, offset, lock_id, .. }, retries, mut is_sent) = (receipt, Retries::new(), false);
+        check_partition(topic, Some(partition))?;
+        let item = v1::Settlement { partition, offset, lock_id, outcome: Some(outcome), ..Default::default() };
+        loop {
+            let failure = match self.leader(topic, partition) {
+                Ok(leader) => match self.join(leader, &receipt.queue, &receipt.member).settle(&item).await {
+                    Ok(is_cancelled) => return Ok(is_cancelled),
+                    Err(failure) => {
+                        is_sent = true;
+                        failure
+                    }
+                },
+                Err(failure) => failure,
+            };
+            let status = if is_sent && failure.status == 503 { 504 } else { failure.status };
+            retries.after(failure).await.map_err(|failure| Failure { status, ..failure })?;
+        }
+    }
+
+    /// Returns the status of a task once it has ended, at `deadline`, or when the broker stops.
+    pub(crate) async fn task_status(
+        &self,
+        topic: &Topic,
+        mut request: v1::AwaitRecordRequest,
+        deadline: Instant,
+    ) -> Result<v1::AwaitRecordResponse> {
+        check_partition(topic, Some(request.partition))?;
+        let mut retries = Retries::new();
+        loop {
+            let left = deadline.saturating_duration_since(Instant::now());
+            let wait = if *self.home.stopping.borrow() { Duration::ZERO } else { left.min(POLL_MAX) };
+            request.wait_ms = u32::try_from(wait.as_millis()).unwrap_or(0);
+            let poll = async {
+                let leader = self.leader(topic, request.partition)?;
+                let call = embedded::call(&self.client, leader, queues_client::AWAIT_RECORD, request.clone());
+                Ok(timeout(wait + CALL_TIMEOUT, call).await??)
+            };
+            match poll.await {
+                Ok(response) if request.wait_ms == 0 || has_ended(&response) => return Ok(response),
+                Ok(_) => retries = Retries::new(),
+                Err(failure) => retries.after(failure).await?,
+            }
+        }
+    }
+
+    /// Refuses a task that its queue could never deliver.
+    pub(crate) async fn check_task(&self, queue: &Queue, task: &JsonRecord) -> Result<()> {
+        let add = |record: Record, (name, value): &(String, Option<bytes::Bytes>)| {
+            record.header(name, value.clone().unwrap_or_default())
+        };
+        let record = task.headers.iter().fold(Record::to(""), add);
+        let check =
+            async { embedded::check_task(&self.client.queue(queue.name.as_str()).open().await?, &record).await };
+        check.await.map_err(|error| if let QueueError::Call(error) = error { error.into() } else { invalid(error) })
+    }
+
+    /// Returns a member. It connects when it first waits for a response.
+    fn join(&self, broker: BrokerId, queue: &str, member_id: &str) -> Member {
+        let address = self.metadata.borrow().broker(broker).map(|it| it.address.to_string()).unwrap_or_default();
+        let (requests, receiver) = mpsc::unbounded_channel();
+        let responses = embedded::consume(&self.client, &address, receiver);
+        let member = Member { broker, requests, responses, may_have_jobs: true };
+        let (queue, member_id, client_id, bytes_max) =
+            (queue.into(), member_id.into(), "HTTP API".into(), JOBS_BYTES_MAX);
+        member.send(Step::Open(v1::ConsumeOpen {
+            queue,
+            member_id,
+            client_id,
+            bytes_max,
+            detached: true,
+            ..Default::default()
+        }));
+        member
+    }
+}
+
+impl Member {
+    fn send(&self, step: Step) {
+        // If the stream has ended, the next response says why.
+        drop(self.requests.send(v1::ConsumeRequest { step: Some(step) }));
+    }
+
+    async fn next(&mut self) -> Result<v1::ConsumeResponse> {
+        Ok(timeout(CALL_TIMEOUT, self.responses.next()).await?.ok_or(CallError::NoLeader)??)
+    }
+
+    /// Adds the jobs that are available now. No credit is left afterwards, so no job arrives that would get no caller.
+    async fn take(&mut self, max: usize, jobs: &mut Vec<v1::DeliveredRecord>) -> Result<()> {
+        if !self.may_have_jobs || jobs.len() >= max {
+            return Ok(());
+        }
+        self.send(Step::DrainRecords((max - jobs.len()) as u64));
+        loop {
+            let mut response = self.next().await?;
+            jobs.append(&mut response.records);
+            if response.drained {
+                self.may_have_jobs = response.has_available;
+                return Ok(());
+            }
+        }
+    }
+
+    async fn settle(mut self, item: &v1::Settlement) -> Result<bool> {
+        self.send(Step::Settle(v1::Settlements { sequence: 1, items: vec![item.clone()] }));
+        let mut is_cancelled = false;
+        loop {
+            let mut response = self.next().await?;
+            is_cancelled |=
+                response.cancelled.iter().any(|it| (it.partition, it.offset) == (item.partition, item.offset));
+            if let Some(mut result) = response.settled.pop() {
+                return result
+                    .refused
+                    .pop()
+                    .and_then(|it| it.error)
+                    .map_or(Ok(is_cancelled), |error| Err(error.into()));
+            }
+        }
+    }
+}
+
+/// Waits until a leader has sent anything. If its stream has ended, the next `take` fails.
+async fn news(members: &mut [Member]) {
+    let poll = |context: &mut std::task::Context<'_>| {
+        members.iter_mut().for_each(|it| it.may_have_jobs |= it.responses.poll_next_unpin(context).is_ready());
+        if members.iter().any(|it| it.may_have_jobs) { Poll::Ready(()) } else { Poll::Pending }
+    };
+    std::future::poll_fn(poll).await;
+}
+
+pub(crate) fn has_ended(task: &v1::AwaitRecordResponse) -> bool {
+    use v1::RecordState::{Acquired, Available, Backoff, Blocked, Delayed};
+    task.status.as_ref().is_some_and(|it| !matches!(it.state(), Acquired | Available | Backoff | Blocked | Delayed))
+}

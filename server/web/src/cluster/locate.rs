@@ -1,0 +1,154 @@
+//! Turns the start of a read into a cursor, and checks that the log still has its records.
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use tidelog_broker::access::permission::ReadTopic;
+use tidelog_broker::access::permit::Permit;
+use tidelog_client::{CallError, embedded};
+use tidelog_proto::api::TopicSelector;
+use tidelog_proto::api::v1::list_offsets_query::Place;
+use tidelog_proto::api::v1::{self, broker_client, list_offsets_result};
+use tidelog_raft::metadata::Topic;
+use tokio::time::timeout;
+
+use super::{CALL_TIMEOUT, Cluster, PATIENCE, Retries, check_partition, partitions};
+use crate::cursor::{Cursor, Start};
+use crate::failure::{Failure, Result, ensure, failure, unavailable};
+
+/// The cursor of more partitions may not fit into an address.
+const PARTITIONS_MAX: usize = 1000;
+
+/// The records that a reader has yet to read.
+pub(crate) struct Range {
+    pub(crate) topic: Arc<Topic>,
+    pub(crate) cursor: Arc<Cursor>,
+    pub(crate) end: Arc<Cursor>,
+}
+
+impl Range {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.cursor.has_reached(&self.end)
+    }
+}
+
+impl Cluster {
+    /// Returns the range from `start` to the current end, in one partition or in all. If the log lacks that start,
+    /// returns what is left of the range, and the reason.
+    pub(crate) fn locate<'a>(
+        &'a self,
+        permit: &'a Permit<ReadTopic>,
+        start: &'a Start,
+        partition: Option<u32>,
+    ) -> BoxFuture<'a, Result<(Range, Option<Failure>)>> {
+        Box::pin(async move {
+            let retries = Retries::new();
+            if let Start::Cursor(cursor) = start {
+                self.wait_for(&|state| state.topic_by_name(&permit.target().name).is_none_or(|it| cursor.is_of(it.id)))
+                    .await;
+            }
+            loop {
+                let topic = self.topic(permit).await?;
+                check_partition(&topic, partition)?;
+                ensure!(
+                    topic.partitions.len() <= PARTITIONS_MAX,
+                    "HTTP reads topics of at most {PARTITIONS_MAX} partitions"
+                );
+                // A leader that was just replaced reports an old end. It steps down long before this time is over.
+                let trusts_end = retries.0.elapsed() > PATIENCE * 2 / 3;
+                match self.offsets(&topic, start).await.and_then(|it| resolve(topic, start, partition, &it, trusts_end))
+                {
+                    Ok(located) => return Ok(located),
+                    Err(failure) => retries.after(failure).await?,
+                }
+            }
+        })
+    }
+
+    /// Returns for each partition its start, its end, and the offset for the time in `start` or else the end.
+    async fn offsets(&self, topic: &Topic, start: &Start) -> Result<Vec<[u64; 3]>> {
+        let mut places =
+            [v1::NamedOffset::Earliest, v1::NamedOffset::Latest].map(|it| Place::Named(it.into())).to_vec();
+        places.extend(if let Start::Time(ms) = start { Some(Place::TimestampMs(*ms.max(&0))) } else { None });
+        let (mut offsets, selector) = (vec![[u64::MAX; 3]; topic.partitions.len()], TopicSelector::Id(topic.id));
+        for leader in self.leaders(topic) {
+            let (mut request, mut slots) = (v1::ListOffsetsRequest::default(), Vec::new());
+            request.set_isolation_level(v1::IsolationLevel::ReadCommitted);
+            for partition in partitions(topic).filter(|partition| self.leader(topic, *partition).ok() == Some(leader)) {
+                for (slot, place) in places.iter().enumerate() {
+                    let (topic, place) = (Some((&selector).into()), Some(*place));
+                    request.queries.push(v1::ListOffsetsQuery { topic, partition, place, reader_offset: None });
+                    slots.push((partition as usize, slot));
+                }
+            }
+            let call = embedded::call(&self.client, leader, broker_client::LIST_OFFSETS, request);
+            for ((partition, slot), result) in slots.into_iter().zip(timeout(CALL_TIMEOUT, call).await??.results) {
+                match result.result {
+                    Some(list_offsets_result::Result::Error(error)) => return Err((*error).into()),
+                    Some(list_offsets_result::Result::Listed(v1::ListedOffset { offset: Some(offset), .. })) => {
+                        offsets[partition][slot..].fill(offset)
+                    }
+                    _ => {}
+                }
+            }
+        }
+        if offsets.contains(&[u64::MAX; 3]) { Err(CallError::NoLeader.into()) } else { Ok(offsets) }
+    }
+}
+
+fn resolve(
+    topic: Arc<Topic>,
+    start: &Start,
+    only: Option<u32>,
+    offsets: &[[u64; 3]],
+    trusts_end: bool,
+) -> Result<(Range, Option<Failure>)> {
+    let (name, mut positions, mut ends, mut gap) = (&topic.name, Vec::new(), Vec::new(), None);
+    for (partition, &[first, end, of_time]) in (0..).zip(offsets) {
+        let end = end.max(first);
+        let position = match start {
+            _ if only.is_some_and(|only| only != partition) => end,
+            Start::Cursor(cursor) if !cursor.is_of(topic.id) => {
+                gap = Some(failure!(
+                    410,
+                    UnknownTopicId,
+                    "the cursor belongs to another topic, or to a topic {name} that was deleted"
+                ));
+                first
+            }
+            Start::Cursor(cursor) if cursor.offsets.len() > offsets.len() => {
+                return Err(unavailable("this broker does not know all partitions of the cursor yet"));
+            }
+            Start::Cursor(cursor) => cursor.offsets.get(partition as usize).copied().unwrap_or(0),
+            Start::Offset(offset) if *offset > end => {
+                return Err(failure!(
+                    400,
+                    OffsetOutOfRange,
+                    "{name}/{partition} ends at offset {end}, before {offset}"
+                ));
+            }
+            Start::Offset(offset) => *offset,
+            Start::AfterStart(count) => first.saturating_add(*count).min(end),
+            Start::BeforeEnd(count) => end.saturating_sub(*count).max(first),
+            Start::Time(_) => of_time.clamp(first, end),
+        };
+        if position < first {
+            gap = Some(failure!(
+                410,
+                OffsetOutOfRange,
+                "the offsets {position} to {} of {name}/{partition} were deleted",
+                first - 1
+            ));
+        } else if position > end {
+            ensure!(trusts_end, 503, LeaderNotAvailable, "the leader of {name}/{partition} is behind the cursor");
+            gap = Some(failure!(
+                410,
+                OffsetOutOfRange,
+                "{name}/{partition} has lost records: it ends at offset {end}, and the cursor is at {position}"
+            ));
+        }
+        positions.push(position.clamp(first, end));
+        ends.push(end);
+    }
+    Ok((Range { cursor: Cursor::new(topic.id, positions), end: Cursor::new(topic.id, ends), topic }, gap))
+}

@@ -1,0 +1,111 @@
+//! Reads a part of a range. Between its pages, a slow caller holds no reader and no buffer.
+
+use futures_util::future::BoxFuture;
+use tidelog_client::{ConsumeError, Consumer, Offset, Position, RecordView};
+use tidelog_raft::metadata::Topic;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::locate::Range;
+use super::{CALL_TIMEOUT, Cluster, PATIENCE};
+use crate::cursor::Cursor;
+use crate::failure::{Failure, Result, failure, unavailable};
+use crate::selection::Selection;
+
+/// What a reader requests ahead. The rest of it is wasted when a page is full.
+const BUFFER_BYTES: u32 = 512 * 1024;
+
+/// A page ends after this many bytes of records that are not selected, so that other callers get their turn.
+const SKIPPED_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// What a record costs to look at, beside its bytes.
+const RECORD_BYTES: usize = 16;
+
+/// Takes a record with its partition and the offsets after it. Returns whether the page has room for another.
+pub(crate) type Take<'a> = &'a mut (dyn FnMut(u32, &RecordView<'_>, &[u64]) -> bool + Send);
+
+impl Cluster {
+    /// Starts a reader of the partitions that have records before `ends`, or of all.
+    pub(crate) fn reader<'a>(
+        &'a self,
+        topic: &Topic,
+        from: &[u64],
+        ends: Option<&[u64]>,
+    ) -> BoxFuture<'a, Result<Consumer>> {
+        let (mut builder, name) = (self.client.consumer().buffer_bytes(BUFFER_BYTES), topic.name.as_str());
+        for (partition, offset) in (0..).zip(from) {
+            let position = Position::Offset(Offset::new(*offset));
+            builder = match ends.map(|ends| ends[partition as usize]) {
+                None => builder.assign([(name, partition, position)]),
+                Some(end) if end > *offset => builder.assign_until(name, partition, position, Offset::new(end)),
+                Some(_) => builder,
+            };
+        }
+        Box::pin(async { builder.build().await.map_err(unavailable) })
+    }
+
+    /// Passes the next selected records to `take`, and moves the range behind them. Returns the bytes of the others.
+    /// Fails only if it has made no progress. Locating the range again then finds out whether records were deleted.
+    pub(crate) fn page<'a>(
+        &'a self,
+        range: &'a mut Range,
+        selection: &'a Selection,
+        take: Take<'a>,
+    ) -> BoxFuture<'a, Result<usize>> {
+        Box::pin(async move {
+            let turn = timeout(PATIENCE, self.pages.acquire()).await;
+            let _turn = turn.map_err(|_| failure!(503, Overloaded, "too many callers read old records"))?;
+            let (mut offsets, mut skipped) = (range.cursor.offsets.clone(), 0);
+            let read = self.scan(range, selection, take, (&mut offsets, &mut skipped)).await;
+            if offsets == range.cursor.offsets {
+                read?;
+            }
+            range.cursor = Cursor::new(range.topic.id, offsets);
+            Ok(skipped)
+        })
+    }
+
+    async fn scan(
+        &self,
+        range: &Range,
+        selection: &Selection,
+        take: Take<'_>,
+        (offsets, skipped): (&mut Vec<u64>, &mut usize),
+    ) -> Result<()> {
+        let deadline = Instant::now() + CALL_TIMEOUT;
+        let mut reader = self.reader(&range.topic, offsets, Some(&range.end.offsets)).await?;
+        while let Some(batch) = timeout_at(deadline, reader.next_batch()).await?.transpose()? {
+            // The reader finds its topic by name.
+            self.metadata.borrow().topic(range.topic.id).ok_or_else(|| unavailable("the topic was deleted"))?;
+            let partition = batch.partition().get();
+            for record in batch.records().map_err(unreadable)?.views() {
+                let record = record.map_err(unreadable)?;
+                offsets[partition as usize] = record.offset.get() + 1;
+                if !selection.matches(partition, &record) {
+                    *skipped += bytes_of(&record);
+                } else if !take(partition, &record, offsets) {
+                    return Ok(());
+                }
+            }
+            offsets[partition as usize] = batch.next_offset().get();
+            if *skipped >= SKIPPED_BYTES_MAX {
+                return Ok(());
+            }
+        }
+        offsets.clone_from(&range.cursor.merged(&range.end).offsets);
+        Ok(())
+    }
+}
+
+impl From<ConsumeError> for Failure {
+    fn from(error: ConsumeError) -> Self {
+        if let ConsumeError::Corrupt { .. } = error { unreadable(error) } else { unavailable(error) }
+    }
+}
+
+pub(crate) fn unreadable(error: impl std::fmt::Display) -> Failure {
+    failure!(500, CorruptLog, "the next batch cannot be read: {error}")
+}
+
+pub(crate) fn bytes_of(record: &RecordView<'_>) -> usize {
+    RECORD_BYTES + record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len)
+}

@@ -1,0 +1,101 @@
+//! Writes records. All callers share batches, and a leader refuses a batch as a whole, so each record is checked first.
+
+use tidelog_broker::clock::now_ms;
+use tidelog_client::{Delivery, Producer, RecordHeader, RecordRef, embedded};
+use tidelog_proto::api::v1;
+use tidelog_proto::batch::{BatchBuilder, Compression, NewRecord, ProduceError, ProduceLimits, validate_produced};
+use tidelog_proto::record_json::JsonRecord;
+use tidelog_raft::metadata::Topic;
+
+use super::{Cluster, PATIENCE, check_partition};
+use crate::failure::{Result, ensure, failure, invalid, unavailable};
+
+const BATCH_BYTES: u32 = 256 * 1024;
+
+/// The buffer of a producer has room for the largest request.
+const BUFFER_BYTES_MIN: usize = 64 * 1024 * 1024;
+
+/// No batch adds more than this to its only record, and no header to its name and value.
+const BATCH_OVERHEAD_BYTES: usize = 128;
+const HEADER_OVERHEAD_BYTES: usize = 10;
+
+/// Writes to one topic.
+pub(crate) struct Writer<'a> {
+    topic: &'a Topic,
+    limits: ProduceLimits,
+    producer: Producer,
+}
+
+impl Cluster {
+    pub(crate) async fn writer<'a>(&self, topic: &'a Topic) -> Result<Writer<'a>> {
+        let config = &self.node().config;
+        let limits = topic.configs.settings(&config.topic).produce_limits(now_ms());
+        let (max, buffer_bytes) = (limits.batch_bytes_max, BUFFER_BYTES_MIN.max(config.in_flight_bytes_max as usize));
+        loop {
+            if let Some((_, producer)) = self.producers.lock().iter().find(|(of, _)| *of == max) {
+                return Ok(Writer { topic, limits, producer: producer.clone() });
+            }
+            let builder = self.client.producer().batch_bytes(BATCH_BYTES.min(max)).batch_bytes_max(max);
+            let producer = builder.buffer_bytes(buffer_bytes).delivery_timeout(PATIENCE).build().await;
+            self.producers.lock().push((max, producer.map_err(unavailable)?));
+        }
+    }
+}
+
+impl Writer<'_> {
+    /// Checks that the topic accepts a caller's record.
+    pub(crate) fn check(&self, record: &JsonRecord) -> Result<()> {
+        let (limits, name) = (&self.limits, &self.topic.name);
+        ensure!(!self.topic.internal, 400, InvalidTopic, "the topic is internal: clients may only read it");
+        ensure!(
+            record.key.is_some() || !limits.keys_required,
+            400,
+            InvalidRecord,
+            "topic {name} is compacted, so a record needs a key"
+        );
+        check_partition(self.topic, record.partition)?;
+        if bytes_of(record) + BATCH_OVERHEAD_BYTES <= limits.batch_bytes_max as usize
+            && record.headers.len() <= limits.headers_max as usize
+            && record.timestamp_ms.is_none_or(|ms| (limits.timestamp_ms_min..=limits.timestamp_ms_max).contains(&ms))
+        {
+            return Ok(());
+        }
+        let (key, value, headers) = (record.key.as_deref(), record.value.as_deref(), &headers_of(record));
+        let (timestamp, mut batch) = (
+            record.timestamp_ms.unwrap_or_else(now_ms),
+            BatchBuilder::new(Compression::None).batch_bytes_max(u32::MAX / 2),
+        );
+        batch.push(&NewRecord { timestamp, key, value, headers }).map_err(invalid)?;
+        validate_produced(batch.finish().map_err(invalid)?, limits).map(drop).map_err(|error| match error {
+            ProduceError::TooLarge { batch_bytes, batch_bytes_max: max } => {
+                failure!(
+                    413,
+                    BatchTooLarge,
+                    "the record needs {batch_bytes} bytes, and batch_bytes_max of topic {name} is {max}"
+                )
+            }
+            other => v1::Error::new(other.error_code(), other.to_string()).into(),
+        })
+    }
+
+    pub(crate) fn send(&self, record: &JsonRecord) -> Result<Delivery> {
+        let headers = headers_of(record);
+        let mut sent = RecordRef::new().headers(&headers);
+        sent = record.key.as_ref().map_or(sent, |key| sent.key(key));
+        sent = record.value.as_ref().map_or(sent, |value| sent.value(value));
+        sent = record.partition.map_or(sent, |partition| sent.partition(partition));
+        sent = record.timestamp_ms.map_or(sent, |ms| sent.timestamp(ms));
+        let sent = embedded::try_send(&self.producer, self.topic.name.as_str(), &sent);
+        sent.ok_or_else(|| failure!(503, Overloaded, "too many records wait to be stored"))?.map_err(invalid)
+    }
+}
+
+pub(crate) fn bytes_of(record: &JsonRecord) -> usize {
+    let bytes = |field: &Option<bytes::Bytes>| field.as_ref().map_or(0, bytes::Bytes::len);
+    let headers = record.headers.iter().map(|(name, value)| name.len() + bytes(value) + HEADER_OVERHEAD_BYTES);
+    bytes(&record.key) + bytes(&record.value) + headers.sum::<usize>()
+}
+
+fn headers_of(record: &JsonRecord) -> Vec<RecordHeader<'_>> {
+    record.headers.iter().map(|(key, value)| RecordHeader { key, value: value.as_deref() }).collect()
+}

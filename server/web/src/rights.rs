@@ -1,0 +1,123 @@
+//! What a caller may do: the rules of its user, narrowed by its ticket, and its quotas.
+
+pub(crate) mod login;
+pub(crate) mod ticket;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, FutureExt};
+use tidelog_broker::access::Access;
+use tidelog_broker::access::gate::{Authenticated, Gate, throttled};
+use tidelog_broker::access::permission::{NamedTopic, Permission, ReadTopic, WriteTopic};
+use tidelog_broker::access::permit::{Denied, Permit};
+use tidelog_broker::access::quota::{self, Rate, Wait};
+use tidelog_client::{Name, TopicName};
+use tidelog_proto::api::TopicSelector;
+
+use self::ticket::Scope;
+use crate::failure::{Failure, Result, ensure, failure};
+use crate::selection::Selection;
+
+/// A request that would wait longer for its quota is refused.
+const QUOTA_WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// Evaluates the rules again for the permits of a call.
+pub(crate) type Renew = Box<dyn FnMut(&Access) -> std::result::Result<(), Denied> + Send>;
+
+pub(crate) struct Rights {
+    gate: Arc<Gate>,
+    caller: Authenticated,
+    /// With a ticket, this has all rights of the issuer, so it must not leave this module.
+    access: Access,
+    pub(crate) ticket: Option<Scope>,
+}
+
+impl Rights {
+    pub(crate) fn user(&self) -> Option<&Name> {
+        self.caller.identity.user()
+    }
+
+    pub(crate) fn subject(&self) -> Option<&str> {
+        self.ticket.as_ref().map(|scope| scope.subject.as_str())
+    }
+
+    /// Returns the access of a caller without a ticket.
+    pub(crate) fn full(&self) -> Result<&Access> {
+        ensure!(self.ticket.is_none(), 403, ClusterAuthorizationFailed, "a ticket only reads and writes topics");
+        Ok(&self.access)
+    }
+
+    pub(crate) fn read(
+        &self,
+        topic: &TopicName,
+        selection: &Selection,
+        has_presence: bool,
+    ) -> Result<Permit<ReadTopic>> {
+        self.ticket.iter().try_for_each(|scope| scope.check_read(topic, selection, has_presence))?;
+        on_topic(&self.access, topic)
+    }
+
+    /// Authorizes a write. With a ticket, each record must also pass [`Scope::stamp`].
+    pub(crate) fn write(&self, topic: &TopicName) -> Result<Permit<WriteTopic>> {
+        self.ticket.iter().try_for_each(|scope| scope.check_writes(topic))?;
+        on_topic(&self.access, topic)
+    }
+
+    /// Waits until the credentials end, or `renew` fails after a change of the rules.
+    pub(crate) fn revoked(&self, renew: Renew) -> BoxFuture<'static, Failure> {
+        let has_ticket = self.ticket.is_some();
+        let explain = move |denied: Denied| match Failure::from(denied) {
+            Failure { status: 401, .. } if has_ticket => {
+                failure!(401, SessionEnded, "the ticket has expired or is revoked")
+            }
+            other => other,
+        };
+        self.access.until(renew).map(explain).boxed()
+    }
+
+    pub(crate) fn count_request(&self) -> Result<()> {
+        self.wait(Rate::Requests, 1).map_or(Ok(()), |wait| Err(exceeded(&wait, "requests")))
+    }
+
+    /// Returns the wait until the user's earlier bytes are paid for. No call waits for its own bytes, because a large
+    /// one would then never pass.
+    pub(crate) fn debt(&self, rate: Rate) -> Option<Wait> {
+        self.wait(rate, 0)
+    }
+
+    /// Charges bytes, and waits out the debt from before them. During a long debt, refuses the request instead.
+    pub(crate) async fn admit(&self, rate: Rate, bytes: usize) -> Result<()> {
+        let debt = self.debt(rate);
+        if let Some(wait) = debt.as_ref().filter(|wait| wait.duration > QUOTA_WAIT_MAX) {
+            return Err(exceeded(wait, "bytes"));
+        }
+        self.charge(rate, bytes);
+        if let Some(wait) = debt {
+            Box::pin(wait.pass()).await;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn charge(&self, rate: Rate, bytes: usize) {
+        let Some(user) = self.user() else { return };
+        let per_second = rate.of(self.gate.security().borrow().quota(user));
+        per_second.map(|per_second| self.gate.buckets.take(user, rate, per_second, bytes as u64));
+    }
+
+    fn wait(&self, rate: Rate, amount: usize) -> Option<Wait> {
+        quota::take(&self.gate, self.user()?, rate, amount).1
+    }
+}
+
+pub(crate) fn on_topic<P: Permission<Target = NamedTopic>>(access: &Access, name: &TopicName) -> Result<Permit<P>> {
+    Ok(access.topic(&TopicSelector::Name(name.clone()), None)?)
+}
+
+pub(crate) fn topic_name(name: &str) -> Result<TopicName> {
+    TopicName::new(name).map_err(|error| failure!(400, InvalidTopic, "{error}"))
+}
+
+fn exceeded(wait: &Wait, what: &str) -> Failure {
+    throttled(format!("{} has exceeded its quota of {what} per second", wait.user), wait.duration).into()
+}

@@ -1,0 +1,137 @@
+//! Accepts the connections and requests of HTTP clients. Until a broker has its first, nothing else runs.
+
+mod http1;
+mod http2;
+mod socket;
+
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use http::{HeaderMap, Request};
+use tidelog_broker::access::gate::UNREGISTERED;
+use tidelog_broker::connections::origin::Origin;
+use tidelog_broker::connections::{Attempts, ByteStream, Caller, Head, Listener};
+use tidelog_broker::replicas::Node;
+use tidelog_grpc::http_api::HttpApi;
+use tidelog_link::{Home, Running};
+use tidelog_raft::peers::Connector;
+use tokio::time::timeout;
+use tonic::body::Body;
+use tonic::service::Routes;
+
+use crate::api::reply::{self, Reply};
+use crate::api::{Api, RequestBody, origins};
+use crate::cluster::Cluster;
+use crate::failure::{Failure, Result, unavailable};
+use crate::metrics::Metrics;
+use crate::streams::presence;
+
+/// How long a client may take to read one write of its stream.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Returns the text for a request outside the API.
+pub type Signpost = Box<dyn Fn(&HeaderMap) -> String + Send + Sync>;
+
+struct Server {
+    home: Arc<Home>,
+    metrics: Arc<Metrics>,
+    signpost: Signpost,
+    api: OnceLock<Result<Api>>,
+    stalls: Attempts,
+}
+
+/// Weak, because the port outlives the API.
+#[derive(Debug)]
+struct HttpListener(Weak<Server>);
+
+/// Starts the API, which calls `services` as the broker's own client.
+pub fn start(node: &Arc<Node>, connector: Connector, services: Routes, signpost: Signpost) -> Running {
+    let ((home, running), metrics) =
+        (Home::new(node, connector, services), Metrics::registered(&node.plane.metrics).into());
+    let server = Arc::new(Server {
+        home: Arc::clone(&home),
+        metrics,
+        signpost,
+        api: OnceLock::new(),
+        stalls: Attempts::default(),
+    });
+    if node.config.http_api {
+        let (weak, gate) = (Arc::downgrade(&server), Arc::clone(&node.plane.gate));
+        node.plane.listeners.register(Arc::new(HttpListener(weak.clone())));
+        node.plane.extensions.get_or_init(|| HttpApi(Box::new(move |request| http2::serve(&weak, &gate, request))));
+    }
+    home.spawn(Box::pin(async move {
+        // A broker without clients of its own still removes the presence of lost brokers.
+        server.home.node.joined().await;
+        presence::created(&server.home.node).await;
+        drop(server.started());
+        std::future::pending::<()>().await;
+    }));
+    running
+}
+
+impl Server {
+    fn respond<'a>(&'a self, origin: &'a Origin, request: Request<Body>) -> BoxFuture<'a, Reply> {
+        Box::pin(async move {
+            let ((head, body), gate) = (request.into_parts(), &self.home.node.plane.gate);
+            let mut body = RequestBody::new(body);
+            let result = match origins::check(gate, &head).map(|()| origins::preflight(&head)) {
+                Ok(None) => async { self.api()?.route(origin, &head, &mut body).await }.await,
+                Ok(Some(reply)) => Ok(reply),
+                Err(failure) => Err(failure),
+            };
+            self.count(result.as_ref().map_or_else(|failure| failure.status, |reply| reply.status().as_u16()));
+            body.discard(&head).await;
+            origins::share(gate, &head, result.unwrap_or_else(|failure| reply::error_for(&head, &failure)))
+        })
+    }
+
+    fn api(&self) -> Result<&Api> {
+        if *self.home.stopping.borrow() {
+            return Err(Failure::stopping());
+        }
+        // With old metadata, the broker would report topics as missing.
+        if !self.home.node.plane.gate.is_current() {
+            return Err(unavailable(UNREGISTERED).at(&"the broker is not ready"));
+        }
+        self.started()
+    }
+
+    fn started(&self) -> Result<&Api> {
+        let start = || Ok(Api::start(Cluster::start(Arc::clone(&self.home), Arc::clone(&self.metrics))?.into()));
+        self.api.get_or_init(start).as_ref().map_err(Failure::clone)
+    }
+
+    fn count(&self, status: u16) {
+        self.metrics.requests.inc();
+        self.metrics.refused.inc_by((400..500).contains(&status).into());
+        self.metrics.failed.inc_by((status >= 500).into());
+    }
+
+    /// Runs one write of a stream. Returns `None` if it fails, or the client does not read it in time.
+    async fn unless_stalled(&self, origin: &Origin, write: impl Future<Output = Option<()>>) -> Option<()> {
+        timeout(STALL_TIMEOUT, write).await.map_err(|_| self.note_stall(origin)).ok()?
+    }
+
+    fn note_stall(&self, origin: &Origin) {
+        self.metrics.stalled.inc();
+        if let Some(clients) = self.stalls.count() {
+            tracing::warn!(client = %origin.address, clients, "HTTP stream closed: the client has not read it for 60 s");
+        }
+    }
+}
+
+impl Listener for HttpListener {
+    fn recognises(&self, head: Head) -> bool {
+        let method = head.split(|byte| *byte == b' ').next().unwrap_or_default();
+        method.len() >= 3 && method != b"PRI" && method.iter().all(u8::is_ascii_uppercase)
+    }
+
+    fn accept(&self, stream: Box<dyn ByteStream>, caller: Caller) -> BoxFuture<'_, ()> {
+        if let Some(server) = self.0.upgrade() {
+            server.home.spawn(Box::pin(http1::serve(Arc::clone(&server), stream, caller.origin)));
+        }
+        Box::pin(async {})
+    }
+}

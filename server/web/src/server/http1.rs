@@ -1,0 +1,160 @@
+//! Serves a connection of HTTP/1. A stream takes its connection from hyper, whose buffers would be most of its memory.
+
+use std::convert::Infallible;
+use std::fmt::Write as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use http::{Request, Response, Version};
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use tidelog_broker::connections::ByteStream;
+use tidelog_broker::connections::origin::Origin;
+use tidelog_broker::data_plane::ended;
+use tidelog_grpc::http_api::PATH;
+use tidelog_grpc::port::HEADER_BYTES_MAX;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
+use tonic::body::Body;
+
+use super::{Server, socket};
+use crate::api::reply::{self, Content, Reply, WithHeader};
+use crate::failure::failure;
+use crate::streams::subscription::Subscription;
+
+/// How long a client may take to read a reply and send its next request. Load balancers usually give up after 60 s, and
+/// must be the first to close.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
+
+const BUFFER_BYTES: usize = 128 * 1024;
+
+/// Stands for the length of a chunk until that is known.
+const CHUNK_HEAD: &str = "00000000\r\n";
+
+type Stream = Box<dyn ByteStream>;
+
+/// What the requests of a connection share with its task.
+struct Exchange<'a> {
+    server: &'a Server,
+    origin: &'a Origin,
+    /// `None` while a request is served.
+    idle_since: Mutex<Option<Instant>>,
+    /// A reply that needs the connection.
+    last: Mutex<Option<Reply>>,
+    has_last: Notify,
+}
+
+pub(super) async fn serve(server: Arc<Server>, stream: Stream, origin: Arc<Origin>) {
+    let _delays_stop = server.home.stopping.subscribe();
+    let Some((stream, unread, reply)) = Box::pin(serve_requests(&server, stream, &origin)).await else { return };
+    let is_chunked = reply.version() == Version::HTTP_11;
+    match reply.into_body() {
+        Content::Events(events) => _ = send_events(&server, (stream, &origin), events, is_chunked).await,
+        Content::Socket(rights) => Box::pin(socket::serve(server, (stream, origin), unread, rights)).await,
+        Content::Whole(_) => {}
+    }
+}
+
+/// Serves requests until a reply needs the connection. Sends its head, and returns it with the bytes that were read ahead.
+async fn serve_requests(server: &Server, stream: Stream, origin: &Origin) -> Option<(Stream, Vec<u8>, Reply)> {
+    let idle_since = Mutex::new(Some(Instant::now()));
+    let exchange = &Exchange { server, origin, idle_since, last: Mutex::default(), has_last: Notify::new() };
+    let service = service_fn(|request| exchange.respond(request).map(Ok::<_, Infallible>).boxed());
+    let mut connection =
+        http1::Builder::new().max_buf_size(BUFFER_BYTES).serve_connection(TokioIo::new(stream), service);
+    let (mut stopping, mut is_stopping) = (server.home.stopping.subscribe(), false);
+    loop {
+        let idle = exchange.idle_since.lock().map(|since| since.elapsed()).unwrap_or_default();
+        tokio::select! {
+            biased;
+            _ = &mut connection => return None,
+            () = exchange.has_last.notified() => break,
+            () = ended(&mut stopping), if !is_stopping => {
+                is_stopping = true;
+                std::pin::Pin::new(&mut connection).graceful_shutdown();
+            }
+            () = sleep(IDLE_TIMEOUT.checked_sub(idle).filter(|left| !left.is_zero())?) => {}
+        }
+    }
+    let (parts, mut reply) = (connection.into_parts(), exchange.last.lock().take()?);
+    let (mut stream, mut head) = (parts.io.into_inner(), format!("{:?} {}\r\n", reply.version(), reply.status()));
+    for (name, value) in &std::mem::take(reply.headers_mut()) {
+        let _ = write!(head, "{name}: {}\r\n", value.to_str().ok()?);
+    }
+    send(server, (&mut stream, origin), (head + "\r\n").as_bytes()).await?;
+    Some((stream, parts.read_buf.to_vec(), reply))
+}
+
+impl Exchange<'_> {
+    async fn respond(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
+        *self.idle_since.lock() = None;
+        let (version, address) = (request.version(), request.uri().path_and_query().map_or("", |it| it.as_str()));
+        let header_bytes: usize = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
+        let mut reply = if address.len() + header_bytes > HEADER_BYTES_MAX as usize {
+            reply::error(&failure!(431, InvalidRequest, "the address and the headers have more than 16 KiB"))
+        } else if address.starts_with(PATH) {
+            self.server.respond(self.origin, request.map(Body::new)).await
+        } else {
+            let text = Content::Whole((self.server.signpost)(request.headers()).into());
+            reply::new(400, text).with("content-type", "text/plain; charset=utf-8").with("connection", "close")
+        };
+        *self.idle_since.lock() = Some(Instant::now());
+        *reply.version_mut() = version;
+        *self.last.lock() = Some(match reply.body_mut() {
+            Content::Whole(bytes) => {
+                let body = Full::from(std::mem::take(bytes));
+                return reply.map(|_| body);
+            }
+            Content::Events(_) if version == Version::HTTP_11 => {
+                reply.with("connection", "close").with("transfer-encoding", "chunked")
+            }
+            _ => reply,
+        });
+        self.has_last.notify_one();
+        std::future::pending().await
+    }
+}
+
+async fn send_events(
+    server: &Server,
+    (mut stream, origin): (Stream, &Origin),
+    mut subscription: Box<Subscription>,
+    is_chunked: bool,
+) -> Option<()> {
+    let mut start = reply::RETRY;
+    loop {
+        let events = tokio::select! {
+            biased;
+            events = subscription.next() => events.unwrap_or_default(),
+            _ = stream.read_u8() => return None,
+        };
+        let mut chunk = reply::event_text([CHUNK_HEAD, std::mem::take(&mut start)], &events).into_bytes();
+        let (length, is_last) = (chunk.len() - CHUNK_HEAD.len(), events.is_empty());
+        drop(events);
+        for (place, digit) in chunk[..8].iter_mut().rev().enumerate() {
+            *digit = b"0123456789abcdef"[length >> (4 * place) & 15];
+        }
+        chunk.extend_from_slice(b"\r\n");
+        let zeros = chunk[..7].iter().take_while(|digit| **digit == b'0').count();
+        send(
+            server,
+            (&mut stream, origin),
+            if is_chunked { &chunk[zeros..] } else { &chunk[CHUNK_HEAD.len()..][..length] },
+        )
+        .await?;
+        if is_last {
+            return stream.shutdown().now_or_never()?.ok();
+        }
+    }
+}
+
+async fn send(server: &Server, (stream, origin): (&mut Stream, &Origin), bytes: &[u8]) -> Option<()> {
+    server.unless_stalled(origin, async { stream.write_all(bytes).await.and(stream.flush().await).ok() }).await
+}

@@ -1,0 +1,285 @@
+//! Serves a WebSocket. One task runs its commands in order; each subscription and each unanswered write has another.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream::{SplitSink, SplitStream};
+use futures_util::{SinkExt, StreamExt};
+use serde::Deserialize;
+use serde_json::Value;
+use serde_json::value::RawValue;
+use tidelog_broker::access::Access;
+use tidelog_broker::clock::now_ms;
+use tidelog_broker::connections::ByteStream;
+use tidelog_broker::connections::origin::Origin;
+use tidelog_link::Counted;
+use tidelog_proto::record_json;
+use tokio::sync::{Mutex, Semaphore, watch};
+use tokio::time::{sleep, timeout};
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
+use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
+use tokio_tungstenite::tungstenite::{Error, Message};
+
+use super::Server;
+use crate::api::write::place;
+use crate::api::{Api, SOCKET};
+use crate::cluster::Task;
+use crate::cursor::{Start, clock};
+use crate::failure::{Failure, Result, ensure, failure, invalid};
+use crate::rights::ticket::WRITE_BYTES_MAX;
+use crate::rights::{Rights, topic_name};
+use crate::selection::Selection;
+use crate::streams::subscription::{Wanted, last_event};
+
+const MESSAGE_BYTES_MAX: usize = 1024 * 1024;
+const ID_BYTES_MAX: usize = 100;
+const SUBSCRIPTIONS_MAX: usize = 100;
+
+/// With this many unanswered writes, the broker reads no further command.
+const WRITES_MAX: u32 = 256;
+
+/// A silent client gets a ping after this time, and is disconnected after twice that.
+const SILENCE: Duration = Duration::from_secs(43);
+
+type Socket = WebSocketStream<Box<dyn ByteStream>>;
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "a command")]
+struct Command<'a> {
+    r#type: String,
+    id: Option<String>,
+    topic: String,
+    keys: Option<Vec<String>>,
+    prefix: Option<String>,
+    partition: Option<u32>,
+    filter: Option<String>,
+    from: Option<String>,
+    presence: bool,
+    #[serde(borrow)]
+    record: Option<&'a RawValue>,
+    ticket: Option<String>,
+}
+
+/// Finds the ID of a command that is otherwise invalid.
+#[derive(Deserialize)]
+struct Named {
+    id: String,
+}
+
+struct Output {
+    server: Arc<Server>,
+    origin: Arc<Origin>,
+    sink: Mutex<SplitSink<Socket, Message>>,
+}
+
+struct Session<'a> {
+    api: &'a Api,
+    output: Arc<Output>,
+    rights: watch::Sender<Arc<Rights>>,
+    /// By the JSON of their IDs.
+    subscriptions: Vec<(String, Task)>,
+    writes: Arc<Semaphore>,
+}
+
+pub(super) async fn serve(
+    server: Arc<Server>,
+    (stream, origin): (Box<dyn ByteStream>, Arc<Origin>),
+    unread: Vec<u8>,
+    rights: Arc<Rights>,
+) {
+    let (Ok(api), _counted) = (server.started(), Counted::new(&server.metrics.sockets)) else { return };
+    // The buffers never shrink, and are 128 KiB each by default.
+    let config = WebSocketConfig::default().read_buffer_size(2048).write_buffer_size(8192);
+    let config = config.max_message_size(Some(MESSAGE_BYTES_MAX)).max_frame_size(Some(MESSAGE_BYTES_MAX));
+    let (sink, mut input) =
+        Box::pin(Socket::from_partially_read(stream, unread, Role::Server, Some(config))).await.split();
+    let output = Arc::new(Output { server: Arc::clone(&server), origin, sink: Mutex::new(sink) });
+    let (rights, writes) = (watch::Sender::new(rights), Arc::new(Semaphore::new(WRITES_MAX as usize)));
+    let mut session = Session { api, output, rights, subscriptions: Vec::new(), writes };
+    if let Err(failure) = session.run(&mut input).await {
+        Box::pin(session.close(&failure)).await;
+    }
+}
+
+impl Session<'_> {
+    /// Runs commands until the client closes the socket, or the broker has a reason to.
+    async fn run(&mut self, input: &mut SplitStream<Socket>) -> Result<()> {
+        let mut is_pinged = false;
+        loop {
+            let revoked = self.rights.borrow().revoked(Box::new(Access::authenticated));
+            // Timers that end together wake the broker once.
+            let silence = SILENCE + Duration::from_millis(2000 - now_ms().unsigned_abs() % 2000);
+            let message = tokio::select! {
+                biased;
+                failure = revoked => return Err(failure),
+                () = self.api.cluster.stopping() => return Err(Failure::stopping()),
+                message = input.next() => message,
+                () = sleep(silence) => {
+                    ensure!(!is_pinged, 408, RequestTimedOut, "the client has not answered a ping");
+                    is_pinged = self.output.send(vec![Message::Ping(Default::default())]).await.is_some();
+                    continue;
+                }
+            };
+            is_pinged = false;
+            match message {
+                Some(Ok(it @ (Message::Text(_) | Message::Binary(_)))) => Box::pin(self.answer(&it.into_data())).await,
+                Some(Ok(Message::Close(_))) => self.subscriptions.clear(),
+                // Waits until the pong is sent, so that a client that only pings cannot fill the memory.
+                Some(Ok(_)) => _ = self.output.send(Vec::new()).await,
+                Some(Err(Error::Capacity(_))) => {
+                    return Err(failure!(413, BatchTooLarge, "a message has at most 1 MiB"));
+                }
+                Some(Err(error @ (Error::Protocol(_) | Error::Utf8(_)))) => return Err(invalid(error)),
+                Some(Err(_)) | None => return Ok(()),
+            }
+        }
+    }
+
+    async fn close(mut self, failure: &Failure) {
+        self.subscriptions.clear();
+        drop(self.writes.acquire_many(WRITES_MAX).await);
+        let code = match failure.status {
+            400 => CloseCode::Protocol,
+            413 => CloseCode::Size,
+            503 => CloseCode::Restart,
+            _ => CloseCode::Policy,
+        };
+        let reason = failure.message[..failure.message.floor_char_boundary(120)].into();
+        let last = vec![
+            message("null", last_event(failure), "", &failure.json()),
+            Message::Close(Some(CloseFrame { code, reason })),
+        ];
+        drop(timeout(Duration::from_secs(1), self.output.send(last)).await);
+        // To close a connection with unread bytes resets it, and the client would lose the reason.
+        sleep(Duration::from_millis(200)).await;
+    }
+
+    async fn answer(&mut self, text: &[u8]) {
+        let command = serde_json::from_slice::<Command<'_>>(text);
+        let id =
+            command.as_ref().map_or_else(|_| Some(serde_json::from_slice::<Named>(text).ok()?.id), |it| it.id.clone());
+        let id = Value::from(id.filter(|id| id.len() <= ID_BYTES_MAX)).to_string();
+        if let Err(failure) = async { self.execute(&id, command.map_err(invalid)?).await }.await {
+            self.output.answer(&id, Err(failure)).await;
+        }
+    }
+
+    async fn execute(&mut self, id: &str, command: Command<'_>) -> Result<()> {
+        ensure!(id != "null", "a command needs an id: a text of at most {ID_BYTES_MAX} bytes");
+        let Command { keys, prefix, partition, filter, from, presence, .. } = &command;
+        let selects = keys.is_some() || partition.is_some() || *presence || [prefix, filter, from] != [&None; 3];
+        let rights = Arc::clone(&self.rights.borrow());
+        match (&*command.r#type, selects, command.record, &command.ticket) {
+            ("subscribe", _, None, None) => return self.subscribe(id, &rights, command).await,
+            ("publish", false, Some(record), None) => {
+                return self.publish(id, &rights, &command.topic, record.get()).await;
+            }
+            ("unsubscribe", false, None, None) => {
+                ensure!(self.unsubscribe(id).await, 404, ResourceNotFound, "there is no subscription {id}");
+            }
+            ("ticket", false, None, Some(ticket)) => {
+                let new = self.api.logins.redeem(ticket, (&self.output.origin, SOCKET))?;
+                let is_same = (new.subject(), new.user()) == (rights.subject(), rights.user());
+                ensure!(is_same, 403, ClusterAuthorizationFailed, "the ticket has another subject or issuer");
+                self.rights.send_replace(Arc::new(new));
+            }
+            _ => {
+                return Err(invalid(
+                    "the types of commands are subscribe, unsubscribe, publish with only a topic and a record, and ticket",
+                ));
+            }
+        }
+        self.output.answer(id, Ok("{}".into())).await;
+        Ok(())
+    }
+
+    async fn subscribe(&mut self, id: &str, rights: &Rights, command: Command<'_>) -> Result<()> {
+        let Command { topic, keys, prefix, partition, filter, from, presence: has_presence, .. } = command;
+        rights.count_request()?;
+        self.subscriptions.retain(|(_, task)| !task.0.is_finished());
+        let others = self.subscriptions.iter().filter(|(other, _)| other != id).count();
+        ensure!(others < SUBSCRIPTIONS_MAX, "a socket has at most {SUBSCRIPTIONS_MAX} subscriptions");
+        ensure!(
+            keys.as_ref().is_none_or(|keys| !keys.is_empty()) || prefix.is_some(),
+            "keys is empty; for the whole topic, leave it out"
+        );
+        let selection = Selection::new(keys.unwrap_or_default(), prefix, partition, filter)?;
+        let wanted = Wanted {
+            topic: topic_name(&topic)?,
+            selection,
+            start: Start::parse(from.as_deref().unwrap_or("end"))?,
+            has_presence,
+        };
+        let mut subscription = self.api.streams.subscribe(self.rights.subscribe(), wanted).await?;
+        self.unsubscribe(id).await;
+        self.output.server.count(200);
+        let (output, own_id) = (Arc::clone(&self.output), id.to_owned());
+        let task = self.api.cluster.spawn(Box::pin(async move {
+            while let Some(events) = subscription.next().await {
+                let messages =
+                    events.into_iter().map(|(event, cursor)| message(&own_id, event.name, cursor.text(), &event.data));
+                let Some(()) = output.send(messages.collect()).await else { return };
+            }
+        }));
+        self.subscriptions.push((id.to_owned(), task));
+        Ok(())
+    }
+
+    /// Ends a subscription, so that no further event has its ID. Returns whether there was one.
+    async fn unsubscribe(&mut self, id: &str) -> bool {
+        let Some(place) = self.subscriptions.iter().position(|(other, _)| other == id) else { return false };
+        let (_, mut task) = self.subscriptions.swap_remove(place);
+        task.0.abort();
+        drop((&mut task.0).await);
+        true
+    }
+
+    async fn publish(&self, id: &str, rights: &Rights, topic: &str, record: &str) -> Result<()> {
+        let turn = Arc::clone(&self.writes).acquire_owned().await;
+        rights.count_request()?;
+        let permit = rights.write(&topic_name(topic)?)?;
+        ensure!(
+            rights.ticket.is_none() || record.len() <= WRITE_BYTES_MAX,
+            413,
+            BatchTooLarge,
+            "a ticket writes at most {WRITE_BYTES_MAX} bytes at once"
+        );
+        let record = record_json::read(record.as_bytes(), true, clock).map_err(|error| invalid(error).at(&"record"))?;
+        let (delivery, output, id) =
+            (self.api.send_one(rights, &permit, record).await?, Arc::clone(&self.output), id.to_owned());
+        self.api.cluster.home.spawn(Box::pin(async move {
+            output.answer(&id, delivery.await.map(|stored| place(&stored)).map_err(Failure::from)).await;
+            drop(turn);
+        }));
+        Ok(())
+    }
+}
+
+impl Output {
+    async fn answer(&self, id: &str, result: Result<String>) {
+        let (status, event, data) = result.map_or_else(|it| (it.status, "error", it.json()), |data| (200, "ok", data));
+        self.server.count(status);
+        self.send(vec![message(id, event, "", &data)]).await;
+    }
+
+    /// Sends messages in as few writes as possible. If the client stalls, closes the connection, which ends the session.
+    async fn send(&self, messages: Vec<Message>) -> Option<()> {
+        let mut sink = self.sink.lock().await;
+        let mut is_sent = None;
+        let write = async {
+            is_sent = sink.send_all(&mut futures_util::stream::iter(messages.into_iter().map(Ok))).await.ok();
+            Some(())
+        };
+        if self.server.unless_stalled(&self.origin, write).await.is_none() {
+            self.origin.socket.iter().for_each(|socket| socket.close());
+        }
+        is_sent
+    }
+}
+
+/// `id` and `data` are JSON. An empty cursor is left out.
+fn message(id: &str, event: &str, cursor: &str, data: &str) -> Message {
+    let between = if cursor.is_empty() { "" } else { r#"","cursor":""# };
+    Message::text([r#"{"id":"#, id, r#","event":""#, event, between, cursor, r#"","data":"#, data, "}"].concat())
+}

@@ -1,0 +1,32 @@
+//! Live streams, whatever carries them to the client.
+//!
+//! - `subscription`: one stream, which reads the log by itself until it has reached its feed
+//! - `feed`: the one reader of a topic, which finds the streams of a record by its key
+//! - `presence`, `rooms`: the subjects in each room
+//! - `inbox`: the events that wait for a stream
+
+mod feed;
+pub(crate) mod inbox;
+pub(crate) mod presence;
+mod rooms;
+pub(crate) mod subscription;
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use crate::cluster::Cluster;
+
+/// What the streams of a broker share.
+pub(crate) struct Streams {
+    cluster: Arc<Cluster>,
+    /// Locked before the state of a feed, so that no stream joins a feed that has ended.
+    feeds: Mutex<Vec<Arc<feed::Feed>>>,
+    presence: Arc<presence::Presence>,
+}
+
+impl Streams {
+    pub(crate) fn start(cluster: Arc<Cluster>) -> Arc<Self> {
+        Arc::new(Self { presence: presence::Presence::start(&cluster), cluster, feeds: Mutex::default() })
+    }
+}

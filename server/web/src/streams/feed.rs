@@ -1,0 +1,203 @@
+//! Reads a topic once for all streams of a broker, and encodes each record once.
+//!
+//! A feed repairs nothing. When its topic changes or its reader fails, it ends, and each stream resumes by its cursor.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tidelog_client::{ConsumedBatch, Consumer, RecordView};
+use tidelog_link::Counted;
+use tidelog_raft::metadata::Topic;
+use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
+
+use super::Streams;
+use super::inbox::{Event, Inbox, Interruption};
+use crate::cluster::locate::Range;
+use crate::cluster::page::{bytes_of, unreadable};
+use crate::cursor::Cursor;
+use crate::failure::{Result, unavailable};
+use crate::selection::Selection;
+
+const TICK: Duration = Duration::from_secs(5);
+
+/// The ticks between keep-alives, and those after which a feed without streams or without leaders ends.
+const TICKS: u32 = 3;
+
+/// All streams get the cursor after this many bytes, so that a quiet room of a busy topic can resume cheaply.
+const CURSOR_BYTES: usize = 32 * 1024 * 1024;
+
+/// The feed yields to other tasks after it has looked at this many records and streams.
+const TURN: usize = 20_000;
+
+pub(super) struct Feed {
+    topic: Arc<Topic>,
+    state: Mutex<State>,
+}
+
+pub(super) struct Subscriber {
+    pub(super) selection: Selection,
+    pub(super) inbox: Inbox,
+}
+
+/// Keeps a subscriber in its feed.
+pub(super) struct Attachment(Arc<Feed>, Arc<Subscriber>);
+
+type Index = HashMap<Vec<u8>, Vec<Arc<Subscriber>>>;
+
+#[derive(Default)]
+struct State {
+    /// All subscribers have got their records before these offsets.
+    offsets: Vec<u64>,
+    all: Vec<Arc<Subscriber>>,
+    /// Leaves out a key that the subscriber's prefix covers, so that a record finds each subscriber once.
+    by_key: Index,
+    by_prefix: Index,
+    /// The lengths of the prefixes that have been in use, ascending.
+    prefix_lengths: Vec<usize>,
+    bytes_since_cursor: usize,
+}
+
+impl Streams {
+    /// Adds a subscriber to the feed of a topic, and extends the range to the first record that the feed will send.
+    pub(super) fn attach(self: &Arc<Self>, range: &mut Range, subscriber: &Arc<Subscriber>) -> Attachment {
+        let (topic, mut feeds) = (&range.topic, self.feeds.lock());
+        let found =
+            feeds.iter().find(|it| it.topic.id == topic.id && it.topic.partitions.len() == topic.partitions.len());
+        let feed = found.cloned().unwrap_or_else(|| {
+            let state = Mutex::new(State { offsets: range.end.offsets.clone(), ..State::default() });
+            let feed = feeds.push_mut(Arc::new(Feed { topic: Arc::clone(topic), state }));
+            self.cluster.home.spawn(Box::pin(Arc::clone(self).run(Arc::clone(feed))));
+            Arc::clone(feed)
+        });
+        let mut state = feed.state.lock();
+        state.change_lists(&subscriber.selection, &|list| list.push(Arc::clone(subscriber)));
+        range.end = range.end.merged(&Cursor::new(topic.id, state.offsets.clone()));
+        Attachment(Arc::clone(&feed), Arc::clone(subscriber))
+    }
+
+    async fn run(self: Arc<Self>, feed: Arc<Feed>) {
+        let _counted = Counted::new(&self.cluster.metrics.feeds);
+        let end = self.follow(&feed).await;
+        if let Err(failure) = &end {
+            tracing::info!(topic = %feed.topic.name, error = failure.message, "reader of HTTP streams failed, will retry");
+            sleep(Duration::from_secs(1)).await;
+        }
+        let end = end.unwrap_or(Interruption::FeedEnded);
+        self.feeds.lock().retain(|other| !Arc::ptr_eq(other, &feed));
+        feed.state.lock().all.iter().for_each(|subscriber| subscriber.inbox.reset(Some(end.clone())));
+    }
+
+    async fn follow(&self, feed: &Feed) -> Result<Interruption> {
+        let (cluster, from) = (&self.cluster, feed.state.lock().offsets.clone());
+        let (mut metadata, mut reader) = (cluster.metadata.clone(), cluster.reader(&feed.topic, &from, None).await?);
+        let (mut timer, mut ticks, mut unused, mut leaderless) = (interval_at(Instant::now() + TICK, TICK), 0, 0, 0);
+        timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        while cluster.is_current(&feed.topic) && unused < TICKS {
+            tokio::select! {
+                biased;
+                Ok(()) = metadata.changed() => {}
+                _ = timer.tick() => {
+                    unused = if feed.state.lock().all.is_empty() { unused + 1 } else { 0 };
+                    leaderless = if cluster.leaders(&feed.topic).is_empty() { leaderless + 1 } else { 0 };
+                    // The broker may be cut off. Keep-alives would hold the clients here, while others have records.
+                    if leaderless == TICKS {
+                        let failure = unavailable("this broker reaches no leader of the topic; try another one");
+                        return Ok(Interruption::Closed(failure));
+                    }
+                    ticks = (ticks + 1) % TICKS;
+                    if ticks == 0 {
+                        feed.send_cursor(&reader);
+                    }
+                }
+                batch = reader.next_batch() => {
+                    feed.deliver(&batch.ok_or_else(|| unavailable("the reader has ended"))??).await?;
+                    if feed.state.lock().bytes_since_cursor > CURSOR_BYTES {
+                        feed.send_cursor(&reader);
+                    }
+                }
+            }
+        }
+        Ok(Interruption::FeedEnded)
+    }
+}
+
+impl Feed {
+    async fn deliver(&self, batch: &ConsumedBatch) -> Result<()> {
+        let (records, mut work) = (batch.records().map_err(unreadable)?, 0);
+        for record in records.views() {
+            work += 1 + self.state.lock().deliver(&self.topic, batch.partition().get(), &record.map_err(unreadable)?);
+            if work >= TURN {
+                work = 0;
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(())
+    }
+
+    fn send_cursor(&self, reader: &Consumer) {
+        let mut state = self.state.lock();
+        // The reader also passes aborted and compacted records.
+        for (partition, offset) in (0..).zip(&mut state.offsets) {
+            let position = reader.position(self.topic.name.as_str(), partition).ok().flatten();
+            *offset = position.map_or(*offset, |position| position.get().max(*offset));
+        }
+        let event = Event::new("cursor", "{}".into(), Some(Cursor::new(self.topic.id, state.offsets.clone())));
+        state.all.iter().for_each(|subscriber| subscriber.inbox.push(&event));
+        state.bytes_since_cursor = 0;
+    }
+}
+
+impl State {
+    /// Sends a record to its subscribers. Returns how many it has looked at.
+    fn deliver(&mut self, topic: &Topic, partition: u32, record: &RecordView<'_>) -> usize {
+        self.offsets[partition as usize] = record.offset.get() + 1;
+        self.bytes_since_cursor += bytes_of(record);
+        let prefixes = self.prefix_lengths.iter().map_while(|length| record.key.unwrap_or_default().get(..*length));
+        let lists = prefixes.filter_map(|prefix| self.by_prefix.get(prefix));
+        let (mut event, mut count) = (None, 0);
+        for list in lists.chain(record.key.and_then(|key| self.by_key.get(key))) {
+            count += list.len();
+            for subscriber in list.iter().filter(|it| it.selection.matches_beyond_key(partition, record)) {
+                subscriber
+                    .inbox
+                    .push(event.get_or_insert_with(|| Event::record(topic, partition, record, &self.offsets)));
+            }
+        }
+        count
+    }
+
+    /// Changes each list that holds the subscribers with this selection.
+    fn change_lists(&mut self, selection: &Selection, change: &dyn Fn(&mut Vec<Arc<Subscriber>>)) {
+        let change_in = |index: &mut Index, text: &String| {
+            let list = index.entry(text.clone().into_bytes()).or_default();
+            change(list);
+            if list.is_empty() {
+                index.remove(text.as_bytes());
+            }
+        };
+        change(&mut self.all);
+        for key in selection.keys.iter().filter(|key| !selection.has_prefix_of(key.as_bytes())) {
+            change_in(&mut self.by_key, key);
+        }
+        if let Some(prefix) = &selection.prefix {
+            change_in(&mut self.by_prefix, prefix);
+            if let Err(place) = self.prefix_lengths.binary_search(&prefix.len()) {
+                self.prefix_lengths.insert(place, prefix.len());
+            }
+        }
+    }
+}
+
+impl Subscriber {
+    pub(super) fn remove_from(self: &Arc<Self>, list: &mut Vec<Arc<Self>>) {
+        list.iter().position(|other| Arc::ptr_eq(other, self)).map(|place| list.swap_remove(place));
+    }
+}
+
+impl Drop for Attachment {
+    fn drop(&mut self) {
+        self.0.state.lock().change_lists(&self.1.selection, &|list| self.1.remove_from(list));
+    }
+}

@@ -1,0 +1,138 @@
+//! The events that wait for one stream. Adding one never waits, so a slow client delays no other.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tidelog_client::RecordView;
+use tidelog_proto::record_json;
+use tidelog_raft::metadata::Topic;
+use tokio::time::Instant;
+
+use crate::cluster::page::bytes_of;
+use crate::cursor::Cursor;
+use crate::failure::Failure;
+
+/// An inbox overflows if it holds more than this for longer than a burst.
+const BYTES_MAX: usize = 1024 * 1024;
+
+/// Streams share their events, so a burst costs little memory. Without this allowance, one large batch would send
+/// every stream to the log.
+const BURST: Duration = Duration::from_secs(2);
+const BURST_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// The most that a stream takes for one write, unless a single event is larger.
+const TAKEN_BYTES_MAX: usize = 64 * 1024;
+
+pub(crate) const MESSAGE: &str = "message";
+
+pub(crate) struct Event {
+    pub(crate) name: &'static str,
+    /// JSON without a line break.
+    pub(crate) data: String,
+    /// The position of the reader after this event, unless it is no event of a reader.
+    pub(super) cursor: Option<Arc<Cursor>>,
+    /// Set for a record.
+    pub(super) partition: Option<usize>,
+}
+
+#[derive(Default)]
+pub(super) struct Inbox(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    events: VecDeque<Arc<Event>>,
+    bytes: usize,
+    full_since: Option<Instant>,
+    /// While set, new events are dropped.
+    interruption: Option<Interruption>,
+    reader: Option<Waker>,
+}
+
+#[derive(Clone)]
+pub(super) enum Interruption {
+    Overflow,
+    FeedEnded,
+    Closed(Failure),
+}
+
+impl Event {
+    pub(super) fn new(name: &'static str, data: String, cursor: Option<Arc<Cursor>>) -> Arc<Self> {
+        Arc::new(Self { name, data, cursor, partition: None })
+    }
+
+    pub(super) fn record(topic: &Topic, partition: u32, record: &RecordView<'_>, offsets: &[u64]) -> Arc<Self> {
+        let mut data = Vec::with_capacity(bytes_of(record) + 256);
+        record_json::write(&topic.name, partition, record, &mut data);
+        let (data, cursor) = (String::from_utf8(data).expect("JSON is UTF-8"), Cursor::new(topic.id, offsets.to_vec()));
+        Arc::new(Self { name: MESSAGE, data, cursor: Some(cursor), partition: Some(partition as usize) })
+    }
+
+    /// Returns about the memory that the event takes.
+    pub(crate) fn bytes(&self) -> usize {
+        size_of::<Self>() + self.data.len() + self.cursor.as_ref().map_or(0, |it| size_of_val(&it.offsets[..]))
+    }
+}
+
+impl Inbox {
+    pub(super) fn push(&self, event: &Arc<Event>) {
+        let mut state = self.0.lock();
+        if state.interruption.is_some() {
+            return;
+        }
+        state.full_since = (state.bytes > BYTES_MAX).then(|| state.full_since.unwrap_or_else(Instant::now));
+        if state.bytes > BURST_BYTES_MAX || state.full_since.is_some_and(|since| since.elapsed() > BURST) {
+            *state = State { interruption: Some(Interruption::Overflow), ..State::default() };
+            return;
+        }
+        state.bytes += event.bytes();
+        state.events.push_back(Arc::clone(event));
+        let reader = state.reader.take();
+        drop(state);
+        reader.into_iter().for_each(Waker::wake);
+    }
+
+    /// Drops all events, and sets or ends an interruption. A closed inbox stays closed.
+    pub(super) fn reset(&self, interruption: Option<Interruption>) {
+        let mut state = self.0.lock();
+        if !matches!(state.interruption, Some(Interruption::Closed(_))) {
+            let before = std::mem::replace(&mut *state, State { interruption, ..State::default() });
+            before.reader.into_iter().for_each(Waker::wake);
+        }
+    }
+
+    pub(super) fn check_open(&self) -> Result<(), Failure> {
+        if let Some(Interruption::Closed(failure)) = &self.0.lock().interruption {
+            Err(failure.clone())
+        } else {
+            Ok(())
+        }
+    }
+
+    pub(super) fn is_interrupted(&self) -> bool {
+        self.0.lock().interruption.is_some()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        let state = self.0.lock();
+        state.events.is_empty() && state.interruption.is_none()
+    }
+
+    /// Passes the oldest events to `take`, or returns why no more will come.
+    pub(super) fn poll(&self, context: &Context<'_>, mut take: impl FnMut(Arc<Event>)) -> Poll<Option<Interruption>> {
+        let (mut state, mut bytes) = (self.0.lock(), 0);
+        if state.events.is_empty() && state.interruption.is_none() {
+            state.events.shrink_to(32);
+            state.reader = Some(context.waker().clone());
+            return Poll::Pending;
+        }
+        while let Some(event) = state.events.pop_front_if(|_| bytes < TAKEN_BYTES_MAX) {
+            bytes += event.bytes();
+            take(event);
+        }
+        state.bytes -= bytes;
+        Poll::Ready(state.interruption.clone())
+    }
+}

@@ -1,0 +1,216 @@
+//! Follows and writes `__presence`.
+//!
+//! Each broker writes the difference between its streams and its stored entries. That also repairs a failed write, the
+//! entries from before a restart, and those that the leader of the topic has removed while the broker seemed lost.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tidelog_broker::access::Access;
+use tidelog_broker::access::permission::ReadTopic;
+use tidelog_broker::access::permit::Permit;
+use tidelog_broker::cluster::create_topics::create_internal;
+use tidelog_broker::connections::Attempts;
+use tidelog_broker::replicas::Node;
+use tidelog_client::TopicName;
+use tidelog_proto::record_json::JsonRecord;
+use tidelog_proto::security::PRESENCE_TOPIC;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::feed::Subscriber;
+use super::rooms::{LINGER, Rooms, entry};
+use crate::cluster::{Cluster, PATIENCE};
+use crate::cursor::Start;
+use crate::failure::{Failure, Result, ensure, unavailable};
+use crate::rights::on_topic;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// A broker that is offline for this long loses its entries. Its clients have moved by then.
+const OFFLINE: Duration = Duration::from_secs(10);
+
+const KEY_BYTES_MAX: usize = 256;
+const WRITTEN_TOGETHER_MAX: usize = 10_000;
+
+const CONFIGS: [(&str, &str); 4] = [
+    ("batch_bytes_max", "1048576"),
+    ("cleanup_policy", "compact"),
+    ("delete_retention_ms", "86400000"),
+    ("segment_bytes", "16777216"),
+];
+
+pub(super) struct Presence {
+    cluster: Arc<Cluster>,
+    rooms: Mutex<Rooms>,
+    /// The offset after the last applied record.
+    applied: watch::Sender<u64>,
+    /// Set once the broker has read the topic to its end.
+    ready: OnceLock<()>,
+    entered: Notify,
+    failures: Attempts,
+}
+
+/// Keeps a stream in its rooms.
+pub(super) struct Visit {
+    presence: Arc<Presence>,
+    topic: TopicName,
+    subscriber: Arc<Subscriber>,
+    entries: Vec<String>,
+}
+
+impl Presence {
+    pub(super) fn start(cluster: &Arc<Cluster>) -> Arc<Self> {
+        let (rooms, applied, ready, entered, failures) = Default::default();
+        let presence = Arc::new(Self { cluster: Arc::clone(cluster), rooms, applied, ready, entered, failures });
+        cluster.home.spawn(Box::pin(Arc::clone(&presence).follow()));
+        cluster.home.spawn(Box::pin(Arc::clone(&presence).reconcile()));
+        presence
+    }
+
+    /// Enters the rooms that a subscriber names. Without a subject, the subscriber only watches them.
+    pub(super) async fn visit(
+        self: &Arc<Self>,
+        topic: TopicName,
+        subject: Option<&str>,
+        subscriber: &Arc<Subscriber>,
+    ) -> Result<Visit> {
+        let (keys, node, mut entries) = (&subscriber.selection.keys, self.cluster.node(), Vec::new());
+        ensure!(!keys.is_empty(), "presence needs the key of a room");
+        ensure!(
+            keys.iter().all(|key| key.len() <= KEY_BYTES_MAX),
+            "with presence, a key has at most {KEY_BYTES_MAX} bytes"
+        );
+        if self.ready.get().is_none() {
+            self.cluster.check_version("presence")?;
+            if self.cluster.metadata.borrow().topic_by_name(&name()).is_none() {
+                timeout(PATIENCE, create_internal(node, name(), &CONFIGS)).await??;
+                timeout(PATIENCE, created(node)).await?;
+            }
+            self.catch_up().await?;
+        }
+        if let Some(subject) = subject {
+            entries.extend(keys.iter().map(|key| entry(node.config.node_id.get(), topic.as_str(), key, subject)));
+            self.rooms.lock().enter(subject, &entries)?;
+            self.entered.notify_one();
+        }
+        Ok(Visit { presence: Arc::clone(self), topic, subscriber: Arc::clone(subscriber), entries })
+    }
+
+    fn permit(&self) -> Result<Permit<ReadTopic>> {
+        on_topic(&Access::own(&self.cluster.node().plane.gate), &name())
+    }
+
+    async fn catch_up(&self) -> Result<()> {
+        let end = self.cluster.locate(&self.permit()?, &Start::BeforeEnd(0), None).await?.0.end.offsets[0];
+        drop(timeout(PATIENCE, self.applied.subscribe().wait_for(|applied| *applied >= end)).await?);
+        self.ready.get_or_init(|| ());
+        Ok(())
+    }
+
+    async fn follow(self: Arc<Self>) {
+        created(self.cluster.node()).await;
+        loop {
+            let Err(failure) = self.read_on().await;
+            self.pause_after(&failure).await;
+        }
+    }
+
+    async fn read_on(&self) -> Result<std::convert::Infallible> {
+        let (range, _) = self.cluster.locate(&self.permit()?, &Start::AfterStart(0), None).await?;
+        let from = range.end.offsets[0].min(*self.applied.borrow()).max(range.cursor.offsets[0]);
+        let mut reader = self.cluster.reader(&range.topic, &[from], None).await?;
+        loop {
+            // The position also moves without a record, over a compacted end of the log.
+            if let Ok(record) = timeout(INTERVAL, reader.next()).await {
+                let record = record.ok_or_else(|| unavailable("the reader has ended"))??;
+                self.rooms.lock().apply(&record.key.unwrap_or_default(), record.value.is_some());
+            }
+            reader.position(PRESENCE_TOPIC, 0).map_err(unavailable)?.map(|next| self.applied.send_replace(next.get()));
+        }
+    }
+
+    async fn reconcile(self: Arc<Self>) {
+        let (node, me) = (self.cluster.node(), self.cluster.node().config.node_id);
+        created(node).await;
+        while let Err(failure) = self.catch_up().await {
+            self.pause_after(&failure).await;
+        }
+        let (started, mut last_up, mut last_round) = (Instant::now(), Vec::new(), Instant::now());
+        loop {
+            drop(timeout(INTERVAL, self.entered.notified()).await);
+            let (state, now) = (self.cluster.metadata.borrow().clone(), Instant::now());
+            let leads =
+                state.topic_by_name(&name()).is_some_and(|topic| self.cluster.leader(topic, 0).ok() == Some(me));
+            // After a pause, this broker does not know which others were away.
+            let has_watched = now - std::mem::replace(&mut last_round, now) < OFFLINE / 2 && leads;
+            let since = |all: &[(u32, Instant)], id| all.iter().find(|it| it.0 == id).map(|it| it.1);
+            let up_at =
+                |id: tidelog_client::BrokerId| since(&last_up, id.get()).filter(|_| has_watched && !node.is_up(id));
+            last_up = state.brokers().map(|(id, _)| (id.get(), up_at(id).unwrap_or(now))).collect();
+            let sweeps = |id| match id == me.get() {
+                true => now - started > LINGER,
+                false => leads && since(&last_up, id).is_none_or(|up| now - up >= OFFLINE),
+            };
+            let changes = self.rooms.lock().differences(&sweeps);
+            self.cluster.metrics.presences.set(self.rooms.lock().own_count().try_into().unwrap_or(i64::MAX));
+            // A round looks at all entries, so rounds take at most a twentieth of the time.
+            let pause = INTERVAL.min(now.elapsed() * 20);
+            for changes in changes.chunks(WRITTEN_TOGETHER_MAX) {
+                if let Err(failure) = self.write(changes).await {
+                    self.pause_after(&failure).await;
+                    break;
+                }
+            }
+            sleep(pause).await;
+        }
+    }
+
+    async fn write(&self, changes: &[(String, bool)]) -> Result<()> {
+        let topic = self.cluster.topic(&self.permit()?).await?;
+        let (writer, mut deliveries) = (self.cluster.writer(&topic).await?, Vec::new());
+        for (entry, is_present) in changes {
+            let (key, value) = (Some(entry.clone().into()), is_present.then(Bytes::new));
+            deliveries.push(writer.send(&JsonRecord { key, value, ..JsonRecord::default() })?);
+        }
+        for delivery in deliveries {
+            delivery.await?;
+        }
+        self.catch_up().await
+    }
+
+    async fn pause_after(&self, failure: &Failure) {
+        if let Some(failures) = self.failures.count() {
+            tracing::warn!(error = failure.message, failures, "failed to update presence, will retry");
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+impl Visit {
+    /// Empties the stream's inbox, and begins it with the subjects of each room.
+    pub(super) fn start_over(&self) {
+        let mut rooms = self.presence.rooms.lock();
+        self.subscriber.inbox.reset(None);
+        rooms.watch(self.topic.as_str(), &self.subscriber);
+    }
+}
+
+impl Drop for Visit {
+    fn drop(&mut self) {
+        let mut rooms = self.presence.rooms.lock();
+        rooms.unwatch(self.topic.as_str(), &self.subscriber);
+        self.entries.iter().for_each(|entry| rooms.leave(entry));
+    }
+}
+
+/// Waits until the topic exists.
+pub(crate) async fn created(node: &Node) {
+    drop(node.metadata.state().wait_for(|state| state.topic_by_name(&name()).is_some()).await);
+}
+
+fn name() -> TopicName {
+    TopicName::new(PRESENCE_TOPIC).expect("the name is valid")
+}

@@ -1,0 +1,252 @@
+//! One stream of events.
+//!
+//! Invariant: a stream has sent exactly the selected records before its cursor. It first joins its feed, then reads the
+//! log up to where the feed was, and then drops the feed's records that lie before its cursor. After any interruption,
+//! it does the same again.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use serde_json::json;
+use tidelog_broker::access::permission::ReadTopic;
+use tidelog_broker::access::permit::Permit;
+use tidelog_broker::access::quota::Rate;
+use tidelog_client::TopicName;
+use tidelog_link::Counted;
+use tokio::sync::watch;
+
+use super::Streams;
+use super::feed::{Attachment, Subscriber};
+use super::inbox::{Event, Inbox, Interruption};
+use super::presence::Visit;
+use crate::cluster::locate::Range;
+use crate::cluster::{Cluster, Retries, Task};
+use crate::cursor::{Cursor, Start};
+use crate::failure::{Failure, Result, failure};
+use crate::rights::Rights;
+use crate::selection::Selection;
+
+const PAGE_BYTES: usize = 512 * 1024;
+
+/// How much of other keys a page with a ticket may make the broker read, before its stream is live.
+const SKIPPED_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+/// Events, each with the stream's cursor after it.
+pub(crate) type Events = Vec<(Arc<Event>, Arc<Cursor>)>;
+
+/// What a caller subscribes to.
+pub(crate) struct Wanted {
+    pub(crate) topic: TopicName,
+    pub(crate) selection: Selection,
+    pub(crate) start: Start,
+    pub(crate) has_presence: bool,
+}
+
+pub(crate) struct Subscription {
+    streams: Arc<Streams>,
+    /// For the quotas. The guard follows the current rights.
+    rights: Arc<Rights>,
+    permit: Permit<ReadTopic>,
+    subscriber: Arc<Subscriber>,
+    /// The stream's cursor, and the end of what it must read from the log.
+    range: Range,
+    attachment: Option<Attachment>,
+    visit: Option<Visit>,
+    ready: Events,
+    skipped_bytes: usize,
+    is_live: bool,
+    /// Why the stream has ended.
+    pub(crate) failure: Option<Failure>,
+    _held: (Task, Counted),
+}
+
+impl Streams {
+    /// Opens a stream, which lasts while the current value of `rights` allows it.
+    pub(crate) fn subscribe(
+        self: &Arc<Self>,
+        mut rights: watch::Receiver<Arc<Rights>>,
+        wanted: Wanted,
+    ) -> BoxFuture<'_, Result<Box<Subscription>>> {
+        Box::pin(async move {
+            let (Wanted { topic, selection, start, has_presence }, cluster) = (wanted, &self.cluster);
+            let first = Arc::clone(&rights.borrow_and_update());
+            let permit = first.read(&topic, &selection, has_presence)?;
+            let located = cluster.locate(&permit, &start, selection.partition).await?;
+            let (subscriber, mut visit) = (Arc::new(Subscriber { selection, inbox: Inbox::default() }), None);
+            if has_presence {
+                visit = Some(self.presence.visit(topic, first.subject(), &subscriber).await?);
+            }
+            let guard = guard(Arc::clone(cluster), rights, permit.clone(), Arc::clone(&subscriber), has_presence);
+            let mut subscription = Box::new(Subscription {
+                streams: Arc::clone(self),
+                rights: first,
+                permit,
+                subscriber,
+                range: located.0,
+                attachment: None,
+                visit,
+                ready: Vec::new(),
+                skipped_bytes: 0,
+                is_live: false,
+                failure: None,
+                _held: (cluster.spawn(Box::pin(guard)), Counted::new(&cluster.metrics.streams)),
+            });
+            subscription.attach(located.1);
+            subscription.emit("cursor", "{}".into());
+            Ok(subscription)
+        })
+    }
+}
+
+impl Subscription {
+    /// Returns the next events, or `None` after the last one. Not cancel safe.
+    pub(crate) async fn next(&mut self) -> Option<Events> {
+        while self.ready.is_empty() {
+            self.failure.is_none().then_some(())?;
+            if let Some(wait) = self.rights.debt(Rate::FetchBytes) {
+                Box::pin(wait.pass()).await;
+            }
+            let Self { subscriber, range, ready, .. } = self;
+            let step = if self.is_live {
+                match poll_fn(|context| subscriber.inbox.poll(context, |event| take(event, &mut range.cursor, ready)))
+                    .await
+                {
+                    Some(interruption) => Box::pin(self.resume_after(interruption)).await,
+                    None => Ok(()),
+                }
+            } else {
+                Box::pin(self.catch_up()).await
+            };
+            if let Err(failure) = step {
+                self.emit(last_event(&failure), failure.json());
+                self.failure = Some(failure);
+            }
+        }
+        self.rights.charge(Rate::FetchBytes, self.ready.iter().map(|(event, _)| event.data.len()).sum());
+        self.streams.cluster.metrics.events.inc_by(self.ready.len() as u64);
+        Some(std::mem::take(&mut self.ready))
+    }
+
+    pub(crate) fn is_caught_up(&self) -> bool {
+        self.range.is_empty() && self.subscriber.inbox.is_empty()
+    }
+
+    /// Reads one page of the log, or makes the stream live.
+    async fn catch_up(&mut self) -> Result<()> {
+        let retries = Retries::new();
+        if self.rights.ticket.is_some() && self.skipped_bytes >= SKIPPED_BYTES_MAX && !self.range.is_empty() {
+            self.range.cursor = self.range.cursor.merged(&self.range.end);
+            self.report_gap(&failure!(
+                410,
+                OffsetOutOfRange,
+                "the history has more than 64 MiB of other keys, so the rest of it is left out"
+            ));
+        }
+        while !self.range.is_empty() {
+            self.subscriber.inbox.check_open()?;
+            let (topic, ready, mut bytes) = (Arc::clone(&self.range.topic), &mut self.ready, 0);
+            let mut take = |partition, record: &tidelog_client::RecordView<'_>, offsets: &[u64]| {
+                let event = Event::record(&topic, partition, record, offsets);
+                bytes += event.bytes();
+                ready.extend(event.cursor.clone().map(|cursor| (event, cursor)));
+                bytes < PAGE_BYTES
+            };
+            match self.streams.cluster.page(&mut self.range, &self.subscriber.selection, &mut take).await {
+                Ok(skipped) => {
+                    self.skipped_bytes += skipped;
+                    if self.ready.is_empty() {
+                        self.emit("cursor", "{}".into());
+                    }
+                    return Ok(());
+                }
+                Err(failure) => retries.after(failure).await?,
+            }
+            self.resume().await?;
+        }
+        if self.subscriber.inbox.is_interrupted() {
+            return self.resume().await;
+        }
+        (self.is_live, self.skipped_bytes) = (true, 0);
+        self.emit("live", "{}".into());
+        Ok(())
+    }
+
+    async fn resume_after(&mut self, interruption: Interruption) -> Result<()> {
+        if let Interruption::Overflow = interruption {
+            self.streams.cluster.metrics.lagged.inc();
+            let message =
+                "the client reads too slowly, and is more than 1 MiB behind; the stream continues from the log";
+            self.emit("lagged", json!({ "message": message }).to_string());
+        }
+        self.resume().await
+    }
+
+    async fn resume(&mut self) -> Result<()> {
+        self.subscriber.inbox.check_open()?;
+        let (start, partition) = (Start::Cursor(Arc::clone(&self.range.cursor)), self.subscriber.selection.partition);
+        let (range, gap) = self.streams.cluster.locate(&self.permit, &start, partition).await?;
+        (self.range, self.attachment, self.is_live) = (range, None, false);
+        self.attach(gap);
+        Ok(())
+    }
+
+    fn attach(&mut self, gap: Option<Failure>) {
+        gap.iter().for_each(|gap| self.report_gap(gap));
+        match &self.visit {
+            Some(visit) => visit.start_over(),
+            None => self.subscriber.inbox.reset(None),
+        }
+        self.attachment = Some(self.streams.attach(&mut self.range, &self.subscriber));
+    }
+
+    fn report_gap(&mut self, gap: &Failure) {
+        self.streams.cluster.metrics.resets.inc();
+        self.emit("reset", gap.json());
+    }
+
+    fn emit(&mut self, name: &'static str, data: String) {
+        self.ready.push((Event::new(name, data, None), Arc::clone(&self.range.cursor)));
+    }
+}
+
+/// Returns the name of the event with which a failure ends a stream.
+pub(crate) const fn last_event(failure: &Failure) -> &'static str {
+    if failure.status == 401 { "expired" } else { "closed" }
+}
+
+/// Adds an event of the inbox. The stream may be ahead of its feed, for example after it has left a faster broker.
+fn take(event: Arc<Event>, cursor: &mut Arc<Cursor>, ready: &mut Events) {
+    if let Some(after) = &event.cursor {
+        if event.partition.is_some_and(|partition| after.offsets[partition] <= cursor.offsets[partition]) {
+            return;
+        }
+        *cursor = cursor.merged(after);
+    }
+    ready.push((event, Arc::clone(cursor)));
+}
+
+/// Closes a stream when its rights end or the broker stops. As a task of its own, it costs nothing for each event.
+async fn guard(
+    cluster: Arc<Cluster>,
+    mut rights: watch::Receiver<Arc<Rights>>,
+    mut permit: Permit<ReadTopic>,
+    subscriber: Arc<Subscriber>,
+    has_presence: bool,
+) {
+    let topic = permit.target().name.clone();
+    let failure = loop {
+        let revoked = rights.borrow().revoked(Box::new(move |access| access.renew(&mut permit)));
+        tokio::select! {
+            biased;
+            Ok(()) = rights.changed() => {}
+            failure = revoked => break failure,
+            () = cluster.stopping() => break Failure::stopping(),
+        }
+        permit = match rights.borrow_and_update().read(&topic, &subscriber.selection, has_presence) {
+            Ok(permit) => permit,
+            Err(failure) => break failure,
+        };
+    };
+    subscriber.inbox.reset(Some(Interruption::Closed(failure)));
+}
