@@ -1,5 +1,5 @@
 //! `docs/METRICS.md`: every metric of a broker. Each metric has to change in this test, except for those in
-//! `BY_CHANCE` and those of AMQP.
+//! `BY_CHANCE` and those of AMQP and HTTP.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -196,7 +196,9 @@ async fn every_documented_metric_is_exported_and_changes() {
             known.labels.extend(described.labels.iter().cloned());
         }
         moved.extend(told.iter().filter(|(_, (_, sum))| *sum > 0.0).map(|(name, _)| name.clone()));
-        let has_own_test = |name: &str| BY_CHANCE.contains(&name) || name.starts_with("tidelog_amqp_");
+        let has_own_test = |name: &str| {
+            BY_CHANCE.contains(&name) || name.starts_with("tidelog_amqp_") || name.starts_with("tidelog_web_")
+        };
         let missing: Vec<&String> = known.keys().filter(|name| !moved.contains(*name) && !has_own_test(name)).collect();
         if missing.is_empty() {
             break;

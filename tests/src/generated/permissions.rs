@@ -12,7 +12,7 @@ const BEGINNING: &str = "\
 # Permissions
 
 Generated from the code by `just documents`. [SECURITY.md](SECURITY.md#rules) explains rules.
-[RABBITMQ.md](RABBITMQ.md#permissions) lists the methods of AMQP.
+[RABBITMQ.md](RABBITMQ.md#permissions) lists the methods of AMQP, and [HTTP.md](HTTP.md#permissions) the calls of HTTP.
 
 ## Built-in roles
 
