@@ -32,7 +32,7 @@ use crate::consensus::apply_result::{Applied, Outcome};
 use crate::consensus::entry::Proposal;
 use crate::consensus::replica_log::ReplicaLog;
 use crate::metadata_group::voters::{ABSENCE_MAX, Candidate, Presence, choose_voters};
-use crate::peers::{AddressBook, MetadataReplica, Peers};
+use crate::peers::{AddressBook, MAY_BE_STALE, MetadataReplica, Peers};
 use crate::replica::health::GroupHealth;
 use crate::replica::leadership_transfer::TransferError;
 use crate::replica::reconfiguration::{Members, MembershipChangeError, Reconfiguration};
@@ -135,7 +135,7 @@ impl MetadataGroup {
         async move {
             let bytes = command.encode().map_err(ProposeError::TooLarge)?;
             let deadline = Instant::now() + PROPOSE_TIMEOUT;
-            let (mut ask, mut leaderships) = (None, self.leadership());
+            let (mut ask, mut refusal, mut leaderships) = (None, None, self.leadership());
             loop {
                 let leadership = *leaderships.borrow_and_update();
                 if leadership.is_serving {
@@ -155,10 +155,11 @@ impl MetadataGroup {
                     match self.propose_to(other, bytes.clone()).await? {
                         Asked::Applied(index) => return self.outcome_of(index, deadline).await,
                         Asked::Elsewhere(leader) => ask = leader.filter(|leader| *leader != other),
+                        Asked::Refused(reason) => refusal = Some(ProposeError::Unwelcome(reason)),
                     }
                 }
                 if Instant::now() >= deadline {
-                    return Err(ProposeError::Group(ProduceError::NotLeader(leadership)));
+                    return Err(refusal.unwrap_or(ProposeError::Group(ProduceError::NotLeader(leadership))));
                 }
                 if ask.is_none() {
                     // Retry after a short wait even without a local leadership change, because other brokers may learn
@@ -197,6 +198,9 @@ impl MetadataGroup {
             Ok(Err(status)) if status.code() == tonic::Code::NotFound => return Ok(Asked::Elsewhere(None)),
             // That broker has rejected the connection before reading the command.
             Ok(Err(status)) if status.code() == tonic::Code::Unauthenticated => return Ok(Asked::Elsewhere(None)),
+            Ok(Err(status)) if status.metadata().contains_key(MAY_BE_STALE) => {
+                return Ok(Asked::Refused(status.message().to_owned()));
+            }
             Ok(Err(status)) if status.code() == tonic::Code::FailedPrecondition => {
                 return Err(ProposeError::Unwelcome(status.message().to_owned()));
             }
@@ -366,12 +370,18 @@ enum Asked {
     Applied(RaftIndex),
     /// That broker is not the leader. Holds the leader, if the broker knows it.
     Elsewhere(Option<BrokerId>),
+    /// That broker is not the leader, and rejects this one. That counts only if no leader answers in time.
+    Refused(String),
 }
 
 #[tonic::async_trait]
 impl MetadataReplica for LocalMetadata {
     fn state(&self) -> watch::Receiver<MetadataState> {
         self.view.state.subscribe()
+    }
+
+    fn is_serving(&self) -> bool {
+        self.leadership.borrow().is_serving
     }
 
     async fn propose_for_peer(

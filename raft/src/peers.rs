@@ -79,6 +79,9 @@ pub(crate) trait MetadataReplica: Send + Sync {
     /// Watches the metadata as applied on this broker.
     fn state(&self) -> watch::Receiver<MetadataState>;
 
+    /// Checks whether this replica leads, and has applied all earlier changes.
+    fn is_serving(&self) -> bool;
+
     /// Proposes a command on behalf of another broker, if this one is the leader.
     async fn propose_for_peer(
         &self,
@@ -86,6 +89,9 @@ pub(crate) trait MetadataReplica: Send + Sync {
         addresses: &AddressBook,
     ) -> Result<peer::propose_response::Result, Status>;
 }
+
+/// Marks a refusal by a broker that does not lead the metadata group, and may have missed a replacement.
+pub(crate) const MAY_BE_STALE: &str = "tidelog-may-be-stale";
 
 /// The connections of this broker to the others. Clones share them.
 #[derive(Clone)]
@@ -339,11 +345,20 @@ impl Peers {
     /// `NOT_FOUND` if the request is for another broker that used to have this broker's address; `FAILED_PRECONDITION`
     /// if the cluster rejects the caller.
     pub(crate) fn judge(&self, introduction: Option<&peer::Introduction>) -> Result<BrokerId, Status> {
+        let may_be_stale = self.may_be_stale();
         let judged = self.0.me.judge(introduction, self.known_metadata().as_ref());
         judged.map_err(|reason| match introduction {
             Some(introduction) if self.0.me.is_for_another(introduction) => Status::not_found(reason),
-            _ => Status::failed_precondition(reason),
+            _ => {
+                let mut status = Status::failed_precondition(reason);
+                may_be_stale.then(|| status.metadata_mut().insert(MAY_BE_STALE, 1_u32.into()));
+                status
+            }
         })
+    }
+
+    fn may_be_stale(&self) -> bool {
+        !self.metadata().is_some_and(|metadata| metadata.is_serving())
     }
 
     pub(super) fn known_metadata(&self) -> Option<MetadataState> {

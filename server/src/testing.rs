@@ -21,6 +21,8 @@ mod produce_tests;
 #[cfg(test)]
 mod reconcile_tests;
 #[cfg(test)]
+mod replace_tests;
+#[cfg(test)]
 mod retention_tests;
 #[cfg(test)]
 pub(crate) mod server;

@@ -139,6 +139,9 @@ pub struct DescribeResponse {
     /// Whether the responder requires brokers to authenticate, and the caller has not. `brokers` is then empty.
     #[prost(bool, tag = "4")]
     pub requires_authentication: bool,
+    /// Whether `brokers` may be stale, because the responder does not lead the metadata group. Never set before 0.3.0.
+    #[prost(bool, tag = "5")]
+    pub may_be_stale: bool,
 }
 /// A broker, as another broker knows it.
 #[derive(Debug)]

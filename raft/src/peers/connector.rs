@@ -56,6 +56,8 @@ pub struct Found {
     pub brokers: Vec<KnownBroker>,
     /// Whether the broker requires the cluster secret, and the caller has failed to prove that it knows it.
     pub requires_authentication: bool,
+    /// Whether `brokers` may be stale, because the broker does not lead the metadata group.
+    pub may_be_stale: bool,
 }
 
 /// One of the brokers that a peer reports as members of its cluster.
@@ -183,6 +185,7 @@ async fn described(
         broker_id: BrokerId::new(described.broker_id),
         brokers: described.brokers.into_iter().filter_map(known).collect(),
         requires_authentication: described.requires_authentication,
+        may_be_stale: described.may_be_stale,
     })
 }
 

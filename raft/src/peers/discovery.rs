@@ -110,6 +110,7 @@ impl Peers {
             broker_id: me.broker_id.get(),
             brokers: self.addresses().all().into_iter().map(known).collect(),
             requires_authentication: false,
+            may_be_stale: self.may_be_stale(),
         }
     }
 }

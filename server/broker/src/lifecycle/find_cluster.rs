@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use tidelog_log::environment::Environment;
 use tidelog_proto::ids::BrokerId;
 use tidelog_proto::sorted_map::filled;
@@ -43,6 +44,9 @@ const SEARCH_DELAY: Duration = Duration::from_millis(500);
 /// Interval between two searches for brokers whose addresses have changed.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How long a broker whose ID seems taken looks for the leader of the metadata group.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Finds the cluster of a broker, and returns how to open its data directory. A new broker waits for its cluster
 /// without a timeout.
 ///
@@ -70,7 +74,7 @@ pub(crate) async fn find_cluster(
         let Some((address, found)) = other_cluster(&host_config.connector, &others, own).await else {
             return Ok(host_config);
         };
-        check_id(config.node_id, &address, &found)?;
+        confirm_id(&host_config.connector, config.node_id, &address, &found).await?;
         if !leave_empty_cluster(environment, &config.data_dir, own).await? {
             return Err(StartError::OtherCluster { own, address, found: found.cluster_id });
         }
@@ -80,12 +84,40 @@ pub(crate) async fn find_cluster(
         );
     }
     let (address, found) = wait_for_cluster(&host_config.connector, &others).await;
-    check_id(config.node_id, &address, &found)?;
+    confirm_id(&host_config.connector, config.node_id, &address, &found).await?;
     let mut known_brokers: BTreeMap<_, _> =
         filled(found.brokers.into_iter().map(|known| (known.broker_id, known.address)));
     known_brokers.insert(found.broker_id, address);
     known_brokers.remove(&config.node_id);
     Ok(HostConfig { cluster_id: Some(found.cluster_id), known_brokers, ..host_config })
+}
+
+/// Like [`check_id`], but asks the leader of the metadata group before it fails. Others may have missed a replacement.
+async fn confirm_id(
+    connector: &Connector,
+    broker_id: BrokerId,
+    address: &Address,
+    found: &Found,
+) -> Result<(), StartError> {
+    let (checked, began) = (check_id(broker_id, address, found), Instant::now());
+    let is_doubtful = matches!(checked, Err(StartError::NumberTaken { .. })) && found.may_be_stale;
+    while is_doubtful && began.elapsed() < CONFIRM_TIMEOUT {
+        let addresses = found.brokers.iter().map(|known| &known.address).chain([address]);
+        let mut answers = FuturesUnordered::new();
+        for address in addresses {
+            answers.push(async move { (address, timeout(COMPARE_TIMEOUT, connector.ask_who_is_at(address)).await) });
+        }
+        while let Some((address, answer)) = answers.next().await {
+            if let Ok(Ok(leader)) = answer
+                && !leader.may_be_stale
+                && leader.cluster_id == found.cluster_id
+            {
+                return check_id(broker_id, address, &leader);
+            }
+        }
+        sleep(JOIN_RETRY).await;
+    }
+    checked
 }
 
 /// Checks that this broker has the secret of, and a free ID in, the cluster of the broker at `address`.
