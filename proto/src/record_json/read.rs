@@ -13,6 +13,9 @@ use crate::text::{Basis, Clock, TimeError, parse_time};
 const VALUE: [&str; 2] = ["value", "payload"];
 const TIMESTAMP: [&str; 3] = ["timestamp_ms", "ts", "timestamp"];
 
+/// No topic allows half as many headers, and each takes far more memory than its text.
+const HEADER_PARTS_MAX: usize = 16_384;
+
 /// The values of `ts` that are read as seconds, like those of `timestamp`. As milliseconds, they would end in 1973.
 const SECONDS: std::ops::Range<i64> = 100_000_000..100_000_000_000;
 
@@ -220,11 +223,15 @@ fn timestamp(member: Option<(&str, &RawValue)>, clock: fn() -> Clock) -> Result<
 fn headers(json: Option<&RawValue>) -> Result<Vec<(String, Option<Bytes>)>, JsonError> {
     let wrong = || field("list of headers", "such as {\"key\": ..., \"value\": ...}");
     let Some(json) = json.map(RawValue::get).filter(|json| *json != "null") else { return Ok(Vec::new()) };
+    let check =
+        |count| (count <= HEADER_PARTS_MAX).then_some(()).ok_or(field("number of headers", "within any topic's limit"));
     if json.starts_with('{') {
         let headers: Members<'_> = serde_json::from_str(json).map_err(|_| wrong())?;
+        check(headers.0.len())?;
         return headers.0.into_iter().map(|(name, value)| Ok((name, text(value)?))).collect();
     }
     let headers: Vec<&RawValue> = serde_json::from_str(json).map_err(|_| wrong())?;
+    check(headers.len())?;
     let name = |json: &RawValue| serde_json::from_str::<String>(json.get()).map_err(|_| wrong());
     if headers.iter().all(|header| header.get().starts_with('{')) {
         let header = |header: &RawValue| {

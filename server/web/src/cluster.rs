@@ -20,7 +20,7 @@ use tidelog_link::Home;
 use tidelog_log::LogIdentity;
 use tidelog_proto::group::GroupId;
 use tidelog_raft::metadata::{MetadataState, Queue, Topic};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -36,9 +36,6 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the broker waits for a topic or a queue that another broker may have just created.
 const METADATA_LAG: Duration = Duration::from_millis(250);
 
-/// The pages that are read at the same time. Each holds a few MiB.
-const PAGES_MAX: usize = 32;
-
 pub(crate) struct Cluster {
     pub(crate) home: Arc<Home>,
     pub(crate) metrics: Arc<Metrics>,
@@ -46,7 +43,7 @@ pub(crate) struct Cluster {
     client: Client,
     /// One for each `batch_bytes_max` of the topics in use.
     producers: Mutex<Vec<(u32, Producer)>>,
-    pages: Semaphore,
+    pub(crate) pages: page::Pages,
 }
 
 /// A task that ends when this is dropped.
@@ -60,7 +57,7 @@ impl Cluster {
         let builder = Client::builder(home.node.address.as_str()).allow_auto_create_topics(false);
         let client = embedded::client(builder.request_timeout(PATIENCE).retries_max(u32::MAX), home.links())?;
         home.watch_brokers();
-        let (metadata, pages) = (home.node.metadata.state(), Semaphore::new(PAGES_MAX));
+        let (metadata, pages) = (home.node.metadata.state(), page::Pages::new());
         Ok(Self { home, metrics, metadata, client, producers: Mutex::default(), pages })
     }
 

@@ -12,7 +12,7 @@
 //! rights                      logins, tickets, permits and quotas
 //! cluster                     writes, reads and jobs
 //! query, cursor, selection    what a caller asks for
-//! failure, metrics
+//! failure, json, metrics
 //! ```
 //!
 //! This crate is internal. Programs use `tidelog-server`, whose paths are stable.
@@ -24,11 +24,14 @@ mod api;
 mod cluster;
 mod cursor;
 mod failure;
+mod json;
 mod metrics;
 mod query;
 mod rights;
 mod selection;
 mod server;
 mod streams;
+#[cfg(test)]
+mod tests;
 
 pub use server::{Signpost, start};

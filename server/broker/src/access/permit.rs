@@ -177,7 +177,7 @@ impl Access {
     pub fn authenticated(&self) -> Result<(), Denied> {
         let (mode, security) = self.gate.settings();
         let is_refused = match self.identity() {
-            Identity::Anonymous => mode == AccessMode::Login,
+            Identity::Anonymous => mode == AccessMode::Login || self.has_lapsed(),
             identity => identity.is_revoked(&security) || self.has_lapsed(),
         };
         if is_refused { Err(Denied::session_ended()) } else { Ok(()) }

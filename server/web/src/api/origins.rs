@@ -43,7 +43,7 @@ pub(crate) fn check(gate: &Gate, head: &Parts) -> Result<()> {
 /// Answers the question that a browser asks before a request with headers.
 pub(crate) fn preflight(head: &Parts) -> Option<Reply> {
     (head.method == Method::OPTIONS && head.headers.contains_key(name::ACCESS_CONTROL_REQUEST_METHOD)).then(|| {
-        reply::new(204, Content::Whole(Vec::new()))
+        reply::new(204, Content::Whole(Default::default()))
             .with("access-control-allow-methods", "GET, POST")
             .with("access-control-allow-headers", header(&head.headers, "access-control-request-headers"))
             .with("access-control-max-age", "3600")

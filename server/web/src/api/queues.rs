@@ -21,6 +21,7 @@ use super::{Call, body, write};
 use crate::cluster::jobs::has_ended;
 use crate::cursor::Receipt;
 use crate::failure::{Failure, Result, ensure, failure, invalid};
+use crate::json::escape_breaks;
 use crate::rights::{on_topic, topic_name};
 
 const JOBS_MAX: u32 = 100;
@@ -100,7 +101,7 @@ pub(super) async fn receive(mut call: Call<'_>) -> Result<Reply> {
         let _ = writeln!(lines, r#","task":"{task}","attempt":{attempt},"lock_ms":{lock_ms},"receipt":"{receipt}"}}"#);
     }
     rights.charge(Rate::FetchBytes, lines.len());
-    Ok(reply::lines(lines))
+    Ok(reply::lines(escape_breaks(lines).into()))
 }
 
 pub(super) async fn settle(mut call: Call<'_>) -> Result<Reply> {
@@ -159,7 +160,9 @@ async fn wait_for(
     let TaskId { queue, partition, offset } = task.clone();
     let request = v1::AwaitRecordRequest { queue, partition, offset, wait_ms: 0 };
     let revoked = call.rights.revoked(Box::new(move |access| access.renew(&mut permit)));
-    unless(revoked, call.api.cluster.task_status(topic, request, Instant::now() + wait)).await
+    let found = unless(revoked, call.api.cluster.task_status(topic, request, Instant::now() + wait)).await?;
+    call.rights.admit(Rate::FetchBytes, found.result.as_ref().map_or(0, bytes::Bytes::len)).await?;
+    Ok(found)
 }
 
 async fn unless<T>(revoked: BoxFuture<'static, Failure>, work: impl Future<Output = Result<T>>) -> Result<T> {

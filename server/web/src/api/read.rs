@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use tidelog_broker::access::quota::Rate;
 use tidelog_client::RecordView;
 use tidelog_proto::record_json;
@@ -11,19 +12,21 @@ use tokio::time::{Instant, timeout_at};
 use super::reply::{self, Content, Reply, WithHeader};
 use super::{Call, header};
 use crate::cluster::Retries;
+use crate::cluster::page::PageRoom;
 use crate::cursor::{Cursor, Start};
 use crate::failure::Result;
+use crate::json::escape_breaks;
 use crate::rights::topic_name;
 use crate::selection::Selection;
 use crate::streams::inbox::MESSAGE;
 use crate::streams::subscription::{Subscription, Wanted};
 
-const PAGE_BYTES: usize = 1024 * 1024;
 const LIMIT_DEFAULT: u32 = 1000;
 const LIMIT_MAX: u32 = 10_000;
 
 struct Page {
     lines: Vec<u8>,
+    _room: PageRoom,
     cursor: Arc<Cursor>,
     is_caught_up: bool,
 }
@@ -39,8 +42,11 @@ pub(super) async fn records(mut call: Call<'_>) -> Result<Reply> {
         let subscription = call.api.streams.subscribe(watch::channel(call.rights).1, wanted).await?;
         timeout_at(deadline, page.wait(subscription, limit)).await.unwrap_or(Ok(()))?;
     }
-    let reply = reply::lines(page.lines).with("tidelog-cursor", page.cursor.text());
-    Ok(reply.with("tidelog-caught-up", &page.is_caught_up.to_string()))
+    page.lines = escape_breaks(page.lines).into();
+    let (cursor, is_caught_up) = (Arc::clone(&page.cursor), page.is_caught_up.to_string());
+    Ok(reply::lines(Bytes::from_owner(page))
+        .with("tidelog-cursor", cursor.text())
+        .with("tidelog-caught-up", &is_caught_up))
 }
 
 pub(super) async fn events(mut call: Call<'_>) -> Result<Reply> {
@@ -68,22 +74,23 @@ async fn stored(call: &mut Call<'_>, wanted: &Wanted, mut limit: u32) -> Result<
     let (Wanted { topic, selection, start, .. }, cluster, retries) = (wanted, &call.api.cluster, Retries::new());
     let (permit, mut lines) = (call.rights.read(topic, selection, false)?, Vec::new());
     call.rights.admit(Rate::FetchBytes, 0).await?;
+    let (subject, mut room) = (call.rights.subject(), PageRoom::default());
     let mut take = |partition, record: &RecordView<'_>, _: &[u64]| {
         record_json::write(topic, partition, record, &mut lines);
         lines.push(b'\n');
         limit -= 1;
-        limit > 0 && lines.len() < PAGE_BYTES
+        limit > 0 && cluster.pages.has_room(&mut room, lines.len())
     };
     let range = loop {
         let (mut range, gap) = cluster.locate(&permit, start, selection.partition).await?;
         gap.map_or(Ok(()), Err)?;
-        match if range.is_empty() { Ok(0) } else { cluster.page(&mut range, selection, &mut take).await } {
+        match if range.is_empty() { Ok(0) } else { cluster.page(&mut range, selection, subject, &mut take).await } {
             Ok(_) => break range,
             Err(failure) => retries.after(failure).await?,
         }
     };
     call.rights.charge(Rate::FetchBytes, lines.len());
-    Ok(Page { lines, is_caught_up: range.is_empty(), cursor: range.cursor })
+    Ok(Page { lines, _room: room, is_caught_up: range.is_empty(), cursor: range.cursor })
 }
 
 impl Page {
@@ -107,5 +114,11 @@ impl Page {
             self.is_caught_up = subscription.is_caught_up();
         }
         Ok(())
+    }
+}
+
+impl AsRef<[u8]> for Page {
+    fn as_ref(&self) -> &[u8] {
+        &self.lines
     }
 }

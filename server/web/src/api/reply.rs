@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Response, StatusCode};
 
@@ -19,7 +20,7 @@ pub(crate) const RETRY: &str = "retry: 1000\n";
 pub(crate) type Reply = Response<Content>;
 
 pub(crate) enum Content {
-    Whole(Vec<u8>),
+    Whole(Bytes),
     Events(Box<Subscription>),
     Socket(Arc<Rights>),
 }
@@ -49,10 +50,10 @@ pub(super) fn json(object: impl Into<Vec<u8>>) -> Reply {
 
 pub(super) fn json_with_status(status: u16, mut object: Vec<u8>) -> Reply {
     object.push(b'\n');
-    new(status, Content::Whole(object)).with("content-type", "application/json")
+    new(status, Content::Whole(object.into())).with("content-type", "application/json")
 }
 
-pub(super) fn lines(lines: Vec<u8>) -> Reply {
+pub(super) fn lines(lines: Bytes) -> Reply {
     new(200, Content::Whole(lines)).with("content-type", "application/x-ndjson; charset=utf-8")
 }
 

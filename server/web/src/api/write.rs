@@ -25,6 +25,7 @@ use crate::rights::ticket::WRITE_BYTES_MAX;
 use crate::rights::{Rights, topic_name};
 
 const RECORDS_MAX: usize = 100_000;
+const HEADERS_MAX: usize = 500_000;
 
 /// The media types of JSON lines, without `application/` and `x-`.
 const LINES: [&str; 4] = ["ndjson", "jsonl", "jsonlines", "json-lines"];
@@ -141,6 +142,7 @@ async fn parse_lines(body: Bytes, common: &JsonRecord) -> Result<Vec<Numbered>> 
         "a queue would drop all lines but one with this message_id; give each line the header {MESSAGE_ID}"
     );
     let (text, mut records, mut line, mut counted) = (body::text(&body)?, Vec::new(), 1, 0);
+    let mut headers = 0;
     let mut objects = serde_json::Deserializer::from_str(text).into_iter::<&RawValue>();
     while let Some(object) = objects.next() {
         let object = object.map_err(|error| invalid(error).at(&"the body is not valid JSON"))?.get();
@@ -151,7 +153,9 @@ async fn parse_lines(body: Bytes, common: &JsonRecord) -> Result<Vec<Numbered>> 
         (record.key, record.partition) =
             (record.key.or_else(|| common.key.clone()), record.partition.or(common.partition));
         record.headers = [&common.headers[..], &record.headers].concat();
+        headers += record.headers.len();
         records.push((record, Some(line)));
+        ensure!(headers <= HEADERS_MAX, 413, BatchTooLarge, "a request has at most {HEADERS_MAX} headers of records");
         ensure!(records.len() <= RECORDS_MAX, 413, BatchTooLarge, "a request has at most {RECORDS_MAX} records");
         ensure!(
             records.len() * bytes_of(common) <= body::BYTES_MAX,

@@ -124,7 +124,7 @@ fn resolve(
                 return Err(failure!(
                     400,
                     OffsetOutOfRange,
-                    "{name}/{partition} ends at offset {end}, before {offset}"
+                    "{name}/{partition} ends at offset {end}, before {offset}, or has an open transaction there"
                 ));
             }
             Start::Offset(offset) => *offset,

@@ -1,8 +1,11 @@
 //! Reads a part of a range. Between its pages, a slow caller holds no reader and no buffer.
 
-use futures_util::future::BoxFuture;
+use std::sync::Arc;
+
+use futures_util::future::{BoxFuture, OptionFuture};
 use tidelog_client::{ConsumeError, Consumer, Offset, Position, RecordView};
 use tidelog_raft::metadata::Topic;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::locate::Range;
@@ -20,8 +23,45 @@ const SKIPPED_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// What a record costs to look at, beside its bytes.
 const RECORD_BYTES: usize = 16;
 
+/// The pages that are read at the same time. Each holds a few MiB.
+const READS_MAX: usize = 32;
+
+const PAGE_BYTES: usize = 1024 * 1024;
+
+/// While this many pages wait for their clients, further ones are small. So stalled clients neither fill the memory,
+/// nor lock out others.
+const FULL_PAGES_MAX: usize = 64;
+const SMALL_PAGE_BYTES: usize = 32 * 1024;
+
+/// Shares the reading of pages, and their memory, among the callers.
+pub(crate) struct Pages {
+    reads: Semaphore,
+    /// The subjects of tickets, by a hash. Each reads one page at a time.
+    subjects: [Semaphore; 256],
+    full: Arc<Semaphore>,
+}
+
+/// The memory of a page. The caller keeps this until its client has the page.
+#[derive(Default)]
+pub(crate) struct PageRoom(Option<OwnedSemaphorePermit>);
+
 /// Takes a record with its partition and the offsets after it. Returns whether the page has room for another.
 pub(crate) type Take<'a> = &'a mut (dyn FnMut(u32, &RecordView<'_>, &[u64]) -> bool + Send);
+
+impl Pages {
+    pub(super) fn new() -> Self {
+        let (subjects, full) = (std::array::from_fn(|_| Semaphore::new(1)), Arc::new(Semaphore::new(FULL_PAGES_MAX)));
+        Self { reads: Semaphore::new(READS_MAX), subjects, full }
+    }
+
+    /// Checks whether a page of this size may take another record.
+    pub(crate) fn has_room(&self, room: &mut PageRoom, bytes: usize) -> bool {
+        if bytes >= SMALL_PAGE_BYTES && room.0.is_none() {
+            room.0 = Arc::clone(&self.full).try_acquire_owned().ok();
+        }
+        bytes < if room.0.is_some() { PAGE_BYTES } else { SMALL_PAGE_BYTES }
+    }
+}
 
 impl Cluster {
     /// Starts a reader of the partitions that have records before `ends`, or of all.
@@ -49,10 +89,13 @@ impl Cluster {
         &'a self,
         range: &'a mut Range,
         selection: &'a Selection,
+        subject: Option<&'a str>,
         take: Take<'a>,
     ) -> BoxFuture<'a, Result<usize>> {
         Box::pin(async move {
-            let turn = timeout(PATIENCE, self.pages.acquire()).await;
+            let Pages { reads, subjects, .. } = &self.pages;
+            let own = subject.map(|it| subjects[crc32fast::hash(it.as_bytes()) as usize % subjects.len()].acquire());
+            let turn = timeout(PATIENCE, async { (OptionFuture::from(own).await, reads.acquire().await) }).await;
             let _turn = turn.map_err(|_| failure!(503, Overloaded, "too many callers read old records"))?;
             let (mut offsets, mut skipped) = (range.cursor.offsets.clone(), 0);
             let read = self.scan(range, selection, take, (&mut offsets, &mut skipped)).await;
@@ -107,5 +150,7 @@ pub(crate) fn unreadable(error: impl std::fmt::Display) -> Failure {
 }
 
 pub(crate) fn bytes_of(record: &RecordView<'_>) -> usize {
-    RECORD_BYTES + record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len)
+    let bytes = |field: Option<&[u8]>| field.map_or(0, <[u8]>::len);
+    let headers = record.headers.clone().map(|header| header.key.len() + bytes(header.value));
+    RECORD_BYTES + bytes(record.key) + bytes(record.value) + headers.sum::<usize>()
 }

@@ -98,6 +98,7 @@ impl Exchange<'_> {
         let (version, address) = (request.version(), request.uri().path_and_query().map_or("", |it| it.as_str()));
         let header_bytes: usize = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
         let mut reply = if address.len() + header_bytes > HEADER_BYTES_MAX as usize {
+            self.server.count(431);
             reply::error(&failure!(431, InvalidRequest, "the address and the headers have more than 16 KiB"))
         } else if address.starts_with(PATH) {
             self.server.respond(self.origin, request.map(Body::new)).await

@@ -212,8 +212,11 @@ impl Session<'_> {
             has_presence,
         };
         let mut subscription = self.api.streams.subscribe(self.rights.subscribe(), wanted).await?;
-        self.unsubscribe(id).await;
-        self.output.server.count(200);
+        // The answer parts the events of a replaced subscription from the new ones.
+        match self.unsubscribe(id).await {
+            true => self.output.answer(id, Ok("{}".into())).await,
+            false => self.output.server.count(200),
+        }
         let (output, own_id) = (Arc::clone(&self.output), id.to_owned());
         let task = self.api.cluster.spawn(Box::pin(async move {
             while let Some(events) = subscription.next().await {

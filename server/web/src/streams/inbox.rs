@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use crate::cluster::page::bytes_of;
 use crate::cursor::Cursor;
 use crate::failure::Failure;
+use crate::json::escape_breaks;
 
 /// An inbox overflows if it holds more than this for longer than a burst.
 const BYTES_MAX: usize = 1024 * 1024;
@@ -60,13 +61,13 @@ pub(super) enum Interruption {
 
 impl Event {
     pub(super) fn new(name: &'static str, data: String, cursor: Option<Arc<Cursor>>) -> Arc<Self> {
-        Arc::new(Self { name, data, cursor, partition: None })
+        Arc::new(Self { name, data: escape_breaks(data.into()), cursor, partition: None })
     }
 
     pub(super) fn record(topic: &Topic, partition: u32, record: &RecordView<'_>, offsets: &[u64]) -> Arc<Self> {
         let mut data = Vec::with_capacity(bytes_of(record) + 256);
         record_json::write(&topic.name, partition, record, &mut data);
-        let (data, cursor) = (String::from_utf8(data).expect("JSON is UTF-8"), Cursor::new(topic.id, offsets.to_vec()));
+        let (data, cursor) = (escape_breaks(data), Cursor::new(topic.id, offsets.to_vec()));
         Arc::new(Self { name: MESSAGE, data, cursor: Some(cursor), partition: Some(partition as usize) })
     }
 

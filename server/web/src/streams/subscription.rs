@@ -6,28 +6,35 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use serde_json::json;
 use tidelog_broker::access::permission::ReadTopic;
 use tidelog_broker::access::permit::Permit;
-use tidelog_broker::access::quota::Rate;
+use tidelog_broker::access::quota::{Rate, Wait};
 use tidelog_client::TopicName;
 use tidelog_link::Counted;
 use tokio::sync::watch;
+use tokio::time::timeout;
 
 use super::Streams;
 use super::feed::{Attachment, Subscriber};
 use super::inbox::{Event, Inbox, Interruption};
 use super::presence::Visit;
 use crate::cluster::locate::Range;
+use crate::cluster::page::PageRoom;
 use crate::cluster::{Cluster, Retries, Task};
 use crate::cursor::{Cursor, Start};
-use crate::failure::{Failure, Result, failure};
+use crate::failure::{Failure, Result, ensure, failure};
 use crate::rights::Rights;
 use crate::selection::Selection;
 
-const PAGE_BYTES: usize = 512 * 1024;
+/// A broker has at most this many streams for each connection that it allows.
+const STREAMS_PER_CONNECTION: usize = 10;
+
+/// How many seconds a stream waits for its quota before it sends a keep-alive.
+const THROTTLED_SECONDS: u32 = 15;
 
 /// How much of other keys a page with a ticket may make the broker read, before its stream is live.
 const SKIPPED_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -54,6 +61,7 @@ pub(crate) struct Subscription {
     attachment: Option<Attachment>,
     visit: Option<Visit>,
     ready: Events,
+    room: PageRoom,
     skipped_bytes: usize,
     is_live: bool,
     /// Why the stream has ended.
@@ -72,6 +80,13 @@ impl Streams {
             let (Wanted { topic, selection, start, has_presence }, cluster) = (wanted, &self.cluster);
             let first = Arc::clone(&rights.borrow_and_update());
             let permit = first.read(&topic, &selection, has_presence)?;
+            let max = STREAMS_PER_CONNECTION * cluster.node().config.connections_max;
+            ensure!(
+                cluster.metrics.streams.get().unsigned_abs() < max as u64,
+                503,
+                Overloaded,
+                "the broker has {max} streams, the most for its connections_max"
+            );
             let located = cluster.locate(&permit, &start, selection.partition).await?;
             let (subscriber, mut visit) = (Arc::new(Subscriber { selection, inbox: Inbox::default() }), None);
             if has_presence {
@@ -87,6 +102,7 @@ impl Streams {
                 attachment: None,
                 visit,
                 ready: Vec::new(),
+                room: PageRoom::default(),
                 skipped_bytes: 0,
                 is_live: false,
                 failure: None,
@@ -104,8 +120,12 @@ impl Subscription {
     pub(crate) async fn next(&mut self) -> Option<Events> {
         while self.ready.is_empty() {
             self.failure.is_none().then_some(())?;
-            if let Some(wait) = self.rights.debt(Rate::FetchBytes) {
-                Box::pin(wait.pass()).await;
+            self.room = PageRoom::default();
+            if let Some(wait) = self.rights.debt(Rate::FetchBytes)
+                && Box::pin(self.stays_throttled(wait)).await
+            {
+                self.emit("cursor", "{}".into());
+                break;
             }
             let Self { subscriber, range, ready, .. } = self;
             let step = if self.is_live {
@@ -123,13 +143,26 @@ impl Subscription {
                 self.failure = Some(failure);
             }
         }
-        self.rights.charge(Rate::FetchBytes, self.ready.iter().map(|(event, _)| event.data.len()).sum());
+        let charged = self.ready.iter().filter(|(event, _)| event.name != "cursor");
+        self.rights.charge(Rate::FetchBytes, charged.map(|(event, _)| event.data.len()).sum());
         self.streams.cluster.metrics.events.inc_by(self.ready.len() as u64);
         Some(std::mem::take(&mut self.ready))
     }
 
     pub(crate) fn is_caught_up(&self) -> bool {
         self.range.is_empty() && self.subscriber.inbox.is_empty()
+    }
+
+    /// Waits until the user's earlier bytes are paid for, or the stream is closed. Gives up when a keep-alive is due.
+    async fn stays_throttled(&self, wait: Wait) -> bool {
+        let mut passed = std::pin::pin!(wait.pass());
+        for _ in 0..THROTTLED_SECONDS {
+            if timeout(Duration::from_secs(1), &mut passed).await.is_ok() || self.subscriber.inbox.check_open().is_err()
+            {
+                return false;
+            }
+        }
+        true
     }
 
     /// Reads one page of the log, or makes the stream live.
@@ -150,9 +183,14 @@ impl Subscription {
                 let event = Event::record(&topic, partition, record, offsets);
                 bytes += event.bytes();
                 ready.extend(event.cursor.clone().map(|cursor| (event, cursor)));
-                bytes < PAGE_BYTES
+                self.streams.cluster.pages.has_room(&mut self.room, bytes)
             };
-            match self.streams.cluster.page(&mut self.range, &self.subscriber.selection, &mut take).await {
+            match self
+                .streams
+                .cluster
+                .page(&mut self.range, &self.subscriber.selection, self.rights.subject(), &mut take)
+                .await
+            {
                 Ok(skipped) => {
                     self.skipped_bytes += skipped;
                     if self.ready.is_empty() {
