@@ -1,0 +1,112 @@
+"""Teaches Schemathesis JSON lines, and gives it real names, cursors and receipts. schema.py loads this file."""
+
+import json
+import os
+import random
+import re
+
+import requests
+import schemathesis
+from schemathesis.openapi.checks import RejectedPositiveData
+
+# The messages for rules that a schema cannot express.
+REFUSALS = [
+    "needs a client of WebSocket",
+    "presence needs the key of a room",
+    "would drop all lines but one with this message_id",
+    "is not a part of a record",
+    r"line \d+: the (list of headers|header) is not",
+    "INVALID_TIMESTAMP",
+    "subject must have 1 to 256 bytes",
+    "the grants have more than",
+]
+# The messages for random texts where the API has a syntax. They do not excuse a request with real values.
+SYNTAX = ['"(from|delay|ttl|wait|lifetime)(:| must be)', "the filter ", "the (cursor|receipt) is damaged"]
+
+chance, session, real_cases = random.Random(0), requests.Session(), set()
+session.headers["Authorization"] = f"Bearer {os.environ['TOKEN']}"
+
+
+def call(method, path, body=None):
+    response = session.request(method, f"{os.environ['BROKER']}/v1/{path}", data=body, timeout=30)
+    response.raise_for_status()
+    return response
+
+
+def cursor():
+    return call("GET", "topics/orders/records?limit=1").headers["tidelog-cursor"]
+
+
+def receipt():
+    call("POST", "queues/receipts/tasks", b"\xff")
+    return call("POST", "queues/receipts/receive?wait=20s").json()["receipt"]
+
+
+def one_of(*values):
+    return lambda: chance.choice(values)
+
+
+# Makers of values that random data would almost never hit.
+PLACES = {
+    "topic": one_of("orders"),
+    "queue": one_of("emails"),
+    "partition": one_of(0),
+    "offset": one_of(0, 1),
+    "receipt": receipt,
+}
+TEXTS = {
+    "wait": one_of("0s", "5ms"),
+    "from": lambda: chance.choice(["start", "end", "0", "-10", "@-1h", cursor()]),
+    "Last-Event-ID": cursor,
+    "filter": one_of("value.id > 7"),
+    "delay": one_of("0s", "5ms"),
+    "ttl": one_of("1h"),
+    "lifetime": one_of("1s", "1h"),
+}
+call("POST", "topics/orders/records?key=c7&header=region=eu", b"\xff")
+
+
+@schemathesis.hook
+def before_call(context, case, kwargs):
+    """Puts real values into most requests, and keeps what is invalid on purpose."""
+    if case.path.endswith("/receive"):
+        call("POST", "queues/emails/tasks?key=c7&header=region=eu", b"\xff")
+    # A random duration could make the run slow.
+    if re.search(r"\d\s*[a-z]", str((case.query or {}).get("wait")), re.I):
+        case.query["wait"] = "5ms"
+    if not case.meta or case.meta.phase.name == "stateful" and chance.random() < 0.5 or chance.random() < 0.15:
+        return
+    invalid = {place.value for place, it in case.meta.components.items() if it.mode.is_negative}
+    parts = {"path": case.path_parameters, "query": case.query, "header": case.headers, "body": case.body}
+    for place, values in parts.items():
+        for name in list(values) if hasattr(values, "keys") else []:
+            if name in TEXTS and isinstance(values[name], str) or name in PLACES and place not in invalid:
+                values[name] = (PLACES | TEXTS)[name]()
+    if case.media_type == "application/x-ndjson" and isinstance((case.query or {}).get("message_id"), str):
+        del case.query["message_id"]
+    real_cases.add(case.id)
+
+
+@schemathesis.hook
+def after_call(context, case, response):
+    if response.content:
+        with open("answers", "a") as file:
+            name, media_type = case.operation.definition.raw["operationId"], response.headers["content-type"][0]
+            print(name, response.status_code, media_type.split(";")[0], file=file)
+
+
+@schemathesis.hook
+def filter_failure(context, failure, case, response):
+    excuses = REFUSALS if case.id in real_cases else REFUSALS + SYNTAX
+    return not (isinstance(failure, RejectedPositiveData) and re.search("|".join(excuses), response.text))
+
+
+@schemathesis.serializer("application/x-ndjson")
+def write_lines(context, value):
+    # A value that is not a list must stay invalid, so it becomes a line with an array.
+    return "".join(f"{json.dumps(it)}\n" for it in (value if isinstance(value, list) else [[str(value)]])).encode()
+
+
+@schemathesis.deserializer("application/x-ndjson")
+def read_lines(context, response):
+    return [json.loads(line) for line in response.content.splitlines()]
