@@ -47,6 +47,8 @@ mod testing;
 mod trace_exporter;
 pub mod transport;
 mod web_client;
+#[cfg(test)]
+mod web_tests;
 
 #[doc(hidden)]
 pub use tidelog_amqp::listing as amqp_listing;

@@ -1,0 +1,10 @@
+//! The HTTP API on real brokers. `tests/interop/web` checks it with browsers and the clients of others.
+
+mod access;
+mod bad_input;
+mod brokers;
+mod client;
+mod cluster;
+mod queues;
+mod records;
+mod streams;

@@ -1,0 +1,102 @@
+//! Event streams and WebSocket on one broker.
+
+use serde_json::json;
+
+use super::client::plain;
+use super::cluster::Cluster;
+
+#[tokio::test]
+async fn streams_share_one_feed_and_get_each_of_their_records_once() {
+    let ((cluster, http), mut streams) = (Cluster::start(1, &[]).await, Vec::new());
+    http.write("a0 b1").await;
+    for (query, history, live) in [
+        ("", "live", "a2 b3 c4 a5"),
+        ("from=start&key=a", "a0 live", "a2 a5"),
+        ("from=-1&key=a&key=b&key=b&prefix=a", "b1 live", "a2 b3 a5"),
+        ("from=start&filter=value~%22[45]%22", "live", "c4 a5"),
+    ] {
+        streams.extend([(http.follow(query, history).await, live), (http.http2().follow(query, history).await, live)]);
+    }
+    http.write("a2 b3 c4 a5").await;
+    http.check("GET nowhere => 404").await;
+    cluster.expect_metrics("streams 8, feeds 1, requests_total 11, refused_total 1, failed_total 0").await;
+    assert!(!cluster.broker(1).metrics()().contains("tidelog_web_events_total 0"));
+    for (mut events, live) in streams {
+        let cursor = plain(&events.expect(&live[..2]).await["cursor"]);
+        events.expect(&live[2..]).await;
+        let rest = if live.starts_with("a2") { "b3 c4 a5 live" } else { "a5 live" };
+        http.with(&format!("last-event-id: {cursor}")).follow("from=start", rest).await;
+    }
+    cluster.expect_metrics("streams 0").await;
+}
+
+#[tokio::test]
+async fn a_reader_that_stalls_delays_no_other_and_loses_nothing() {
+    let (cluster, http) = Cluster::start(1, &[]).await;
+    // The window of HTTP/2 limits what is in flight, whatever buffers the system has.
+    let (mut stalled, mut other) = (http.http2().follow("", "live").await, http.follow("key=a", "live").await);
+    let large = format!("POST topics/t/records {}", "x".repeat(1_000_000));
+    for _ in 0..28 {
+        http.expect(&large, 200, "").await;
+    }
+    http.write("a").await;
+    other.expect("a").await;
+    let mut found = Vec::new();
+    for _ in 0..30 {
+        let event = stalled.next().await;
+        found.extend((event["event"] != "lagged").then(|| event["data"]["offset"].clone()));
+    }
+    assert_eq!(found, (0..29).collect::<Vec<_>>());
+    stalled.expect("live").await;
+    cluster.expect_metrics("lagged_total 1, stalled_total 0").await;
+}
+
+#[tokio::test]
+async fn a_socket_runs_commands_in_order_and_outlasts_bad_ones() {
+    let (cluster, http) = Cluster::start(1, &[]).await;
+    let mut socket = http.socket().await;
+    for value in 0..50 {
+        let command = json!({ "type": "publish", "id": "p", "topic": "t", "record": { "key": "b", "value": value } });
+        socket.run(&command.to_string(), "").await;
+    }
+    socket.expect(&"p:ok ".repeat(50)).await;
+    let stored = http.read("").await;
+    assert_eq!(stored.all("value"), stored.all("offset"));
+    for (command, events) in [
+        ("{", "error:INVALID_REQUEST"),
+        (r#"{"type":"subscribe","topic":"t"}"#, "error:INVALID_REQUEST"),
+        (r#"{"type":"subscribe","id":"\"","topic":"t","key":"a"}"#, "\":error:INVALID_REQUEST"),
+        (r#"{"type":"subscribe","id":"x","topic":"t","keys":[]}"#, "x:error:INVALID_REQUEST"),
+        (r#"{"type":"publish","id":"x","topic":"t","partition":0,"record":{"value":1}}"#, "x:error:INVALID_REQUEST"),
+        (r#"{"type":"subscribe","id":"x","topic":"t","from":"-2"}"#, "x:48 x:49 x:live"),
+        (r#"{"type":"unsubscribe","id":"x"}"#, "x:ok"),
+        (r#"{"type":"unsubscribe","id":"x"}"#, "x:error:RESOURCE_NOT_FOUND"),
+        (r#"{"type":"subscribe","id":"s","topic":"t","prefix":"c"}"#, "s:ok s:live"),
+    ] {
+        socket.run(command, events).await;
+    }
+    http.write("a c").await;
+    socket.expect("s:c").await;
+    for id in 1..=100 {
+        let event = if id < 100 { "live" } else { "error:INVALID_REQUEST" };
+        socket.run(&format!(r#"{{"type":"subscribe","id":"{id}","topic":"t"}}"#), &format!("{id}:{event}")).await;
+    }
+    cluster.expect_metrics("sockets 1, streams 100").await;
+    drop(socket);
+    cluster.expect_metrics("sockets 0, streams 0").await;
+}
+
+#[tokio::test]
+async fn a_clean_shutdown_tells_each_open_stream_and_waiting_read() {
+    let (cluster, http) = Cluster::start(1, &[]).await;
+    let streams = [http.follow("key=a&presence=true", "live present:[]").await, http.http2().follow("", "live").await];
+    let mut socket = http.socket().await;
+    socket.run(r#"{"type":"unsubscribe","id":"s"}"#, "s:ok").await;
+    tokio::join!(http.check("GET topics/t/records?wait=30s => 503 shutting down"), async {
+        cluster.expect_metrics("streams 3").await;
+        cluster.brokers.stop().await.unwrap();
+    });
+    for mut events in streams.into_iter().chain([socket]) {
+        events.expect("closed:LEADER_NOT_AVAILABLE end").await;
+    }
+}
