@@ -143,6 +143,14 @@ console:
     cargo build --locked -p tidelog
     tests/console/run
 
+# Test the HTTP API against its description, in a headless browser, and with many streams; kill a route 50 times
+web program="target/release/tidelog":
+    cargo build --release --locked -p tidelog
+    python3 tests/interop/web/schema.py {{program}}
+    python3 tests/interop/web/browser.py {{program}}
+    for check in faults idle once; do python3 tests/interop/web/streams.py $check {{program}} || exit; done
+    python3 tests/interop/route_kills.py {{program}}
+
 # Update the documents that are generated from the code
 documents:
     TIDELOG_UPDATE_DOCUMENTS=1 cargo test -p tidelog-tests generated

@@ -157,11 +157,12 @@ async fn wait_for(
     task: &TaskId,
     wait: Duration,
 ) -> Result<v1::AwaitRecordResponse> {
+    call.rights.admit(Rate::FetchBytes, 0).await?;
     let TaskId { queue, partition, offset } = task.clone();
     let request = v1::AwaitRecordRequest { queue, partition, offset, wait_ms: 0 };
     let revoked = call.rights.revoked(Box::new(move |access| access.renew(&mut permit)));
     let found = unless(revoked, call.api.cluster.task_status(topic, request, Instant::now() + wait)).await?;
-    call.rights.admit(Rate::FetchBytes, found.result.as_ref().map_or(0, bytes::Bytes::len)).await?;
+    call.rights.charge(Rate::FetchBytes, found.result.as_ref().map_or(0, bytes::Bytes::len));
     Ok(found)
 }
 

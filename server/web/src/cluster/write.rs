@@ -19,6 +19,9 @@ const BUFFER_BYTES_MIN: usize = 64 * 1024 * 1024;
 const BATCH_OVERHEAD_BYTES: usize = 128;
 const HEADER_OVERHEAD_BYTES: usize = 10;
 
+/// The years 2001 to 2286 in seconds. As milliseconds, they are early in 1970.
+const SECONDS: std::ops::Range<i64> = 1_000_000_000..10_000_000_000;
+
 /// Writes to one topic.
 pub(crate) struct Writer<'a> {
     topic: &'a Topic,
@@ -53,6 +56,8 @@ impl Writer<'_> {
             InvalidRecord,
             "topic {name} is compacted, so a record needs a key"
         );
+        let is_in_seconds = record.timestamp_ms.is_some_and(|ms| SECONDS.contains(&ms));
+        ensure!(!is_in_seconds, 400, InvalidTimestamp, "timestamp_ms is in 1970; for seconds, use the field timestamp");
         check_partition(self.topic, record.partition)?;
         if bytes_of(record) + BATCH_OVERHEAD_BYTES <= limits.batch_bytes_max as usize
             && record.headers.len() <= limits.headers_max as usize
