@@ -8,6 +8,7 @@
 //!   take effect together or not at all
 //! - [`partitioner`]: chooses the partition of a record
 //! - [`Consumer`]: reads partitions as a stream and resumes when brokers stop or leaders change
+//! - [`Table`]: keeps the latest value of each key of a compacted topic in memory
 //! - [`Queue`]: delivers records one by one, each settled on its own, to a [`QueueConsumer`] or a [`Worker`]. A
 //!   [`Task`] follows a record to its result, and [`DeadLetters`] redrives the failed ones
 //! - [`Admin`]: manages topics, configs, records, consumer groups and brokers
@@ -63,6 +64,7 @@ mod scripted_broker_tests;
 mod security;
 mod setters;
 mod spawn;
+mod table;
 mod transaction;
 #[cfg(test)]
 mod user_tests;
@@ -105,6 +107,7 @@ pub use record::{Record, RecordRef};
 pub use security::credentials::Credentials;
 #[cfg(feature = "tls")]
 pub use security::tls::{Tls, TlsError};
+pub use table::{Table, TableChange, TableChanges, TableError};
 pub use tidelog_proto::api::{Acks, Assignor, IsolationLevel, TraceContext};
 pub use tidelog_proto::batch::{Compression, DecodeLimits, Headers, RecordHeader, RecordView, TimestampType};
 pub use tidelog_proto::error_code::{ErrorCode, ExtendedErrorCode};

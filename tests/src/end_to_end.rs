@@ -8,5 +8,6 @@ mod groups;
 mod queues;
 mod records;
 mod restarts;
+mod tables;
 mod traces;
 mod transactions;

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use tidelog_proto::api::IsolationLevel;
-use tidelog_proto::ids::Offset;
+use tidelog_proto::ids::{Offset, PartitionId};
 use tokio::time::Instant;
 
 use super::builder::{Assigned, lookup_failed, topic_name};
+use super::fetch::partition::Assignment;
 use crate::cluster::Cluster;
 use crate::cluster::metadata_cache::MetadataError;
-use crate::{Admin, AdminError, ConsumerConfigError, OffsetSpec, Position};
+use crate::{Admin, AdminError, Consumer, ConsumerConfigError, OffsetSpec, Position};
 
 #[derive(Debug)]
 pub(super) struct WholeTopic {
@@ -55,5 +56,23 @@ impl WholeTopic {
             }
         }
         Ok(assigned)
+    }
+}
+
+/// Methods for a consumer that reads one whole topic, batch by batch.
+impl Consumer {
+    /// Assigns the partitions that the topic has gained, from their start.
+    pub(crate) fn extend_topic(&self, partition_count: usize) {
+        let fetcher = &mut self.fetching.state.lock().fetcher;
+        for partition in (0..).take(partition_count).skip(fetcher.assignments().len()) {
+            let topic = Arc::clone(&fetcher.assignments()[0].topic);
+            fetcher.assign(Assignment::new(topic, PartitionId::new(partition), Position::Start.into(), None));
+            self.fetching.wake.notify_one();
+        }
+    }
+
+    /// Returns the position of each partition; 0 until a broker has resolved its start.
+    pub(crate) fn positions(&self) -> Vec<Offset> {
+        self.fetching.state.lock().fetcher.assignments().iter().map(|it| it.position.unwrap_or(Offset::ZERO)).collect()
     }
 }

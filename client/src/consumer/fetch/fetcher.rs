@@ -101,6 +101,10 @@ impl Fetcher {
         &self.assignments[slot.0]
     }
 
+    pub(crate) fn assignments(&self) -> &[Assignment] {
+        &self.assignments
+    }
+
     /// Checks whether every partition has reached its end or failed, so that only a seek could yield more records.
     /// Always false for a group member.
     pub(crate) fn is_finished(&self) -> bool {
