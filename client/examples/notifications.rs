@@ -1,4 +1,7 @@
-//! Routes notifications to queues by type, and delivers urgent ones first: `notifications alerts [HOST:PORT]`.
+//! An event bus with wildcards, which delivers urgent notifications first: `notifications alerts [HOST:PORT]`.
+//!
+//! The bus is one topic, and the name of an event is its key. Each handler has a queue with bindings, in which `*`
+//! matches one word and `#` any number of words. `tidelog queue describe` shows the statistics of a handler.
 
 #![forbid(unsafe_code)]
 

@@ -59,13 +59,15 @@ fn every_example_of_the_client_runs() {
 }
 
 #[test]
-fn every_example_of_queues_runs_to_its_end() {
+fn every_example_of_queues_and_tables_runs_to_its_end() {
     let broker = Broker::start();
-    let examples: [(&str, &[&str]); 4] = [
+    let examples: [(&str, &[&str]); 6] = [
         ("order_pipeline", &["order 2: paid at attempt 2", "dead letter: no lamp in stock", "notified 3 customers"]),
         ("notifications", &["email: new login, invoice, newsletter", "sms: new login, parcel", "other: reminder"]),
         ("worker_pool", &[": 9\n", "is dead", "12 squared is 144"]),
         ("reminder", &["is cancelled", "reminded Ada"]),
+        ("service_registry", &["b has stopped: a.example:80, c.example:80\nc has expired: a.example:80\n"]),
+        ("time_windows", &["too late: cart in minute 0\ncart/minute-0: 1\nhome/minute-0: 2\nhome/minute-1: 3\n"]),
     ];
     for (name, expected) in examples {
         let Some(mut command) = example(name, &[name, &broker.address]) else { return };
