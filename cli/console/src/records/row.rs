@@ -3,6 +3,7 @@
 use maud::{Markup, html};
 use serde_json::Value;
 use tidelog_client::ConsumedRecord;
+use tidelog_proto::value::{schema_id, unframed};
 
 use super::json_text::indented;
 use crate::components::number::number;
@@ -81,13 +82,15 @@ fn visible(text: &str) -> String {
     shown
 }
 
-/// Shows the start of a key or value; a click expands it. JSON is indented. Bytes that are not text are shown in
-/// hexadecimal, unless `shape` selects a format.
+/// Shows the start of a key or value; a click expands it. JSON is indented, also behind the frame of a schema registry.
+/// Bytes that are not text are shown in hexadecimal, unless `shape` selects a format.
 pub(crate) fn content(bytes: Option<&[u8]>, shape: &str) -> Markup {
     let Some(bytes) = bytes else { return html! { span.hint { "null" } } };
     if bytes.is_empty() {
         return html! { span.hint { "empty" } };
     }
+    let schema = json_schema_id(bytes).filter(|_| !["text", "hex"].contains(&shape));
+    let bytes = if schema.is_some() { unframed(bytes) } else { bytes };
     let shown = &bytes[..bytes.len().min(SHOWN_BYTES)];
     let is_binary = !["text", "hex"].contains(&shape) && !is_text(shown, bytes);
     let text = match shape != "hex" && !is_binary {
@@ -98,6 +101,7 @@ pub(crate) fn content(bytes: Option<&[u8]>, shape: &str) -> Markup {
     let whole = if is_json { indented(&text, 2 * SHOWN_BYTES) } else { None }.unwrap_or_else(|| text.clone());
     let short: String = text.chars().take(SHORT_CHARACTERS).collect();
     html! {
+        @if let Some(id) = schema { span.hint { "schema " (id) " " } }
         @if is_binary { span.hint { "hex " } }
         @if whole == short {
             code { (short) }
@@ -113,9 +117,30 @@ pub(crate) fn content(bytes: Option<&[u8]>, shape: &str) -> Markup {
     }
 }
 
+/// Returns the schema ID before a JSON object or array. Other JSON does not count: a binary number can look like it.
+fn json_schema_id(bytes: &[u8]) -> Option<u32> {
+    let (id, json) = (schema_id(bytes)?, unframed(bytes));
+    let shown = &json[..json.len().min(SHOWN_BYTES)];
+    let is_valid =
+        serde_json::from_slice::<Value>(shown).err().is_none_or(|it| it.is_eof() && shown.len() < json.len());
+    (is_valid && matches!(json, [b'{' | b'[', ..])).then_some(id)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn json_behind_the_frame_of_a_registry_is_shown_as_json() {
+        let shown = |bytes: &[u8], shape| content(Some(bytes), shape).into_string();
+        let framed = b"\0\0\0\x01\x02[1]";
+        assert_eq!(shown(framed, ""), format!("<span class=\"hint\">schema 258 </span>{}", shown(b"[1]", "")));
+        assert_eq!(shown(framed, "hex"), "<code>00 00 00 01 02 5b 31 5d </code>");
+        assert!(shown(format!("\0\0\0\0\x07[{}1]", "1,".repeat(SHOWN_BYTES)).as_bytes(), "").contains("schema 7"));
+        for binary in [&b"\0\0\0\0\x07123"[..], b"\0\0\0\0\x07[1", b"\0\0\0\0\x07"] {
+            assert!(shown(binary, "").contains("hex </span><code>00 00 00 00 07 "));
+        }
+    }
 
     #[test]
     fn only_text_without_control_characters_is_shown_as_text() {
