@@ -15,6 +15,7 @@ pub(crate) mod monitoring;
 pub(crate) mod produce;
 pub(crate) mod queue;
 pub(crate) mod replay;
+pub(crate) mod route;
 pub(crate) mod security;
 pub(crate) mod shell;
 pub(crate) mod topic;
@@ -60,6 +61,7 @@ pub(crate) enum Command {
     Produce(Box<produce::Produce>),
     Consume(Box<consume::Consume>),
     Replay(Box<replay::Replay>),
+    Route(Box<route::Route>),
     /// Back up a topic to a directory. Clients can keep using the topic.
     ///
     /// The backup ends at the current log end offsets. Each partition is written to a file in Kafka's log format; a
@@ -164,6 +166,7 @@ impl Command {
             Self::Produce(command) => command.run(options),
             Self::Consume(command) => command.run(options),
             Self::Replay(command) => command.run(options),
+            Self::Route(command) => command.run(options),
             Self::Backup(command) => command.run(options),
             Self::Restore(command) => command.run(options),
             Self::Group(command) => command.run(options),

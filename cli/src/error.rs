@@ -7,6 +7,7 @@ mod dev;
 pub(crate) mod interrupted;
 mod queue;
 mod replay;
+mod route;
 mod security;
 #[cfg(test)]
 mod tests;
@@ -35,6 +36,7 @@ pub(crate) use self::dev::DevError;
 pub(crate) use self::interrupted::Interrupted;
 pub(crate) use self::queue::QueueCommandError;
 pub(crate) use self::replay::ReplayError;
+pub(crate) use self::route::RouteError;
 pub(crate) use self::security::SecurityError;
 pub(crate) use self::usage::UsageError;
 
@@ -138,6 +140,8 @@ pub(crate) enum CommandError {
     OffsetsFile { path: PathBuf, line: usize, text: String },
     #[error("{0}")]
     Replay(#[from] ReplayError),
+    #[error("{0}")]
+    Route(#[from] RouteError),
 }
 
 impl CommandError {

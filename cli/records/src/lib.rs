@@ -24,6 +24,7 @@ mod progress;
 pub mod queue;
 pub mod replay;
 pub mod restore;
+pub mod route;
 pub mod runtime;
 pub mod search;
 pub mod text;

@@ -19,6 +19,8 @@ pub(crate) enum UsageError {
     AtomicWithoutAcks,
     #[error("topic {topic} cannot be replayed into itself; choose another topic")]
     SameTopic { topic: String },
+    #[error("topic {topic} is also a source of the route, which would copy its own records; choose another topic")]
+    RouteLoop { topic: String },
     #[error("contexts need a directory: set HOME or XDG_CONFIG_HOME")]
     NoConfigDir,
     #[error("--state needs --into file:F or --into topic:T")]

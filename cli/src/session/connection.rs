@@ -43,6 +43,9 @@ pub(crate) struct Connection {
     context: Option<String>,
     #[command(flatten)]
     files: CredentialFiles,
+    /// Whether this is the second cluster of a command.
+    #[arg(skip)]
+    is_second: bool,
 }
 
 /// The selected cluster.
@@ -163,6 +166,11 @@ fn shares_broker(one: &str, other: &str) -> bool {
 }
 
 impl Connection {
+    /// Selects the second cluster of a command, which never gets the credentials of the environment.
+    pub(crate) fn second(bootstrap: Option<String>, context: Option<String>) -> Self {
+        Self { bootstrap, context, files: CredentialFiles::default(), is_second: true }
+    }
+
     /// Selects the cluster in the order that [`Connection`] describes.
     pub(crate) fn cluster(&self) -> Result<Cluster, CommandError> {
         let chosen_by = self.chosen_by()?;
@@ -193,12 +201,12 @@ impl Connection {
             .context()
             .map(|name| Ok::<_, CommandError>(Contexts::load(&contexts_path()?)?.files.remove(name)));
         let of_context = contexts.transpose()?.flatten().unwrap_or_default();
-        // The variables are meant for another cluster than the one that `tidelog dev` has started.
-        let is_local = matches!(cluster.chosen_by, ChosenBy::LocalCluster(_));
-        let of_variables = if is_local { CredentialFiles::default() } else { CredentialFiles::from_environment() };
+        // The variables are meant neither for a second cluster, nor for the one that `tidelog dev` has started.
+        let is_other = self.is_second || matches!(cluster.chosen_by, ChosenBy::LocalCluster(_));
+        let of_variables = if is_other { CredentialFiles::default() } else { CredentialFiles::from_environment() };
         let tls = self.files.or(&of_variables).or(&of_context).tls(&cluster.addresses)?;
         let token = self.files.token_file.clone().map(Credentials::token_file);
-        let token = token.or_else(|| Credentials::from_environment().filter(|_| !is_local));
+        let token = token.or_else(|| Credentials::from_environment().filter(|_| !is_other));
         let token = token.or_else(|| of_context.token_file.clone().map(Credentials::token_file));
         let mut trust = Trust { credentials: Credentials::default(), tls, has_token: token.is_some() };
         let session =

@@ -24,10 +24,11 @@ const ENDLESS: [&str; 5] =
 const ENDS: [&str; 6] = [":end", ":yesterday", " -n ", "--rounds", "--last", "--duration 2"];
 
 /// Setup for examples in help texts. Each pair has the prefix of an example, and a command to run before that example.
-const BEFORE: [(&str, &str); 23] = [
+const BEFORE: [(&str, &str); 24] = [
     ("tidelog backup", "tidelog consume orders --group billing -o start -n 1"),
     ("tidelog topic create", "tidelog topic delete orders"),
     ("tidelog topic delete-records", "tidelog topic create orders -p 12 -r 3; seq 2000 | tidelog produce orders -p 0"),
+    ("tidelog route", "tidelog topic create large-orders"),
     ("tidelog restore", "tidelog topic delete orders"),
     ("tidelog replay orders --from @-2h", "tidelog topic delete orders-again"),
     (

@@ -36,6 +36,7 @@ mod records;
 mod release_data;
 mod replays;
 mod restores;
+mod routes;
 mod sample_log;
 mod security;
 mod serving;

@@ -17,7 +17,7 @@ mod promised;
 
 /// Every command that writes JSON. The order matters: earlier commands create the data for later ones. `DIR` is a
 /// placeholder for a directory.
-const COMMANDS: [(&str, &str); 85] = [
+const COMMANDS: [(&str, &str); 86] = [
     ("topic create", "t -p 2 -c retention_ms=none"),
     ("topic create", "u -p 1 -r 1"),
     ("produce", "t -p 0 -k k -H a:b -v one"),
@@ -26,6 +26,7 @@ const COMMANDS: [(&str, &str); 85] = [
     ("consume", "t --group g -o start -n 1"),
     ("replay", "t --from start --to end --into file:DIR/replayed"),
     ("replay", "t --from start --to end --into topic:again"),
+    ("route", "r --from t --into again --exit-at-end"),
     ("backup", "t DIR/backup"),
     ("restore", "restored DIR/backup"),
     ("topic list", ""),

@@ -5,7 +5,7 @@ use crate::shell::run;
 #[test]
 fn every_command_has_help_with_an_example() {
     let verbs = "log dump, log verify, log export, serve, topic create, topic list, topic describe, topic alter, \
-        topic add-partitions, topic delete, topic delete-records, produce, consume, replay, cluster health, \
+        topic add-partitions, topic delete, topic delete-records, produce, consume, replay, route, cluster health, \
         context add, context use, context list, context remove, config check, config print-default, completions";
     for verb in verbs.split(", ") {
         let help = run(&format!("{verb} --help"));

@@ -1,0 +1,152 @@
+//! One process of a route: its membership in the group, its producer and its transactional id.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use chrono::Utc;
+use tidelog_client::{
+    AdminError, AutoCommit, Client, Compression, Consumer, ErrorCode, Position, TopicDescription, TransactionState,
+};
+use tidelog_records::route::{RoundError, Router, Sink};
+
+use super::Route;
+use crate::error::{CommandError, RouteError};
+
+/// The timeout of sessions and transactions: how long a killed process holds its partitions and the target's readers.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The largest `batch_bytes_max` of a topic. The target decides whether a record is too large.
+const BATCH_BYTES_MAX: u32 = 8_323_072;
+
+/// The size of a batch, unless the target's limit is lower.
+const BATCH_BYTES: u32 = 256 * 1024;
+
+pub(super) struct Instance<'a> {
+    route: &'a Route,
+    pub(super) source: Client,
+    /// The cluster of the target, if it is another one.
+    mirror: Option<Client>,
+    /// The transactional id, which is also the client id in the group.
+    id: String,
+}
+
+/// Why an instance has left its group, or could not join it.
+pub(super) struct Failure {
+    pub(super) error: CommandError,
+    pub(super) is_retriable: bool,
+}
+
+impl<'a> Instance<'a> {
+    pub(super) fn new(route: &'a Route, source: Client, mirror: Option<Client>) -> Self {
+        let id = match &route.instance {
+            Some(instance) => format!("route-{}@{instance}", route.name),
+            None => format!("{}{:016x}", unnamed_prefix(route), fastrand::u64(..)),
+        };
+        Self { route, source, mirror, id }
+    }
+
+    /// Starts a producer, which ends any earlier transaction of this id, and a consumer at the committed offsets.
+    pub(super) async fn join(&self) -> Result<(Router, Sink), Failure> {
+        let client = self.mirror.as_ref().unwrap_or(&self.source);
+        let target = client.admin().describe_topic(&self.route.into).await.map_err(|error| {
+            let unknown = Some(ErrorCode::UnknownTopicOrPartition);
+            let is_deleted = matches!(&error, AdminError::Refused { error, .. } if error.code == unknown);
+            Failure::new(error.is_retriable() && !is_deleted, error)
+        })?;
+        let producer = client.producer().compression(Compression::Lz4).delivery_timeout(3 * TIMEOUT);
+        let producer = producer.batch_bytes(batch_bytes(&target)).batch_bytes_max(BATCH_BYTES_MAX);
+        let sink = if self.mirror.is_some() {
+            Sink::Mirror(producer.build().await.map_err(|error| Failure::new(false, error))?)
+        } else {
+            // After a failure, the next process deletes them, or they expire.
+            drop(self.delete_abandoned_ids().await);
+            let built = producer.transactional(&self.id).timeout(TIMEOUT).build().await;
+            Sink::Local(Box::new(built.map_err(|error| {
+                // The broker suggests a rule for this id, which would not cover the next process.
+                let message = error.to_string().replace(&self.id, &format!("route-{}@*", self.route.name));
+                Failure::new(error.is_retriable(), RouteError::Producer(message))
+            })?))
+        };
+        let (topic, partition_count) = (self.route.into.clone(), target.partitions.len().try_into().unwrap_or(1));
+        Ok((Router { consumer: self.consumer().await?, topic, partition_count, sent: BTreeMap::new() }, sink))
+    }
+
+    async fn consumer(&self) -> Result<Consumer, Failure> {
+        let Route { name, from, from_pattern, filter, instance, skip_existing, .. } = self.route;
+        let builder = self.source.consumer().group(name).client_id(&self.id).subscribe(from);
+        let builder = builder.session_timeout(TIMEOUT).auto_commit(AutoCommit::Off, TIMEOUT);
+        let builder = builder.start(if *skip_existing { Position::End } else { Position::Start });
+        let builder = from_pattern.iter().fold(builder, |builder, it| builder.subscribe_pattern(it.as_str()));
+        let builder = filter.iter().fold(builder, |builder, it| builder.filter(it.as_str()));
+        let builder = instance.iter().fold(builder, tidelog_client::ConsumerBuilder::instance_id);
+        builder.build().await.map_err(|error| Failure::new(error.is_retriable(), error))
+    }
+
+    /// Decides whether the route continues after a failed round, and explains the error.
+    pub(super) fn failure(&self, error: RoundError, router: &Router) -> Failure {
+        let is_retriable = error.is_retriable();
+        match (error, &self.route.instance) {
+            (RoundError::Transaction(error), Some(instance)) if error.is_fenced() => {
+                Failure::new(false, RouteError::TakenOver(instance.clone()))
+            }
+            (RoundError::Consume(error), _) => {
+                Failure::new(is_retriable, CommandError::consume(error, Some(&self.route.name)))
+            }
+            (error, _) if error.is_about_record() && !is_retriable => {
+                let ranges = router.sent.iter().map(|((topic, partition), (first, last))| {
+                    format!("{topic}/{partition} at offsets {first} to {last}")
+                });
+                Failure::new(false, RouteError::Refused { error, offsets: ranges.collect::<Vec<_>>().join(" or ") })
+            }
+            (error, _) => Failure::new(is_retriable, RouteError::Round(error)),
+        }
+    }
+
+    /// Deletes the transactional ids of killed processes without a name. If such a process is alive after all, it is
+    /// fenced, and joins again.
+    async fn delete_abandoned_ids(&self) -> Result<(), AdminError> {
+        let (admin, prefix) = (self.source.admin(), unnamed_prefix(self.route));
+        let members = admin.describe_group(&self.route.name).await?.members;
+        for it in admin.list_transactions().await?.iter().filter(|it| it.id.starts_with(&prefix)) {
+            let is_idle =
+                it.state != TransactionState::Open && it.updated_ms < (Utc::now() - TIMEOUT).timestamp_millis();
+            if is_idle && members.iter().all(|member| member.client_id != it.id) {
+                admin.delete_transactional_id(&it.id).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes the transactional id, unless a successor uses it. After a failure, it is abandoned.
+    pub(super) async fn delete_own_id(&self) {
+        if self.mirror.is_none() && self.route.instance.is_none() {
+            drop(self.source.admin().delete_transactional_id(&self.id).await);
+        }
+    }
+}
+
+impl Failure {
+    pub(super) fn new(is_retriable: bool, error: impl Into<CommandError>) -> Self {
+        Self { error: error.into(), is_retriable }
+    }
+}
+
+/// Ends an open transaction, and leaves the group without a commit. After a failure, the timeouts do both.
+pub(super) async fn leave(router: Router, sink: Sink) {
+    match sink {
+        Sink::Local(producer) => drop(producer.close().await),
+        Sink::Mirror(producer) => drop(producer.close().await),
+    }
+    drop(router.consumer.close_after_failure().await);
+}
+
+fn unnamed_prefix(route: &Route) -> String {
+    format!("route-{}@unnamed-", route.name)
+}
+
+/// Returns a batch size that the target accepts even if compression enlarges the batch.
+fn batch_bytes(target: &TopicDescription) -> u32 {
+    let config = target.configs.iter().find(|config| config.key == "batch_bytes_max");
+    let limit = config.and_then(|config| config.value.as_ref()?.parse::<u32>().ok());
+    limit.map_or(BATCH_BYTES, |limit| (limit / 2).clamp(128, BATCH_BYTES))
+}
