@@ -33,7 +33,7 @@ pub(crate) struct Cursor {
 pub(crate) enum Start {
     Cursor(Arc<Cursor>),
     Offset(u64),
-    AfterStart(u64),
+    AfterFirst(u64),
     BeforeEnd(u64),
     Time(i64),
 }
@@ -95,14 +95,14 @@ impl Start {
     pub(crate) fn parse(text: &str) -> Result<Self> {
         let start = match (text, text.split_at_checked(1)) {
             _ if text.starts_with(CURSOR) => return Cursor::parse(text.trim_end()).map(Self::Cursor),
-            ("start" | "earliest" | "beginning", _) => Ok(Self::AfterStart(0)),
+            ("start" | "earliest" | "beginning", _) => Ok(Self::AfterFirst(0)),
             ("end" | "latest", _) => Ok(Self::BeforeEnd(0)),
             (_, Some(("@", time))) => {
                 Ok(Self::Time(parse_time(time, &clock()).map_err(|it| invalid(it).at(&"from"))?.ms))
             }
             (_, Some(("-", count))) => count.parse().map(Self::BeforeEnd),
             // A plus sign in an address stands for a space.
-            (_, Some(("+" | " ", count))) => count.parse().map(Self::AfterStart),
+            (_, Some(("+" | " ", count))) => count.parse().map(Self::AfterFirst),
             _ => text.parse().map(Self::Offset),
         };
         start.map_err(|_| invalid("from must be a cursor, start, end, N, +N, -N or @TIME"))

@@ -86,7 +86,7 @@ impl Cluster {
                 match result.result {
                     Some(list_offsets_result::Result::Error(error)) => return Err((*error).into()),
                     Some(list_offsets_result::Result::Listed(v1::ListedOffset { offset: Some(offset), .. })) => {
-                        offsets[partition][slot..].fill(offset)
+                        offsets[partition][slot..].fill(offset);
                     }
                     _ => {}
                 }
@@ -128,7 +128,7 @@ fn resolve(
                 ));
             }
             Start::Offset(offset) => *offset,
-            Start::AfterStart(count) => first.saturating_add(*count).min(end),
+            Start::AfterFirst(count) => first.saturating_add(*count).min(end),
             Start::BeforeEnd(count) => end.saturating_sub(*count).max(first),
             Start::Time(_) => of_time.clamp(first, end),
         };

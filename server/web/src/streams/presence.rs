@@ -119,7 +119,7 @@ impl Presence {
     }
 
     async fn read_on(&self) -> Result<std::convert::Infallible> {
-        let (range, _) = self.cluster.locate(&self.permit()?, &Start::AfterStart(0), None).await?;
+        let (range, _) = self.cluster.locate(&self.permit()?, &Start::AfterFirst(0), None).await?;
         let from = range.end.offsets[0].min(*self.applied.borrow()).max(range.cursor.offsets[0]);
         let mut reader = self.cluster.reader(&range.topic, &[from], None).await?;
         loop {
