@@ -109,6 +109,23 @@ impl Cluster {
         leader.filter(|id| !self.home.down.borrow().contains(id)).ok_or_else(|| CallError::NoLeader.into())
     }
 
+    /// Checks that this broker hears from the leader of each partition. If it leads one itself, it must hear from a
+    /// majority of the replicas: an idle leader that is cut off does not notice its successor.
+    pub(crate) fn reaches(&self, topic: &Topic) -> bool {
+        let (current, down) = (self.metadata.borrow().topic(topic.id).cloned(), self.home.down.borrow().clone());
+        (0..).zip(&current.as_deref().unwrap_or(topic).partitions).all(|(number, partition)| {
+            let lost = partition.replicas.iter().filter(|replica| down.contains(&replica.broker())).count();
+            self.leader(topic, number)
+                .is_ok_and(|id| id != self.node().config.node_id || 2 * lost < partition.replicas.len())
+        })
+    }
+
+    /// Returns a random partition that has a leader.
+    pub(crate) fn any_led_partition(&self, topic: &Topic) -> Option<u32> {
+        let (first, count) = (fastrand::u32(partitions(topic)), partitions(topic).end);
+        (first..count).chain(0..first).find(|partition| self.leader(topic, *partition).is_ok())
+    }
+
     /// Returns the brokers that lead partitions of a topic, each once.
     pub(crate) fn leaders(&self, topic: &Topic) -> Vec<BrokerId> {
         let mut leaders = Vec::new();

@@ -95,7 +95,13 @@ impl Api {
             stamped.and_then(|()| writer.check(record)).map_err(|failure| in_line(failure, *line))?;
         }
         let mut sent: Vec<Result<Delivery>> = Vec::with_capacity(records.len());
-        for (record, _) in records {
+        let mut keyless = None;
+        for (mut record, _) in records {
+            // The producer would stay with one partition for many requests, even while that is offline.
+            if record.partition.is_none() && record.key.is_none() && record.headers.iter().all(|it| it.0 != MESSAGE_ID)
+            {
+                record.partition = *keyless.get_or_insert_with(|| self.cluster.any_led_partition(&topic));
+            }
             // No record overtakes one that found no room.
             sent.push(if let Some(Err(failure)) = sent.last() { Err(failure.clone()) } else { writer.send(&record) });
         }

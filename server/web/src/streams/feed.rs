@@ -100,10 +100,10 @@ impl Streams {
                 Ok(()) = metadata.changed() => {}
                 _ = timer.tick() => {
                     unused = if feed.state.lock().all.is_empty() { unused + 1 } else { 0 };
-                    leaderless = if cluster.leaders(&feed.topic).is_empty() { leaderless + 1 } else { 0 };
+                    leaderless = if cluster.reaches(&feed.topic) { 0 } else { leaderless + 1 };
                     // The broker may be cut off. Keep-alives would hold the clients here, while others have records.
                     if leaderless == TICKS {
-                        let failure = unavailable("this broker reaches no leader of the topic; try another one");
+                        let failure = unavailable("this broker misses a leader of the topic; try another one");
                         return Ok(Interruption::Closed(failure));
                     }
                     ticks = (ticks + 1) % TICKS;
