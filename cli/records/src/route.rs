@@ -86,7 +86,7 @@ impl Router {
         let transaction = producer.begin().await?;
         let count = self.send(Writer::Local(&transaction)).await?;
         match transaction.send_offsets(&self.consumer).await {
-            // A partition has moved. Joining the group anew would move more of them, and fail the other members.
+            // A partition has moved. Rejoining the group would move more of them, and fail the other members.
             Err(TransactionError::Aborted(cause)) if *cause == AbortCause::Offsets(CommitError::Fenced) => {
                 transaction.abort().await?;
                 self.consumer.rewind().await?;
