@@ -37,7 +37,7 @@ pub(crate) struct Topic {
     pub(crate) name: TopicName,
     pub(crate) id: TopicId,
     pub(crate) partitions: Vec<Partition>,
-    /// The partitions that have a leader, ascending. Derived from `partitions`.
+    /// The partitions that have a leader, ascending.
     pub(crate) available: Vec<PartitionId>,
 }
 
@@ -164,6 +164,8 @@ impl Metadata {
     /// Merges one topic from a metadata response. `newer` says whether the response is at least as new as this
     /// snapshot.
     fn merge_topic(&mut self, mut received: Topic, newer: bool) {
+        // A broker without a replica knows no epoch of an offline partition, so the last leader stays in the snapshot.
+        let is_offline: Vec<bool> = received.partitions.iter().map(|it| newer && it.leader.is_none()).collect();
         if let Some(known) = self.topics.get(&received.name) {
             if known.id == received.id {
                 // Partitions are never removed. For each one, keep the metadata with the higher leader epoch.
@@ -179,6 +181,7 @@ impl Metadata {
             }
         }
         received.refresh_available();
+        received.available.retain(|partition| is_offline.get(partition.get() as usize) != Some(&true));
         self.topics.insert(received.name.clone(), Arc::new(received));
     }
 

@@ -60,6 +60,15 @@ fn an_older_epoch_never_replaces_a_newer_one_in_any_order_of_answers() {
 }
 
 #[test]
+fn an_offline_partition_is_not_available_even_if_its_epoch_is_unknown() {
+    let mut metadata = Metadata::default();
+    for (second, available) in [((Some(2), 1), 2), ((None, 0), 1), ((Some(2), 2), 2)] {
+        metadata = merged(&metadata, answer(6, 7, &[(Some(1), 1), second]));
+        assert_eq!(metadata.topic("orders").unwrap().available.len(), available);
+    }
+}
+
+#[test]
 fn an_older_answer_does_not_remove_partitions() {
     let metadata = merged(&Metadata::default(), answer(6, 7, &[(Some(1), 1), (Some(2), 1)]));
     let metadata = merged(&metadata, answer(5, 7, &[(Some(1), 1)]));
