@@ -13,8 +13,8 @@ pub use crate::connection::channel::Link;
 pub use crate::connection::connector::Links;
 pub use crate::queue::proxy::{ProxyMember, Settled, batch, settle};
 use crate::{
-    BrokerId, CallError, Client, ClientBuilder, Delivery, Producer, Queue, QueueError, Record, RecordRef, SendError,
-    TopicId, TopicName,
+    BrokerId, CallError, Client, ClientBuilder, Delivery, Producer, ProducerBuilder, Queue, QueueError, Record,
+    RecordRef, SendError, TopicId, TopicName,
 };
 
 /// Returns a client whose calls go through `links`. Calls no broker.
@@ -46,6 +46,17 @@ pub async fn learn_topic(client: &Client, topic: &TopicName, id: TopicId) -> Res
 #[must_use]
 pub fn try_send(producer: &Producer, topic: &str, record: &RecordRef<'_>) -> Option<Result<Delivery, SendError>> {
     producer.try_send(topic, record)
+}
+
+/// Makes a producer fail a record at once if its queue or the disk is full.
+pub const fn failing_when_full(builder: ProducerBuilder) -> ProducerBuilder {
+    builder.failing_when_full()
+}
+
+/// Checks whether the waiting records of a topic take more of the buffer than is left for all others.
+#[must_use]
+pub fn exceeds_share(producer: &Producer, topic: &TopicName) -> bool {
+    producer.exceeds_share(topic)
 }
 
 /// Checks whether the client knows this many partitions of a topic with this ID.

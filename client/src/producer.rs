@@ -179,6 +179,10 @@ impl Producer {
         Some(self.take(&topic, record, None, room))
     }
 
+    pub(crate) fn exceeds_share(&self, topic: &crate::TopicName) -> bool {
+        self.gathering.state.lock().accumulator.exceeds_share(topic)
+    }
+
     fn take(
         &self,
         topic: &Topic,

@@ -307,6 +307,14 @@ impl<T: Default> Accumulator<T> {
         self.filled.iter().filter_map(|slot| self.queues[slot.0].batches.front()).map(|batch| batch.number).min()
     }
 
+    /// Checks whether the queued records of a topic take more of the buffer than is free.
+    pub(super) fn exceeds_share(&self, topic: &TopicName) -> bool {
+        let free = self.settings.buffer_bytes - self.buffered_bytes;
+        let slots = self.slots.get(topic).into_iter().flatten().flatten();
+        let queued = slots.flat_map(|slot| &self.queues[slot.0].batches).map(|batch| batch.buffered_bytes);
+        self.buffered_bytes > free && queued.sum::<usize>() > free
+    }
+
     /// Releases room in the buffer.
     pub(super) fn release(&mut self, bytes: usize) {
         self.buffered_bytes = self.buffered_bytes.checked_sub(bytes).expect("released bytes were appended before");

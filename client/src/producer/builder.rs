@@ -80,6 +80,7 @@ impl ProducerBuilder {
             delivery_timeout: Duration::from_secs(120),
             ack_timeout: cluster.request_timeout + ACK_GRACE,
             backoff: cluster.backoff,
+            waits_for_room: true,
         };
         let (max_block, partitioning) = (Duration::from_secs(60), Partitioning::KeyHash);
         Self { cluster, batches, sending, max_block, partitioning }
@@ -134,6 +135,11 @@ impl ProducerBuilder {
     #[expect(clippy::unused_async, reason = "released, so its signature is fixed")]
     pub async fn build(self) -> Result<Producer, ProducerConfigError> {
         self.start()
+    }
+
+    pub(crate) const fn failing_when_full(mut self) -> Self {
+        self.sending.waits_for_room = false;
+        self
     }
 
     /// Starts a producer whose batches belong to transactions. Returns `None` if it would not be idempotent.

@@ -30,6 +30,8 @@ pub(super) struct SendSettings {
     /// A stream counts as stuck if a batch waits this long for its ack.
     pub(super) ack_timeout: Duration,
     pub(super) backoff: Backoff,
+    /// Whether a batch is retried while its queue or the disk is full.
+    pub(super) waits_for_room: bool,
 }
 
 /// The inputs and results of one round. A round is a pass over all partitions that builds at most one request per
@@ -107,7 +109,15 @@ impl<T: Default> Dispatcher<T> {
         for slot in accumulator.filled().collect::<Vec<_>>() {
             let (topic, partition) = accumulator.partition(slot);
             let is_transactional = self.transactional_id.is_some();
-            let new = || Box::new(Window::new(topic.clone(), partition, settings.is_idempotent, is_transactional));
+            let new = || {
+                Box::new(Window::new(
+                    topic.clone(),
+                    partition,
+                    settings.is_idempotent,
+                    is_transactional,
+                    settings.waits_for_room,
+                ))
+            };
             let window = self.windows.entry(slot).or_insert_with(|| self.idle.remove(&slot).unwrap_or_else(new));
             let wants_identity = window.wants_identity() && self.identity.is_none();
             round.wants_identity |= wants_identity;

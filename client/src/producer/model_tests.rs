@@ -208,6 +208,7 @@ impl World {
             delivery_timeout: DELIVERY_TIMEOUT,
             ack_timeout: Duration::from_secs(8),
             backoff: Backoff::DEFAULT,
+            waits_for_room: true,
         };
         Self {
             accumulator: Accumulator::new(batches),

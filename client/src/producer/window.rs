@@ -38,6 +38,7 @@ pub(super) struct Window<T> {
     /// Whether the batches belong to a transaction. Its epoch names it, so the window never raises the epoch. After a
     /// failure, the transaction is aborted and the window is discarded.
     is_transactional: bool,
+    waits_for_room: bool,
     /// The producer id, epoch and sequence of the next batch. `None` without idempotence, or before they are assigned.
     place: Option<(ProducerId, ProducerEpoch, Sequence)>,
     /// Whether the broker has acknowledged a batch with the current producer id and epoch. Until it has, only one batch
@@ -64,12 +65,14 @@ impl<T: Default> Window<T> {
         partition: PartitionId,
         is_idempotent: bool,
         is_transactional: bool,
+        waits_for_room: bool,
     ) -> Self {
         Self {
             topic,
             partition,
             is_idempotent,
             is_transactional,
+            waits_for_room,
             place: None,
             is_known: false,
             to_send: VecDeque::new(),
@@ -209,6 +212,7 @@ impl<T: Default> Window<T> {
         let (topic, partition) = (self.topic.clone(), self.partition);
         let may_be_stored = batch.may_be_stored;
         let failure = ProduceError::Refused { topic, partition, error: error.clone(), may_be_stored };
+        let is_full = matches!(error.code, Some(ErrorCode::QueueStateFull | ErrorCode::DiskFull));
         match error.code {
             Some(ErrorCode::DuplicateSequence) if self.is_idempotent => {
                 // An earlier try has already stored the batch, but its offset is unknown.
@@ -224,7 +228,7 @@ impl<T: Default> Window<T> {
                     self.reset = self.reset.max(Reset::Epoch);
                 }
             }
-            _ if error.is_retriable() => {
+            _ if error.is_retriable() && (self.waits_for_room || !is_full) => {
                 batch.may_be_stored |= error.leaves_open();
             }
             code => {

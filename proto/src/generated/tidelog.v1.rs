@@ -4052,6 +4052,10 @@ pub struct ConsumeResponse {
     /// record, and every other outcome settles it as cancelled.
     #[prost(message, repeated, tag = "7")]
     pub cancelled: ::prost::alloc::vec::Vec<RevokedRecord>,
+    /// With `drained`, for a detached member: the partitions that this broker serves, without those that pause for a change
+    /// of leader. The queue has no record to deliver only if the counts of all brokers add up to the partition count.
+    #[prost(uint32, tag = "8")]
+    pub served_partitions: u32,
 }
 /// A delivered record.
 #[derive(Debug)]

@@ -52,7 +52,7 @@ pub fn read(line: &[u8], keeps_partition: bool, clock: fn() -> Clock) -> Result<
     let (key, key_hex) = (object.take(&["key"])?, object.take(&["key_hex"])?);
     let (value, value_hex) = (object.take(&VALUE)?, object.take(&["value_hex"])?);
     let (time, listed) = (object.take_named(&TIMESTAMP)?, object.take(&["headers"])?);
-    let partition = object.take(&["partition"])?.filter(|_| keeps_partition);
+    let partition = object.take(&["partition"])?.filter(|it| keeps_partition && it.get() != "null");
     let has_status = object.0.iter().any(is_record_type);
     object.0.retain(|member| {
         let name = member.0.as_str();

@@ -13,7 +13,7 @@ use super::cluster::{ALL, Cluster, ana, change, token, until};
 /// Returns for an operation the rest of its request, what it needs, and its status for a user and for a ticket.
 fn row(operation: &str) -> (&str, &str, u16, u16) {
     let scope = r#" {"subject":"s","grants":[{"topic":"t","keys":["a"],"read":true,"write":true}]}"#;
-    match operation {
+    match operation.trim_end_matches("Lines") {
         "write" => ("?key=a", "write topic:t", 200, 200),
         "read" => ("?key=a", "read topic:t", 200, 200),
         "follow" => ("?key=a&presence=true", "read topic:t", 200, 200),
@@ -164,6 +164,43 @@ async fn each_quota_refuses_only_its_user_and_its_tickets_but_no_settlement() {
     }
     let source = holder.with("accept: text/event-stream");
     until("a refused stream", async || source.follow("key=a", "").await.next().await["event"] == "closed").await;
+}
+
+#[tokio::test]
+async fn a_page_takes_only_a_part_of_the_quota_of_a_second() {
+    let (cluster, admin, user) = Cluster::secured(1).await;
+    admin.write(&["a"; 500].join(" ")).await;
+    let quota = Some(Quota { fetch_bytes: NonZeroU64::new(10_000), ..Quota::default() });
+    change(&cluster.brokers, SecurityCommand::SetQuota { user: Some(ana()), quota }).await;
+    assert!((1..10_000).contains(&user.read("").await.text.len()));
+}
+
+#[tokio::test]
+async fn one_subject_cannot_take_all_connections_or_streams() {
+    let (cluster, http) = Cluster::start(1, &[("connections_max", "20")]).await;
+    let (ticket, mut sockets) = (http.ticket("ada", "10m").await, Vec::new());
+    for _ in 0..5 {
+        sockets.push_mut(http.bearing(&ticket).socket().await).run(&renewal(&ticket), "r:ok").await;
+    }
+    let ada = http.bearing(&http.ticket("ada", "10m").await);
+    ada.check("GET topics/t/events?key=a => 429 at most 5 open requests").await;
+    for id in 5..=50 {
+        let event = if id < 50 { "live" } else { "error:THROTTLING_QUOTA_EXCEEDED" };
+        let command = json!({ "type": "subscribe", "id": id.to_string(), "topic": "t", "keys": ["a"] });
+        sockets[0].run(&command.to_string(), &format!("{id}:{event}")).await;
+    }
+    http.bearing(&http.ticket("bob", "10m").await).socket().await;
+    drop(sockets);
+    cluster.expect_metrics("sockets 0, streams 0").await;
+    ada.socket().await;
+}
+
+#[tokio::test]
+async fn the_audit_log_names_the_subject_of_a_refused_ticket() {
+    let (_cluster, admin, user) = Cluster::secured(1).await;
+    user.bearing(&user.ticket("mallory", "10m").await).check("POST topics/t/records?key=b v => 403").await;
+    let is_refusal = |line: &str| ["refused", " ticket:mallory", "write topic:t"].iter().all(|it| line.contains(it));
+    until("the event", async || admin.call("GET topics/__audit/records").await.text.lines().any(is_refusal)).await;
 }
 
 fn renewal(ticket: &str) -> String {

@@ -1,10 +1,11 @@
 //! Cursors, receipts, tickets and presence across the brokers of a cluster, one of which fails.
 
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use serde_json::Value;
-use tidelog_client::NewTopic;
+use tidelog_client::{BrokerId, NewTopic};
 
 use super::client::{Caller, LINES, plain};
-use super::cluster::{ALL, Cluster};
+use super::cluster::{ALL, Cluster, until};
 
 #[tokio::test]
 async fn a_partly_stored_request_names_the_result_of_each_line() {
@@ -18,6 +19,59 @@ async fn a_partly_stored_request_names_the_result_of_each_line() {
     cluster.expect_metrics("failed_total 1").await;
     cluster.brokers.restart(2).await.unwrap();
     http.with(LINES).expect(request, 200, "").await;
+}
+
+#[tokio::test]
+async fn an_offline_partition_holds_up_no_other_and_is_no_empty_queue() {
+    let (mut cluster, http) = Cluster::start(3, &[]).await;
+    cluster.create(NewTopic::new("u").partitions(3).replication_factor(1)).await;
+    cluster.native.queue("q").topic("u").open().await.unwrap();
+    http.check("POST queues/q/receive => 200").await;
+    let offline = (0..3).find(|it| cluster.brokers.high_watermark(3, "u", *it).is_some()).unwrap();
+    cluster.brokers.kill(3).unwrap();
+    http.check("POST queues/q/receive => 503").await;
+    let mut partitions = String::new();
+    for _ in 0..30 {
+        partitions += &http.expect("POST topics/u/records v", 200, "").await.all("partition");
+    }
+    assert_eq!("012".chars().filter(|it| partitions.contains(*it)).count(), 2, "{partitions}");
+
+    let mut socket = http.socket().await;
+    socket.run(r#"{"type":"subscribe","id":"u","topic":"u"}"#, "").await;
+    socket.run(r#"{"type":"publish","id":"p","topic":"t","record":{"value":1}}"#, "p:ok").await;
+
+    let value = "x".repeat(1_000_000);
+    let request = format!("POST topics/u/records?partition={offline} {value}");
+    let mut waiting: FuturesUnordered<_> = (0..45).map(|_| http.call(&request)).collect();
+    let first = waiting.next().await.unwrap();
+    assert!(first.text.contains("too many records of topic u"), "{first:?}");
+    http.expect(&format!("POST topics/t/records {value}"), 200, "").await;
+}
+
+#[tokio::test]
+async fn a_new_leader_keeps_the_locks_and_does_not_seem_empty() {
+    let (cluster, http) = Cluster::start(3, &[]).await;
+    cluster.queue(&[("reconnect_timeout_ms", "0")]).await;
+    http.check(&"POST topics/t/records?partition=0 job => 200\n".repeat(3)).await;
+    let receipt = http.receive("q/0/0").await;
+    for task in ["q/0/1", "q/0/2"] {
+        until("a transfer", async || cluster.native.admin().transfer_leadership("t", 0, None).await.is_ok()).await;
+        http.expect("POST queues/q/receive", 200, task).await;
+    }
+    assert_eq!(http.call("POST queues/q/receive?wait=500ms").await.text, "");
+    http.check(&format!("POST receipts/{receipt}/accept => 200")).await;
+}
+
+#[tokio::test]
+async fn a_leader_that_is_cut_off_closes_its_streams() {
+    let ((cluster, http), first) = (Cluster::start(3, &[]).await, Some(BrokerId::new(1)));
+    let admin = cluster.native.admin();
+    for partition in 0..3 {
+        until("a transfer", async || admin.transfer_leadership("t", partition, first).await.is_ok()).await;
+    }
+    let mut events = http.follow("", "live").await;
+    cluster.brokers.cut_off(1);
+    events.expect("closed:LEADER_NOT_AVAILABLE end").await;
 }
 
 #[tokio::test]

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
-use tokio_tungstenite::tungstenite::protocol::Role;
+use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 
 pub(super) const LINES: &str = "content-type: application/x-ndjson";
 
@@ -121,7 +121,9 @@ impl Caller {
         let response = self.with(UPGRADE).send("GET socket").await;
         assert_eq!(response.headers()["sec-websocket-accept"], "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
         let stream = TokioIo::new(hyper::upgrade::on(response).await.unwrap());
-        let mut socket = Events::Socket(WebSocketStream::from_raw_socket(stream, Role::Client, None).await.into());
+        // The broker would keep the memory of a larger frame.
+        let config = Some(WebSocketConfig::default().max_frame_size(Some(8192)));
+        let mut socket = Events::Socket(WebSocketStream::from_raw_socket(stream, Role::Client, config).await.into());
         socket.run(r#"{"type":"subscribe","id":"s","topic":"t","keys":["a"]}"#, "s:live").await;
         socket
     }

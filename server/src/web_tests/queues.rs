@@ -1,9 +1,11 @@
 //! Tasks, jobs and receipts.
 
 use futures_util::future::join_all;
+use serde_json::Value;
 use tidelog_client::QueueStart;
 
-use super::cluster::Cluster;
+use super::client::soon;
+use super::cluster::{Cluster, until};
 
 #[tokio::test]
 async fn each_settlement_has_its_effect_and_can_be_repeated() {
@@ -74,4 +76,28 @@ async fn a_receipt_ends_with_its_lock_and_with_its_queue() {
     cluster.native.queue("q").topic("t").start(QueueStart::Earliest).open().await.unwrap();
     http.receive(r#""attempt":1"#).await;
     http.check(&format!("POST receipts/{old}/accept => 409 earlier queue\nGET tasks/q/0/0 => 200 acquired")).await;
+}
+
+#[tokio::test]
+async fn waiting_calls_take_turns_until_each_has_a_job() {
+    let (cluster, http) = Cluster::start(1, &[]).await;
+    cluster.queue(&[]).await;
+    tokio::join!(join_all((0..20).map(|_| http.receive("job"))), async {
+        http.check(r#"POST queues/q/receive.json?wait=300ms => 200 {"jobs":[]}"#).await;
+        http.write(&["job"; 22].join(" ")).await;
+    });
+    let object: Value = http.call("POST queues/q/receive.json?max=5").await.text.parse().unwrap();
+    assert_eq!(object["jobs"][1]["task"], "q/0/21");
+}
+
+#[tokio::test]
+async fn a_full_queue_refuses_a_task_instead_of_keeping_it() {
+    let (cluster, http) = Cluster::start(1, &[]).await;
+    cluster.queue(&[("length_max", "1"), ("on_overflow", "refuse")]).await;
+    until("a refusal", async || http.call("POST queues/q/tasks job").await.status == 503).await;
+    // Each would wait for its delivery timeout.
+    soon("refusals", http.check(&"POST queues/q/tasks refused => 503 length_max\n".repeat(10))).await;
+    http.check("POST queues/q/receive?max=100 => 200 job").await;
+    until("room", async || http.call("POST queues/q/tasks last").await.status == 200).await;
+    assert!(http.read("").await.all("value").ends_with("job last"));
 }

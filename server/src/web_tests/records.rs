@@ -1,6 +1,7 @@
 //! Writes and reads.
 
 use futures_util::future::join_all;
+use serde_json::Value;
 use tidelog_client::{NewTopic, Offset, Record};
 
 use super::client::LINES;
@@ -138,4 +139,24 @@ async fn readers_learn_of_added_partitions_deleted_records_and_a_deleted_topic()
     http.expect(&read, 410, "was deleted").await;
     http.follow(&from, "reset:UNKNOWN_TOPIC_ID new live").await;
     cluster.expect_metrics("resets_total 2").await;
+}
+
+#[tokio::test]
+async fn pages_take_the_partitions_in_turn_as_objects_with_their_cursor() {
+    let (cluster, http) = Cluster::start(1, &[]).await;
+    cluster.create(NewTopic::new("u").partitions(2)).await;
+    let lines = r#"{"value":1,"partition":0}{"value":1,"partition":1}{"value":1,"partition":null}"#.repeat(100);
+    http.with(LINES).expect(&format!("POST topics/u/records {lines}"), 200, "").await;
+    let (mut from, mut counts) = ("start".to_owned(), [0; 2]);
+    for _ in 0..40 {
+        let page = http.expect(&format!("GET topics/u/records.json?limit=2&from={from}"), 200, "false}").await;
+        for record in serde_json::from_str::<[Value; 2]>(&page.all("records")).unwrap() {
+            let count = &mut counts[usize::from(record["partition"] == 1)];
+            assert_eq!(record["offset"], *count);
+            *count += 1;
+        }
+        from = page.all("cursor");
+    }
+    assert!(!counts.contains(&0), "{counts:?}");
+    http.with("content-type: multipart/form-data; boundary=x").check("POST topics/u/records v => 415 form").await;
 }

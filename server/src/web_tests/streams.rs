@@ -87,6 +87,21 @@ async fn a_socket_runs_commands_in_order_and_outlasts_bad_ones() {
 }
 
 #[tokio::test]
+async fn a_large_event_comes_in_fragments_that_an_unsubscribe_does_not_break() {
+    let ((_cluster, http), value) = (Cluster::start(1, &[]).await, "€".repeat(300_000));
+    let mut socket = http.socket().await;
+    http.check(&format!("POST topics/t/records?key=a {value} => 200\n").repeat(12)).await;
+    let mut event = socket.run(r#"{"type":"unsubscribe","id":"s"}"#, &format!("s:{value}")).await;
+    while event["event"] != "ok" {
+        assert!(event["data"]["value"] == value || event["event"] == "lagged");
+        event = socket.next().await;
+    }
+    socket.run(r#"{"type":"subscribe","id":"b","topic":"t"}"#, "").await;
+    socket.run(r#"{"type":"publish","id":"b","topic":"t","record":{"value":"ok"}}"#, "").await;
+    while socket.next().await["data"]["value"] != "ok" {}
+}
+
+#[tokio::test]
 async fn a_clean_shutdown_tells_each_open_stream_and_waiting_read() {
     let (cluster, http) = Cluster::start(1, &[]).await;
     let streams = [http.follow("key=a&presence=true", "live present:[]").await, http.http2().follow("", "live").await];

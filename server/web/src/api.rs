@@ -32,12 +32,14 @@ type Handler = for<'a> fn(Call<'a>) -> BoxFuture<'a, Result<Reply>>;
 
 /// The method, the path below `/v1/`, the name in the audit log, and the handler of each call. `*` is any one part. The
 /// description has no handler, and needs no login.
-const CALLS: [(&str, &str, &str, Option<Handler>); 10] = [
+const CALLS: [(&str, &str, &str, Option<Handler>); 12] = [
     ("POST", "topics/*/records", "http.write", Some(|call| write::records(call).boxed())),
     ("GET", "topics/*/records", "http.read", Some(|call| read::records(call).boxed())),
+    ("GET", "topics/*/records.json", "http.read", Some(|call| read::records(call).boxed())),
     ("GET", "topics/*/events", "http.events", Some(|call| read::events(call).boxed())),
     ("POST", "queues/*/tasks", "http.submit", Some(|call| queues::submit(call).boxed())),
     ("POST", "queues/*/receive", "http.receive", Some(|call| queues::receive(call).boxed())),
+    ("POST", "queues/*/receive.json", "http.receive", Some(|call| queues::receive(call).boxed())),
     ("GET", "tasks/*/*/*", "http.task", Some(|call| queues::status(call).boxed())),
     ("POST", "receipts/*/*", SETTLE, Some(|call| queues::settle(call).boxed())),
     ("POST", "tickets", "http.ticket", Some(|call| ticket(call).boxed())),
@@ -75,7 +77,7 @@ impl Api {
         let body_bytes =
             Arc::new(Semaphore::new(body::BYTES_MAX.max(cluster.node().config.in_flight_bytes_max as usize)));
         Self {
-            streams: Streams::start(Arc::clone(&cluster)),
+            streams: Streams::start(Arc::clone(&cluster), logins.requests.permits),
             cluster,
             logins,
             write_rates: WriteRates::default(),
@@ -115,6 +117,13 @@ impl Api {
             names.push(decoded(part)?);
         }
         handler(Call { api: self, rights, head, names, query, body }).await
+    }
+}
+
+impl Call<'_> {
+    /// Checks whether the caller wants one JSON object instead of lines. Generated clients send no `Accept`.
+    fn wants_object(&self) -> bool {
+        self.head.uri.path().strip_suffix(".json").is_some()
     }
 }
 

@@ -15,7 +15,7 @@ use tidelog_broker::access::permission::{NamedTopic, Permission};
 use tidelog_broker::access::permit::Permit;
 use tidelog_broker::data_plane::ended;
 use tidelog_broker::replicas::Node;
-use tidelog_client::{BrokerId, CallError, Client, PartitionId, Producer, TopicName, embedded};
+use tidelog_client::{BrokerId, Client, PartitionId, Producer, TopicName, embedded};
 use tidelog_link::Home;
 use tidelog_log::LogIdentity;
 use tidelog_proto::group::GroupId;
@@ -26,6 +26,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::failure::{Failure, Result, ensure, failure};
 use crate::metrics::Metrics;
+use crate::shares::Shares;
 
 /// How long a request waits for a leader.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(15);
@@ -44,6 +45,8 @@ pub(crate) struct Cluster {
     /// One for each `batch_bytes_max` of the topics in use.
     producers: Mutex<Vec<(u32, Producer)>>,
     pub(crate) pages: page::Pages,
+    /// The turns to watch the leaders of each queue.
+    watchers: Shares,
 }
 
 /// A task that ends when this is dropped.
@@ -58,7 +61,15 @@ impl Cluster {
         let client = embedded::client(builder.request_timeout(PATIENCE).retries_max(u32::MAX), home.links())?;
         home.watch_brokers();
         let (metadata, pages) = (home.node.metadata.state(), page::Pages::new());
-        Ok(Self { home, metrics, metadata, client, producers: Mutex::default(), pages })
+        Ok(Self {
+            home,
+            metrics,
+            metadata,
+            client,
+            producers: Mutex::default(),
+            pages,
+            watchers: Shares::new(jobs::WATCHERS_MAX),
+        })
     }
 
     pub(crate) fn node(&self) -> &Node {
@@ -106,7 +117,7 @@ impl Cluster {
     pub(crate) fn leader(&self, topic: &Topic, partition: u32) -> Result<BrokerId> {
         let identity = LogIdentity { topic_id: topic.id, partition: PartitionId::new(partition) };
         let leader = self.node().leadership(identity).and_then(|it| it.leader);
-        leader.filter(|id| !self.home.down.borrow().contains(id)).ok_or_else(|| CallError::NoLeader.into())
+        leader.filter(|id| !self.home.down.borrow().contains(id)).ok_or_else(|| no_leader(topic, partition))
     }
 
     /// Checks that this broker hears from the leader of each partition. If it leads one itself, it must hear from a
@@ -183,6 +194,10 @@ impl Retries {
         sleep((self.0.elapsed() / 4).clamp(Duration::from_millis(10), Duration::from_millis(250))).await;
         Ok(())
     }
+}
+
+fn no_leader(topic: &Topic, partition: u32) -> Failure {
+    failure!(503, LeaderNotAvailable, "{}/{partition} has no leader that this broker can reach", topic.name)
 }
 
 fn partitions(topic: &Topic) -> std::ops::Range<u32> {

@@ -11,3 +11,8 @@ pub(crate) fn escape_breaks(json: Vec<u8>) -> String {
     }
     json
 }
+
+/// Returns JSON lines as the items of an array, without its brackets.
+pub(crate) fn items(lines: &str) -> String {
+    lines.trim_end().replace('\n', ",")
+}

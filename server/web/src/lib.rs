@@ -12,7 +12,7 @@
 //! rights                      logins, tickets, permits and quotas
 //! cluster                     writes, reads and jobs
 //! query, cursor, selection    what a caller asks for
-//! failure, json, metrics
+//! failure, json, metrics, shares
 //! ```
 //!
 //! This crate is internal. Programs use `tidelog-server`, whose paths are stable.
@@ -30,6 +30,7 @@ mod query;
 mod rights;
 mod selection;
 mod server;
+mod shares;
 mod streams;
 #[cfg(test)]
 mod tests;

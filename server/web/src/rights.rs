@@ -14,10 +14,14 @@ use tidelog_broker::access::permit::{Denied, Permit};
 use tidelog_broker::access::quota::{self, Rate, Wait};
 use tidelog_client::{Name, TopicName};
 use tidelog_proto::api::TopicSelector;
+use tidelog_proto::record_json::JsonRecord;
+use tidelog_proto::security::{Operation, Resource};
+use tokio::sync::OwnedSemaphorePermit;
 
 use self::ticket::Scope;
 use crate::failure::{Failure, Result, ensure, failure};
 use crate::selection::Selection;
+use crate::shares::Shares;
 
 /// A request that would wait longer for its quota is refused.
 const QUOTA_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -31,6 +35,8 @@ pub(crate) struct Rights {
     /// With a ticket, this has all rights of the issuer, so it must not leave this module.
     access: Access,
     pub(crate) ticket: Option<Scope>,
+    /// With a ticket: one of the subject's open requests, and the admission of its connection.
+    held: (Option<OwnedSemaphorePermit>, Option<Arc<()>>),
 }
 
 impl Rights {
@@ -40,6 +46,11 @@ impl Rights {
 
     pub(crate) fn subject(&self) -> Option<&str> {
         self.ticket.as_ref().map(|scope| scope.subject.as_str())
+    }
+
+    /// Returns the issuer and the subject of the ticket, as one name.
+    pub(crate) fn visitor(&self) -> Option<String> {
+        self.subject().map(|subject| format!("{} {subject}", self.caller.identity))
     }
 
     /// Returns the access of a caller without a ticket.
@@ -54,14 +65,31 @@ impl Rights {
         selection: &Selection,
         has_presence: bool,
     ) -> Result<Permit<ReadTopic>> {
-        self.ticket.iter().try_for_each(|scope| scope.check_read(topic, selection, has_presence))?;
+        self.check_ticket(Operation::Read, topic, &mut |scope| scope.check_read(topic, selection, has_presence))?;
         on_topic(&self.access, topic)
     }
 
-    /// Authorizes a write. With a ticket, each record must also pass [`Scope::stamp`].
+    /// Authorizes a write. With a ticket, each record must also pass [`Rights::stamp`].
     pub(crate) fn write(&self, topic: &TopicName) -> Result<Permit<WriteTopic>> {
-        self.ticket.iter().try_for_each(|scope| scope.check_writes(topic))?;
+        self.check_ticket(Operation::Write, topic, &mut |scope| scope.check_writes(topic))?;
         on_topic(&self.access, topic)
+    }
+
+    /// With a ticket, checks that it allows a record, and adds the sender.
+    pub(crate) fn stamp(&self, topic: &TopicName, record: &mut JsonRecord) -> Result<()> {
+        self.check_ticket(Operation::Write, topic, &mut |scope| scope.stamp(topic, record))
+    }
+
+    /// With a ticket, takes one of the permits of its subject.
+    pub(crate) fn take_share(&self, shares: &Shares, what: &str) -> Result<Option<OwnedSemaphorePermit>> {
+        let taken = self.visitor().map(|visitor| shares.of(visitor).try_acquire_owned()).transpose();
+        taken.map_err(|_| failure!(429, ThrottlingQuotaExceeded, "a subject has at most {} {what}", shares.permits))
+    }
+
+    /// Returns the size of a page whose debt does not hold up the user's live streams.
+    pub(crate) fn page_bytes_max(&self) -> usize {
+        let quota = self.user().and_then(|user| self.gate.security().borrow().quota(user).fetch_bytes);
+        quota.and_then(|per_second| (per_second.get() / 2).try_into().ok()).unwrap_or(usize::MAX)
     }
 
     /// Waits until the credentials end, or `renew` fails after a change of the rules.
@@ -103,6 +131,16 @@ impl Rights {
         let Some(user) = self.user() else { return };
         let per_second = rate.of(self.gate.security().borrow().quota(user));
         per_second.map(|per_second| self.gate.buckets.take(user, rate, per_second, bytes as u64));
+    }
+
+    fn check_ticket(
+        &self,
+        to: Operation,
+        topic: &TopicName,
+        check: &mut dyn FnMut(&Scope) -> Result<()>,
+    ) -> Result<()> {
+        let checked = self.ticket.as_ref().map_or(Ok(()), check);
+        checked.inspect_err(|_| self.access.record_refusal(to, Resource::Topic(topic.as_str())))
     }
 
     fn wait(&self, rate: Rate, amount: usize) -> Option<Wait> {

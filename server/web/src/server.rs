@@ -2,9 +2,11 @@
 
 mod http1;
 mod http2;
+mod output;
 mod socket;
 
 use std::sync::{Arc, OnceLock, Weak};
+use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -110,8 +112,13 @@ impl Server {
     }
 
     /// Runs one write of a stream. Returns `None` if it fails, or the client does not read it in time.
-    async fn unless_stalled(&self, origin: &Origin, write: impl Future<Output = Option<()>>) -> Option<()> {
-        timeout(STALL_TIMEOUT, write).await.map_err(|_| self.note_stall(origin)).ok()?
+    async fn unless_stalled<T>(&self, origin: &Origin, write: impl Future<Output = Option<T>>) -> Option<T> {
+        let mut write = std::pin::pin!(write);
+        // Most writes end at once, and need no timer.
+        if let Poll::Ready(result) = std::future::poll_fn(|context| Poll::Ready(write.as_mut().poll(context))).await {
+            return result;
+        }
+        Box::pin(timeout(STALL_TIMEOUT, write)).await.map_err(|_| self.note_stall(origin)).ok()?
     }
 
     fn note_stall(&self, origin: &Origin) {

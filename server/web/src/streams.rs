@@ -16,6 +16,10 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use crate::cluster::Cluster;
+use crate::shares::Shares;
+
+/// A broker has at most this many streams for each connection that it allows, and so has a subject.
+const STREAMS_PER_CONNECTION: usize = 10;
 
 /// What the streams of a broker share.
 pub(crate) struct Streams {
@@ -23,10 +27,12 @@ pub(crate) struct Streams {
     /// Locked before the state of a feed, so that no stream joins a feed that has ended.
     feeds: Mutex<Vec<Arc<feed::Feed>>>,
     presence: Arc<presence::Presence>,
+    of_subjects: Shares,
 }
 
 impl Streams {
-    pub(crate) fn start(cluster: Arc<Cluster>) -> Arc<Self> {
-        Arc::new(Self { presence: presence::Presence::start(&cluster), cluster, feeds: Mutex::default() })
+    pub(crate) fn start(cluster: Arc<Cluster>, connections_per_subject: usize) -> Arc<Self> {
+        let of_subjects = Shares::new(STREAMS_PER_CONNECTION * connections_per_subject);
+        Arc::new(Self { presence: presence::Presence::start(&cluster), cluster, feeds: Mutex::default(), of_subjects })
     }
 }

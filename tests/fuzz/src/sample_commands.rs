@@ -124,7 +124,7 @@ pub fn queue() -> Commands {
     let (offset, cause, empty) = (Offset::new(5), FailureCause::Retry, QueueChange::default);
     let phases = [
         RecordPhase::Available,
-        RecordPhase::Locked { since_ms: 1, is_cancelled: false },
+        RecordPhase::Locked { since_ms: 1, is_cancelled: false, is_detached: true },
         RecordPhase::Waiting { due_ms: 2 },
         RecordPhase::Dead { number: 0, cause },
         RecordPhase::Blocking,

@@ -69,7 +69,7 @@ call("POST", "topics/orders/records?key=c7&header=region=eu", b"\xff")
 @schemathesis.hook
 def before_call(context, case, kwargs):
     """Puts real values into most requests, and keeps what is invalid on purpose."""
-    if case.path.endswith("/receive"):
+    if "/receive" in case.path:
         call("POST", "queues/emails/tasks?key=c7&header=region=eu", b"\xff")
     # A random duration could make the run slow.
     if re.search(r"\d\s*[a-z]", str((case.query or {}).get("wait")), re.I):

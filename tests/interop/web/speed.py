@@ -90,7 +90,8 @@ def fan_out(cluster, rounds, seconds):
     peer = cluster.start("socket.io", "env", "NODE_ENV=production", "node", folder / "server.js", PORT + 2)
     until("Socket.IO listens", lambda: cluster.lines("socket.io"), 20)
     cluster.tidelog("topic", "create", "chat", "-p", 1)
-    broker = {"port": PORT, "pid": cluster.brokers[1].pid, "ticket": ticket("ada", {"prefix": "room-"})}
+    tickets = [ticket(f"user-{number}", {"prefix": "room-"}) for number in range(200)]
+    broker = {"port": PORT, "pid": cluster.brokers[1].pid, "tickets": tickets}
     servers = {"Socket.IO": {"port": PORT + 2, "pid": peer.pid}, "SSE": broker, "WebSocket": broker}
 
     def measure(way, load):

@@ -4,14 +4,14 @@ import { readFileSync } from "node:fs";
 import { connect } from "node:net";
 import { setTimeout as sleep } from "node:timers/promises";
 
-const { way, port, pid, ticket, seconds, rooms, members, rate, window } = JSON.parse(process.argv[2]);
+const { way, port, pid, tickets, seconds, rooms, members, rate, window } = JSON.parse(process.argv[2]);
 const [MARK, DIGITS, BINS_PER_MS] = ["#msg=", 8, 100];
 const UPGRADE =
   `Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: ${"A".repeat(22)}==`;
 const buffer = Buffer.alloc(1 << 16);
 const latencies = new Uint32Array(120_000 * BINS_PER_MS);
 const messages = [];
-let [completed, deliveries, end] = [0, 0, 0];
+let [completed, deliveries, end, subscribers] = [0, 0, 0, 0];
 
 const get = (path, headers) => `GET ${path} HTTP/1.1\r\nHost: localhost\r\n${headers}\r\n\r\n`;
 
@@ -27,6 +27,7 @@ function handshake(room) {
     return [[get("/socket.io/?EIO=4&transport=websocket", UPGRADE), '0{"sid"'], [frame("40", { room }), '40{"sid"']];
   }
   if (!room) return [[get("/v1/socket", UPGRADE), " 101 "]];
+  const ticket = tickets[subscribers++ % tickets.length];
   if (way === "SSE") {
     return [[get(`/v1/topics/chat/events?key=${room}&ticket=${ticket}`, "Accept: text/event-stream"), "event: live"]];
   }

@@ -76,6 +76,9 @@ pub struct Records {
     /// index of the entry
     #[prost(uint64, optional, tag = "7")]
     pub last_failure: ::core::option::Option<u64>,
+    /// the lock is that of a detached member; since cluster version 3
+    #[prost(bool, tag = "14")]
+    pub is_detached: bool,
     /// absent: available
     #[prost(oneof = "records::Phase", tags = "8, 9, 10, 11, 12, 13")]
     pub phase: ::core::option::Option<records::Phase>,

@@ -37,6 +37,8 @@ pub enum RecordPhase {
         since_ms: i64,
         /// Whether the record was cancelled after the delivery.
         is_cancelled: bool,
+        /// Whether the member keeps no connection, and so does not report the lock to a new leader.
+        is_detached: bool,
     },
     /// The record is not due yet. Either it waits for a retry, or it is delayed and holds back later records with the
     /// same key.

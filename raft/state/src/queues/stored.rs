@@ -164,10 +164,11 @@ impl StoredEntry<QueueNumber, messages::Queue> for Arc<QueueState> {
 impl Stored<messages::Records> for RecordRun {
     fn stored(&self) -> messages::Records {
         let UnsettledRecord { phase, attempts, releases, lock_id, order, last_failure } = self.first;
+        let is_detached = matches!(phase, RecordPhase::Locked { is_detached: true, .. });
         let phase = match phase {
             RecordPhase::Available => None,
-            RecordPhase::Locked { since_ms, is_cancelled: false } => Some(Phase::LockedSinceMs(since_ms)),
-            RecordPhase::Locked { since_ms, is_cancelled: true } => Some(Phase::CancelledSinceMs(since_ms)),
+            RecordPhase::Locked { since_ms, is_cancelled: false, .. } => Some(Phase::LockedSinceMs(since_ms)),
+            RecordPhase::Locked { since_ms, is_cancelled: true, .. } => Some(Phase::CancelledSinceMs(since_ms)),
             RecordPhase::Waiting { due_ms } => Some(Phase::DueMs(due_ms)),
             RecordPhase::Dead { number, cause } => Some(Phase::Dead(messages::Dead { number, cause: cause.stored() })),
             RecordPhase::Blocking => Some(Phase::Blocking(true)),
@@ -176,15 +177,28 @@ impl Stored<messages::Records> for RecordRun {
             }
         };
         let (start, order, last_failure) = (self.start.get(), order.bits(), last_failure.stored());
-        messages::Records { start, count: self.count, attempts, releases, lock_id, order, last_failure, phase }
+        messages::Records {
+            start,
+            count: self.count,
+            attempts,
+            releases,
+            lock_id,
+            order,
+            last_failure,
+            is_detached,
+            phase,
+        }
     }
 
     fn restored(stored: messages::Records, field: &'static str) -> Result<Self, StoredError> {
-        let messages::Records { start, count, attempts, releases, lock_id, order, last_failure, phase } = stored;
+        let messages::Records { start, count, attempts, releases, lock_id, order, last_failure, is_detached, phase } =
+            stored;
         let phase = match phase {
             None => RecordPhase::Available,
-            Some(Phase::LockedSinceMs(since_ms)) => RecordPhase::Locked { since_ms, is_cancelled: false },
-            Some(Phase::CancelledSinceMs(since_ms)) => RecordPhase::Locked { since_ms, is_cancelled: true },
+            Some(Phase::LockedSinceMs(since_ms)) => RecordPhase::Locked { since_ms, is_cancelled: false, is_detached },
+            Some(Phase::CancelledSinceMs(since_ms)) => {
+                RecordPhase::Locked { since_ms, is_cancelled: true, is_detached }
+            }
             Some(Phase::DueMs(due_ms)) => RecordPhase::Waiting { due_ms },
             Some(Phase::Dead(dead)) => {
                 RecordPhase::Dead { number: dead.number, cause: Stored::restored(dead.cause, field)? }

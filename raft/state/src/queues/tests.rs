@@ -47,7 +47,7 @@ fn empty(version: u64) -> QueueChange {
 /// Returns a change that exercises every field, with a record in each `RecordPhase`.
 fn full_change() -> QueueChange {
     let (order, previous) = (RecordOrder::new(Some(1 << 21), 7), Some(RaftIndex::new(4)));
-    let locked = |is_cancelled| record(RecordPhase::Locked { since_ms: 5, is_cancelled });
+    let locked = |is_cancelled| record(RecordPhase::Locked { since_ms: 5, is_cancelled, is_detached: false });
     let waiting = record(RecordPhase::Waiting { due_ms: 6 });
     let records = [
         UnsettledRecord { lock_id: 70, ..locked(false) },
@@ -204,7 +204,11 @@ fn naive() -> impl Strategy<Value = Naive> {
     let phase = prop_oneof![
         Just(RecordPhase::Available),
         Just(RecordPhase::Blocking),
-        any::<bool>().prop_map(|is_cancelled| RecordPhase::Locked { since_ms: 1, is_cancelled }),
+        any::<[bool; 2]>().prop_map(|[is_cancelled, is_detached]| RecordPhase::Locked {
+            since_ms: 1,
+            is_cancelled,
+            is_detached
+        }),
         any::<i64>().prop_map(|due_ms| RecordPhase::Waiting { due_ms }),
     ];
     prop_oneof![

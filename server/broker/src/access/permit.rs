@@ -3,7 +3,7 @@
 use std::fmt::{self, Write as _};
 use std::marker::PhantomData;
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -13,7 +13,7 @@ use tidelog_proto::error_code::{ErrorCode, ExtendedErrorCode};
 use tidelog_proto::group::TransactionalId;
 use tidelog_proto::ids::TopicName;
 use tidelog_proto::security::{AccessMode, Effect, Name, Operation, Resource};
-use tidelog_raft::metadata::security::Security;
+use tidelog_raft::metadata::security::{Roles, Security};
 use tokio::time::{sleep, timeout};
 
 use super::audit::{Event, Kind};
@@ -51,6 +51,8 @@ struct Caller {
     /// `None` for a call from within the process.
     address: Option<IpAddr>,
     call: &'static str,
+    /// The subject of the caller's ticket.
+    subject: OnceLock<String>,
     /// The changes that the call was permitted, until [`Access::conclude`] records them.
     changes: Mutex<Vec<Arc<PermittedChange>>>,
 }
@@ -99,7 +101,8 @@ impl<P: Permission> Permit<P> {
 
 impl Access {
     pub fn new(gate: &Arc<Gate>, authenticated: Authenticated, address: Option<IpAddr>, call: &'static str) -> Self {
-        let caller = Arc::new(Caller { authenticated, address, call, changes: Mutex::default() });
+        let caller =
+            Arc::new(Caller { authenticated, address, call, subject: OnceLock::new(), changes: Mutex::default() });
         Self { gate: Arc::clone(gate), caller, detail: None, listener: None }
     }
 
@@ -111,6 +114,16 @@ impl Access {
     /// Adds the beginning of a request to the events of the audit log. Messages with secrets print none of them.
     pub fn about(self, request: &dyn fmt::Debug) -> Self {
         Self { detail: Some(beginning(format_args!("{request:?}")).into()), ..self }
+    }
+
+    /// Adds the subject of the caller's ticket to the events of the audit log.
+    pub fn name_subject(&self, subject: &str) {
+        self.caller.subject.get_or_init(|| subject.to_owned());
+    }
+
+    /// Records in the audit log that the caller was refused.
+    pub fn record_refusal(&self, operation: Operation, resource: Resource<'_>) {
+        self.gate.record(&self.event(Kind::Refused, operation, resource));
     }
 
     /// Adds the listener of the caller's connection.
@@ -310,7 +323,7 @@ impl Access {
         match (identity.effect(&security, operation, resource), mode) {
             (Some(Effect::Allow), _) => {}
             (effect, AccessMode::Login) => {
-                self.gate.record(&self.event(Kind::Refused, operation, resource));
+                self.record_refusal(operation, resource);
                 return Err(Denied::lacking(identity, operation, shown, effect.is_none()));
             }
             // The layer has recorded an anonymous call already.
@@ -349,7 +362,9 @@ impl Access {
         let (Caller { address, call, .. }, identity) = (&*self.caller, self.identity());
         let detail = self.detail.as_deref().filter(|_| kind == Kind::Change).unwrap_or_default().to_owned();
         let (principal, permission) = (identity.to_string(), format!("{operation} {resource}"));
-        Event { kind, principal, credential: identity.credential(), address: *address, call, permission, detail }
+        let mut credential = identity.credential();
+        credential.extend(self.caller.subject.get().into_iter().flat_map(|subject| [" ticket:", subject]));
+        Event { kind, principal, credential, address: *address, call, permission, detail }
     }
 }
 
@@ -371,7 +386,9 @@ impl Denied {
     /// Names the missing permission. Unless a rule denies it on purpose, also names the command that grants it.
     fn lacking(identity: &Identity, operation: Operation, resource: Resource<'_>, has_no_rule: bool) -> Self {
         let mut message = format!("{identity} is not authorized to {operation} {resource}");
-        if let Some(user) = identity.user().filter(|_| has_no_rule) {
+        if has_no_rule && matches!(identity, Identity::User { roles: Roles::Only(_), .. }) {
+            message += "; this token has only the rules of the roles that it was created with";
+        } else if let Some(user) = identity.user().filter(|_| has_no_rule) {
             // A group's name is the caller's text, and an admin will paste the command into a shell.
             let text = resource.to_string();
             let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b":._-".contains(&byte));

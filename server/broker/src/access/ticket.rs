@@ -88,7 +88,6 @@ impl Gate {
         valid.map_err(|_| {
             refused(issuer.identity.user(), "the issuer of the ticket has no valid credentials any more")
         })?;
-        origin.admit();
         Ok((issuer, scope))
     }
 

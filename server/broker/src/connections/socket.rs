@@ -21,6 +21,8 @@ pub struct Socket {
     pub accepted_at: Instant,
     /// Whether a caller has authenticated on the connection.
     is_admitted: AtomicBool,
+    /// Cloned by the open calls that have a ticket. Unlike a login, a ticket admits the connection only for its call.
+    pub ticket_calls: Arc<()>,
     /// `None` once the connection is closed. Only [`Socket::close`] competes for the lock with the connection's task.
     open: Mutex<Option<Open>>,
 }
@@ -45,7 +47,13 @@ const WRITE: usize = 1;
 impl Socket {
     pub(super) fn new(stream: Box<dyn ByteStream>, address: IpAddr) -> Arc<Self> {
         let open = Mutex::new(Some(Open { stream, wakers: [Waker::noop().clone(), Waker::noop().clone()] }));
-        Arc::new(Self { address, accepted_at: Instant::now(), is_admitted: AtomicBool::new(false), open })
+        Arc::new(Self {
+            address,
+            accepted_at: Instant::now(),
+            is_admitted: AtomicBool::new(false),
+            ticket_calls: Arc::default(),
+            open,
+        })
     }
 
     pub(crate) fn admit(&self) {
@@ -53,7 +61,7 @@ impl Socket {
     }
 
     pub(super) fn is_admitted(&self) -> bool {
-        self.is_admitted.load(Ordering::Relaxed)
+        self.is_admitted.load(Ordering::Relaxed) || Arc::strong_count(&self.ticket_calls) > 1
     }
 
     /// Closes the connection at once. Its reads and writes fail from then on.

@@ -312,6 +312,7 @@ impl Dispatcher {
         match record.state.phase {
             RecordPhase::Available if record.is_suspect && !self.suspects.admit(offset) => {}
             RecordPhase::Available => self.available.insert(offset, record),
+            RecordPhase::Locked { is_detached: true, .. } => record.timer = Some(now.instant + self.policy.lock),
             // An earlier leader issued this lock. It expires unless the member reconnects and reports it in time.
             RecordPhase::Locked { .. } => {
                 record.timer = Some(now.instant + self.policy.reconnect_timeout.max(ADOPTION_PAUSE));

@@ -71,7 +71,6 @@ pub(super) struct Member {
     unread: Arc<Semaphore>,
     /// Whether the member is in `turns` or `laden`.
     is_queued: bool,
-    is_detached: bool,
     /// `granted` counts the records that the member has asked for on this stream, and `delivered` those sent to it.
     granted: u64,
     delivered: u64,
@@ -96,14 +95,15 @@ impl Members {
         }
         let older = other.and_then(|other| self.by_stream.remove(&other));
         older.iter().flat_map(|older| &older.answers).for_each(|answers| drop(answers.send(replaced())));
-        let holder = older
-            .map_or_else(|| Holder::new(&open.member_id, &open.client_id, open.reports_starts), |older| older.holder);
+        let holder = older.map_or_else(
+            || Holder::new(&open.member_id, &open.client_id, open.reports_starts, open.detached),
+            |older| older.holder,
+        );
         let member = Member {
             holder: Arc::clone(&holder),
             answers: Some(answers),
             unread: Arc::new(Semaphore::new(UNREAD_BYTES_MAX)),
             is_queued: false,
-            is_detached: open.detached,
             granted: 0,
             delivered: 0,
             bytes_max: if open.bytes_max == 0 {
@@ -133,9 +133,9 @@ impl Members {
     /// Ends a stream. Returns its member, unless that is detached and keeps its records.
     pub(super) fn remove(&mut self, stream: StreamId) -> Option<Arc<Holder>> {
         self.flush();
-        let Member { holder, is_detached, .. } = self.by_stream.remove(&stream)?;
+        let Member { holder, .. } = self.by_stream.remove(&stream)?;
         self.unlist(stream);
-        (!is_detached).then_some(holder).inspect(|holder| _ = self.by_id.remove(&holder.member_id))
+        (!holder.is_detached).then_some(holder).inspect(|holder| _ = self.by_id.remove(&holder.member_id))
     }
 
     pub(super) fn holder(&self, stream: StreamId) -> Option<Arc<Holder>> {
@@ -154,7 +154,8 @@ impl Members {
 
     /// Lists the open streams of a detached member.
     pub(super) fn detached_streams_of(&self, member_id: &str) -> Vec<StreamId> {
-        let streams = self.by_stream.iter().filter(|(_, it)| it.is_detached && *it.holder.member_id == *member_id);
+        let streams =
+            self.by_stream.iter().filter(|(_, it)| it.holder.is_detached && *it.holder.member_id == *member_id);
         streams.map(|(stream, _)| *stream).collect()
     }
 
@@ -175,7 +176,7 @@ impl Members {
     pub(super) fn lose(&mut self, stream: StreamId, until: Instant) {
         let Some(member) = self.by_stream.get_mut(&stream) else { return };
         member.answers = None;
-        if member.is_detached {
+        if member.holder.is_detached {
             self.remove(stream);
         } else {
             self.lost.insert((until, stream));
@@ -229,12 +230,15 @@ impl Members {
 
     /// Answers the members' `drain_records` requests by cancelling their unused credit. If a read is in progress
     /// (`is_reading`), members that can still take a record wait for that read first.
-    pub(super) fn end_drains(&mut self, is_reading: bool) {
+    pub(super) fn end_drains(&mut self, is_reading: bool, served_partitions: impl Fn() -> usize) {
         self.draining.retain(|stream| {
             let Some(member) = self.by_stream.get_mut(stream) else { return false };
             let waits = is_reading && member.can_take();
             if !waits {
                 (member.granted, member.outgoing.drained) = (member.delivered, true);
+                if member.holder.is_detached {
+                    member.outgoing.served_partitions = served_partitions().try_into().unwrap_or(u32::MAX);
+                }
                 self.touched.insert(*stream);
                 self.uninformed.insert(*stream);
             }

@@ -275,7 +275,8 @@ impl QueueTask {
             self.commit(number, now);
             self.send_notices(number);
         }
-        self.members.end_drains(rate_due.is_none() && self.led.values().any(|led| led.activity.is_reading));
+        let served = || self.led.values().filter(|led| !led.dispatcher.is_interrupted(now)).count();
+        self.members.end_drains(rate_due.is_none() && self.led.values().any(|led| led.activity.is_reading), served);
         if has_available {
             self.members.announce_available();
         }

@@ -41,6 +41,8 @@ impl Call<'_> {
             InvalidRequest,
             "the body has the encoding {encoding}; send it without compression"
         );
+        let is_form = header(&self.head.headers, "content-type").starts_with("multipart/form-data");
+        ensure!(!is_form, 415, InvalidRequest, "the body is a form; to send a file, use curl --data-binary @FILE");
         let RequestBody { unread: Some(body), is_begun, budget } = &mut self.body else { return Ok(Bytes::new()) };
         let (deadline, mut bytes) = (Instant::now() + self.api.cluster.node().config.request_timeout, Vec::new());
         loop {

@@ -21,7 +21,7 @@ use super::{Call, body, write};
 use crate::cluster::jobs::has_ended;
 use crate::cursor::Receipt;
 use crate::failure::{Failure, Result, ensure, failure, invalid};
-use crate::json::escape_breaks;
+use crate::json::{escape_breaks, items};
 use crate::rights::{on_topic, topic_name};
 
 const JOBS_MAX: u32 = 100;
@@ -101,7 +101,12 @@ pub(super) async fn receive(mut call: Call<'_>) -> Result<Reply> {
         let _ = writeln!(lines, r#","task":"{task}","attempt":{attempt},"lock_ms":{lock_ms},"receipt":"{receipt}"}}"#);
     }
     rights.charge(Rate::FetchBytes, lines.len());
-    Ok(reply::lines(escape_breaks(lines).into()))
+    let lines = escape_breaks(lines);
+    Ok(if call.wants_object() {
+        reply::json(format!(r#"{{"jobs":[{}]}}"#, items(&lines)))
+    } else {
+        reply::lines(lines.into())
+    })
 }
 
 pub(super) async fn settle(mut call: Call<'_>) -> Result<Reply> {

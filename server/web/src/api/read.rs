@@ -15,7 +15,7 @@ use crate::cluster::Retries;
 use crate::cluster::page::PageRoom;
 use crate::cursor::{Cursor, Start};
 use crate::failure::Result;
-use crate::json::escape_breaks;
+use crate::json::{escape_breaks, items};
 use crate::rights::topic_name;
 use crate::selection::Selection;
 use crate::streams::inbox::MESSAGE;
@@ -35,15 +35,21 @@ pub(super) async fn records(mut call: Call<'_>) -> Result<Reply> {
     let wanted = wanted(&mut call, "start")?;
     let (limit, wait) = (call.query.number("limit", 1..=LIMIT_MAX)?.unwrap_or(LIMIT_DEFAULT), call.query.wait()?);
     call.no_body().await?;
-    let deadline = Instant::now() + wait.unwrap_or_default();
+    let (deadline, wants_object) = (Instant::now() + wait.unwrap_or_default(), call.wants_object());
     let mut page = stored(&mut call, &wanted, limit).await?;
     if page.lines.is_empty() && Instant::now() < deadline {
         let wanted = Wanted { start: Start::Cursor(Arc::clone(&page.cursor)), ..wanted };
         let subscription = call.api.streams.subscribe(watch::channel(call.rights).1, wanted).await?;
         timeout_at(deadline, page.wait(subscription, limit)).await.unwrap_or(Ok(()))?;
     }
-    page.lines = escape_breaks(page.lines).into();
+    let lines = escape_breaks(page.lines);
     let (cursor, is_caught_up) = (Arc::clone(&page.cursor), page.is_caught_up.to_string());
+    if wants_object {
+        let (records, cursor) = (items(&lines), cursor.text());
+        page.lines = format!(r#"{{"records":[{records}],"cursor":"{cursor}","caught_up":{is_caught_up}}}"#).into();
+        return Ok(reply::lines(Bytes::from_owner(page)).with("content-type", "application/json"));
+    }
+    page.lines = lines.into();
     Ok(reply::lines(Bytes::from_owner(page))
         .with("tidelog-cursor", cursor.text())
         .with("tidelog-caught-up", &is_caught_up))
@@ -74,17 +80,18 @@ async fn stored(call: &mut Call<'_>, wanted: &Wanted, mut limit: u32) -> Result<
     let (Wanted { topic, selection, start, .. }, cluster, retries) = (wanted, &call.api.cluster, Retries::new());
     let (permit, mut lines) = (call.rights.read(topic, selection, false)?, Vec::new());
     call.rights.admit(Rate::FetchBytes, 0).await?;
-    let (subject, mut room) = (call.rights.subject(), PageRoom::default());
+    let (bytes_max, mut room) = (call.rights.page_bytes_max(), PageRoom::default());
     let mut take = |partition, record: &RecordView<'_>, _: &[u64]| {
         record_json::write(topic, partition, record, &mut lines);
         lines.push(b'\n');
         limit -= 1;
-        limit > 0 && cluster.pages.has_room(&mut room, lines.len())
+        limit > 0 && lines.len() < bytes_max && cluster.pages.has_room(&mut room, lines.len())
     };
     let range = loop {
         let (mut range, gap) = cluster.locate(&permit, start, selection.partition).await?;
         gap.map_or(Ok(()), Err)?;
-        match if range.is_empty() { Ok(0) } else { cluster.page(&mut range, selection, subject, &mut take).await } {
+        let visitor = call.rights.visitor();
+        match if range.is_empty() { Ok(0) } else { cluster.page(&mut range, selection, visitor, &mut take).await } {
             Ok(_) => break range,
             Err(failure) => retries.after(failure).await?,
         }

@@ -20,6 +20,7 @@ use super::{Api, Call, body, header};
 use crate::cluster::write::bytes_of;
 use crate::cursor::clock;
 use crate::failure::{Failure, Result, ensure, invalid};
+use crate::json::items;
 use crate::query::Query;
 use crate::rights::ticket::WRITE_BYTES_MAX;
 use crate::rights::{Rights, topic_name};
@@ -55,7 +56,7 @@ pub(super) async fn records(mut call: Call<'_>) -> Result<Reply> {
         Some(failure) => {
             let mut object = Failure { status: 504, ..failure }.at(&"not all records are known to be stored").json();
             object.pop();
-            let _ = write!(object, r#","results":[{}]}}"#, results.trim_end().replace('\n', ","));
+            let _ = write!(object, r#","results":[{}]}}"#, items(&results));
             Ok(reply::json_with_status(504, object.into()))
         }
     }
@@ -91,13 +92,13 @@ impl Api {
         let topic = self.cluster.topic(permit).await?;
         let writer = self.cluster.writer(&topic).await?;
         for (record, line) in &mut records {
-            let stamped = rights.ticket.iter().try_for_each(|scope| scope.stamp(name, record));
+            let stamped = rights.stamp(name, record);
             stamped.and_then(|()| writer.check(record)).map_err(|failure| in_line(failure, *line))?;
         }
         let mut sent: Vec<Result<Delivery>> = Vec::with_capacity(records.len());
         let mut keyless = None;
         for (mut record, _) in records {
-            // The producer would stay with one partition for many requests, even while that is offline.
+            // The producer would stay with one partition for many requests.
             if record.partition.is_none() && record.key.is_none() && record.headers.iter().all(|it| it.0 != MESSAGE_ID)
             {
                 record.partition = *keyless.get_or_insert_with(|| self.cluster.any_led_partition(&topic));

@@ -10,7 +10,7 @@ use tidelog_proto::api::v1::{self, queues_client};
 use tidelog_proto::record_json::JsonRecord;
 use tidelog_raft::metadata::{Queue, Topic};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{CALL_TIMEOUT, Cluster, Retries, check_partition};
 use crate::cursor::Receipt;
@@ -22,6 +22,13 @@ const JOBS_BYTES_MAX: u32 = 1024 * 1024;
 /// How often a waiting call looks for new leaders.
 const LEADERS_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How many of the calls that wait for a queue watch its leaders. A new job wakes only these.
+pub(super) const WATCHERS_MAX: usize = 2;
+
+/// How long a call without jobs outlasts its wait while a partition is not served, and how often it asks meanwhile.
+const UNSERVED_TIMEOUT: Duration = Duration::from_secs(3);
+const UNSERVED_INTERVAL: Duration = Duration::from_millis(100);
+
 /// The longest wait of one call for the status of a task.
 const POLL_MAX: Duration = Duration::from_secs(3);
 
@@ -31,10 +38,11 @@ struct Member {
     requests: mpsc::UnboundedSender<v1::ConsumeRequest>,
     responses: BoxStream<'static, std::result::Result<v1::ConsumeResponse, CallError>>,
     may_have_jobs: bool,
+    served_partitions: usize,
 }
 
 impl Cluster {
-    /// Locks up to `max` jobs. Waits for the first until `deadline`, or until the broker stops.
+    /// Locks up to `max` jobs. Waits for the first until `deadline`. Returns none only if all partitions have none.
     pub(crate) async fn receive(
         &self,
         queue: &Queue,
@@ -42,14 +50,13 @@ impl Cluster {
         max: usize,
         deadline: Instant,
     ) -> Result<Vec<v1::DeliveredRecord>> {
-        let (mut members, mut jobs, mut retries) = (Vec::<Member>::new(), Vec::new(), Retries::new());
+        let (mut members, mut jobs, mut turn) = (Vec::<Member>::new(), Vec::new(), None);
         loop {
             let (current, topic) = self.find_queue(&queue.name).await?;
             if current.number != queue.number {
                 return Err(unavailable("the queue was deleted and created again"));
             }
-            let mut leaders = self.leaders(&topic);
-            let mut failure = leaders.is_empty().then(|| CallError::NoLeader.into());
+            let (mut leaders, mut failure) = (self.leaders(&topic), None);
             members.retain(|member| leaders.contains(&member.broker));
             // No partition waits for the backlog of another.
             fastrand::shuffle(&mut leaders);
@@ -62,18 +69,30 @@ impl Cluster {
                     Err(error) => failure = Some(error),
                 }
             }
-            match failure {
-                _ if !jobs.is_empty() => return Ok(jobs),
-                Some(failure) if members.is_empty() => retries.after(failure).await?,
-                _ if Instant::now() >= deadline => return Ok(jobs),
-                _ => {
-                    tokio::select! {
-                        () = news(&mut members) => {}
-                        () = sleep_until(deadline.min(Instant::now() + LEADERS_INTERVAL)) => {}
-                        () = self.stopping() => return Ok(jobs),
-                    }
-                    retries = Retries::new();
+            let is_served = members.iter().map(|it| it.served_partitions).sum::<usize>() >= topic.partitions.len();
+            let now = Instant::now();
+            if !jobs.is_empty() || is_served && now >= deadline {
+                return Ok(jobs);
+            }
+            if now >= deadline + UNSERVED_TIMEOUT {
+                let unserved = || unavailable("no leader serves a partition of the queue, which may have jobs");
+                return Err(failure.unwrap_or_else(unserved));
+            }
+            let wait = async {
+                if turn.is_none() && now < deadline {
+                    let turns = self.watchers.of(queue.name.to_string());
+                    members.retain(|_| turns.available_permits() > 0);
+                    turn = timeout_at(deadline, turns.acquire_owned()).await.ok();
+                } else if is_served {
+                    drop(timeout_at(deadline.min(now + LEADERS_INTERVAL), news(&mut members)).await);
+                } else {
+                    drop(timeout(UNSERVED_INTERVAL, news(&mut members)).await);
+                    members.iter_mut().for_each(|member| member.may_have_jobs = true);
                 }
+            };
+            tokio::select! {
+                () = wait => {}
+                () = self.stopping() => return Err(Failure::stopping()),
             }
         }
     }
@@ -146,7 +165,7 @@ impl Cluster {
         let address = self.metadata.borrow().broker(broker).map(|it| it.address.to_string()).unwrap_or_default();
         let (requests, receiver) = mpsc::unbounded_channel();
         let responses = embedded::consume(&self.client, &address, receiver);
-        let member = Member { broker, requests, responses, may_have_jobs: true };
+        let member = Member { broker, requests, responses, may_have_jobs: true, served_partitions: 0 };
         let (queue, member_id, client_id, bytes_max) =
             (queue.into(), member_id.into(), "HTTP API".into(), JOBS_BYTES_MAX);
         member.send(Step::Open(v1::ConsumeOpen {
@@ -182,6 +201,7 @@ impl Member {
             jobs.append(&mut response.records);
             if response.drained {
                 self.may_have_jobs = response.has_available;
+                self.served_partitions = response.served_partitions as usize;
                 return Ok(());
             }
         }

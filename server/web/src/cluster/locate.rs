@@ -5,14 +5,14 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use tidelog_broker::access::permission::ReadTopic;
 use tidelog_broker::access::permit::Permit;
-use tidelog_client::{CallError, embedded};
+use tidelog_client::embedded;
 use tidelog_proto::api::TopicSelector;
 use tidelog_proto::api::v1::list_offsets_query::Place;
 use tidelog_proto::api::v1::{self, broker_client, list_offsets_result};
 use tidelog_raft::metadata::Topic;
 use tokio::time::timeout;
 
-use super::{CALL_TIMEOUT, Cluster, PATIENCE, Retries, check_partition, partitions};
+use super::{CALL_TIMEOUT, Cluster, PATIENCE, Retries, check_partition, no_leader, partitions};
 use crate::cursor::{Cursor, Start};
 use crate::failure::{Failure, Result, ensure, failure, unavailable};
 
@@ -92,7 +92,8 @@ impl Cluster {
                 }
             }
         }
-        if offsets.contains(&[u64::MAX; 3]) { Err(CallError::NoLeader.into()) } else { Ok(offsets) }
+        let missing = partitions(topic).find(|partition| offsets[*partition as usize] == [u64::MAX; 3]);
+        missing.map_or(Ok(offsets), |partition| Err(no_leader(topic, partition)))
     }
 }
 

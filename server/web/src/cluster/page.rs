@@ -13,6 +13,7 @@ use super::{CALL_TIMEOUT, Cluster, PATIENCE};
 use crate::cursor::Cursor;
 use crate::failure::{Failure, Result, failure, unavailable};
 use crate::selection::Selection;
+use crate::shares::Shares;
 
 /// What a reader requests ahead. The rest of it is wasted when a page is full.
 const BUFFER_BYTES: u32 = 512 * 1024;
@@ -36,8 +37,8 @@ const SMALL_PAGE_BYTES: usize = 32 * 1024;
 /// Shares the reading of pages, and their memory, among the callers.
 pub(crate) struct Pages {
     reads: Semaphore,
-    /// The subjects of tickets, by a hash. Each reads one page at a time.
-    subjects: [Semaphore; 256],
+    /// Each subject of a ticket reads one page at a time.
+    subjects: Shares,
     full: Arc<Semaphore>,
 }
 
@@ -50,7 +51,7 @@ pub(crate) type Take<'a> = &'a mut (dyn FnMut(u32, &RecordView<'_>, &[u64]) -> b
 
 impl Pages {
     pub(super) fn new() -> Self {
-        let (subjects, full) = (std::array::from_fn(|_| Semaphore::new(1)), Arc::new(Semaphore::new(FULL_PAGES_MAX)));
+        let (subjects, full) = (Shares::new(1), Arc::new(Semaphore::new(FULL_PAGES_MAX)));
         Self { reads: Semaphore::new(READS_MAX), subjects, full }
     }
 
@@ -89,36 +90,40 @@ impl Cluster {
         &'a self,
         range: &'a mut Range,
         selection: &'a Selection,
-        subject: Option<&'a str>,
+        visitor: Option<String>,
         take: Take<'a>,
     ) -> BoxFuture<'a, Result<usize>> {
         Box::pin(async move {
             let Pages { reads, subjects, .. } = &self.pages;
-            let own = subject.map(|it| subjects[crc32fast::hash(it.as_bytes()) as usize % subjects.len()].acquire());
+            let own = visitor.map(|it| subjects.of(it).acquire_owned());
             let turn = timeout(PATIENCE, async { (OptionFuture::from(own).await, reads.acquire().await) }).await;
             let _turn = turn.map_err(|_| failure!(503, Overloaded, "too many callers read old records"))?;
             let (mut offsets, mut skipped) = (range.cursor.offsets.clone(), 0);
-            let read = self.scan(range, selection, take, (&mut offsets, &mut skipped)).await;
-            if offsets == range.cursor.offsets {
-                read?;
+            for ends in rounds(range) {
+                match self.scan((&range.topic, &ends), selection, take, (&mut offsets, &mut skipped)).await {
+                    Ok(true) => {}
+                    Err(failure) if offsets == range.cursor.offsets => return Err(failure),
+                    Ok(false) | Err(_) => break,
+                }
             }
             range.cursor = Cursor::new(range.topic.id, offsets);
             Ok(skipped)
         })
     }
 
+    /// Reads up to `ends`. Returns whether the page has room for more.
     async fn scan(
         &self,
-        range: &Range,
+        (topic, ends): (&Topic, &[u64]),
         selection: &Selection,
         take: Take<'_>,
         (offsets, skipped): (&mut Vec<u64>, &mut usize),
-    ) -> Result<()> {
+    ) -> Result<bool> {
         let deadline = Instant::now() + CALL_TIMEOUT;
-        let mut reader = self.reader(&range.topic, offsets, Some(&range.end.offsets)).await?;
+        let mut reader = self.reader(topic, offsets, Some(ends)).await?;
         while let Some(batch) = timeout_at(deadline, reader.next_batch()).await?.transpose()? {
             // The reader finds its topic by name.
-            self.metadata.borrow().topic(range.topic.id).ok_or_else(|| unavailable("the topic was deleted"))?;
+            self.metadata.borrow().topic(topic.id).ok_or_else(|| unavailable("the topic was deleted"))?;
             let partition = batch.partition().get();
             for record in batch.records().map_err(unreadable)?.views() {
                 let record = record.map_err(unreadable)?;
@@ -126,17 +131,27 @@ impl Cluster {
                 if !selection.matches(partition, &record) {
                     *skipped += bytes_of(&record);
                 } else if !take(partition, &record, offsets) {
-                    return Ok(());
+                    return Ok(false);
                 }
             }
             offsets[partition as usize] = batch.next_offset().get();
             if *skipped >= SKIPPED_BYTES_MAX {
-                return Ok(());
+                return Ok(false);
             }
         }
-        offsets.clone_from(&range.cursor.merged(&range.end).offsets);
-        Ok(())
+        offsets.iter_mut().zip(ends).for_each(|(offset, end)| *offset = *end.max(offset));
+        Ok(true)
     }
+}
+
+/// Returns the ends to read up to: that of a random partition, and then all. A caller that is slower than one partition
+/// would otherwise never see the others.
+fn rounds(range: &Range) -> Vec<Vec<u64>> {
+    let (mut first, ends) = (range.cursor.offsets.clone(), range.end.offsets.clone());
+    let unread: Vec<usize> = (0..first.len()).filter(|partition| first[*partition] < ends[*partition]).collect();
+    let Some(&partition) = fastrand::choice(&unread).filter(|_| unread.len() > 1) else { return vec![ends] };
+    first[partition] = ends[partition];
+    vec![first, ends]
 }
 
 impl From<ConsumeError> for Failure {

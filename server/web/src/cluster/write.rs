@@ -36,9 +36,13 @@ impl Cluster {
         let (max, buffer_bytes) = (limits.batch_bytes_max, BUFFER_BYTES_MIN.max(config.in_flight_bytes_max as usize));
         loop {
             if let Some((_, producer)) = self.producers.lock().iter().find(|(of, _)| *of == max) {
+                // A topic that stores nothing must leave room for the others.
+                let (name, has_room) = (&topic.name, !embedded::exceeds_share(producer, &topic.name));
+                ensure!(has_room, 503, Overloaded, "too many records of topic {name} wait to be stored");
                 return Ok(Writer { topic, limits, producer: producer.clone() });
             }
-            let builder = self.client.producer().batch_bytes(BATCH_BYTES.min(max)).batch_bytes_max(max);
+            let builder = embedded::failing_when_full(self.client.producer());
+            let builder = builder.batch_bytes(BATCH_BYTES.min(max)).batch_bytes_max(max);
             let producer = builder.buffer_bytes(buffer_bytes).delivery_timeout(PATIENCE).build().await;
             self.producers.lock().push((max, producer.map_err(unavailable)?));
         }

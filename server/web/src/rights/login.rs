@@ -20,8 +20,12 @@ use tokio::time::Instant;
 use super::Rights;
 use super::ticket::Scope;
 use crate::failure::{Failure, Result, ensure, failure, invalid};
+use crate::shares::Shares;
 
 const SESSIONS_MAX: usize = 256;
+
+/// The open requests of one subject, with its event streams and WebSockets. Tickets go to visitors that nobody trusts.
+const REQUESTS_PER_SUBJECT_MAX: usize = 100;
 
 /// A connection, and the name of its call for the audit log.
 type From<'a> = (&'a Origin, &'static str);
@@ -32,11 +36,13 @@ pub(crate) struct Logins {
     /// The sessions of recent passwords, by their keyed hashes. To check a password takes tens of milliseconds.
     sessions: Mutex<Vec<([u8; 32], Instant, Secret)>>,
     key: [u8; 32],
+    pub(crate) requests: Shares,
 }
 
 impl Logins {
     pub(crate) fn new(gate: Arc<Gate>, cluster_id: String) -> Self {
-        Self { gate, cluster_id, sessions: Mutex::default(), key: random() }
+        let requests = Shares::new(REQUESTS_PER_SUBJECT_MAX.min(gate.config.connections_max.div_ceil(4)));
+        Self { gate, cluster_id, sessions: Mutex::default(), key: random(), requests }
     }
 
     /// Returns the rights of a request. `ticket` is from its address.
@@ -48,7 +54,10 @@ impl Logins {
         let header = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()?.split_once(' '));
         let of = |scheme| header.filter(|(it, _)| it.eq_ignore_ascii_case(scheme)).map(|(_, text)| text.trim());
         if let Some(ticket) = ticket.or(of("bearer").filter(|token| token.starts_with(ticket::PREFIX))) {
-            return self.redeem(ticket, from);
+            let mut rights = self.redeem(ticket, from)?;
+            let share = rights.take_share(&self.requests, "open requests, event streams and WebSockets")?;
+            rights.held = (share, origin.socket.as_ref().map(|socket| Arc::clone(&socket.ticket_calls)));
+            return Ok(rights);
         }
         let has_none = header.is_none() && origin.certificate.is_none() && origin.certificate_fault.is_none();
         let caller = match of("basic") {
@@ -83,7 +92,8 @@ impl Logins {
             self.gate.note_anonymous(origin);
         }
         let access = Access::new(&self.gate, caller.clone(), Some(origin.address), call);
-        Rights { gate: Arc::clone(&self.gate), caller, access, ticket }
+        ticket.iter().for_each(|scope| access.name_subject(&scope.subject));
+        Rights { gate: Arc::clone(&self.gate), caller, access, ticket, held: (None, None) }
     }
 
     async fn basic(&self, encoded: &str, from: From<'_>) -> Result<Authenticated> {

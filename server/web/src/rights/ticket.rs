@@ -114,7 +114,7 @@ impl Scope {
     }
 
     /// Checks that the ticket allows a record, and adds its sender.
-    pub(crate) fn stamp(&self, topic: &TopicName, record: &mut JsonRecord) -> Result<()> {
+    pub(super) fn stamp(&self, topic: &TopicName, record: &mut JsonRecord) -> Result<()> {
         let is_granted = self.on(topic).any(|grant| grant.write && grant.covers(record.key.as_deref()));
         check(is_granted || record.key.is_some(), format_args!("write without a key on topic {topic}"))?;
         let key = String::from_utf8_lossy(record.key.as_deref().unwrap_or_default());
@@ -149,7 +149,7 @@ impl Grant {
 impl WriteRates {
     /// Counts the records of a caller that has a ticket.
     pub(crate) fn take(&self, rights: &Rights, records: usize) -> Result<()> {
-        let Some(subject) = rights.subject() else { return Ok(()) };
+        let Some(visitor) = rights.visitor() else { return Ok(()) };
         let (records, second) = (u32::try_from(records).unwrap_or(u32::MAX), Duration::from_secs(1));
         ensure!(
             records <= WRITES_PER_SECOND,
@@ -161,7 +161,7 @@ impl WriteRates {
         if subjects.len() == subjects.capacity() {
             subjects.retain(|_, spent_until| *spent_until > now);
         }
-        let spent_until = subjects.entry(format!("{} {subject}", rights.caller.identity)).or_insert(now);
+        let spent_until = subjects.entry(visitor).or_insert(now);
         let next = now.max(*spent_until) + second * records / WRITES_PER_SECOND;
         ensure!(
             next <= now + second,

@@ -38,6 +38,8 @@ const BUFFER_BYTES: usize = 128 * 1024;
 /// Stands for the length of a chunk until that is known.
 const CHUNK_HEAD: &str = "00000000\r\n";
 
+const API_HINT: &str = "The HTTP API is on this port, and /v1/openapi.json describes it.\n";
+
 type Stream = Box<dyn ByteStream>;
 
 /// What the requests of a connection share with its task.
@@ -103,7 +105,7 @@ impl Exchange<'_> {
         } else if address.starts_with(PATH) {
             self.server.respond(self.origin, request.map(Body::new)).await
         } else {
-            let text = Content::Whole((self.server.signpost)(request.headers()).into());
+            let text = Content::Whole(((self.server.signpost)(request.headers()) + API_HINT).into());
             reply::new(400, text).with("content-type", "text/plain; charset=utf-8").with("connection", "close")
         };
         *self.idle_since.lock() = Some(Instant::now());
@@ -156,6 +158,11 @@ async fn send_events(
     }
 }
 
-async fn send(server: &Server, (stream, origin): (&mut Stream, &Origin), bytes: &[u8]) -> Option<()> {
-    server.unless_stalled(origin, async { stream.write_all(bytes).await.and(stream.flush().await).ok() }).await
+async fn send(server: &Server, (stream, origin): (&mut Stream, &Origin), mut bytes: &[u8]) -> Option<()> {
+    while !bytes.is_empty() {
+        let write =
+            async { stream.write(bytes).await.ok().filter(|count| *count > 0).map(|count| bytes = &bytes[count..]) };
+        server.unless_stalled(origin, write).await?;
+    }
+    server.unless_stalled(origin, stream.flush().map(Result::ok)).await
 }

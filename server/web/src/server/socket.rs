@@ -3,8 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::stream::{SplitSink, SplitStream};
-use futures_util::{SinkExt, StreamExt};
+use futures_util::stream::{SplitStream, StreamExt};
 use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
@@ -14,14 +13,14 @@ use tidelog_broker::connections::ByteStream;
 use tidelog_broker::connections::origin::Origin;
 use tidelog_link::Counted;
 use tidelog_proto::record_json;
-use tokio::sync::{Mutex, Semaphore, watch};
+use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::{sleep, timeout};
-use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message};
 
 use super::Server;
+use super::output::{FRAME_BYTES_MAX, Output, Socket, message};
 use crate::api::write::place;
 use crate::api::{Api, SOCKET};
 use crate::cluster::Task;
@@ -39,10 +38,9 @@ const SUBSCRIPTIONS_MAX: usize = 100;
 /// With this many unanswered writes, the broker reads no further command.
 const WRITES_MAX: u32 = 256;
 
-/// A silent client gets a ping after this time, and is disconnected after twice that.
-const SILENCE: Duration = Duration::from_secs(43);
-
-type Socket = WebSocketStream<Box<dyn ByteStream>>;
+/// How long a client may be silent before it gets a ping without any event, and how long it has to answer.
+const SILENCE: Duration = Duration::from_secs(52);
+const PONG_TIMEOUT: Duration = Duration::from_secs(34);
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a command")]
@@ -67,18 +65,14 @@ struct Named {
     id: String,
 }
 
-struct Output {
-    server: Arc<Server>,
-    origin: Arc<Origin>,
-    sink: Mutex<SplitSink<Socket, Message>>,
-}
-
 struct Session<'a> {
     api: &'a Api,
     output: Arc<Output>,
     rights: watch::Sender<Arc<Rights>>,
     /// By the JSON of their IDs.
     subscriptions: Vec<(String, Task)>,
+    /// The topics of subscriptions that may still look for their start. Each channel closes once it is found.
+    opening: Vec<(String, oneshot::Sender<()>)>,
     writes: Arc<Semaphore>,
 }
 
@@ -90,13 +84,15 @@ pub(super) async fn serve(
 ) {
     let (Ok(api), _counted) = (server.started(), Counted::new(&server.metrics.sockets)) else { return };
     // The buffers never shrink, and are 128 KiB each by default.
-    let config = WebSocketConfig::default().read_buffer_size(2048).write_buffer_size(8192);
-    let config = config.max_message_size(Some(MESSAGE_BYTES_MAX)).max_frame_size(Some(MESSAGE_BYTES_MAX));
+    let config = WebSocketConfig::default().read_buffer_size(2048).write_buffer_size(FRAME_BYTES_MAX);
+    let bytes_max = Some(if rights.ticket.is_some() { 2 * WRITE_BYTES_MAX } else { MESSAGE_BYTES_MAX });
+    let config = config.max_message_size(bytes_max).max_frame_size(bytes_max);
     let (sink, mut input) =
         Box::pin(Socket::from_partially_read(stream, unread, Role::Server, Some(config))).await.split();
-    let output = Arc::new(Output { server: Arc::clone(&server), origin, sink: Mutex::new(sink) });
-    let (rights, writes) = (watch::Sender::new(rights), Arc::new(Semaphore::new(WRITES_MAX as usize)));
-    let mut session = Session { api, output, rights, subscriptions: Vec::new(), writes };
+    let output = Arc::new(Output::new(Arc::clone(&server), origin, sink));
+    // The first rights count the socket for its subject, so they outlast a renewal of the ticket.
+    let (rights, writes) = (watch::Sender::new(Arc::clone(&rights)), Arc::new(Semaphore::new(WRITES_MAX as usize)));
+    let mut session = Session { api, output, rights, subscriptions: Vec::new(), opening: Vec::new(), writes };
     if let Err(failure) = session.run(&mut input).await {
         Box::pin(session.close(&failure)).await;
     }
@@ -108,8 +104,9 @@ impl Session<'_> {
         let mut is_pinged = false;
         loop {
             let revoked = self.rights.borrow().revoked(Box::new(Access::authenticated));
+            let silence = if is_pinged { PONG_TIMEOUT } else { SILENCE };
             // Timers that end together wake the broker once.
-            let silence = SILENCE + Duration::from_millis(2000 - now_ms().unsigned_abs() % 2000);
+            let silence = silence + Duration::from_millis(2000 - now_ms().unsigned_abs() % 2000);
             let message = tokio::select! {
                 biased;
                 failure = revoked => return Err(failure),
@@ -117,18 +114,20 @@ impl Session<'_> {
                 message = input.next() => message,
                 () = sleep(silence) => {
                     ensure!(!is_pinged, 408, RequestTimedOut, "the client has not answered a ping");
-                    is_pinged = self.output.send(vec![Message::Ping(Default::default())]).await.is_some();
+                    is_pinged = self.output.send(Vec::new()).await.is_some();
                     continue;
                 }
             };
             is_pinged = false;
+            self.output.delay_ping();
             match message {
                 Some(Ok(it @ (Message::Text(_) | Message::Binary(_)))) => Box::pin(self.answer(&it.into_data())).await,
                 Some(Ok(Message::Close(_))) => self.subscriptions.clear(),
                 // Waits until the pong is sent, so that a client that only pings cannot fill the memory.
-                Some(Ok(_)) => _ = self.output.send(Vec::new()).await,
+                Some(Ok(Message::Ping(_))) => _ = self.output.send(Vec::new()).await,
+                Some(Ok(_)) => {}
                 Some(Err(Error::Capacity(_))) => {
-                    return Err(failure!(413, BatchTooLarge, "a message has at most 1 MiB"));
+                    return Err(failure!(413, BatchTooLarge, "a message has at most 1 MiB, or 128 KiB with a ticket"));
                 }
                 Some(Err(error @ (Error::Protocol(_) | Error::Utf8(_)))) => return Err(invalid(error)),
                 Some(Err(_)) | None => return Ok(()),
@@ -211,14 +210,22 @@ impl Session<'_> {
             start: Start::parse(from.as_deref().unwrap_or("end"))?,
             has_presence,
         };
-        let mut subscription = self.api.streams.subscribe(self.rights.subscribe(), wanted).await?;
         // The answer parts the events of a replaced subscription from the new ones.
-        match self.unsubscribe(id).await {
-            true => self.output.answer(id, Ok("{}".into())).await,
-            false => self.output.server.count(200),
+        if self.unsubscribe(id).await {
+            self.output.send(vec![message(id, "ok", "", "{}")]).await;
         }
+        let (streams, rights, (opened, is_opening)) =
+            (Arc::clone(&self.api.streams), self.rights.subscribe(), oneshot::channel());
+        self.opening.retain(|(_, opened)| !opened.is_closed());
+        self.opening.push((topic, opened));
         let (output, own_id) = (Arc::clone(&self.output), id.to_owned());
         let task = self.api.cluster.spawn(Box::pin(async move {
+            let mut subscription = match streams.subscribe(rights, wanted).await {
+                Ok(subscription) => subscription,
+                Err(failure) => return output.answer(&own_id, Err(failure)).await,
+            };
+            drop(is_opening);
+            output.server.count(200);
             while let Some(events) = subscription.next().await {
                 let messages =
                     events.into_iter().map(|(event, cursor)| message(&own_id, event.name, cursor.text(), &event.data));
@@ -238,7 +245,11 @@ impl Session<'_> {
         true
     }
 
-    async fn publish(&self, id: &str, rights: &Rights, topic: &str, record: &str) -> Result<()> {
+    async fn publish(&mut self, id: &str, rights: &Rights, topic: &str, record: &str) -> Result<()> {
+        // An earlier subscription from the end must get this record.
+        for (_, opened) in self.opening.iter_mut().filter(|(other, _)| other == topic) {
+            opened.closed().await;
+        }
         let turn = Arc::clone(&self.writes).acquire_owned().await;
         rights.count_request()?;
         let permit = rights.write(&topic_name(topic)?)?;
@@ -257,32 +268,4 @@ impl Session<'_> {
         }));
         Ok(())
     }
-}
-
-impl Output {
-    async fn answer(&self, id: &str, result: Result<String>) {
-        let (status, event, data) = result.map_or_else(|it| (it.status, "error", it.json()), |data| (200, "ok", data));
-        self.server.count(status);
-        self.send(vec![message(id, event, "", &data)]).await;
-    }
-
-    /// Sends messages in as few writes as possible. If the client stalls, closes the connection, which ends the session.
-    async fn send(&self, messages: Vec<Message>) -> Option<()> {
-        let mut sink = self.sink.lock().await;
-        let mut is_sent = None;
-        let write = async {
-            is_sent = sink.send_all(&mut futures_util::stream::iter(messages.into_iter().map(Ok))).await.ok();
-            Some(())
-        };
-        if self.server.unless_stalled(&self.origin, write).await.is_none() {
-            self.origin.socket.iter().for_each(|socket| socket.close());
-        }
-        is_sent
-    }
-}
-
-/// `id` and `data` are JSON. An empty cursor is left out.
-fn message(id: &str, event: &str, cursor: &str, data: &str) -> Message {
-    let between = if cursor.is_empty() { "" } else { r#"","cursor":""# };
-    Message::text([r#"{"id":"#, id, r#","event":""#, event, between, cursor, r#"","data":"#, data, "}"].concat())
 }

@@ -15,13 +15,13 @@ use tidelog_broker::access::permit::Permit;
 use tidelog_broker::access::quota::{Rate, Wait};
 use tidelog_client::TopicName;
 use tidelog_link::Counted;
-use tokio::sync::watch;
+use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::timeout;
 
-use super::Streams;
 use super::feed::{Attachment, Subscriber};
 use super::inbox::{Event, Inbox, Interruption};
 use super::presence::Visit;
+use super::{STREAMS_PER_CONNECTION, Streams};
 use crate::cluster::locate::Range;
 use crate::cluster::page::PageRoom;
 use crate::cluster::{Cluster, Retries, Task};
@@ -29,9 +29,6 @@ use crate::cursor::{Cursor, Start};
 use crate::failure::{Failure, Result, ensure, failure};
 use crate::rights::Rights;
 use crate::selection::Selection;
-
-/// A broker has at most this many streams for each connection that it allows.
-const STREAMS_PER_CONNECTION: usize = 10;
 
 /// How many seconds a stream waits for its quota before it sends a keep-alive.
 const THROTTLED_SECONDS: u32 = 15;
@@ -62,11 +59,12 @@ pub(crate) struct Subscription {
     visit: Option<Visit>,
     ready: Events,
     room: PageRoom,
-    skipped_bytes: usize,
+    /// Counted with a ticket, until the stream is live for the first time.
+    skipped_bytes: Option<usize>,
     is_live: bool,
     /// Why the stream has ended.
     pub(crate) failure: Option<Failure>,
-    _held: (Task, Counted),
+    _held: (Task, Counted, Option<OwnedSemaphorePermit>),
 }
 
 impl Streams {
@@ -87,6 +85,8 @@ impl Streams {
                 Overloaded,
                 "the broker has {max} streams, the most for its connections_max"
             );
+            let share = first.take_share(&self.of_subjects, "streams")?;
+            let counted = Counted::new(&cluster.metrics.streams);
             let located = cluster.locate(&permit, &start, selection.partition).await?;
             let (subscriber, mut visit) = (Arc::new(Subscriber { selection, inbox: Inbox::default() }), None);
             if has_presence {
@@ -95,6 +95,7 @@ impl Streams {
             let guard = guard(Arc::clone(cluster), rights, permit.clone(), Arc::clone(&subscriber), has_presence);
             let mut subscription = Box::new(Subscription {
                 streams: Arc::clone(self),
+                skipped_bytes: first.ticket.as_ref().map(|_| 0),
                 rights: first,
                 permit,
                 subscriber,
@@ -103,10 +104,9 @@ impl Streams {
                 visit,
                 ready: Vec::new(),
                 room: PageRoom::default(),
-                skipped_bytes: 0,
                 is_live: false,
                 failure: None,
-                _held: (cluster.spawn(Box::pin(guard)), Counted::new(&cluster.metrics.streams)),
+                _held: (cluster.spawn(Box::pin(guard)), counted, share),
             });
             subscription.attach(located.1);
             subscription.emit("cursor", "{}".into());
@@ -167,8 +167,8 @@ impl Subscription {
 
     /// Reads one page of the log, or makes the stream live.
     async fn catch_up(&mut self) -> Result<()> {
-        let retries = Retries::new();
-        if self.rights.ticket.is_some() && self.skipped_bytes >= SKIPPED_BYTES_MAX && !self.range.is_empty() {
+        let (retries, bytes_max) = (Retries::new(), self.rights.page_bytes_max());
+        if self.skipped_bytes >= Some(SKIPPED_BYTES_MAX) && !self.range.is_empty() {
             self.range.cursor = self.range.cursor.merged(&self.range.end);
             self.report_gap(&failure!(
                 410,
@@ -183,16 +183,16 @@ impl Subscription {
                 let event = Event::record(&topic, partition, record, offsets);
                 bytes += event.bytes();
                 ready.extend(event.cursor.clone().map(|cursor| (event, cursor)));
-                self.streams.cluster.pages.has_room(&mut self.room, bytes)
+                bytes < bytes_max && self.streams.cluster.pages.has_room(&mut self.room, bytes)
             };
             match self
                 .streams
                 .cluster
-                .page(&mut self.range, &self.subscriber.selection, self.rights.subject(), &mut take)
+                .page(&mut self.range, &self.subscriber.selection, self.rights.visitor(), &mut take)
                 .await
             {
                 Ok(skipped) => {
-                    self.skipped_bytes += skipped;
+                    self.skipped_bytes = self.skipped_bytes.map(|before| before + skipped);
                     if self.ready.is_empty() {
                         self.emit("cursor", "{}".into());
                     }
@@ -205,7 +205,7 @@ impl Subscription {
         if self.subscriber.inbox.is_interrupted() {
             return self.resume().await;
         }
-        (self.is_live, self.skipped_bytes) = (true, 0);
+        (self.is_live, self.skipped_bytes) = (true, None);
         self.emit("live", "{}".into());
         Ok(())
     }

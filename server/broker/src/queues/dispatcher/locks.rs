@@ -66,7 +66,8 @@ impl Dispatcher {
         if earlier_lock != 0 && self.superseded.insert(earlier_lock) && self.superseded.len() > SUPERSEDED_MAX {
             self.superseded.pop_first();
         }
-        record.state.phase = RecordPhase::Locked { since_ms: now.ms, is_cancelled: false };
+        record.state.phase =
+            RecordPhase::Locked { since_ms: now.ms, is_cancelled: false, is_detached: holder.is_detached };
         record.set_waiting(false, &mut self.length);
         record.lease = Some(Lease::new(holder, content.bytes, now.instant + self.policy.lock_max));
         // The lock's expiry timer is registered only when the lock is committed. Most records are settled sooner and
@@ -77,9 +78,9 @@ impl Dispatcher {
 
     /// Extends a lock, or adopts one that an earlier leader has issued. Returns `false` if the lock is not valid.
     pub(crate) fn renew(&mut self, offset: Offset, lock_id: u64, holder: &Arc<Holder>, now: Now) -> bool {
-        self.adopt(offset, lock_id, now);
+        self.adopt(offset, lock_id, holder, now);
         let Some(record) = self.records.get_mut(&offset) else { return false };
-        let RecordPhase::Locked { since_ms, is_cancelled } = record.state.phase else { return false };
+        let RecordPhase::Locked { since_ms, is_cancelled, .. } = record.state.phase else { return false };
         let is_foreign = record.member_id().is_some_and(|member_id| *member_id != holder.member_id);
         if record.is_pending || record.state.lock_id != lock_id || is_foreign {
             return false;
@@ -111,7 +112,7 @@ impl Dispatcher {
         outcome: Outcome,
         now: Now,
     ) -> Settled {
-        self.adopt(offset, lock_id, now);
+        self.adopt(offset, lock_id, holder, now);
         let is_accept = matches!(outcome, Outcome::Accept { .. });
         let Some(record) = self.records.get(&offset) else {
             let was_issued = (*self.earlier_locks.start()..=self.last_lock).contains(&lock_id);
@@ -233,14 +234,19 @@ impl Dispatcher {
         }
     }
 
-    fn is_paused(&self, now: Now) -> bool {
+    /// Checks whether deliveries pause for a moment, for a change of leader or for a commit.
+    pub(crate) fn is_interrupted(&self, now: Now) -> bool {
         let is_overdue = self.in_flight.is_some_and(|(_, since)| since + COMMIT_OVERDUE <= now.instant);
-        self.policy.is_paused || self.paused_until.is_some() || self.seek.is_some() || is_overdue
+        self.paused_until.is_some() || self.seek.is_some() || is_overdue
+    }
+
+    fn is_paused(&self, now: Now) -> bool {
+        self.policy.is_paused || self.is_interrupted(now)
     }
 
     /// Restores a lock that a member claims to hold, provided that an earlier leader may have issued `lock_id` without
     /// committing it.
-    pub(super) fn adopt(&mut self, offset: Offset, lock_id: u64, now: Now) {
+    pub(super) fn adopt(&mut self, offset: Offset, lock_id: u64, holder: &Holder, now: Now) {
         if !self.earlier_locks.contains(&lock_id) || offset >= self.takeover.delivered_end {
             return;
         }
@@ -264,7 +270,7 @@ impl Dispatcher {
         self.notify(offset, false);
         if let Some(record) = self.leave(offset) {
             (record.state.phase, record.state.lock_id) =
-                (RecordPhase::Locked { since_ms: now.ms, is_cancelled }, lock_id);
+                (RecordPhase::Locked { since_ms: now.ms, is_cancelled, is_detached: holder.is_detached }, lock_id);
         }
         self.enter(offset, now);
         self.commit_lock(offset);

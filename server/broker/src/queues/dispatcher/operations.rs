@@ -93,8 +93,8 @@ impl Dispatcher {
         match (action, phase) {
             (RecordAction::DeadLetter, Some(RecordPhase::Blocking)) => return Changed::No,
             (_, Some(RecordPhase::Blocking)) => self.end_dead(offset),
-            (RecordAction::Cancel, Some(RecordPhase::Locked { since_ms, .. })) => {
-                let phase = RecordPhase::Locked { since_ms, is_cancelled: true };
+            (RecordAction::Cancel, Some(RecordPhase::Locked { since_ms, is_detached, .. })) => {
+                let phase = RecordPhase::Locked { since_ms, is_cancelled: true, is_detached };
                 self.records.entry(offset).and_modify(|record| record.state.phase = phase);
                 self.notify(offset, true);
                 self.commit_lock(offset);

@@ -41,14 +41,16 @@ pub(crate) struct Holder {
     pub(crate) client_id: String,
     /// Whether the member reports when it starts a record. Otherwise a record counts as started once it is delivered.
     pub(super) reports_starts: bool,
+    /// Whether the locks of the member outlast its streams.
+    pub(crate) is_detached: bool,
     /// The total size of the records that the member holds. Atomic because each partition's dispatcher updates it.
     bytes: AtomicUsize,
 }
 
 impl Holder {
-    pub(crate) fn new(member_id: &str, client_id: &str, reports_starts: bool) -> Arc<Self> {
+    pub(crate) fn new(member_id: &str, client_id: &str, reports_starts: bool, is_detached: bool) -> Arc<Self> {
         let (member_id, client_id) = (member_id.into(), client_id.to_owned());
-        Arc::new(Self { member_id, client_id, reports_starts, bytes: AtomicUsize::new(0) })
+        Arc::new(Self { member_id, client_id, reports_starts, is_detached, bytes: AtomicUsize::new(0) })
     }
 
     /// Returns the size of the records that the member holds.

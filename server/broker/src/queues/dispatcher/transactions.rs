@@ -20,7 +20,7 @@ impl Dispatcher {
         holder: &Holder,
         now: Now,
     ) -> Settled {
-        self.adopt(offset, lock_id, now);
+        self.adopt(offset, lock_id, holder, now);
         let Some(record) = self.records.get(&offset) else { return Settled::Refused };
         if record.is_pending {
             return Settled::Later;
@@ -31,7 +31,7 @@ impl Dispatcher {
         match record.state.phase {
             RecordPhase::InTransaction { producer_id: other, .. } if other == producer_id => Settled::Already,
             // A pending seek is about to revoke the lock.
-            RecordPhase::Locked { since_ms, is_cancelled } if self.seek.is_none() => {
+            RecordPhase::Locked { since_ms, is_cancelled, .. } if self.seek.is_none() => {
                 self.clear_suspicion(offset);
                 self.in_transactions.get_or_default(producer_id).push(offset);
                 self.move_to(offset, RecordPhase::InTransaction { producer_id, is_cancelled });

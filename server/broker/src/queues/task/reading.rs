@@ -73,7 +73,7 @@ impl QueueTask {
     /// Logs a failed read of a partition, and schedules a retry.
     pub(super) fn read_later(&mut self, number: PartitionId, error: &ReadError) {
         tracing::warn!(queue = %self.queue.name, partition = %number, %error, "queue failed to read records, will retry");
-        self.members.end_drains(false);
+        self.members.end_drains(false, || 0);
         self.start(number, async {
             sleep(RETRY).await;
             Some(Done::Reloaded(Vec::new()))

@@ -86,7 +86,7 @@ impl Leader {
             log: BTreeMap::new(),
             log_start: 0,
             log_end: 0,
-            members: ["a", "b", "c"].map(|member| Holder::new(member, "test", false)),
+            members: ["a", "b", "c"].map(|member| Holder::new(member, "test", false, false)),
             now,
             in_flight: None,
             index: RaftIndex::new(0),

@@ -52,7 +52,7 @@ fn suspects_wait_for_each_other_but_delay_no_other_record() {
 fn a_member_that_reports_starts_fails_only_the_records_that_it_has_started() {
     for is_lost in [true, false] {
         let mut leader = Leader::new("attempts_max=1", &[""]);
-        leader.members[0] = Holder::new("a", "test", true);
+        leader.members[0] = Holder::new("a", "test", true, false);
         for is_started in [false, false, true] {
             assert_eq!(prefetch(&mut leader).len(), 1);
             if is_started {
@@ -71,7 +71,7 @@ fn a_member_that_reports_starts_fails_only_the_records_that_it_has_started() {
 #[test]
 fn a_started_record_is_not_charged_for_a_loss_before_it_is_a_suspect() {
     let mut leader = Leader::new("", &[""]);
-    leader.members[0] = Holder::new("a", "test", true);
+    leader.members[0] = Holder::new("a", "test", true, false);
     for attempt in [1, 1, 1, 1, 2] {
         assert_eq!(prefetch(&mut leader)[0].attempt, attempt);
         leader.dispatcher.note_start(at(0));

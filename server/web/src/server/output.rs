@@ -1,0 +1,95 @@
+//! The sending half of a WebSocket, which the tasks of its subscriptions and writes share.
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::stream::SplitSink;
+use futures_util::{FutureExt, SinkExt};
+use tidelog_broker::connections::ByteStream;
+use tidelog_broker::connections::origin::Origin;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::protocol::frame::Frame;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
+
+use super::Server;
+use crate::failure::Result;
+
+/// A larger message is sent in fragments, because the socket's buffer keeps the size of its largest frame.
+pub(super) const FRAME_BYTES_MAX: usize = 8192;
+
+/// After this much silence of the client, the next write carries a ping.
+const PING_AFTER: Duration = Duration::from_secs(35);
+
+pub(super) type Socket = WebSocketStream<Box<dyn ByteStream>>;
+
+pub(super) struct Output {
+    pub(super) server: Arc<Server>,
+    pub(super) origin: Arc<Origin>,
+    /// With the frames to send. If a task is aborted within a message, the next one completes it.
+    sink: Mutex<(SplitSink<Socket, Message>, VecDeque<Message>)>,
+    ping_at: parking_lot::Mutex<Option<Instant>>,
+}
+
+impl Output {
+    pub(super) fn new(server: Arc<Server>, origin: Arc<Origin>, sink: SplitSink<Socket, Message>) -> Self {
+        let ping_at = Some(Instant::now() + PING_AFTER).into();
+        Self { server, origin, sink: Mutex::new((sink, VecDeque::new())), ping_at }
+    }
+
+    /// Notes that the client is alive.
+    pub(super) fn delay_ping(&self) {
+        *self.ping_at.lock() = Some(Instant::now() + PING_AFTER);
+    }
+
+    pub(super) async fn answer(&self, id: &str, result: Result<String>) {
+        let (status, event, data) = result.map_or_else(|it| (it.status, "error", it.json()), |data| (200, "ok", data));
+        self.server.count(status);
+        self.send(vec![message(id, event, "", &data)]).await;
+    }
+
+    /// Sends messages in as few writes as possible. If the client stalls, closes the connection, which ends the session.
+    pub(super) async fn send(&self, messages: Vec<Message>) -> Option<()> {
+        let (sink, frames) = &mut *self.sink.lock().await;
+        frames.extend(self.ping_at.lock().take_if(|at| *at <= Instant::now()).map(|_| Message::Ping(Bytes::new())));
+        messages.into_iter().for_each(|message| add_frames(message, frames));
+        loop {
+            let is_last = frames.is_empty();
+            let step = poll_fn(
+                |context| if is_last { sink.poll_flush_unpin(context) } else { sink.poll_ready_unpin(context) },
+            );
+            let Some(result) = self.server.unless_stalled(&self.origin, step.map(Some)).await else {
+                self.origin.socket.iter().for_each(|socket| socket.close());
+                return None;
+            };
+            result.ok()?;
+            let Some(frame) = frames.pop_front() else { break };
+            sink.start_send_unpin(frame).ok()?;
+        }
+        *frames = VecDeque::new();
+        Some(())
+    }
+}
+
+/// `id` and `data` are JSON. An empty cursor is left out.
+pub(super) fn message(id: &str, event: &str, cursor: &str, data: &str) -> Message {
+    let between = if cursor.is_empty() { "" } else { r#"","cursor":""# };
+    Message::text([r#"{"id":"#, id, r#","event":""#, event, between, cursor, r#"","data":"#, data, "}"].concat())
+}
+
+fn add_frames(message: Message, frames: &mut VecDeque<Message>) {
+    if message.len() <= FRAME_BYTES_MAX {
+        return frames.push_back(message);
+    }
+    let (mut rest, mut kind) = (message.into_data(), Data::Text);
+    while !rest.is_empty() {
+        let part = rest.split_to(rest.len().min(FRAME_BYTES_MAX));
+        frames.push_back(Message::Frame(Frame::message(part, OpCode::Data(kind), rest.is_empty())));
+        kind = Data::Continue;
+    }
+}
