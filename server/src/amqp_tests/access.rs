@@ -12,12 +12,13 @@ use tidelog_raft::metadata::security::{SecurityCommand, UserChange};
 use tonic::Code;
 
 use super::client::*;
-use super::cluster::{Cluster, ana, named, signed, until};
+use super::cluster::{Cluster, named, signed};
+use crate::testing::users::{ana, until};
 
 #[tokio::test]
 async fn a_connection_lasts_as_long_as_its_latest_credentials() {
     let cluster = Cluster::secured(1).await;
-    let ((id, first), broker) = (cluster.token("ana").await, cluster.broker(1));
+    let ((id, first), broker) = (cluster.brokers.token("ana").await, cluster.broker(1));
     let renewed_by = async |token: &str| {
         let (mut client, secret) = (Client::log_in(broker, &first).await.unwrap(), short(token).0);
         client.write(&framed(0, &Method::UpdateSecret { secret, reason: short("") })).await;
@@ -25,10 +26,13 @@ async fn a_connection_lasts_as_long_as_its_latest_credentials() {
     };
     assert_eq!(renewed_by(&cluster.admin).await.err(), Some(530));
     let (mut old, mut renewed) = (renewed_by(&first).await.unwrap(), renewed_by(&cluster.ana).await.unwrap());
-    cluster.change(SecurityCommand::DeleteToken { id }).await;
+    cluster.brokers.change(SecurityCommand::DeleteToken { id }).await;
     assert_eq!(old.answer().await, Err(320));
     renewed.run(&[queue("q", "exclusive", &[])]).await;
-    cluster.change(SecurityCommand::AlterUser(UserChange { enabled: Some(false), ..UserChange::new(ana()) })).await;
+    cluster
+        .brokers
+        .change(SecurityCommand::AlterUser(UserChange { enabled: Some(false), ..UserChange::new(ana()) }))
+        .await;
     assert_eq!(renewed.answer().await, Err(320));
     for password in ["guest", "", &first, &cluster.ana] {
         assert_eq!(Client::log_in(broker, password).await.err(), Some(403));
@@ -41,7 +45,7 @@ async fn a_consumer_gets_no_message_after_its_permission_is_withdrawn() {
     let (mut admin, mut stored, mut own) = (cluster.client(1).await, cluster.as_ana().await, cluster.as_ana().await);
     stored.run(&[queue("q", "", &[]), consume("q", "no-ack")]).await;
     own.run(&[queue("own", "exclusive", &[]), consume("own", "no-ack")]).await;
-    cluster.allow("all group:*").await;
+    cluster.brokers.allow("all group:*").await;
     for (client, name) in [(&mut stored, "q"), (&mut own, "own")] {
         admin.publish("", name, "secret").await;
         assert_eq!((client.answer().await, client.inbox.len()), (Err(403), 0));
@@ -56,7 +60,7 @@ async fn an_idle_consumer_loses_its_messages_with_its_permission() {
     client.run(&[queue("q", "", &[]), consume("q", "exclusive")]).await;
     admin.publish("", "q", "held").await;
     client.next().await;
-    cluster.allow("").await;
+    cluster.brokers.allow("").await;
     assert_eq!(client.answer().await, Err(403));
     assert_eq!(admin.drain("q").await, ["held"]);
 }
@@ -68,13 +72,13 @@ async fn each_quota_delays_only_its_user_until_it_is_lifted() {
     let [produce, fetch] = [Quota { produce_bytes: one, ..none }, Quota { fetch_bytes: one, ..none }];
     for quota in [produce, fetch, Quota { requests: one, ..none }] {
         let before = cluster.metric("throttled_seconds");
-        cluster.change(SecurityCommand::SetQuota { user: Some(ana()), quota: Some(quota) }).await;
+        cluster.brokers.change(SecurityCommand::SetQuota { user: Some(ana()), quota: Some(quota) }).await;
         // The message is returned, so its bytes count in both directions.
         client.publish("", "nowhere", &"x".repeat(1000)).await;
         client.write(&framed(1, &PROBE).repeat(100)).await;
         until("the quota applies", async || cluster.metric("throttled_seconds") > before).await;
         admin.run(&[PROBE; 100]).await;
-        cluster.change(SecurityCommand::SetQuota { user: Some(ana()), quota: None }).await;
+        cluster.brokers.change(SecurityCommand::SetQuota { user: Some(ana()), quota: None }).await;
         for _ in 0..100 {
             client.answer().await.unwrap();
         }
@@ -89,7 +93,7 @@ async fn a_consumer_without_acks_takes_no_more_messages_after_a_failed_write() {
     let (mut admin, mut client) = (cluster.client(1).await, cluster.as_ana().await);
     client.run(&[queue("q", "", &[]), consume("q", "no-ack")]).await;
     let quota = Some(Quota { produce_bytes: NonZeroU64::new(1), ..Quota::default() });
-    cluster.change(SecurityCommand::SetQuota { user: Some(ana()), quota }).await;
+    cluster.brokers.change(SecurityCommand::SetQuota { user: Some(ana()), quota }).await;
     client.publish("", "nowhere", &"x".repeat(1000)).await;
     drop(client);
     let is_kept = async || {
@@ -104,7 +108,7 @@ async fn changes_refusals_and_failed_logins_are_audited() {
     let cluster = Cluster::secured(1).await;
     let mut client = cluster.as_ana().await;
     client.run(&[exchange("x", "topic", &[]), queue("q", "", &[]), bind("q", "x", "#"), delete("q")]).await;
-    cluster.allow("").await;
+    cluster.brokers.allow("").await;
     client.publish("x", "", "m").await;
     assert_eq!(client.answer().await, Err(403));
     assert!(Client::log_in(cluster.broker(1), "guest").await.is_err());
@@ -164,7 +168,7 @@ async fn a_hold_on_a_low_disk_needs_the_consent_of_the_topic() {
         ("q", "evict", "", None),
         ("q", "hold", "", None),
     ] {
-        cluster.allow(&format!("alter group:*, read topic:*, {rule}")).await;
+        cluster.brokers.allow(&format!("alter group:*, read topic:*, {rule}")).await;
         let configs = vec![v1::ConfigChange { key: "on_disk_low".into(), value: Some(value.into()) }];
         let request = signed(&cluster.ana, v1::PutQueueRequest { name: name.into(), configs, ..Default::default() });
         assert_eq!(queues.put_queue(request).await.err().map(|it| it.code()), refusal, "{name} {value} {rule}");

@@ -8,8 +8,9 @@ use tokio::io::AsyncReadExt as _;
 use tokio::time::timeout;
 
 use super::client::*;
-use super::cluster::{Cluster, until};
+use super::cluster::Cluster;
 use crate::testing::server::PATIENCE;
+use crate::testing::users::until;
 
 fn deep() -> Table {
     (0..10 * DEPTH_MAX).fold(Table::default(), |inner, _| table(&[("t", inner.value())]))

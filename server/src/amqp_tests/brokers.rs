@@ -10,7 +10,8 @@ use tidelog_log::LogIdentity;
 use tidelog_proto::ids::{BrokerId, PartitionId, TopicName};
 
 use super::client::*;
-use super::cluster::{Cluster, until};
+use super::cluster::Cluster;
+use crate::testing::users::until;
 
 const REPLY_TO: &str = "amq.rabbitmq.reply-to";
 

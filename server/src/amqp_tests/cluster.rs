@@ -1,28 +1,19 @@
 //! A cluster with its users, and the native calls that the tests need.
 
-use std::time::Duration;
-
-use tempfile::{NamedTempFile, TempDir};
+use tempfile::TempDir;
 use tidelog_broker::access::Access;
-use tidelog_broker::access::tokens::new_api_token;
-use tidelog_broker::clock::now_ms;
 use tidelog_broker::cluster::create_topics::create_topics;
 use tidelog_broker::queues::calls::definition::put_queue;
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::broker_client::BrokerClient;
 use tidelog_proto::ids::Offset;
-use tidelog_proto::security::{Effect, Grantee, Name, Rule};
-use tidelog_raft::metadata::security::{SecurityCommand, Token};
-use tidelog_raft::metadata::{MetadataCommand, MetadataState};
-use tokio::time::{Instant, sleep};
+use tidelog_raft::metadata::MetadataState;
 use tonic::transport::{Channel, Endpoint};
 
 use super::client::Client;
 use crate::Broker;
 use crate::testing::cluster::TestCluster;
-use crate::testing::server::PATIENCE;
-
-pub(super) const ALL: &str = "all topic:*, all group:*";
+use crate::testing::users::ALL;
 
 pub(super) struct Cluster {
     pub(super) brokers: TestCluster,
@@ -45,13 +36,9 @@ impl Cluster {
     /// Starts a cluster with a secret and logins, in which `ana` may use all topics and queues.
     pub(super) async fn secured(count: u32) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let (_, file) = NamedTempFile::new_in(&dir).unwrap().keep().unwrap();
-        std::fs::write(&file, "0123456789abcdef".repeat(4)).unwrap();
-        let configs = ["admin_password_file", "cluster_secret_file"].map(|key| (key, file.to_str().unwrap()));
-        let mut cluster = Self::start_in(dir, count, &configs).await;
-        cluster.change(SecurityCommand::CreateUser { name: ana(), roles: [].into(), verifiers: Vec::new() }).await;
-        (cluster.admin, cluster.ana) = (cluster.token("admin").await.1, cluster.token("ana").await.1);
-        cluster.allow(ALL).await;
+        let (brokers, [admin, ana]) = TestCluster::secured(dir.path(), count).await;
+        let cluster = Self { brokers, admin, ana, _dir: dir };
+        cluster.brokers.allow(ALL).await;
         cluster
     }
 
@@ -69,34 +56,6 @@ impl Cluster {
 
     pub(super) async fn as_ana(&self) -> Client {
         Client::log_in(self.broker(1), &self.ana).await.unwrap()
-    }
-
-    /// Makes a change, and waits until all brokers apply it.
-    pub(super) async fn change(&self, command: SecurityCommand) {
-        self.broker(1).node().metadata.propose(&MetadataCommand::Security(command)).await.unwrap();
-        let version = self.state().security().version;
-        for broker in (1..).map_while(|id| self.brokers.broker(id)) {
-            until("the rules arrive", async || broker.node().plane.gate.security().borrow().version >= version).await;
-        }
-    }
-
-    pub(super) async fn token(&self, user: &str) -> (u64, String) {
-        let ((id, hash, secret), user) = (new_api_token(), Name::new(user).unwrap());
-        let token = Token { user, hash, roles: [].into(), expires_ms: now_ms() + 3_600_000, description: "".into() };
-        self.change(SecurityCommand::CreateToken { id, token, now_ms: now_ms() }).await;
-        (id, secret.expose().to_owned())
-    }
-
-    /// Replaces the rules of `ana` by a list such as `all topic:*, deny read topic:q`.
-    pub(super) async fn allow(&self, rules: &str) {
-        let rule = |text: &str| {
-            let (effect, text) = text.strip_prefix("deny ").map_or((Effect::Allow, text), |it| (Effect::Deny, it));
-            let (operation, resource) = text.split_once(' ').unwrap();
-            Rule { effect, operation: operation.parse().unwrap(), resource: resource.parse().unwrap() }
-        };
-        let add = rules.split_terminator(", ").map(rule).collect();
-        let remove = &self.state().security().users[&ana()].rules - &add;
-        self.change(SecurityCommand::ChangeRules { grantee: Grantee::User(ana()), add, remove }).await;
     }
 
     /// Returns the sum of the metrics of broker 1 whose names contain `name`.
@@ -137,10 +96,6 @@ impl Cluster {
     }
 }
 
-pub(super) fn ana() -> Name {
-    Name::new("ana").unwrap()
-}
-
 pub(super) fn named(topic: &str) -> Option<v1::TopicRef> {
     Some(v1::TopicRef { by: Some(v1::topic_ref::By::Name(topic.into())) })
 }
@@ -151,12 +106,4 @@ pub(super) fn signed<T>(token: &str, request: T) -> tonic::Request<T> {
         request.metadata_mut().insert("authorization", format!("Bearer {token}").parse().unwrap());
     }
     request
-}
-
-pub(super) async fn until(what: &str, mut is_true: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !is_true().await {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        sleep(Duration::from_millis(10)).await;
-    }
 }

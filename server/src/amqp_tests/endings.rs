@@ -9,7 +9,8 @@ use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::admin_client::AdminClient;
 
 use super::client::*;
-use super::cluster::{Cluster, named, until};
+use super::cluster::{Cluster, named};
+use crate::testing::users::until;
 
 const TO_FANOUT: (&str, Value<'static>) = ("x-dead-letter-exchange", Value::of_text("amq.fanout"));
 

@@ -8,7 +8,8 @@ use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::queues_client::QueuesClient;
 
 use super::client::*;
-use super::cluster::{ALL, Cluster, signed};
+use super::cluster::{Cluster, signed};
+use crate::testing::users::ALL;
 
 const READ: &str = "read group:q, read topic:q";
 
@@ -107,7 +108,7 @@ async fn attempt(cluster: &Cluster, methods: &[Method], rules: &str) -> Answer<(
     let (mut client, mut answer) = (cluster.as_ana().await, Ok(()));
     for (place, method) in (1..).zip(methods) {
         answer.unwrap();
-        cluster.allow(if place == methods.len() { rules } else { ALL }).await;
+        cluster.brokers.allow(if place == methods.len() { rules } else { ALL }).await;
         let frames = match method {
             Publish { .. } => [message(method, &Properties::default(), "m"), framed(1, &PROBE)].concat(),
             Ack { .. } | Nack { .. } | Reject { .. } | RecoverAsync { .. } | CancelOk { .. } => {

@@ -5,7 +5,8 @@ use tidelog_amqp::wire::properties::{Properties, Property};
 use tidelog_amqp::wire::table::Value;
 
 use super::client::*;
-use super::cluster::{Cluster, until};
+use super::cluster::Cluster;
+use crate::testing::users::until;
 
 const ONE: Value<'static> = Value(b'b', &[1]);
 const ONLY_ONE: [(&str, Value<'static>); 2] = [("x-max-length", ONE), ("x-overflow", Value::of_text("reject-publish"))];

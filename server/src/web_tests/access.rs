@@ -8,7 +8,8 @@ use tidelog_proto::security::Quota;
 use tidelog_raft::metadata::security::{SecurityCommand, UserChange};
 
 use super::client::{Caller, LINES, Reply, UPGRADE, plain};
-use super::cluster::{ALL, Cluster, ana, change, token, until};
+use super::cluster::Cluster;
+use crate::testing::users::{ALL, ana, until};
 
 /// Returns for an operation the rest of its request, what it needs, and its status for a user and for a ticket.
 fn row(operation: &str) -> (&str, &str, u16, u16) {
@@ -43,18 +44,18 @@ async fn each_operation_needs_exactly_its_permissions() {
             let (request, before) = (format!("{} {}{rest}", method.to_uppercase(), &path[4..]), admin.read("").await);
             cluster.at(1).expect(&request, if name == "describe" { 200 } else { 401 }, "").await;
             for need in needs.split_terminator(", ") {
-                cluster.allow(&format!("{ALL}, deny {need}")).await;
+                cluster.brokers.allow(&format!("{ALL}, deny {need}")).await;
                 user.expect(&request, 403, need).await;
                 holder.expect(&request, 403, "").await;
             }
             assert_eq!(admin.read(&before.onward()).await.text, "", "{request}");
             admin.expect(&format!("GET tasks/{}", job.all("task")), 200, "acquired").await;
-            cluster.allow(needs).await;
+            cluster.brokers.allow(needs).await;
             holder.expect(&request, ticket_status, "").await;
             user.expect(&request, status, "").await;
         }
     }
-    cluster.allow("describe group:q, write topic:t").await;
+    cluster.brokers.allow("describe group:q, write topic:t").await;
     user.check("POST queues/q/tasks?wait=1s => 403 read group:q\nGET topics/nope/records => 403").await;
 }
 
@@ -106,15 +107,15 @@ async fn streams_end_with_the_rights_of_their_user_or_issuer() {
         ("token", "expired:SESSION_ENDED end", 401),
         ("user", "expired:SESSION_ENDED end", 401),
     ] {
-        cluster.allow(ALL).await;
-        let (id, secret) = token(&cluster.brokers, "ana").await;
+        cluster.brokers.allow(ALL).await;
+        let (id, secret) = cluster.brokers.token("ana").await;
         let (issuer, disabled) = (user.bearing(&secret), UserChange { enabled: Some(false), ..UserChange::new(ana()) });
         let holder = user.bearing(&issuer.ticket("ada", "10m").await);
         let streams = [issuer.follow("", "live").await, holder.follow("key=a", "live").await];
         match cause {
-            "rule" => cluster.allow("").await,
-            "token" => change(&cluster.brokers, SecurityCommand::DeleteToken { id }).await,
-            _ => change(&cluster.brokers, SecurityCommand::AlterUser(disabled)).await,
+            "rule" => cluster.brokers.allow("").await,
+            "token" => cluster.brokers.change(SecurityCommand::DeleteToken { id }).await,
+            _ => cluster.brokers.change(SecurityCommand::AlterUser(disabled)).await,
         }
         for mut events in streams {
             events.expect(last).await;
@@ -153,7 +154,7 @@ async fn each_quota_refuses_only_its_user_and_its_tickets_but_no_settlement() {
         (Quota { fetch_bytes: one, ..none }, "GET topics/t/records?key=a"),
         (Quota { requests: one, ..none }, &write),
     ] {
-        change(&cluster.brokers, SecurityCommand::SetQuota { user: Some(ana()), quota: Some(quota) }).await;
+        cluster.brokers.change(SecurityCommand::SetQuota { user: Some(ana()), quota: Some(quota) }).await;
         holder.expect(request, 200, "").await;
         for caller in [&holder, &user] {
             let is_refusal = |it: Reply| it.text.contains("ana has") && it.headers.contains_key("retry-after");
@@ -171,7 +172,7 @@ async fn a_page_takes_only_a_part_of_the_quota_of_a_second() {
     let (cluster, admin, user) = Cluster::secured(1).await;
     admin.write(&["a"; 500].join(" ")).await;
     let quota = Some(Quota { fetch_bytes: NonZeroU64::new(10_000), ..Quota::default() });
-    change(&cluster.brokers, SecurityCommand::SetQuota { user: Some(ana()), quota }).await;
+    cluster.brokers.change(SecurityCommand::SetQuota { user: Some(ana()), quota }).await;
     assert!((1..10_000).contains(&user.read("").await.text.len()));
 }
 

@@ -5,7 +5,8 @@ use serde_json::Value;
 use tidelog_client::{BrokerId, NewTopic};
 
 use super::client::{Caller, LINES, plain};
-use super::cluster::{ALL, Cluster, until};
+use super::cluster::Cluster;
+use crate::testing::users::{ALL, until};
 
 #[tokio::test]
 async fn a_partly_stored_request_names_the_result_of_each_line() {
@@ -78,7 +79,7 @@ async fn a_leader_that_is_cut_off_closes_its_streams() {
 async fn cursors_and_receipts_work_at_another_broker_after_a_kill() {
     let (mut cluster, http, _) = Cluster::secured(3).await;
     cluster.queue(&[("reconnect_timeout_ms", "60000")]).await;
-    cluster.allow(ALL).await;
+    cluster.brokers.allow(ALL).await;
     let [second, third] = [2, 3].map(|id| Caller { address: cluster.at(id).address, ..http.clone() });
     let (mut moving, staying) = (third.follow("", "live").await, http.follow("", "live").await);
     let round = [0, 1, 2].map(|it| format!("POST topics/t/records?partition={it} job => 200\n")).concat();

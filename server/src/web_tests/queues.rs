@@ -5,7 +5,8 @@ use serde_json::Value;
 use tidelog_client::QueueStart;
 
 use super::client::soon;
-use super::cluster::{Cluster, until};
+use super::cluster::Cluster;
+use crate::testing::users::until;
 
 #[tokio::test]
 async fn each_settlement_has_its_effect_and_can_be_repeated() {
