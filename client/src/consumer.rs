@@ -361,7 +361,7 @@ impl Consumer {
         self.settle();
         ready!(self.poll_turn(context));
         loop {
-            if let Some(Current { slot, records: Some(records), next, .. }) = &mut self.current {
+            if let Some(Current { slot, records: Some(records), next, hold }) = &mut self.current {
                 match records.next() {
                     Some(Ok(record)) => {
                         *next = record.offset.next();
@@ -371,7 +371,10 @@ impl Consumer {
                         let (slot, at) = (*slot, *next);
                         return Poll::Ready(Some(Err(self.undecodable(slot, at, error))));
                     }
-                    None => self.current = None,
+                    None => {
+                        hold.iter().for_each(|hold| hold.progress.pass_tail(records.batch.next_offset()));
+                        self.current = None;
+                    }
                 }
             }
             let (slot, batch, hold) = match ready!(self.poll_batch(context)) {

@@ -84,6 +84,15 @@ impl CommitPosition {
         self.passed.lock().1 = next;
     }
 
+    /// Notes that the application has taken all its records of the batch that ends before `next`. A filter or
+    /// compaction may have left out the last ones, which count as skipped unless a later batch is buffered.
+    pub(crate) fn pass_tail(&self, next: Offset) {
+        let mut passed = self.passed.lock();
+        if passed.0 == next {
+            passed.0 = Offset::new(self.taken.load(Ordering::Acquire));
+        }
+    }
+
     /// Checks whether the application has taken records that are not marked as processed.
     pub(crate) fn has_taken_more(&self) -> bool {
         self.done().is_some_and(|done| self.taken.load(Ordering::Acquire) > done.get())
