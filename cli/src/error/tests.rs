@@ -37,8 +37,7 @@ fn errors_name_the_value_the_cause_and_the_next_step() {
         (
             CommandError::consume(overtaken.clone(), Some("billing")),
             "orders/0: offset 5 is out of range, valid are 50 to 100 (exclusive): 45 unread records were deleted; \
-             to resume at the first remaining records, run: tidelog group seek billing --to start (--to +0 moves only \
-             partitions with deleted records)",
+             to resume at the first remaining records, run: tidelog group seek billing --to +0",
         ),
         (
             CommandError::consume(overtaken, None),

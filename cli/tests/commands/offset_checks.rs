@@ -41,7 +41,7 @@ fn offsets_after_the_log_are_rejected_and_offsets_before_it_are_raised() {
     assert_eq!((&overtaken["lag"], &overtaken["offset_error"]), (&json!(50), &json!("below_log_start")), "{overtaken}");
     let described = broker.done("group describe g");
     let advice = "t/0: 45 records were deleted before the group read them; to resume at the first remaining records, \
-                  run: tidelog group seek g --to start";
+                  run: tidelog group seek g --to +0";
     assert!(described.contains(advice), "{described}");
 
     let raised = seek(&broker, "t,0,5").objects_of("partition").remove(0);

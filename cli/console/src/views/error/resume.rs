@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-/// Displays the command that lets a group resume after its unread records were deleted.
+/// Displays the command that lets a group resume after its unread records were deleted. `--to +0` moves only the
+/// partitions with deleted records; `--to start` would repeat the records of the others.
 pub struct Resume<'a> {
     /// The name of the group.
     pub group: &'a str,
@@ -10,11 +11,6 @@ pub struct Resume<'a> {
 
 impl fmt::Display for Resume<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "to resume at the first remaining records, run: tidelog group seek {} --to start (--to +0 moves only \
-             partitions with deleted records)",
-            self.group
-        )
+        write!(f, "to resume at the first remaining records, run: tidelog group seek {} --to +0", self.group)
     }
 }
