@@ -1,12 +1,13 @@
 //! Copies the records of `tidelog route` in rounds. A round ends with a commit of the source offsets.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
 use tidelog_client::{
-    AbortCause, CommitError, ConsumeError, ConsumedRecord, Consumer, Offset, PartitionId, Producer, Record, SendError,
-    TopicName, Transaction, TransactionError, TransactionalProducer,
+    AbortCause, CallError, CommitError, ConsumeError, ConsumedRecord, Consumer, ErrorCode, Offset, PartitionId,
+    Producer, Record, SendError, TopicName, Transaction, TransactionError, TransactionalProducer,
 };
 use tidelog_proto::queue::MESSAGE_ID;
 use tokio::time::{Instant, timeout_at};
@@ -17,11 +18,23 @@ use crate::totals::bytes_of;
 /// How long a round waits for its first record. A round without records commits the offsets that the filter has passed.
 const IDLE: Duration = Duration::from_millis(500);
 
-/// How long a round reads after its first batch. It is the latency that a route trades for fewer commits.
+/// How long a round reads after its first record. It is the latency that a route trades for fewer commits.
 const ROUND: Duration = Duration::from_millis(50);
 
-/// The size of keys and values at which a round ends, so that a slow target stores it within the transaction's timeout.
-const ROUND_BYTES: u64 = 4 * 1024 * 1024;
+/// The size of the first round, which even a slow target stores within the transaction's timeout.
+const ROUND_BYTES_MIN: u64 = 16 * 1024;
+
+/// The size beyond which larger rounds gain no throughput.
+const ROUND_BYTES_MAX: u64 = 4 * 1024 * 1024;
+
+/// A full round that takes less doubles the next one.
+const FAST: Duration = Duration::from_secs(2);
+
+/// A round that takes longer halves the next one. It is half of the transaction's timeout.
+const SLOW: Duration = Duration::from_secs(5);
+
+/// About what a record needs in a batch besides its key, value and headers.
+const RECORD_OVERHEAD_BYTES: u64 = 10;
 
 /// The writing side of a route.
 pub enum Sink {
@@ -36,11 +49,15 @@ pub struct Router {
     /// A group member with `AutoCommit::Off`.
     pub consumer: Consumer,
     /// The name of the target topic.
-    pub topic: String,
+    topic: String,
     /// The partition count of the target topic.
-    pub partition_count: u32,
+    partition_count: u32,
     /// The first and the last offset that the current round has sent from each partition.
-    pub sent: BTreeMap<(TopicName, PartitionId), (Offset, Offset)>,
+    pub sent: BTreeMap<(Arc<TopicName>, PartitionId), (Offset, Offset)>,
+    /// The size of the current round.
+    bytes: u64,
+    /// The size at which a round ends. It follows the speed of the target.
+    bytes_max: u64,
 }
 
 /// A round has failed. Its consumer must not commit again, because it has passed records that may not be stored.
@@ -68,6 +85,11 @@ enum Writer<'a> {
 }
 
 impl Router {
+    /// Returns a router into `topic`, which starts with small rounds.
+    pub const fn new(consumer: Consumer, topic: String, partition_count: u32) -> Self {
+        Self { consumer, topic, partition_count, sent: BTreeMap::new(), bytes: 0, bytes_max: ROUND_BYTES_MIN }
+    }
+
     /// Runs a round, and returns the number of records that it has stored.
     ///
     /// # Errors
@@ -75,10 +97,18 @@ impl Router {
     pub fn round<'a>(&'a mut self, sink: &'a mut Sink) -> LocalBoxFuture<'a, Result<u64, RoundError>> {
         Box::pin(async move {
             self.sent.clear();
-            match sink {
-                Sink::Local(producer) => self.transact(producer).await,
-                Sink::Mirror(producer) => self.mirror(producer).await,
+            self.bytes = 0;
+            let started = Instant::now();
+            let count = match sink {
+                Sink::Local(producer) => self.transact(producer).await?,
+                Sink::Mirror(producer) => self.mirror(producer).await?,
+            };
+            if started.elapsed() > SLOW {
+                self.bytes_max = (self.bytes.min(self.bytes_max) / 2).max(ROUND_BYTES_MIN);
+            } else if started.elapsed() < FAST && self.bytes >= self.bytes_max {
+                self.bytes_max = (self.bytes_max * 2).min(ROUND_BYTES_MAX);
             }
+            Ok(count)
         })
     }
 
@@ -110,26 +140,24 @@ impl Router {
 
     /// Sends the records of a round, and returns their number.
     async fn send(&mut self, writer: Writer<'_>) -> Result<u64, RoundError> {
-        let (mut deadline, mut count, mut bytes) = (Instant::now() + IDLE, 0, 0);
-        while bytes < ROUND_BYTES
-            && Instant::now() < deadline
-            && let Ok(Some(batch)) = timeout_at(deadline, self.consumer.next_batch()).await
+        let (mut deadline, mut count) = (Instant::now() + IDLE, 0);
+        // One batch of the source can be too much for a slow target, so a round may end within it.
+        while self.bytes < self.bytes_max
+            && let Ok(Some(record)) = timeout_at(deadline, self.consumer.next()).await
         {
-            deadline = deadline.min(Instant::now() + ROUND);
-            let batch = batch?;
-            let (topic, partition) = (batch.topic(), batch.partition());
-            let position = Some(batch.stored().header().base_offset());
-            let corrupt = |error| ConsumeError::Corrupt { topic: topic.clone(), partition, position, error };
-            let records: Vec<ConsumedRecord> = batch.records().and_then(Iterator::collect).map_err(corrupt)?;
-            let Some((first, last)) = records.first().zip(records.last()) else { continue };
-            self.sent.entry((topic.clone(), partition)).or_insert((first.offset, last.offset)).1 = last.offset;
-            for record in &records {
-                match writer {
-                    Writer::Local(transaction) => transaction.send(self.partitioned(record)).await?,
-                    Writer::Mirror(producer) => drop(producer.send(copy(record, &self.topic, true)).await?),
-                }
-                (count, bytes) = (count + 1, bytes + bytes_of(record));
+            if count == 0 {
+                deadline = Instant::now() + ROUND;
             }
+            let record = record?;
+            let range = self.sent.entry((Arc::clone(&record.topic), record.partition));
+            range.or_insert((record.offset, record.offset)).1 = record.offset;
+            match writer {
+                Writer::Local(transaction) => transaction.send(self.partitioned(&record)).await?,
+                Writer::Mirror(producer) => drop(producer.send(copy(&record, &self.topic, true)).await?),
+            }
+            let headers: usize = record.headers.iter().map(|it| it.key.len() + it.value.map_or(0, <[u8]>::len)).sum();
+            self.bytes += bytes_of(&record) + headers as u64 + RECORD_OVERHEAD_BYTES;
+            count += 1;
         }
         Ok(count)
     }
@@ -156,13 +184,29 @@ impl RoundError {
         }
     }
 
-    /// Checks whether the target has not taken a record.
-    pub fn is_about_record(&self) -> bool {
+    /// Returns the code with which a broker has refused the records, the transaction or the group member.
+    pub fn code(&self) -> Option<ErrorCode> {
         match self {
-            Self::Transaction(TransactionError::Aborted(cause)) => {
-                matches!(**cause, AbortCause::Send(_) | AbortCause::Produce(_))
-            }
-            error => matches!(error, Self::Send(_)),
+            Self::Transaction(error) => error.broker_error()?.code,
+            Self::Send(SendError::Topic { error, .. })
+            | Self::Consume(ConsumeError::Group(CallError::Refused { error, .. }))
+            | Self::Commit(CommitError::Refused(error)) => error.code,
+            _ => None,
         }
+    }
+
+    /// Checks whether the target has refused a record for its size or content.
+    pub fn is_about_record(&self) -> bool {
+        let is_too_large = match self {
+            Self::Transaction(TransactionError::Aborted(cause)) => {
+                matches!(**cause, AbortCause::Send(SendError::RecordTooLarge { .. }))
+            }
+            error => matches!(error, Self::Send(SendError::RecordTooLarge { .. })),
+        };
+        is_too_large
+            || matches!(
+                self.code(),
+                Some(ErrorCode::BatchTooLarge | ErrorCode::InvalidRecord | ErrorCode::InvalidTimestamp)
+            )
     }
 }

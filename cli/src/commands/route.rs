@@ -1,25 +1,37 @@
 //! `tidelog route`: copies records from topics into a topic as they arrive. It is a consumer group and a producer.
 
+mod ends;
 mod instance;
+mod topics;
 
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
 use regex::Regex;
 use serde_json::json;
-use tidelog_client::{Admin, Client, Filter, IsolationLevel, Offset, OffsetSpec, TopicId};
+use tidelog_client::{Client, Filter};
 use tidelog_records::route::{Router, Sink};
+use tokio::time::{sleep, timeout};
 
+use self::ends::End;
 use self::instance::{Failure, Instance};
 use crate::error::{CommandError, RouteError, UsageError};
 use crate::flags::values;
 use crate::options::{Options, Outcome};
-use crate::ranges::topic_in_use;
 use crate::session::{Connection, Interrupt, running};
 use crate::terminal::{Counted, note};
 
 /// The wait before the route joins its group again after a fault.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// How long a round may take before the route prints what it waits for.
+const SILENCE: Duration = Duration::from_secs(8);
+
+/// The number of rounds without records, about 5 s, after which `--exit-at-end` prints what it waits for.
+const SILENT_ROUNDS: u32 = 10;
 
 /// Copy records from topics into a topic as they arrive, or mirror them into another cluster.
 ///
@@ -67,28 +79,25 @@ pub(crate) struct Route {
     connection: Connection,
 }
 
-/// The topic, number and end offset of each source partition.
-type Ends = Vec<(TopicId, u32, Option<Offset>)>;
-
 impl Route {
     pub(crate) fn run(self, options: Options) -> Result<Outcome, CommandError> {
         running::run_in_order(move |interrupt| async move { self.route(options, interrupt).await })
     }
 
     async fn route(&self, options: Options, mut interrupt: Interrupt) -> Result<Outcome, CommandError> {
-        let (instance, ends) = interrupt.cancels(RouteError::Interrupted, self.start()).await?;
+        let (instance, mut ends) = interrupt.cancels(RouteError::Interrupted, self.start()).await?;
         let mut records = 0;
         let ended = loop {
             let copied = async {
                 let (mut router, mut sink) = instance.join().await?;
-                let copied = self.copy(&instance, (&mut router, &mut sink), &ends, &mut records, &interrupt).await;
+                let copied = self.copy(&instance, (&mut router, &mut sink), &mut ends, &mut records, &interrupt).await;
                 instance::leave(router, sink).await;
                 copied
             };
             match copied.await {
                 Err(Failure { error, is_retriable: true }) if !interrupt.is_asked() => {
                     note(format_args!("route {} will retry: {error}", self.name));
-                    tokio::time::sleep(RETRY_DELAY).await;
+                    sleep(RETRY_DELAY).await;
                 }
                 ended => break ended,
             }
@@ -102,30 +111,21 @@ impl Route {
     }
 
     /// Connects to the clusters, and checks the topics.
-    async fn start(&self) -> Result<(Instance<'_>, Ends), CommandError> {
+    async fn start(&self) -> Result<(Instance<'_>, Vec<End>), CommandError> {
         let source = self.connection.connect().await?;
         let mirror = self.other_cluster().await?.filter(|target| target.cluster_id() != source.cluster_id());
-        if mirror.is_none() && self.reads(&self.into) {
+        if mirror.is_none() && (self.names(&self.into) || self.matches(&self.into)) {
             return Err(UsageError::RouteLoop { topic: self.into.clone() }.into());
         }
-        let admin = source.admin();
-        for topic in &self.from {
-            admin.describe_topic(topic).await?;
+        let topics = self.sources(&source).await?;
+        self.check_target(mirror.as_ref().unwrap_or(&source), &topics, mirror.is_some()).await?;
+        if mirror.is_none() {
+            self.check_dead_letters(&source, &topics.iter().map(|it| it.name.as_str()).collect::<Vec<_>>()).await?;
         }
-        let mut topics = admin.list_topics(true).await?;
-        topics.retain(|it| self.reads(it.name.as_str()) && (!it.internal || self.from.contains(&it.name.to_string())));
-        if topics.is_empty() {
-            note(format_args!("no topic matches --from-pattern yet"));
-        }
-        let partition_count = topics.iter().map(|topic| topic.partition_count).max();
-        topic_in_use(mirror.as_ref().unwrap_or(&source), &self.into, partition_count).await?;
-        let (mut ends, latest) = (Ends::new(), OffsetSpec::Latest(IsolationLevel::ReadUncommitted));
-        for topic in topics.iter().filter(|_| self.exit_at_end) {
-            for number in 0..topic.partition_count {
-                ends.push((topic.id, number, admin.list_offset(topic.name.as_str(), number, latest).await?.offset));
-            }
-        }
-        Ok((Instance::new(self, source, mirror), ends))
+        let ends = if self.exit_at_end { ends::list(&source.admin(), &topics).await? } else { Vec::new() };
+        let instance = Instance::new(self, source, mirror);
+        instance.check_group().await?;
+        Ok((instance, ends))
     }
 
     async fn other_cluster(&self) -> Result<Option<Client>, CommandError> {
@@ -135,35 +135,54 @@ impl Route {
         }
     }
 
-    fn reads(&self, topic: &str) -> bool {
-        self.from.iter().any(|it| it == topic) || self.from_pattern.as_ref().is_some_and(|it| it.is_match(topic))
-    }
-
     /// Runs rounds until the route ends or fails, and adds their records to `records`.
     async fn copy(
         &self,
         instance: &Instance<'_>,
         (router, sink): (&mut Router, &mut Sink),
-        ends: &Ends,
+        ends: &mut Vec<End>,
         records: &mut u64,
         interrupt: &Interrupt,
     ) -> Result<(), Failure> {
+        instance.check_joined().await.map_err(|error| Failure::new(false, error))?;
+        let (mut seen, mut idle_rounds) = (BTreeSet::new(), 0);
         while !interrupt.is_asked() {
-            *records += router.round(sink).await.map_err(|error| instance.failure(error, router))?;
-            if self.exit_at_end && self.has_passed(&instance.source.admin(), ends).await {
-                return Ok(());
+            let round = tokio::select! {
+                round = router.round(sink) => round,
+                never = self.explain_wait(interrupt.clone()) => match never {},
+            };
+            let count = round.map_err(|error| instance.failure(error, router))?;
+            *records += count;
+            if instance.mirror.is_none() {
+                let new = router.sent.keys().filter(|(topic, _)| seen.insert(Arc::clone(topic)));
+                let new: Vec<_> = new.map(|(topic, _)| topic.as_str()).collect();
+                self.check_dead_letters(&instance.source, &new).await.map_err(|error| Failure::new(false, error))?;
+            }
+            if self.exit_at_end {
+                ends::retain_pending(ends, &instance.source.admin(), &self.name).await;
+                let Some(End { topic, partition, .. }) = ends.first() else { return Ok(()) };
+                idle_rounds = if count == 0 { idle_rounds + 1 } else { 0 };
+                if idle_rounds == SILENT_ROUNDS {
+                    note(format_args!(
+                        "waiting for the end of {topic}/{partition}; an open transaction or another member of the \
+                         group may hold it back"
+                    ));
+                }
             }
         }
         if self.exit_at_end { Err(Failure::new(false, RouteError::Interrupted)) } else { Ok(()) }
     }
 
-    /// Checks whether the group is known to have committed all of `ends`.
-    async fn has_passed(&self, admin: &Admin, ends: &Ends) -> bool {
-        let Ok(group) = admin.describe_group(&self.name).await else { return false };
-        ends.iter().all(|(topic_id, number, end)| {
-            let found = group.partitions.iter().find(|it| it.topic_id == *topic_id && it.partition.get() == *number);
-            found.and_then(|it| Some(it.committed.as_ref()?.offset)) >= *end
-        })
+    /// Prints what a round waits for if it takes long, or delays a shutdown.
+    async fn explain_wait(&self, mut interrupt: Interrupt) -> Infallible {
+        let what = || format!("waiting for topic {} to store records, or for the group to commit", self.into);
+        if timeout(SILENCE, interrupt.asked()).await.is_err() {
+            note(format_args!("{}", what()));
+            interrupt.asked().await;
+        }
+        sleep(RETRY_DELAY).await;
+        interrupt.explain(what());
+        std::future::pending().await
     }
 }
 

@@ -11,6 +11,28 @@ pub(crate) enum RouteError {
          with --filter"
     )]
     Refused { error: RoundError, offsets: String },
+    #[error(
+        "the target's cluster has no topic {topic}; to create it, run: tidelog topic create {topic} -p {count} \
+         {cluster}"
+    )]
+    NoTarget { topic: String, count: u32, cluster: String },
+    #[error(
+        "a mirror keeps partitions, so its target needs at least {count}; to add them, run: tidelog topic \
+         add-partitions {topic} {count} {cluster}"
+    )]
+    TooFewPartitions { topic: String, count: u32, cluster: String },
+    #[error(
+        "--from-pattern matches {topic}, the dead-letter topic of queue {queue} on the target, so failed records would \
+         return without end; narrow the pattern, or allow this with --from {topic}"
+    )]
+    DeadLetterLoop { topic: String, queue: String },
+    #[error(
+        "group {0} is in use by an application, or by a route with another target or filter; choose another name, or \
+         stop its members and wait until they have left; to list them, run: tidelog group describe {0}"
+    )]
+    NameInUse(String),
+    #[error("a record is too large for the target with LZ4, so the route switches to gzip")]
+    NeedsGzip,
     /// The transactional producer cannot start.
     #[error("{0}")]
     Producer(String),

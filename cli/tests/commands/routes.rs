@@ -1,7 +1,10 @@
 //! `tidelog route`. `tests/interop/route_kills.py` kills routes and brokers under load.
 
+use std::io::Write as _;
+use std::process::Stdio;
+
 use rustix::process::Signal;
-use tidelog_testkit::poll;
+use tidelog_testkit::{Process, poll};
 
 use crate::broker::Broker;
 
@@ -11,6 +14,11 @@ fn with_topics(topics: &[&str]) -> Broker {
         broker.done(&format!("topic create {topic}"));
     }
     broker
+}
+
+/// Returns text that gzip shrinks by a quarter, and LZ4 not at all.
+pub(crate) fn random_text(bytes: usize) -> String {
+    (0..bytes).map(|_| fastrand::alphanumeric()).collect()
 }
 
 /// Waits until the topic `out` has the value `last`, and returns all its values.
@@ -34,7 +42,7 @@ fn a_route_copies_matching_records_once_and_commits_past_the_others() {
 
     // The route exits only once it has committed the end.
     broker.produce("in.a -p 0", "{\"n\":0}\n");
-    assert_eq!(broker.done(&format!("{route} --exit-at-end")), "0 records routed into topic out\n");
+    assert_eq!(broker.run(&format!("{route} --exit-at-end")).stdout, "0 records routed into topic out\n");
     broker.done("route late --from other --into out --skip-existing --exit-at-end");
     assert_eq!(broker.done("consume out -o :end -f '%p %v\\n'"), "1 {\"n\":2}\n1 {\"n\":3}\n");
     assert!(!broker.run("transaction list").stdout.contains("route-"));
@@ -49,9 +57,10 @@ fn a_named_instance_replaces_its_predecessor_and_repeats_nothing() {
     routed_up_to(&broker, "one");
     let second = broker.spawn(route);
     assert_eq!(first.wait(), 1);
+    assert!(first.errors().contains("has taken over --instance a"));
     broker.produce("in", "two\n");
     drop(second);
-    broker.done(&format!("{route} --exit-at-end"));
+    assert_eq!(broker.run(&format!("{route} --exit-at-end")).code, 0);
     assert_eq!(routed_up_to(&broker, "two"), "one\ntwo\n");
 }
 
@@ -63,10 +72,11 @@ fn a_mirror_keeps_partitions_keys_headers_and_timestamps() {
     let shell = source.shell("");
     shell.run(&format!("context add far {}", target.address));
     let route = "route r --from t --into t --into-context far --exit-at-end";
-    shell.refuses(route, "topic t has no partition 2");
+    shell.refuses(route, "run: tidelog topic add-partitions t 3 --context far");
+    shell.refuses("route r --from t --into u --into-context far", "run: tidelog topic create u -p 3 --context far");
     target.done("topic add-partitions t 3");
     assert_eq!(shell.done(route), "2 records routed into topic t\n");
-    assert_eq!(shell.done(route), "0 records routed into topic t\n");
+    assert_eq!(shell.run(route).stdout, "0 records routed into topic t\n");
     let [original, copy] = [&source, &target].map(|broker| broker.done("consume t -o :end --output json"));
     assert_eq!(original, copy);
 }
@@ -96,4 +106,89 @@ fn a_route_stops_at_refused_and_at_deleted_records() {
     for route in &routes {
         broker.refuses(route, "2 unread records were deleted; to resume");
     }
+}
+
+/// The advice was `--to start`, which also rewound the other partitions.
+#[test]
+fn the_advice_after_deleted_records_repeats_nothing() {
+    let (broker, route) = (with_topics(&["in -p 2", "out"]), "route r --from in --into out --exit-at-end");
+    broker.produce("in -p 1", "copied\n");
+    broker.done(route);
+    broker.produce("in -p 0", "deleted\nkept\n");
+    broker.done("topic delete-records in/0 --before 1");
+    let error = broker.run(route).stderr;
+    assert_eq!(broker.run(error.split_once("run: tidelog ").unwrap().1.trim()).code, 0, "{error}");
+    assert_eq!(broker.run(route).stdout, "1 record routed into topic out\n");
+}
+
+/// The route waited for the end of the deleted topic.
+#[test]
+fn a_route_exits_at_the_end_although_a_source_is_deleted() {
+    let broker = with_topics(&["in.a -p 1", "in.b", "out"]);
+    let mut open = Process::spawn(broker.command("produce in.a --atomic").stdin(Stdio::piped()));
+    writeln!(open.0.stdin.as_mut().unwrap(), "held").unwrap();
+    poll("the record is stored", || broker.run("consume in.a -o :end --read-uncommitted").stdout.pop());
+    broker.produce("in.b", "one\n");
+    let mut route = broker.spawn("route r --from-pattern in.* --into out --exit-at-end");
+    routed_up_to(&broker, "one");
+    broker.done("topic delete in.a -y");
+    assert_eq!(route.wait(), 0);
+    assert!(route.errors().contains("in.a/0 was deleted"));
+}
+
+/// Two routes with one name each copied a part of the records.
+#[test]
+fn a_name_is_shared_only_with_the_same_target_and_filter() {
+    let broker = with_topics(&["in -p 2", "out", "other"]);
+    broker.produce("in", "one\n");
+    let _first = broker.spawn("route r --from in --into out");
+    routed_up_to(&broker, "one");
+    for rest in ["other", "out --filter key"] {
+        broker.refuses(&format!("route r --from in --exit-at-end --into {rest}"), "group r is in use");
+    }
+    let run = broker.run("route r --from in --exit-at-end --into out");
+    assert!(run.code == 0 && run.stderr.contains("resumes at the committed offsets of group r"), "{run:?}");
+}
+
+/// A rejected record returned to its queue without end.
+#[test]
+fn a_pattern_does_not_feed_dead_letters_back_to_their_queue() {
+    let (broker, route) = (with_topics(&["in.a", "out"]), "route r --from-pattern in.* --into out");
+    broker.produce("in.a", "one\n");
+    let mut running = broker.spawn(route);
+    routed_up_to(&broker, "one");
+    assert_eq!(broker.run("queue create in.work --topic out").code, 0);
+    broker.produce("in.work.dlq", "dead\n");
+    assert_eq!(running.wait(), 1);
+    broker.refuses(route, "matches in.work.dlq, the dead-letter topic of queue in.work");
+}
+
+/// The route used only LZ4.
+#[test]
+fn a_record_that_fits_only_with_gzip_is_copied() {
+    let broker = with_topics(&["in", "out -c batch_bytes_max=20000"]);
+    let route = "route r --from in --into out --exit-at-end";
+    broker.produce("in", random_text(23_000));
+    assert_eq!(broker.run(route).stdout, "1 record routed into topic out\n");
+    broker.produce("in", random_text(40_000));
+    broker.refuses(route, "BATCH_TOO_LARGE");
+}
+
+#[test]
+fn a_route_says_that_tombstones_and_timestamps_are_lost() {
+    let broker = with_topics(&["in", "out -c cleanup_policy=compact -c timestamp_type=log_append_time"]);
+    broker.done("produce in -k gone -v '' --null");
+    let run = broker.run("route a --from in --into out --exit-at-end --filter 'value.n > 1'");
+    assert!(run.stderr.contains("with: !value ||") && run.stderr.contains("replaces timestamps"), "{run:?}");
+    let run = broker.run("route b --from in --into out --exit-at-end --filter '!value || value.n > 1'");
+    assert!(run.stdout.starts_with("1 record") && !run.stderr.contains("tombstones"), "{run:?}");
+}
+
+#[test]
+fn rounds_that_end_within_a_batch_copy_each_record_once() {
+    let broker = with_topics(&["in -p 1", "out -p 1"]);
+    let lines = |count| (0..count).map(|number| number.to_string() + "\n").collect::<String>();
+    broker.produce("in", lines(9000));
+    assert_eq!(broker.spawn("route r --from in --into out --exit-at-end --filter 'value < 8990'").wait(), 0);
+    assert_eq!(broker.done("consume out -o :end"), lines(8990));
 }

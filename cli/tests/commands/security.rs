@@ -7,6 +7,7 @@ mod consumers;
 mod http_port;
 mod joining;
 mod queues;
+mod routes;
 mod secrets;
 
 use std::fs::{self, File};

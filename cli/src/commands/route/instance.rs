@@ -1,19 +1,26 @@
 //! One process of a route: its membership in the group, its producer and its transactional id.
 
-use std::collections::BTreeMap;
+use std::cell::Cell;
 use std::time::Duration;
 
 use chrono::Utc;
+use serde_json::json;
 use tidelog_client::{
-    AdminError, AutoCommit, Client, Compression, Consumer, ErrorCode, Position, TopicDescription, TransactionState,
+    AdminError, AutoCommit, Client, Compression, Consumer, ErrorCode, Filter, GroupDescription, Position, SendError,
+    TopicDescription, TransactionState,
 };
 use tidelog_records::route::{RoundError, Router, Sink};
 
 use super::Route;
+use super::topics::config;
 use crate::error::{CommandError, RouteError};
+use crate::terminal::note;
 
 /// The timeout of sessions and transactions: how long a killed process holds its partitions and the target's readers.
 const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The waits, in milliseconds, before each look for a new member in its group.
+const JOIN_WAITS_MS: [u64; 6] = [10, 30, 100, 300, 1000, 2000];
 
 /// The largest `batch_bytes_max` of a topic. The target decides whether a record is too large.
 const BATCH_BYTES_MAX: u32 = 8_323_072;
@@ -25,9 +32,13 @@ pub(super) struct Instance<'a> {
     route: &'a Route,
     pub(super) source: Client,
     /// The cluster of the target, if it is another one.
-    mirror: Option<Client>,
-    /// The transactional id, which is also the client id in the group.
+    pub(super) mirror: Option<Client>,
+    /// The transactional id.
     id: String,
+    /// A checksum of the target and the filter. The client id in the group is `id`, followed by this.
+    signature: String,
+    /// LZ4, until a record is too large with it.
+    compression: Cell<Compression>,
 }
 
 /// Why an instance has left its group, or could not join it.
@@ -42,7 +53,47 @@ impl<'a> Instance<'a> {
             Some(instance) => format!("route-{}@{instance}", route.name),
             None => format!("{}{:016x}", unnamed_prefix(route), fastrand::u64(..)),
         };
-        Self { route, source, mirror, id }
+        let (cluster, filter) = (mirror.as_ref().map(Client::cluster_id), route.filter.as_ref().map(Filter::as_str));
+        let mut checksum = flate2::Crc::new();
+        checksum.update(json!([cluster, route.into, filter]).to_string().as_bytes());
+        let signature = format!("#{:08x}", checksum.sum());
+        Self { route, source, mirror, id, signature, compression: Cell::new(Compression::Lz4) }
+    }
+
+    /// Checks the group before the route joins it, and prints whether it has offsets.
+    pub(super) async fn check_group(&self) -> Result<(), RouteError> {
+        // The group may not exist yet. Joining reports any other error.
+        let Ok(group) = self.source.admin().describe_group(&self.route.name).await else { return Ok(()) };
+        self.check_members(&group)?;
+        if group.partitions.iter().any(|it| it.committed.is_some()) {
+            note(format_args!("the route resumes at the committed offsets of group {}", self.route.name));
+        }
+        Ok(())
+    }
+
+    /// Checks the members again once this one has joined, because another route may have started at the same time.
+    pub(super) async fn check_joined(&self) -> Result<(), RouteError> {
+        for wait_ms in JOIN_WAITS_MS {
+            tokio::time::sleep(Duration::from_millis(wait_ms)).await;
+            if let Ok(group) = self.source.admin().describe_group(&self.route.name).await
+                && group.members.iter().any(|it| it.client_id == self.client_id())
+            {
+                return self.check_members(&group);
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses to share partitions with a member that does something else with their records.
+    fn check_members(&self, group: &GroupDescription) -> Result<(), RouteError> {
+        let Route { name, instance, .. } = self.route;
+        let mut others = group.members.iter().filter(|it| instance.is_none() || it.instance_id != *instance);
+        let is_same = others.all(|it| it.client_id.ends_with(&self.signature));
+        if is_same { Ok(()) } else { Err(RouteError::NameInUse(name.clone())) }
+    }
+
+    fn client_id(&self) -> String {
+        format!("{}{}", self.id, self.signature)
     }
 
     /// Starts a producer, which ends any earlier transaction of this id, and a consumer at the committed offsets.
@@ -53,7 +104,7 @@ impl<'a> Instance<'a> {
             let is_deleted = matches!(&error, AdminError::Refused { error, .. } if error.code == unknown);
             Failure::new(error.is_retriable() && !is_deleted, error)
         })?;
-        let producer = client.producer().compression(Compression::Lz4).delivery_timeout(3 * TIMEOUT);
+        let producer = client.producer().compression(self.compression.get()).delivery_timeout(3 * TIMEOUT);
         let producer = producer.batch_bytes(batch_bytes(&target)).batch_bytes_max(BATCH_BYTES_MAX);
         let sink = if self.mirror.is_some() {
             Sink::Mirror(producer.build().await.map_err(|error| Failure::new(false, error))?)
@@ -68,12 +119,12 @@ impl<'a> Instance<'a> {
             })?))
         };
         let (topic, partition_count) = (self.route.into.clone(), target.partitions.len().try_into().unwrap_or(1));
-        Ok((Router { consumer: self.consumer().await?, topic, partition_count, sent: BTreeMap::new() }, sink))
+        Ok((Router::new(self.consumer().await?, topic, partition_count), sink))
     }
 
     async fn consumer(&self) -> Result<Consumer, Failure> {
         let Route { name, from, from_pattern, filter, instance, skip_existing, .. } = self.route;
-        let builder = self.source.consumer().group(name).client_id(&self.id).subscribe(from);
+        let builder = self.source.consumer().group(name).client_id(self.client_id()).subscribe(from);
         let builder = builder.session_timeout(TIMEOUT).auto_commit(AutoCommit::Off, TIMEOUT);
         let builder = builder.start(if *skip_existing { Position::End } else { Position::Start });
         let builder = from_pattern.iter().fold(builder, |builder, it| builder.subscribe_pattern(it.as_str()));
@@ -85,9 +136,18 @@ impl<'a> Instance<'a> {
     /// Decides whether the route continues after a failed round, and explains the error.
     pub(super) fn failure(&self, error: RoundError, router: &Router) -> Failure {
         let is_retriable = error.is_retriable();
+        let is_fenced = error.code() == Some(ErrorCode::FencedInstanceId)
+            || matches!(&error, RoundError::Transaction(error) if error.is_fenced());
+        // The source may hold the record in a stronger compression.
+        if error.code() == Some(ErrorCode::BatchTooLarge)
+            && self.compression.replace(Compression::Gzip) != Compression::Gzip
+        {
+            return Failure::new(true, RouteError::NeedsGzip);
+        }
         match (error, &self.route.instance) {
-            (RoundError::Transaction(error), Some(instance)) if error.is_fenced() => {
-                Failure::new(false, RouteError::TakenOver(instance.clone()))
+            (_, Some(instance)) if is_fenced => Failure::new(false, RouteError::TakenOver(instance.clone())),
+            (RoundError::Send(SendError::Partition { partition, .. }), _) => {
+                Failure::new(false, self.route.too_few_partitions(partition.get() + 1))
             }
             (RoundError::Consume(error), _) => {
                 Failure::new(is_retriable, CommandError::consume(error, Some(&self.route.name)))
@@ -110,7 +170,7 @@ impl<'a> Instance<'a> {
         for it in admin.list_transactions().await?.iter().filter(|it| it.id.starts_with(&prefix)) {
             let is_idle =
                 it.state != TransactionState::Open && it.updated_ms < (Utc::now() - TIMEOUT).timestamp_millis();
-            if is_idle && members.iter().all(|member| member.client_id != it.id) {
+            if is_idle && members.iter().all(|member| !member.client_id.starts_with(&it.id)) {
                 admin.delete_transactional_id(&it.id).await?;
             }
         }
@@ -146,7 +206,6 @@ fn unnamed_prefix(route: &Route) -> String {
 
 /// Returns a batch size that the target accepts even if compression enlarges the batch.
 fn batch_bytes(target: &TopicDescription) -> u32 {
-    let config = target.configs.iter().find(|config| config.key == "batch_bytes_max");
-    let limit = config.and_then(|config| config.value.as_ref()?.parse::<u32>().ok());
+    let limit = config(target, "batch_bytes_max").and_then(|limit| limit.parse::<u32>().ok());
     limit.map_or(BATCH_BYTES, |limit| (limit / 2).clamp(128, BATCH_BYTES))
 }

@@ -1,0 +1,43 @@
+//! The offsets at which a route with `--exit-at-end` exits.
+
+use tidelog_client::{Admin, AdminError, IsolationLevel, Offset, OffsetSpec, TopicId, TopicListing, TopicName};
+
+use crate::terminal::note;
+
+/// The end of a source partition at the start of the route.
+pub(super) struct End {
+    pub(super) topic: TopicName,
+    topic_id: TopicId,
+    pub(super) partition: u32,
+    offset: Option<Offset>,
+}
+
+/// Returns the ends of all partitions, including the records of open transactions.
+pub(super) async fn list(admin: &Admin, topics: &[TopicListing]) -> Result<Vec<End>, AdminError> {
+    let (mut ends, latest) = (Vec::new(), OffsetSpec::Latest(IsolationLevel::ReadUncommitted));
+    for topic in topics {
+        for partition in 0..topic.partition_count {
+            let offset = admin.list_offset(topic.name.as_str(), partition, latest).await?.offset;
+            ends.push(End { topic: topic.name.clone(), topic_id: topic.id, partition, offset });
+        }
+    }
+    Ok(ends)
+}
+
+/// Removes the ends that the group is known to have committed, and those of deleted topics.
+pub(super) async fn retain_pending(ends: &mut Vec<End>, admin: &Admin, group: &str) {
+    let Ok(group) = admin.describe_group(group).await else { return };
+    let find = |end: &End| {
+        group.partitions.iter().find(|it| it.topic_id == end.topic_id && it.partition.get() == end.partition)
+    };
+    ends.retain(|end| find(end).and_then(|it| Some(it.committed.as_ref()?.offset)) < end.offset);
+    let is_unknown = |end: &End| find(end).is_none_or(|it| it.topic.is_none());
+    if ends.iter().any(is_unknown)
+        && let Ok(topics) = admin.list_topics(true).await
+    {
+        let deleted = ends.extract_if(.., |end| is_unknown(end) && topics.iter().all(|it| it.id != end.topic_id));
+        for End { topic, partition, .. } in deleted {
+            note(format_args!("{topic}/{partition} was deleted before the route reached its end"));
+        }
+    }
+}

@@ -1,0 +1,45 @@
+//! Routes under the rules and quotas of a user.
+
+use tidelog_testkit::poll;
+
+use super::{secured, token};
+use crate::broker::Broker;
+use crate::routes::random_text;
+use crate::shell::Shell;
+
+/// Returns a broker with the shells of its admin and of `ana`, who may run the route `r` from `in` into `out`.
+fn with_user() -> (Broker, Shell, Shell) {
+    let (broker, admin) = secured("");
+    let ana = broker.shell(&format!("token={}", token(&admin, "ana")));
+    admin.done("topic create in -p 1");
+    admin.done("topic create out -p 1");
+    admin.done("acl allow ana read topic:in group:r");
+    admin.done("acl allow ana write topic:out transaction:route-r@*");
+    (broker, admin, ana)
+}
+
+/// Each round took the whole backlog, and timed out.
+#[test]
+fn a_backlog_passes_a_low_quota() {
+    let (_broker, admin, ana) = with_user();
+    admin.produce("in", (0..200).map(|_| random_text(4000) + "\n").collect::<String>());
+    admin.done("quota set ana --produce 20KiB");
+    let _route = ana.spawn("route r --from in --into out");
+    poll("a round is committed", || admin.run("consume out -o :end").stdout.pop());
+}
+
+/// The route waited for the end of a topic that its group never assigned.
+#[test]
+fn a_route_names_the_rights_that_it_lacks() {
+    let (_broker, admin, ana) = with_user();
+    admin.done("topic create in2");
+    admin.done("acl allow ana describe topic:in2");
+    let mut route = ana.spawn("route r --from-pattern in.* --into out --exit-at-end");
+    assert_eq!(route.wait(), 0);
+    assert!(route.errors().contains("ana is not authorized to read topic:in2"));
+
+    admin.done("acl deny ana write topic:out");
+    admin.produce("in", "one\n");
+    let run = ana.run("route r --from in --into out --exit-at-end");
+    assert!(run.stderr.contains("not authorized") && !run.stderr.contains("--filter"), "{run:?}");
+}
