@@ -37,13 +37,13 @@ pub(super) struct Follower {
     pub(super) changes: broadcast::Sender<Vec<TableChange>>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct State {
     pub(super) entries: BTreeMap<Bytes, Entry>,
     /// For each partition, the offset below which all records are applied.
     positions: Vec<Offset>,
-    /// When the table last reached an end that was looked up; `None` while it is loading.
-    synced_at: Option<Instant>,
+    /// When the table last reached an end that was looked up, or else when it started to load.
+    synced_at: Instant,
     /// Why the table has stopped for good.
     failure: Option<TableError>,
 }
@@ -57,7 +57,9 @@ pub(super) struct Entry {
 
 impl Follower {
     pub(super) fn new(admin: Admin, topic: TopicDescription, request_timeout: Duration) -> Self {
-        let ((state, partition_count), changes) = (Default::default(), broadcast::Sender::new(CHANGED_BATCHES_MAX));
+        let state = State { entries: BTreeMap::new(), positions: Vec::new(), synced_at: Instant::now(), failure: None };
+        let state = watch::Sender::new(state);
+        let (partition_count, changes) = (watch::Sender::new(0), broadcast::Sender::new(CHANGED_BATCHES_MAX));
         Self { admin, topic: topic.name, topic_id: topic.id, request_timeout, state, partition_count, changes }
     }
 
@@ -77,7 +79,7 @@ impl Follower {
     /// Returns the state, unless the table is stale or has stopped.
     pub(super) fn current(&self) -> Result<watch::Ref<'_, State>, TableError> {
         let state = self.state.borrow();
-        match (&state.failure, state.age()) {
+        match (&state.failure, state.synced_at.elapsed()) {
             (Some(error), _) => Err(error.clone()),
             (None, age) if age > self.age_max() => Err(TableError::Stale(self.topic.clone(), age)),
             (None, _) => Ok(state),
@@ -98,11 +100,11 @@ impl Follower {
             for (partition, end) in self.admin.list_offsets(queries).await.into_iter().enumerate() {
                 self.reach(partition, end.map_err(TableError::Lookup)?.offset).await?;
             }
-            let age = self.state.borrow().age();
+            let age = self.state.borrow().synced_at.elapsed();
             if tombstone_lifetime(&topic).is_some_and(|lifetime| age > lifetime.max(self.age_max())) {
                 return Err(self.fail(TableError::Expired(topic.name)));
             }
-            self.state.send_modify(|state| state.synced_at = Some(Instant::now()));
+            self.state.send_modify(|state| state.synced_at = Instant::now());
             Ok(())
         })
     }
@@ -210,12 +212,6 @@ impl Follower {
     /// Returns the time without a sync after which the table is stale.
     fn age_max(&self) -> Duration {
         self.request_timeout.saturating_add(CHECK_INTERVAL)
-    }
-}
-
-impl State {
-    fn age(&self) -> Duration {
-        self.synced_at.map_or(Duration::ZERO, |synced_at| synced_at.elapsed())
     }
 }
 
