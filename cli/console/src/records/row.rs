@@ -123,7 +123,7 @@ fn json_schema_id(bytes: &[u8]) -> Option<u32> {
     let shown = &json[..json.len().min(SHOWN_BYTES)];
     let is_valid =
         serde_json::from_slice::<Value>(shown).err().is_none_or(|it| it.is_eof() && shown.len() < json.len());
-    (is_valid && matches!(json, [b'{' | b'[', ..])).then_some(id)
+    (is_valid && matches!(json.trim_ascii_start(), [b'{' | b'[', ..])).then_some(id)
 }
 
 #[cfg(test)]
@@ -137,6 +137,7 @@ mod tests {
         assert_eq!(shown(framed, ""), format!("<span class=\"hint\">schema 258 </span>{}", shown(b"[1]", "")));
         assert_eq!(shown(framed, "hex"), "<code>00 00 00 01 02 5b 31 5d </code>");
         assert!(shown(format!("\0\0\0\0\x07[{}1]", "1,".repeat(SHOWN_BYTES)).as_bytes(), "").contains("schema 7"));
+        assert!(shown(b"\0\0\0\0\x07 \n{}", "").contains("schema 7"));
         for binary in [&b"\0\0\0\0\x07123"[..], b"\0\0\0\0\x07[1", b"\0\0\0\0\x07"] {
             assert!(shown(binary, "").contains("hex </span><code>00 00 00 00 07 "));
         }
