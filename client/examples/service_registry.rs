@@ -5,6 +5,7 @@
 
 #![forbid(unsafe_code)]
 
+use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
 
 use tidelog_client::{Client, NewTopic, Producer, Record, Table};
@@ -17,7 +18,13 @@ const HEARTBEAT: Duration = Duration::from_millis(200);
 const LEASE: Duration = Duration::from_secs(1);
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<()> {
+async fn main() -> ExitCode {
+    let Err(error) = run().await else { return ExitCode::SUCCESS };
+    eprintln!("error: {error}");
+    ExitCode::FAILURE
+}
+
+async fn run() -> Result<()> {
     let mut arguments = std::env::args().skip(1);
     let topic = arguments.next().ok_or("usage: service_registry TOPIC [HOST:PORT]")?;
     let client = Client::connect(arguments.next().unwrap_or_else(|| "127.0.0.1:7420".to_owned())).await?;
@@ -39,8 +46,12 @@ async fn main() -> Result<()> {
 
     // Any process may delete expired entries. If an instance is alive after all, its next heartbeat restores its entry.
     for (key, value) in registry.prefix("")? {
-        if live_address(&value)?.is_none() {
-            producer.send(Record::to(&topic).key(key)).await?.await?;
+        match live_address(&value) {
+            Ok(Some(_)) => {}
+            Ok(None) => {
+                producer.send(Record::to(&topic).key(key)).await?.await?;
+            }
+            Err(error) => eprintln!("entry {} is ignored: {error}", key.escape_ascii()),
         }
     }
     Ok(())
@@ -67,16 +78,17 @@ fn live_address(value: &[u8]) -> Result<Option<String>> {
 async fn wait_for(registry: &Table, count: usize) -> Result<String> {
     let mut changes = registry.changes();
     loop {
-        let mut addresses = Vec::new();
-        for (_, value) in registry.prefix("billing/")? {
-            addresses.extend(live_address(&value)?);
+        match registry.prefix("billing/") {
+            Ok(entries) => {
+                let addresses: Vec<_> = entries.iter().filter_map(|(_, value)| live_address(value).ok()?).collect();
+                if addresses.len() == count {
+                    return Ok(addresses.join(", "));
+                }
+            }
+            Err(error) if error.is_retriable() => eprintln!("{error}"),
+            Err(error) => return Err(error.into()),
         }
-        if addresses.len() == count {
-            return Ok(addresses.join(", "));
-        }
-        // An expiry is not a change of the table.
-        if let Ok(change) = tokio::time::timeout(HEARTBEAT, changes.next()).await {
-            change?;
-        }
+        // An expiry is not a change of the table. The next read covers missed changes, and reports other errors.
+        drop(tokio::time::timeout(HEARTBEAT, changes.next()).await);
     }
 }
