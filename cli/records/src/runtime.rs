@@ -128,7 +128,11 @@ pub fn run_in_order(command: Command) -> Result<(), RunError> {
             }
         }
     });
-    runtime.shutdown_background();
+    match outcome {
+        // The command runs until the process exits, and its timers would panic in a runtime that is shut down.
+        Err(RunError::Interrupted) => std::mem::forget(runtime),
+        _ => runtime.shutdown_background(),
+    }
     outcome
 }
 
