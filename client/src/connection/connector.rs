@@ -3,11 +3,14 @@
 use std::fmt;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::timeout;
+use tonic::ConnectError;
 use tonic::transport::{Endpoint, Uri};
 use tower::service_fn;
 
@@ -66,9 +69,15 @@ impl Connector {
         }
         let transport = match self.open.clone() {
             None => endpoint.connect_lazy(),
-            Some(open) => endpoint.connect_with_connector_lazy(service_fn(move |uri: Uri| {
-                open(uri.authority().map(ToString::to_string).unwrap_or_default()).map_ok(TokioIo::new)
-            })),
+            Some(open) => {
+                let limit = endpoint.get_connect_timeout().unwrap_or(Duration::MAX);
+                let connect = service_fn(move |uri: Uri| {
+                    let opened = timeout(limit, open(uri.authority().map(ToString::to_string).unwrap_or_default()));
+                    async { opened.await? }.map_ok(TokioIo::new).map_err(|error| ConnectError(error.into()))
+                });
+                // `connect_with_connector_lazy` would compile HTTP/2 twice: with and without a timeout.
+                tonic::transport::Channel::new(connect, endpoint.clone())
+            }
         };
         Channel::new(Transport::Http2(transport), self.credentials.clone())
     }

@@ -7,13 +7,17 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, ready};
 use futures_util::{FutureExt, TryFutureExt};
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::TokioIo;
 use tidelog_proto::api::peer;
 use tidelog_proto::api::peer::peer_client::PeerClient;
 use tidelog_proto::ids::BrokerId;
 use tidelog_state::metadata::{Address, ClusterId};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
-use tonic::transport::{Channel, Endpoint, Error};
-use tonic::{Code, Status};
+use tonic::transport::{Channel, Endpoint, Error, Uri};
+use tonic::{Code, ConnectError, Status};
+use tower::{BoxError, ServiceExt, service_fn};
 
 /// The maximum size of a message between brokers. A message bundles several requests. Even when it is almost full, the
 /// largest possible batch must still fit.
@@ -40,6 +44,13 @@ const FRAME_BYTES_MAX: u32 = 512 * 1024;
 pub(super) const ANSWER_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 type Connecting<E> = BoxFuture<'static, Result<Channel, E>>;
+
+/// Opens the stream of a connection.
+type Open = Arc<dyn Fn(Uri) -> BoxFuture<'static, Result<Box<dyn ByteStream>, BoxError>> + Send + Sync>;
+
+trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
 
 /// Opens connections to other brokers, over TCP by default.
 #[derive(Clone)]
@@ -77,6 +88,17 @@ impl Connector {
         Self(Arc::new(move |endpoint, _| {
             connect(endpoint).map_err(|error| Status::from_error(Box::new(error))).boxed()
         }))
+    }
+
+    /// Creates a connector that opens the stream of each connection by calling `open` with `host:port`.
+    pub fn over<S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(
+        open: impl Fn(String) -> BoxFuture<'static, io::Result<S>> + Send + Sync + 'static,
+    ) -> Self {
+        let open: Open = Arc::new(move |uri| {
+            let opened = open(uri.authority().map(ToString::to_string).unwrap_or_default());
+            opened.map_ok(|stream| Box::new(stream) as _).err_into().boxed()
+        });
+        Self::new(move |endpoint| connect(&endpoint, Arc::clone(&open), endpoint.get_connect_timeout()))
     }
 
     /// Creates a connector that may authenticate each connection. `connect` also receives the ID of the broker that is
@@ -167,6 +189,16 @@ impl Connector {
     }
 }
 
+/// Opens a channel. Each type of stream and each crate would compile HTTP/2 again, so all connectors share this.
+#[inline(never)]
+fn connect(endpoint: &Endpoint, open: Open, limit: Option<Duration>) -> Connecting<Error> {
+    let connector = service_fn(move |uri| {
+        let opened = timeout(limit.unwrap_or(Duration::MAX), open(uri));
+        async { opened.await.map_err(io::Error::from)? }.map_ok(TokioIo::new).map_err(ConnectError).boxed()
+    });
+    Channel::connect(connector, endpoint.clone()).boxed()
+}
+
 /// Sends a describe request once `client` has connected.
 async fn described(
     client: impl Future<Output = Result<PeerClient<Channel>, Status>>,
@@ -192,7 +224,15 @@ async fn described(
 impl Default for Connector {
     /// Opens connections over TCP.
     fn default() -> Self {
-        Self::new(|endpoint| async move { endpoint.connect().await }.boxed())
+        Self::new(|endpoint| {
+            let mut tcp = HttpConnector::new();
+            tcp.set_nodelay(endpoint.get_tcp_nodelay());
+            tcp.set_keepalive(endpoint.get_tcp_keepalive());
+            tcp.set_connect_timeout(endpoint.get_connect_timeout());
+            let open =
+                move |uri| tcp.clone().oneshot(uri).map_ok(|it| Box::new(it.into_inner()) as _).err_into().boxed();
+            connect(&endpoint, Arc::new(open), None)
+        })
     }
 }
 

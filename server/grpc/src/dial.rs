@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use chacha20poly1305::aead::Aead as _;
 use chacha20poly1305::{KeyInit as _, XChaCha20Poly1305};
-use futures_util::{FutureExt, TryFutureExt};
-use hyper_util::rt::TokioIo;
+use futures_util::FutureExt;
 use tidelog_broker::access::cluster_secret::{ClusterSecret, Purpose};
 use tidelog_broker::access::gate::{Gate, Requirement};
 use tidelog_broker::access::tokens::JoinToken;
@@ -21,9 +20,8 @@ use tidelog_proto::security::crypto::{is_equal, keyed_hash, random};
 use tidelog_raft::metadata::Address;
 use tidelog_raft::peers::Connector;
 use tokio::time::{sleep, timeout};
-use tonic::transport::{Channel, Endpoint, Uri};
+use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
-use tower::service_fn;
 
 use crate::dial::start_error::SecurityStartError;
 use crate::tls::dialer::Dialer;
@@ -43,12 +41,7 @@ pub fn over(dialer: &Dialer, plain: Connector) -> Connector {
         return plain;
     }
     let dialer = dialer.clone();
-    Connector::new(move |endpoint| {
-        let dialer = dialer.clone();
-        let address = |uri: Uri| uri.authority().map(ToString::to_string).unwrap_or_default();
-        let connect = service_fn(move |uri| dialer.clone().connect(address(uri)).map_ok(TokioIo::new));
-        async move { endpoint.connect_with_connector(connect).await }.boxed()
-    })
+    Connector::over(move |address| dialer.clone().connect(address))
 }
 
 /// Returns a connector that authenticates each connection to a known broker, if this broker has a secret.

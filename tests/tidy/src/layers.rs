@@ -9,7 +9,7 @@ const LAYERS: [(&str, &str, &str); 26] = [
     ("proto/generator", "tidelog-proto-generator", "prost"),
     ("log", "tidelog-log", "proto"),
     ("raft/state", "tidelog-state", "proto log prost"),
-    ("raft", "tidelog-raft", "proto log state tokio tonic prost openraft"),
+    ("raft", "tidelog-raft", "proto log state tokio tonic hyper prost openraft"),
     // Only `openraft` uses these two.
     ("raft/base2histogram", "base2histogram", ""),
     ("raft/chrono-tz", "chrono-tz", ""),
