@@ -27,11 +27,8 @@ const ROUND_BYTES_MIN: u64 = 16 * 1024;
 /// The size beyond which larger rounds gain no throughput.
 const ROUND_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
-/// A full round that takes less doubles the next one.
-const FAST: Duration = Duration::from_secs(2);
-
-/// A round that takes longer halves the next one. It is half of the transaction's timeout.
-const SLOW: Duration = Duration::from_secs(5);
+/// How long a round with a backlog should take at most. The transaction times out after 10 s.
+const ROUND_TIME_MAX: Duration = Duration::from_secs(6);
 
 /// About what a record needs in a batch besides its key, value and headers.
 const RECORD_OVERHEAD_BYTES: u64 = 10;
@@ -103,10 +100,8 @@ impl Router {
                 Sink::Local(producer) => self.transact(producer).await?,
                 Sink::Mirror(producer) => self.mirror(producer).await?,
             };
-            if started.elapsed() > SLOW {
-                self.bytes_max = (self.bytes.min(self.bytes_max) / 2).max(ROUND_BYTES_MIN);
-            } else if started.elapsed() < FAST && self.bytes >= self.bytes_max {
-                self.bytes_max = (self.bytes_max * 2).min(ROUND_BYTES_MAX);
+            if self.bytes >= self.bytes_max || started.elapsed() > ROUND_TIME_MAX {
+                self.bytes_max = next_round_bytes(self.bytes.min(self.bytes_max), started.elapsed());
             }
             Ok(count)
         })
@@ -208,5 +203,28 @@ impl RoundError {
                 self.code(),
                 Some(ErrorCode::BatchTooLarge | ErrorCode::InvalidRecord | ErrorCode::InvalidTimestamp)
             )
+    }
+}
+
+/// Returns what the target would store in `ROUND_TIME_MAX`. A quota allows a burst, so rounds grow in steps.
+fn next_round_bytes(bytes: u64, took: Duration) -> u64 {
+    let scaled = u128::from(bytes) * ROUND_TIME_MAX.as_millis() / took.max(ROUND_TIME_MAX / 3).as_millis();
+    u64::try_from(scaled).unwrap_or(u64::MAX).clamp(ROUND_BYTES_MIN, ROUND_BYTES_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rounds_grow_despite_slow_commits_and_stay_within_the_timeout() {
+        for (commit_ms, bytes_per_ms, reached) in [(3800, 10_000, ROUND_BYTES_MAX), (10, 100, 500_000)] {
+            let last = (0..15).fold(ROUND_BYTES_MIN, |bytes, _| {
+                let took = Duration::from_millis(commit_ms + bytes / bytes_per_ms);
+                assert!(took <= ROUND_TIME_MAX);
+                next_round_bytes(bytes, took)
+            });
+            assert!(last >= reached, "{last}");
+        }
     }
 }

@@ -3,6 +3,7 @@
 use std::env;
 use std::fmt;
 use std::io::{self, IsTerminal};
+use std::mem::ManuallyDrop;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -93,7 +94,7 @@ pub fn run(command: LocalBoxFuture<'_, ()>) -> Result<(), RunError> {
 /// # Errors
 /// The runtime cannot be started, the command panics, or a second signal ends it.
 pub fn run_in_order(command: Command) -> Result<(), RunError> {
-    let runtime = runtime()?;
+    let runtime = ManuallyDrop::new(runtime()?);
     let outcome = runtime.block_on(async {
         let mut signals = Signals::new()?;
         let (ask, asked) = watch::channel(false);
@@ -128,10 +129,9 @@ pub fn run_in_order(command: Command) -> Result<(), RunError> {
             }
         }
     });
-    match outcome {
-        // The command runs until the process exits, and its timers would panic in a runtime that is shut down.
-        Err(RunError::Interrupted) => std::mem::forget(runtime),
-        _ => runtime.shutdown_background(),
+    // After a second signal, the command runs until the process exits. Its timers would panic without the runtime.
+    if !matches!(outcome, Err(RunError::Interrupted)) {
+        ManuallyDrop::into_inner(runtime).shutdown_background();
     }
     outcome
 }

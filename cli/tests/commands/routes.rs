@@ -82,6 +82,21 @@ fn a_mirror_keeps_partitions_keys_headers_and_timestamps() {
 }
 
 #[test]
+fn a_running_mirror_follows_new_partitions_as_far_as_its_target_has_them() {
+    let (source, target) = (with_topics(&["in"]), with_topics(&["out"]));
+    let mut mirror = source.spawn(&format!("route r --from in --into out --into-bootstrap {}", target.address));
+    source.produce("in", "one\n");
+    routed_up_to(&target, "one");
+    target.done("topic add-partitions out 2");
+    source.done("topic add-partitions in 3");
+    source.produce("in -p 1", "two\n");
+    routed_up_to(&target, "two");
+    source.produce("in -p 2", "three\n");
+    assert_eq!(mirror.wait(), 1);
+    assert!(mirror.errors().contains("add-partitions out 3"));
+}
+
+#[test]
 fn a_route_into_its_own_source_is_refused() {
     let broker = with_topics(&["t"]);
     for source in ["--from u,t", "--from-pattern 'u|t.*'", &format!("--from t --into-bootstrap {}", broker.address)] {

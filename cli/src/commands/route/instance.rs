@@ -39,6 +39,8 @@ pub(super) struct Instance<'a> {
     signature: String,
     /// LZ4, until a record is too large with it.
     compression: Cell<Compression>,
+    /// The partition count that the records of a mirror have needed.
+    partitions_min: Cell<u32>,
 }
 
 /// Why an instance has left its group, or could not join it.
@@ -57,7 +59,15 @@ impl<'a> Instance<'a> {
         let mut checksum = flate2::Crc::new();
         checksum.update(json!([cluster, route.into, filter]).to_string().as_bytes());
         let signature = format!("#{:08x}", checksum.sum());
-        Self { route, source, mirror, id, signature, compression: Cell::new(Compression::Lz4) }
+        Self {
+            route,
+            source,
+            mirror,
+            id,
+            signature,
+            compression: Cell::new(Compression::Lz4),
+            partitions_min: Cell::new(0),
+        }
     }
 
     /// Checks the group before the route joins it, and prints whether it has offsets.
@@ -104,6 +114,9 @@ impl<'a> Instance<'a> {
             let is_deleted = matches!(&error, AdminError::Refused { error, .. } if error.code == unknown);
             Failure::new(error.is_retriable() && !is_deleted, error)
         })?;
+        if target.partitions.len() < self.partitions_min.get() as usize {
+            return Err(Failure::new(false, self.route.too_few_partitions(self.partitions_min.get())));
+        }
         let producer = client.producer().compression(self.compression.get()).delivery_timeout(3 * TIMEOUT);
         let producer = producer.batch_bytes(batch_bytes(&target)).batch_bytes_max(BATCH_BYTES_MAX);
         let sink = if self.mirror.is_some() {
@@ -146,8 +159,10 @@ impl<'a> Instance<'a> {
         }
         match (error, &self.route.instance) {
             (_, Some(instance)) if is_fenced => Failure::new(false, RouteError::TakenOver(instance.clone())),
-            (RoundError::Send(SendError::Partition { partition, .. }), _) => {
-                Failure::new(false, self.route.too_few_partitions(partition.get() + 1))
+            // The target may have got the partition since the producer has looked it up.
+            (error @ RoundError::Send(SendError::Partition { partition, .. }), _) => {
+                self.partitions_min.set(partition.get() + 1);
+                Failure::new(true, RouteError::Round(error))
             }
             (RoundError::Consume(error), _) => {
                 Failure::new(is_retriable, CommandError::consume(error, Some(&self.route.name)))
