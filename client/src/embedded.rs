@@ -13,8 +13,8 @@ pub use crate::connection::channel::Link;
 pub use crate::connection::connector::Links;
 pub use crate::queue::proxy::{ProxyMember, Settled, batch, settle};
 use crate::{
-    BrokerId, CallError, Client, ClientBuilder, Delivery, Producer, ProducerBuilder, Queue, QueueError, Record,
-    RecordRef, SendError, TopicId, TopicName,
+    BrokerId, CallError, Client, ClientBuilder, Delivery, PartitionId, Producer, ProducerBuilder, Queue, QueueError,
+    Record, RecordRef, SendError, TopicId, TopicName,
 };
 
 /// Returns a client whose calls go through `links`. Calls no broker.
@@ -53,10 +53,10 @@ pub const fn failing_when_full(builder: ProducerBuilder) -> ProducerBuilder {
     builder.failing_when_full()
 }
 
-/// Checks whether the waiting records of a topic take more of the buffer than is left for all others.
+/// If the waiting records of a topic take more of the buffer than is free, returns the partitions that cause this.
 #[must_use]
-pub fn exceeds_share(producer: &Producer, topic: &TopicName) -> bool {
-    producer.exceeds_share(topic)
+pub fn congested(producer: &Producer, topic: &TopicName) -> Vec<PartitionId> {
+    producer.congested(topic)
 }
 
 /// Checks whether the client knows this many partitions of a topic with this ID.

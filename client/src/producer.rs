@@ -179,8 +179,8 @@ impl Producer {
         Some(self.take(&topic, record, None, room))
     }
 
-    pub(crate) fn exceeds_share(&self, topic: &crate::TopicName) -> bool {
-        self.gathering.state.lock().accumulator.exceeds_share(topic)
+    pub(crate) fn congested(&self, topic: &TopicName) -> Vec<crate::PartitionId> {
+        self.gathering.state.lock().accumulator.congested(topic)
     }
 
     fn take(
@@ -191,9 +191,11 @@ impl Producer {
         room: SemaphorePermit<'_>,
     ) -> Result<Delivery, SendError> {
         let mut delivery = None;
-        self.gathering.append(topic, slice::from_ref(record), trace, room, |batch, partition, timestamp_ms| {
-            delivery = Some(batch.join(&topic.name, partition, timestamp_ms));
-        })?;
+        let appended =
+            self.gathering.append(topic, slice::from_ref(record), trace, room, |batch, partition, timestamp_ms| {
+                delivery = Some(batch.join(&topic.name, partition, timestamp_ms));
+            });
+        appended.inspect_err(|error| self.refresh_after(error))?;
         Ok(delivery.expect("an accepted record has joined a batch"))
     }
 
@@ -240,9 +242,18 @@ impl Producer {
         room: SemaphorePermit<'_>,
         accepted: &mut Deliveries,
     ) -> Result<(), SendError> {
-        self.gathering.append(topic, records, trace, room, |batch, partition, timestamp_ms| {
+        let appended = self.gathering.append(topic, records, trace, room, |batch, partition, timestamp_ms| {
             accepted.join(batch, &topic.name, partition, timestamp_ms);
-        })
+        });
+        appended.inspect_err(|error| self.refresh_after(error))
+    }
+
+    /// Looks a topic up again if a record has named a partition that may be new.
+    #[cold]
+    fn refresh_after(&self, error: &SendError) {
+        if let SendError::Partition { topic, .. } = error {
+            self.cluster.metadata.refresh_soon(vec![topic.clone()]);
+        }
     }
 
     /// Like [`Producer::reserve`], but returns `None` instead of waiting or failing.

@@ -307,12 +307,14 @@ impl<T: Default> Accumulator<T> {
         self.filled.iter().filter_map(|slot| self.queues[slot.0].batches.front()).map(|batch| batch.number).min()
     }
 
-    /// Checks whether the queued records of a topic take more of the buffer than is free.
-    pub(super) fn exceeds_share(&self, topic: &TopicName) -> bool {
+    /// If the queued records of a topic take more of the buffer than is free, returns the partitions that cause this.
+    pub(super) fn congested(&self, topic: &TopicName) -> Vec<PartitionId> {
         let free = self.settings.buffer_bytes - self.buffered_bytes;
-        let slots = self.slots.get(topic).into_iter().flatten().flatten();
-        let queued = slots.flat_map(|slot| &self.queues[slot.0].batches).map(|batch| batch.buffered_bytes);
-        self.buffered_bytes > free && queued.sum::<usize>() > free
+        let Some(slots) = self.slots.get(topic).filter(|_| self.buffered_bytes > free) else { return Vec::new() };
+        let queues = || slots.iter().flatten().map(|slot| &self.queues[slot.0]);
+        let bytes = |queue: &PartitionQueue<T>| queue.batches.iter().map(|it| it.buffered_bytes).sum::<usize>();
+        let total: usize = queues().map(bytes).sum();
+        queues().filter(|it| total > free && bytes(it) > total / slots.len() / 4).map(|it| it.partition).collect()
     }
 
     /// Releases room in the buffer.

@@ -46,7 +46,9 @@ async fn an_offline_partition_holds_up_no_other_and_is_no_empty_queue() {
     let mut waiting: FuturesUnordered<_> = (0..45).map(|_| http.call(&request)).collect();
     let first = waiting.next().await.unwrap();
     assert!(first.text.contains("too many records of topic u"), "{first:?}");
-    http.expect(&format!("POST topics/t/records {value}"), 200, "").await;
+    for topic in ["t", "u"] {
+        http.expect(&format!("POST topics/{topic}/records {value}"), 200, "").await;
+    }
 }
 
 #[tokio::test]

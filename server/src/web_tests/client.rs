@@ -163,12 +163,12 @@ impl Reply {
 }
 
 impl Events {
-    /// Returns the next event but `cursor`, and an event `end` at a clean end.
+    /// Returns the next event but `cursor` and `ping`, and an event `end` at a clean end.
     pub(super) fn next(&mut self) -> BoxFuture<'_, Value> {
         Box::pin(soon("an event", async {
             loop {
                 let event = self.any().await.unwrap_or_else(|| json!({ "event": "end" }));
-                if event["event"] != "cursor" {
+                if event["event"] != "cursor" && event["event"] != "ping" {
                     return event;
                 }
             }
@@ -195,12 +195,14 @@ impl Events {
         self.expect(words).await
     }
 
-    async fn any(&mut self) -> Option<Value> {
+    pub(super) async fn any(&mut self) -> Option<Value> {
         let (body, ready) = match self {
             Self::Sent(body, ready) => (body, ready),
             Self::Socket(socket) => {
-                let Message::Text(text) = socket.next().await.unwrap().unwrap() else { return None };
-                return Some(text.parse().unwrap());
+                return match socket.next().await.unwrap().unwrap() {
+                    Message::Text(text) => Some(text.parse().unwrap()),
+                    message => message.is_ping().then(|| json!({ "event": "ping" })),
+                };
             }
         };
         let mut bytes = Vec::new();

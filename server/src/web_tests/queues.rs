@@ -1,5 +1,7 @@
 //! Tasks, jobs and receipts.
 
+use std::time::Duration;
+
 use futures_util::future::join_all;
 use serde_json::Value;
 use tidelog_client::QueueStart;
@@ -101,4 +103,12 @@ async fn a_full_queue_refuses_a_task_instead_of_keeping_it() {
     http.check("POST queues/q/receive?max=100 => 200 job").await;
     until("room", async || http.call("POST queues/q/tasks last").await.status == 200).await;
     assert!(http.read("").await.all("value").ends_with("job last"));
+    let lines = format!("a{} ", "x".repeat(200_000)).repeat(3);
+    // Several records wait for room instead, or one could overtake another.
+    tokio::join!(http.write(lines.trim_end()), async {
+        for _ in 0..4 {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            http.receive("").await;
+        }
+    });
 }

@@ -91,6 +91,8 @@ async fn a_large_event_comes_in_fragments_that_an_unsubscribe_does_not_break() {
     let ((_cluster, http), value) = (Cluster::start(1, &[]).await, "€".repeat(300_000));
     let mut socket = http.socket().await;
     http.check(&format!("POST topics/t/records?key=a {value} => 200\n").repeat(12)).await;
+    // A slow reader shows its progress by pongs.
+    assert_eq!(socket.any().await.unwrap()["event"], "ping");
     let mut event = socket.run(r#"{"type":"unsubscribe","id":"s"}"#, &format!("s:{value}")).await;
     while event["event"] != "ok" {
         assert!(event["data"]["value"] == value || event["event"] == "lagged");

@@ -42,11 +42,13 @@ pub(crate) struct Cluster {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) metadata: watch::Receiver<MetadataState>,
     client: Client,
-    /// One for each `batch_bytes_max` of the topics in use.
-    producers: Mutex<Vec<(u32, Producer)>>,
+    /// By the `batch_bytes_max` of their topics, and by whether they send single records.
+    producers: Mutex<Vec<((u32, bool), Producer)>>,
     pub(crate) pages: page::Pages,
     /// The turns to watch the leaders of each queue.
     watchers: Shares,
+    /// For each queue, wakes further calls while it has more jobs than its watchers take.
+    wakeups: Shares,
 }
 
 /// A task that ends when this is dropped.
@@ -69,6 +71,7 @@ impl Cluster {
             producers: Mutex::default(),
             pages,
             watchers: Shares::new(jobs::WATCHERS_MAX),
+            wakeups: Shares::new(0),
         })
     }
 
@@ -188,8 +191,11 @@ impl Retries {
 
     /// Waits for the next try, or returns the failure if there is none.
     pub(crate) async fn after(&self, failure: Failure) -> Result<()> {
-        if failure.status != 503 || self.0.elapsed() >= PATIENCE {
+        if failure.status != 503 {
             return Err(failure);
+        }
+        if self.0.elapsed() >= PATIENCE {
+            return Err(failure.at(&"this broker has failed for 15 s, and another one may succeed"));
         }
         sleep((self.0.elapsed() / 4).clamp(Duration::from_millis(10), Duration::from_millis(250))).await;
         Ok(())

@@ -90,19 +90,17 @@ impl Api {
             drop(metadata(node, rights.full()?, request).await);
         }
         let topic = self.cluster.topic(permit).await?;
-        let writer = self.cluster.writer(&topic).await?;
+        let (writer, mut keyless) = (self.cluster.writer(&topic, records.len() == 1).await?, None);
         for (record, line) in &mut records {
             let stamped = rights.stamp(name, record);
+            // The producer would stay with one partition for many requests.
+            if record.key.is_none() && writer.partition(record).is_none() {
+                record.partition = *keyless.get_or_insert_with(|| self.cluster.any_led_partition(&topic));
+            }
             stamped.and_then(|()| writer.check(record)).map_err(|failure| in_line(failure, *line))?;
         }
         let mut sent: Vec<Result<Delivery>> = Vec::with_capacity(records.len());
-        let mut keyless = None;
-        for (mut record, _) in records {
-            // The producer would stay with one partition for many requests.
-            if record.partition.is_none() && record.key.is_none() && record.headers.iter().all(|it| it.0 != MESSAGE_ID)
-            {
-                record.partition = *keyless.get_or_insert_with(|| self.cluster.any_led_partition(&topic));
-            }
+        for (record, _) in records {
             // No record overtakes one that found no room.
             sent.push(if let Some(Err(failure)) = sent.last() { Err(failure.clone()) } else { writer.send(&record) });
         }

@@ -9,7 +9,7 @@ use tidelog_proto::api::v1::consume_request::Step;
 use tidelog_proto::api::v1::{self, queues_client};
 use tidelog_proto::record_json::JsonRecord;
 use tidelog_raft::metadata::{Queue, Topic};
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{CALL_TIMEOUT, Cluster, Retries, check_partition};
@@ -24,6 +24,9 @@ const LEADERS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How many of the calls that wait for a queue watch its leaders. A new job wakes only these.
 pub(super) const WATCHERS_MAX: usize = 2;
+
+/// How many waiting calls are woken by one that leaves jobs behind.
+const WAKEUPS: usize = 4;
 
 /// How long a call without jobs outlasts its wait while a partition is not served, and how often it asks meanwhile.
 const UNSERVED_TIMEOUT: Duration = Duration::from_secs(3);
@@ -72,6 +75,9 @@ impl Cluster {
             let is_served = members.iter().map(|it| it.served_partitions).sum::<usize>() >= topic.partitions.len();
             let now = Instant::now();
             if !jobs.is_empty() || is_served && now >= deadline {
+                if members.iter().any(|it| it.may_have_jobs && it.served_partitions > 0) {
+                    self.wakeups.of(queue.name.to_string()).add_permits(WAKEUPS);
+                }
                 return Ok(jobs);
             }
             if now >= deadline + UNSERVED_TIMEOUT {
@@ -80,9 +86,7 @@ impl Cluster {
             }
             let wait = async {
                 if turn.is_none() && now < deadline {
-                    let turns = self.watchers.of(queue.name.to_string());
-                    members.retain(|_| turns.available_permits() > 0);
-                    turn = timeout_at(deadline, turns.acquire_owned()).await.ok();
+                    turn = timeout_at(deadline, self.turn(queue, &mut members)).await.ok().flatten();
                 } else if is_served {
                     drop(timeout_at(deadline.min(now + LEADERS_INTERVAL), news(&mut members)).await);
                 } else {
@@ -158,6 +162,21 @@ impl Cluster {
         let check =
             async { embedded::check_task(&self.client.queue(queue.name.as_str()).open().await?, &record).await };
         check.await.map_err(|error| if let QueueError::Call(error) = error { error.into() } else { invalid(error) })
+    }
+
+    /// Waits without streams for a turn to watch a queue. Returns `None` if the call should ask once without a turn.
+    async fn turn(&self, queue: &Queue, members: &mut Vec<Member>) -> Option<OwnedSemaphorePermit> {
+        let [turns, wakeups] = [&self.watchers, &self.wakeups].map(|shares| shares.of(queue.name.to_string()));
+        members.retain(|_| turns.available_permits() > 0);
+        // The call has just found no job, so unused wake-ups are outdated.
+        wakeups.forget_permits(usize::MAX);
+        tokio::select! {
+            turn = turns.acquire_owned() => turn.ok(),
+            Ok(wakeup) = wakeups.acquire() => {
+                wakeup.forget();
+                None
+            }
+        }
     }
 
     /// Returns a member. It connects when it first waits for a response.

@@ -1,9 +1,11 @@
 //! Writes records. All callers share batches, and a leader refuses a batch as a whole, so each record is checked first.
 
 use tidelog_broker::clock::now_ms;
-use tidelog_client::{Delivery, Producer, RecordHeader, RecordRef, embedded};
+use tidelog_client::{Delivery, PartitionId, Producer, RecordHeader, RecordRef, embedded};
 use tidelog_proto::api::v1;
 use tidelog_proto::batch::{BatchBuilder, Compression, NewRecord, ProduceError, ProduceLimits, validate_produced};
+use tidelog_proto::key_hash::partition_for_key;
+use tidelog_proto::queue::MESSAGE_ID;
 use tidelog_proto::record_json::JsonRecord;
 use tidelog_raft::metadata::Topic;
 
@@ -27,24 +29,26 @@ pub(crate) struct Writer<'a> {
     topic: &'a Topic,
     limits: ProduceLimits,
     producer: Producer,
+    /// The partitions that store nothing, and must leave the rest of the buffer to others.
+    congested: Vec<PartitionId>,
 }
 
 impl Cluster {
-    pub(crate) async fn writer<'a>(&self, topic: &'a Topic) -> Result<Writer<'a>> {
+    /// Returns a writer. At a full queue or disk, a single record fails, and several wait, to keep their order.
+    pub(crate) async fn writer<'a>(&self, topic: &'a Topic, is_single: bool) -> Result<Writer<'a>> {
         let config = &self.node().config;
         let limits = topic.configs.settings(&config.topic).produce_limits(now_ms());
         let (max, buffer_bytes) = (limits.batch_bytes_max, BUFFER_BYTES_MIN.max(config.in_flight_bytes_max as usize));
         loop {
-            if let Some((_, producer)) = self.producers.lock().iter().find(|(of, _)| *of == max) {
-                // A topic that stores nothing must leave room for the others.
-                let (name, has_room) = (&topic.name, !embedded::exceeds_share(producer, &topic.name));
-                ensure!(has_room, 503, Overloaded, "too many records of topic {name} wait to be stored");
-                return Ok(Writer { topic, limits, producer: producer.clone() });
+            if let Some((_, producer)) = self.producers.lock().iter().find(|(of, _)| *of == (max, is_single)) {
+                let congested = embedded::congested(producer, &topic.name);
+                return Ok(Writer { topic, limits, producer: producer.clone(), congested });
             }
-            let builder = embedded::failing_when_full(self.client.producer());
+            let builder = self.client.producer();
+            let builder = if is_single { embedded::failing_when_full(builder) } else { builder };
             let builder = builder.batch_bytes(BATCH_BYTES.min(max)).batch_bytes_max(max);
             let producer = builder.buffer_bytes(buffer_bytes).delivery_timeout(PATIENCE).build().await;
-            self.producers.lock().push((max, producer.map_err(unavailable)?));
+            self.producers.lock().push(((max, is_single), producer.map_err(unavailable)?));
         }
     }
 }
@@ -63,6 +67,9 @@ impl Writer<'_> {
         let is_in_seconds = record.timestamp_ms.is_some_and(|ms| SECONDS.contains(&ms));
         ensure!(!is_in_seconds, 400, InvalidTimestamp, "timestamp_ms is in 1970; for seconds, use the field timestamp");
         check_partition(self.topic, record.partition)?;
+        let has_room =
+            self.congested.is_empty() || self.partition(record).is_some_and(|it| !self.congested.contains(&it));
+        ensure!(has_room, 503, Overloaded, "too many records of topic {name} wait for this partition");
         if bytes_of(record) + BATCH_OVERHEAD_BYTES <= limits.batch_bytes_max as usize
             && record.headers.len() <= limits.headers_max as usize
             && record.timestamp_ms.is_none_or(|ms| (limits.timestamp_ms_min..=limits.timestamp_ms_max).contains(&ms))
@@ -85,6 +92,13 @@ impl Writer<'_> {
             }
             other => v1::Error::new(other.error_code(), other.to_string()).into(),
         })
+    }
+
+    /// Returns the partition of a record, unless any will do.
+    pub(crate) fn partition(&self, record: &JsonRecord) -> Option<PartitionId> {
+        let id = || record.headers.iter().rfind(|it| it.0 == MESSAGE_ID)?.1.as_ref();
+        let hashed = || Some(partition_for_key(record.key.as_ref().or_else(id)?, self.topic.partition_count()));
+        record.partition.map(PartitionId::new).or_else(hashed)
     }
 
     pub(crate) fn send(&self, record: &JsonRecord) -> Result<Delivery> {

@@ -26,20 +26,30 @@ pub(super) const FRAME_BYTES_MAX: usize = 8192;
 /// After this much silence of the client, the next write carries a ping.
 const PING_AFTER: Duration = Duration::from_secs(35);
 
+/// A ping also follows this many bytes, so that a slow client answers one while it reads a long history.
+const PING_AFTER_BYTES: usize = 128 * 1024;
+
 pub(super) type Socket = WebSocketStream<Box<dyn ByteStream>>;
 
 pub(super) struct Output {
     pub(super) server: Arc<Server>,
     pub(super) origin: Arc<Origin>,
-    /// With the frames to send. If a task is aborted within a message, the next one completes it.
-    sink: Mutex<(SplitSink<Socket, Message>, VecDeque<Message>)>,
+    sending: Mutex<Sending>,
     ping_at: parking_lot::Mutex<Option<Instant>>,
+}
+
+struct Sending {
+    sink: SplitSink<Socket, Message>,
+    /// If a task is aborted within a message, the next one completes it.
+    frames: VecDeque<Message>,
+    bytes_since_ping: usize,
 }
 
 impl Output {
     pub(super) fn new(server: Arc<Server>, origin: Arc<Origin>, sink: SplitSink<Socket, Message>) -> Self {
         let ping_at = Some(Instant::now() + PING_AFTER).into();
-        Self { server, origin, sink: Mutex::new((sink, VecDeque::new())), ping_at }
+        let sending = Mutex::new(Sending { sink, frames: VecDeque::new(), bytes_since_ping: 0 });
+        Self { server, origin, sending, ping_at }
     }
 
     /// Notes that the client is alive.
@@ -55,7 +65,7 @@ impl Output {
 
     /// Sends messages in as few writes as possible. If the client stalls, closes the connection, which ends the session.
     pub(super) async fn send(&self, messages: Vec<Message>) -> Option<()> {
-        let (sink, frames) = &mut *self.sink.lock().await;
+        let Sending { sink, frames, bytes_since_ping } = &mut *self.sending.lock().await;
         frames.extend(self.ping_at.lock().take_if(|at| *at <= Instant::now()).map(|_| Message::Ping(Bytes::new())));
         messages.into_iter().for_each(|message| add_frames(message, frames));
         loop {
@@ -69,6 +79,10 @@ impl Output {
             };
             result.ok()?;
             let Some(frame) = frames.pop_front() else { break };
+            *bytes_since_ping = if frame.is_ping() || frame.is_close() { 0 } else { *bytes_since_ping + frame.len() };
+            if *bytes_since_ping > PING_AFTER_BYTES {
+                frames.push_front(Message::Ping(Bytes::new()));
+            }
             sink.start_send_unpin(frame).ok()?;
         }
         *frames = VecDeque::new();

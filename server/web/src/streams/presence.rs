@@ -170,7 +170,7 @@ impl Presence {
 
     async fn write(&self, changes: &[(String, bool)]) -> Result<()> {
         let topic = self.cluster.topic(&self.permit()?).await?;
-        let (writer, mut deliveries) = (self.cluster.writer(&topic).await?, Vec::new());
+        let (writer, mut deliveries) = (self.cluster.writer(&topic, false).await?, Vec::new());
         for (entry, is_present) in changes {
             let (key, value) = (Some(entry.clone().into()), is_present.then(Bytes::new));
             deliveries.push(writer.send(&JsonRecord { key, value, ..JsonRecord::default() })?);
