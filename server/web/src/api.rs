@@ -121,7 +121,7 @@ impl Api {
 }
 
 impl Call<'_> {
-    /// Checks whether the caller wants one JSON object instead of lines. Generated clients send no `Accept`.
+    /// Checks whether the caller wants one JSON object instead of lines. Generated clients accept any type.
     fn wants_object(&self) -> bool {
         self.head.uri.path().strip_suffix(".json").is_some()
     }

@@ -22,7 +22,7 @@ const JOBS_BYTES_MAX: u32 = 1024 * 1024;
 /// How often a waiting call looks for new leaders.
 const LEADERS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How many of the calls that wait for a queue watch its leaders. A new job wakes only these.
+/// How many of the calls that wait for a queue watch its leaders. A new job wakes these first.
 pub(super) const WATCHERS_MAX: usize = 2;
 
 /// How many waiting calls are woken by one that leaves jobs behind.

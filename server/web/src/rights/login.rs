@@ -24,7 +24,7 @@ use crate::shares::Shares;
 
 const SESSIONS_MAX: usize = 256;
 
-/// The open requests of one subject, with its event streams and WebSockets. Tickets go to visitors that nobody trusts.
+/// The broker limits the open requests, event streams and WebSockets of each subject, because browsers are untrusted.
 const REQUESTS_PER_SUBJECT_MAX: usize = 100;
 
 /// A connection, and the name of its call for the audit log.

@@ -91,8 +91,8 @@ pub(super) async fn serve(
         Box::pin(Socket::from_partially_read(stream, unread, Role::Server, Some(config))).await.split();
     let output = Arc::new(Output::new(Arc::clone(&server), origin, sink));
     // The first rights count the socket for its subject, so they outlast a renewal of the ticket.
-    let (rights, writes) = (watch::Sender::new(Arc::clone(&rights)), Arc::new(Semaphore::new(WRITES_MAX as usize)));
-    let mut session = Session { api, output, rights, subscriptions: Vec::new(), opening: Vec::new(), writes };
+    let (current, writes) = (watch::Sender::new(Arc::clone(&rights)), Arc::new(Semaphore::new(WRITES_MAX as usize)));
+    let mut session = Session { api, output, rights: current, subscriptions: Vec::new(), opening: Vec::new(), writes };
     if let Err(failure) = session.run(&mut input).await {
         Box::pin(session.close(&failure)).await;
     }
