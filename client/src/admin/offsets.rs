@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use futures_util::future::try_join;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tidelog_proto::api::IsolationLevel;
 use tidelog_proto::error_code::ErrorCode;
@@ -77,9 +76,9 @@ impl Admin {
     /// # Errors
     /// If the partition does not exist, or its leader does not answer.
     pub async fn reader_place(&self, topic: &str, partition: u32, offset: Offset) -> Result<ReaderPlace, AdminError> {
-        let stable = self.place_of(topic, partition, IsolationLevel::ReadCommitted, Some(offset));
-        let (mut log, (stable, since_ms)) = try_join(self.offset_range(topic, partition), stable).await?;
-        // The leader may have answered the two requests in any order.
+        // In this order, only an open transaction makes the lag end before the log.
+        let mut log = self.offset_range(topic, partition).await?;
+        let (stable, since_ms) = self.place_of(topic, partition, IsolationLevel::ReadCommitted, Some(offset)).await?;
         log.high_watermark = log.high_watermark.max(stable.high_watermark);
         let (end, records) = (stable.high_watermark, stable.lag(offset).unwrap_or(0));
         let lag = log.lag(offset).map(|_| Lag { end, records, since_ms: since_ms.filter(|_| records > 0) });
