@@ -7,7 +7,7 @@ use std::mem::ManuallyDrop;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::LocalBoxFuture;
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -18,6 +18,9 @@ use crate::error::RunError;
 
 /// If a command is still running this long after a signal, a message says that it is shutting down.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
+
+/// Signals within this time count as one. `timeout` sends one to the command, and another to its process group.
+const ECHO: Duration = Duration::from_millis(100);
 
 /// Starts a command.
 pub type Command = Box<dyn FnOnce(Interrupt) -> LocalBoxFuture<'static, ()> + Send>;
@@ -113,12 +116,14 @@ pub fn run_in_order(command: Command) -> Result<(), RunError> {
             () = signals.next() => {}
         }
         ask.send_replace(true);
-        let silence = tokio::time::sleep(SILENCE_MAX);
+        let (silence, asked_at) = (tokio::time::sleep(SILENCE_MAX), Instant::now());
         tokio::pin!(silence);
         loop {
             tokio::select! {
                 outcome = &mut ended => return outcome.map_err(|_| RunError::Broken),
-                () = signals.next() => return Err(RunError::Interrupted),
+                () = signals.next() => if asked_at.elapsed() > ECHO {
+                    return Err(RunError::Interrupted);
+                },
                 () = &mut silence, if !is_explained.load(Ordering::Relaxed) => {
                     is_explained.store(true, Ordering::Relaxed);
                     // Print the hint only at a terminal: otherwise standard error may be a broker's log.
