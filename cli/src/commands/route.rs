@@ -12,9 +12,9 @@ use std::time::Duration;
 use clap::Args;
 use regex::Regex;
 use serde_json::json;
-use tidelog_client::{Client, Filter};
+use tidelog_client::{Client, ClientBuilder, Filter};
 use tidelog_records::route::{Router, Sink};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use self::ends::End;
 use self::instance::{Failure, Instance};
@@ -26,6 +26,9 @@ use crate::terminal::{Counted, note};
 
 /// The wait before the route joins its group again after a fault.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// How long the route may take to notice new partitions of its target. Meanwhile, other writers move a key before it.
+const METADATA_AGE_MAX: Duration = Duration::from_secs(2);
 
 /// How long a round may take before the route prints what it waits for.
 const SILENCE: Duration = Duration::from_secs(8);
@@ -112,7 +115,7 @@ impl Route {
 
     /// Connects to the clusters, and checks the topics.
     async fn start(&self) -> Result<(Instance<'_>, Vec<End>), CommandError> {
-        let source = self.connection.connect().await?;
+        let source = self.connection.connect_with(with_fresh_metadata).await?;
         let mirror = self.other_cluster().await?.filter(|target| target.cluster_id() != source.cluster_id());
         if mirror.is_none() && (self.names(&self.into) || self.matches(&self.into)) {
             return Err(UsageError::RouteLoop { topic: self.into.clone() }.into());
@@ -124,14 +127,20 @@ impl Route {
         }
         let ends = if self.exit_at_end { ends::list(&source.admin(), &topics).await? } else { Vec::new() };
         let instance = Instance::new(self, source, mirror);
-        instance.check_group().await?;
+        instance.check_group(&topics).await?;
         Ok((instance, ends))
     }
 
     async fn other_cluster(&self) -> Result<Option<Client>, CommandError> {
         match (self.into_bootstrap.clone(), self.into_context.clone()) {
             (None, None) => Ok(None),
-            (bootstrap, context) => Connection::second(bootstrap, context).connect().await.map(Some),
+            (bootstrap, context) => {
+                let flag = if context.is_some() { "--into-context" } else { "--into-bootstrap" };
+                match Connection::second(bootstrap, context).connect_with(with_fresh_metadata).await {
+                    Err(CommandError::Connect { error, .. }) => Err(RouteError::NoTargetCluster { error, flag }.into()),
+                    connected => connected.map(Some),
+                }
+            }
         }
     }
 
@@ -147,11 +156,15 @@ impl Route {
         instance.check_joined().await.map_err(|error| Failure::new(false, error))?;
         let (mut seen, mut idle_rounds) = (BTreeSet::new(), 0);
         while !interrupt.is_asked() {
+            let started = Instant::now();
             let round = tokio::select! {
                 round = router.round(sink) => round,
                 never = self.explain_wait(interrupt.clone()) => match never {},
             };
-            let count = round.map_err(|error| instance.failure(error, router))?;
+            let count = round.map_err(|error| instance.failure(error, router, started.elapsed()))?;
+            if count > 0 {
+                instance.note_round(started.elapsed());
+            }
             *records += count;
             if instance.mirror.is_none() {
                 let new = router.sent.keys().filter(|(topic, _)| seen.insert(Arc::clone(topic)));
@@ -184,6 +197,10 @@ impl Route {
         interrupt.explain(what());
         std::future::pending().await
     }
+}
+
+fn with_fresh_metadata(client: ClientBuilder) -> ClientBuilder {
+    client.metadata_age_max(METADATA_AGE_MAX)
 }
 
 /// Compiles a pattern as the coordinator of a group does.

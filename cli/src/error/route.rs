@@ -1,5 +1,6 @@
 //! Errors of `tidelog route`.
 
+use tidelog_client::CallError;
 use tidelog_records::route::RoundError;
 
 #[derive(Debug, thiserror::Error)]
@@ -11,6 +12,10 @@ pub(crate) enum RouteError {
          with --filter"
     )]
     Refused { error: RoundError, offsets: String },
+    #[error("a round has failed after {took_s} s, so transactions now get {next_s} s: {error}")]
+    SlowRound { error: RoundError, took_s: u64, next_s: u64 },
+    #[error("the target's cluster is not available: {error}; check that it runs, or select another with {flag}")]
+    NoTargetCluster { error: CallError, flag: &'static str },
     #[error(
         "the target's cluster has no topic {topic}; to create it, run: tidelog topic create {topic} -p {count} \
          {cluster}"

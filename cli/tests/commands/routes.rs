@@ -48,6 +48,34 @@ fn a_route_copies_matching_records_once_and_commits_past_the_others() {
     assert!(!broker.run("transaction list").stdout.contains("route-"));
 }
 
+/// The route wrote a key to its old partition for five minutes.
+#[test]
+fn a_route_uses_new_partitions_of_its_target() {
+    let broker = with_topics(&["in -p 1", "out -p 2"]);
+    let _route = broker.spawn("route r --from in --into out");
+    broker.done("produce in -k ana -v first");
+    routed_up_to(&broker, "first");
+    broker.done("topic add-partitions out 6");
+    poll("the key has moved", || {
+        broker.done("produce in -k ana -v later");
+        broker.run("consume out -o :end -f %p").stdout.contains('4').then_some(())
+    });
+}
+
+/// The route claimed to resume, and copied everything again.
+#[test]
+fn a_route_names_a_source_that_was_created_again_and_a_missing_cluster() {
+    let (broker, route) = (with_topics(&["in", "out"]), "route r --from in --into out --exit-at-end");
+    broker.produce("in", "one\n");
+    broker.done(route);
+    assert!(broker.run(route).stderr.contains("resumes"));
+    broker.done("topic delete in --yes");
+    broker.done("topic create in");
+    let notes = broker.run(route).stderr;
+    assert!(!notes.contains("resumes"), "{notes}");
+    broker.shell("").refuses(&format!("{route} --into-bootstrap 127.0.0.1:1"), "select another with --into-bootstrap");
+}
+
 #[test]
 fn a_named_instance_replaces_its_predecessor_and_repeats_nothing() {
     let broker = with_topics(&["in", "out"]);

@@ -7,7 +7,7 @@ use chrono::Utc;
 use serde_json::json;
 use tidelog_client::{
     AdminError, AutoCommit, Client, Compression, Consumer, ErrorCode, Filter, GroupDescription, Position, SendError,
-    TopicDescription, TransactionState,
+    TopicDescription, TopicListing, TransactionState,
 };
 use tidelog_records::route::{RoundError, Router, Sink};
 
@@ -18,6 +18,9 @@ use crate::terminal::note;
 
 /// The timeout of sessions and transactions: how long a killed process holds its partitions and the target's readers.
 const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The timeout of transactions grows up to this, for a cluster that cannot commit even a small round in time.
+const TRANSACTION_TIMEOUT_MAX: Duration = Duration::from_secs(80);
 
 /// The waits, in milliseconds, before each look for a new member in its group.
 const JOIN_WAITS_MS: [u64; 6] = [10, 30, 100, 300, 1000, 2000];
@@ -41,6 +44,8 @@ pub(super) struct Instance<'a> {
     compression: Cell<Compression>,
     /// The partition count that the records of a mirror have needed.
     partitions_min: Cell<u32>,
+    /// The timeout of the next producer's transactions.
+    transaction_timeout: Cell<Duration>,
 }
 
 /// Why an instance has left its group, or could not join it.
@@ -67,16 +72,27 @@ impl<'a> Instance<'a> {
             signature,
             compression: Cell::new(Compression::Lz4),
             partitions_min: Cell::new(0),
+            transaction_timeout: Cell::new(TIMEOUT),
         }
     }
 
     /// Checks the group before the route joins it, and prints whether it has offsets.
-    pub(super) async fn check_group(&self) -> Result<(), RouteError> {
+    pub(super) async fn check_group(&self, sources: &[TopicListing]) -> Result<(), RouteError> {
         // The group may not exist yet. Joining reports any other error.
         let Ok(group) = self.source.admin().describe_group(&self.route.name).await else { return Ok(()) };
         self.check_members(&group)?;
-        if group.partitions.iter().any(|it| it.committed.is_some()) {
-            note(format_args!("the route resumes at the committed offsets of group {}", self.route.name));
+        let committed: Vec<_> = group.partitions.iter().filter(|it| it.committed.is_some()).collect();
+        let is_new = |topic: &&TopicListing| committed.iter().all(|it| it.topic_id != topic.id);
+        let (name, new) = (&self.route.name, sources.iter().filter(is_new).map(|it| it.name.as_str()));
+        let new: Vec<_> = new.collect();
+        if new.len() < sources.len() {
+            note(format_args!("the route resumes at the committed offsets of group {name}"));
+        }
+        if !committed.is_empty() && !new.is_empty() {
+            note(format_args!(
+                "group {name} has no offsets for {}, so the route copies from the start",
+                new.join(", ")
+            ));
         }
         Ok(())
     }
@@ -117,14 +133,15 @@ impl<'a> Instance<'a> {
         if target.partitions.len() < self.partitions_min.get() as usize {
             return Err(Failure::new(false, self.route.too_few_partitions(self.partitions_min.get())));
         }
-        let producer = client.producer().compression(self.compression.get()).delivery_timeout(3 * TIMEOUT);
+        let timeout = self.transaction_timeout.get();
+        let producer = client.producer().compression(self.compression.get()).delivery_timeout(3 * timeout);
         let producer = producer.batch_bytes(batch_bytes(&target)).batch_bytes_max(BATCH_BYTES_MAX);
         let sink = if self.mirror.is_some() {
             Sink::Mirror(producer.build().await.map_err(|error| Failure::new(false, error))?)
         } else {
             // After a failure, the next process deletes them, or they expire.
             drop(self.delete_abandoned_ids().await);
-            let built = producer.transactional(&self.id).timeout(TIMEOUT).build().await;
+            let built = producer.transactional(&self.id).timeout(timeout).build().await;
             Sink::Local(Box::new(built.map_err(|error| {
                 // The broker suggests a rule for this id, which would not cover the next process.
                 let message = error.to_string().replace(&self.id, &format!("route-{}@*", self.route.name));
@@ -146,9 +163,16 @@ impl<'a> Instance<'a> {
         builder.build().await.map_err(|error| Failure::new(error.is_retriable(), error))
     }
 
-    /// Decides whether the route continues after a failed round, and explains the error.
-    pub(super) fn failure(&self, error: RoundError, router: &Router) -> Failure {
-        let is_retriable = error.is_retriable();
+    /// Notes a successful round. After a quick one, the next producer gets the usual timeout again.
+    pub(super) fn note_round(&self, took: Duration) {
+        if took < TIMEOUT / 4 {
+            self.transaction_timeout.set(TIMEOUT);
+        }
+    }
+
+    /// Decides whether the route continues after a round that has failed after `took`, and explains the error.
+    pub(super) fn failure(&self, error: RoundError, router: &Router, took: Duration) -> Failure {
+        let (is_retriable, timeout) = (error.is_retriable(), self.transaction_timeout.get());
         let is_fenced = error.code() == Some(ErrorCode::FencedInstanceId)
             || matches!(&error, RoundError::Transaction(error) if error.is_fenced());
         // The source may hold the record in a stronger compression.
@@ -163,6 +187,11 @@ impl<'a> Instance<'a> {
             (error @ RoundError::Send(SendError::Partition { partition, .. }), _) => {
                 self.partitions_min.set(partition.get() + 1);
                 Failure::new(true, RouteError::Round(error))
+            }
+            (error @ RoundError::Transaction(_), _) if is_retriable && took >= timeout => {
+                let next = TRANSACTION_TIMEOUT_MAX.min(2 * timeout);
+                self.transaction_timeout.set(next);
+                Failure::new(true, RouteError::SlowRound { error, took_s: took.as_secs(), next_s: next.as_secs() })
             }
             (RoundError::Consume(error), _) => {
                 Failure::new(is_retriable, CommandError::consume(error, Some(&self.route.name)))

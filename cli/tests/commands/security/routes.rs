@@ -28,6 +28,20 @@ fn a_backlog_passes_a_low_quota() {
     poll("a round is committed", || admin.run("consume out -o :end").stdout.pop());
 }
 
+/// Each round timed out after 10 s, however small it was.
+#[test]
+#[ignore = "slow; `just slow` runs it"]
+fn a_route_extends_its_timeout_until_a_round_passes() {
+    let (_broker, admin, ana) = with_user();
+    // The first record makes a debt of 14 s for the second, and so on.
+    admin.produce("in", (0..3).map(|_| random_text(300_000) + "\n").collect::<String>());
+    admin.done("quota set ana --produce 20KiB");
+    let mut route = ana.spawn("route r --from in --into out --exit-at-end");
+    assert_eq!(route.wait(), 0);
+    assert!(route.errors().contains("so transactions now get 20 s"));
+    assert_eq!(admin.done("consume out -o :end").lines().count(), 3);
+}
+
 /// The route waited for the end of a topic that its group never assigned.
 #[test]
 fn a_route_names_the_rights_that_it_lacks() {
