@@ -7,6 +7,7 @@ pub mod places;
 pub mod receive_budget;
 pub mod socket;
 
+use std::any::Any;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +29,7 @@ pub type Head = [u8; 8];
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A connection: a bidirectional byte stream.
-pub trait ByteStream: AsyncRead + AsyncWrite + fmt::Debug + Send + Unpin + 'static {}
+pub trait ByteStream: AsyncRead + AsyncWrite + fmt::Debug + Send + Unpin + Any {}
 
 impl<T: AsyncRead + AsyncWrite + fmt::Debug + Send + Unpin + 'static> ByteStream for T {}
 

@@ -1,9 +1,12 @@
 //! Event streams and WebSocket on one broker.
 
 use serde_json::json;
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
 
 use super::client::plain;
 use super::cluster::Cluster;
+use crate::testing::users::until;
 
 #[tokio::test]
 async fn streams_share_one_feed_and_get_each_of_their_records_once() {
@@ -49,6 +52,26 @@ async fn a_reader_that_stalls_delays_no_other_and_loses_nothing() {
     assert_eq!(found, (0..29).collect::<Vec<_>>());
     stalled.expect("live").await;
     cluster.expect_metrics("lagged_total 1, stalled_total 0").await;
+}
+
+/// The kernel took megabytes for a slow reader. It then took none for a minute, which counted as a stall.
+#[tokio::test]
+async fn little_waits_in_the_kernel_for_a_slow_reader() {
+    let (_cluster, http) = Cluster::start(1, &[]).await;
+    http.check(&format!("POST topics/t/records {} => 200\n", "x".repeat(1_000_000)).repeat(4)).await;
+    let mut stream = TcpStream::connect(http.address).await.unwrap();
+    stream.write_all(b"GET /v1/topics/t/events?from=start HTTP/1.1\r\nhost: localhost\r\n\r\n").await.unwrap();
+    let ports = [http.address.port(), stream.local_addr().unwrap().port()].map(|port| format!(":{port:04X}"));
+    let unsent = || {
+        let table = std::fs::read_to_string("/proc/net/tcp").unwrap();
+        let mut rows = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+        let row = rows.find(|row| row[1].ends_with(&ports[0]) && row[2].ends_with(&ports[1]));
+        row.map_or(0, |row| u32::from_str_radix(&row[4][..8], 16).unwrap())
+    };
+    until("the buffers are full", async || unsent() > 16 * 1024).await;
+    // This request gives the broker time to write more.
+    http.read("").await;
+    assert!(unsent() < 512 * 1024, "{}", unsent());
 }
 
 #[tokio::test]

@@ -22,7 +22,7 @@ use tokio::time::timeout;
 use tonic::body::Body;
 use tonic::service::Routes;
 
-use crate::api::reply::{self, Reply};
+use crate::api::reply::{self, Content, Reply};
 use crate::api::{Api, RequestBody, origins};
 use crate::cluster::Cluster;
 use crate::failure::{Failure, Result, unavailable};
@@ -31,6 +31,9 @@ use crate::streams::presence;
 
 /// How long a client may take to read one write of its stream.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The most that waits in the kernel for the client of a stream, beside the bytes in transit.
+const UNSENT_BYTES_MAX: u32 = 64 * 1024;
 
 /// Returns the text for a request outside the API.
 pub type Signpost = Box<dyn Fn(&HeaderMap) -> String + Send + Sync>;
@@ -84,6 +87,9 @@ impl Server {
                 Err(failure) => Err(failure),
             };
             self.count(result.as_ref().map_or_else(|failure| failure.status, |reply| reply.status().as_u16()));
+            if result.as_ref().is_ok_and(|reply| !matches!(reply.body(), Content::Whole(_))) {
+                origin.socket.iter().for_each(|socket| socket.limit_unsent(UNSENT_BYTES_MAX));
+            }
             body.discard(&head).await;
             origins::share(gate, &head, result.unwrap_or_else(|failure| reply::error_for(&head, &failure)))
         })

@@ -1,5 +1,6 @@
 //! A connection that the broker can close from outside the task that serves it.
 
+use std::any::Any;
 use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
@@ -8,7 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use parking_lot::Mutex;
+use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 use super::ByteStream;
@@ -62,6 +65,16 @@ impl Socket {
 
     pub(super) fn is_admitted(&self) -> bool {
         self.is_admitted.load(Ordering::Relaxed) || Arc::strong_count(&self.ticket_calls) > 1
+    }
+
+    /// Limits the bytes that wait in the kernel to be sent. By default, Linux takes megabytes, and wakes a writer only
+    /// after a third of them has left, so a slow reader looks like one that has stopped.
+    pub fn limit_unsent(&self, bytes: u32) {
+        let open = self.open.lock();
+        // A simulated network has no such buffer.
+        if let Some(stream) = open.as_ref().and_then(|open| (&*open.stream as &dyn Any).downcast_ref::<TcpStream>()) {
+            drop(SockRef::from(stream).set_tcp_notsent_lowat(bytes));
+        }
     }
 
     /// Closes the connection at once. Its reads and writes fail from then on.
