@@ -255,6 +255,19 @@ impl TestCluster {
         }
     }
 
+    /// Blocks both workers of a broker until the result is dropped.
+    #[cfg(test)]
+    pub(crate) async fn pause(&self, id: u32) -> [std::sync::mpsc::Sender<()>; 2] {
+        let (_, running) = self.running().find(|(other, _)| *other == id).expect("the broker runs");
+        let block = async || {
+            let ((resume, resumed), (begin, begun)) = (std::sync::mpsc::channel(), tokio::sync::oneshot::channel());
+            running.runtime.spawn(async move { begin.send(()).map(|()| resumed.recv()) });
+            begun.await.expect("the broker runs");
+            resume
+        };
+        [block().await, block().await]
+    }
+
     /// Restores all links.
     pub fn heal(&self) {
         self.running().for_each(|(_, running)| running.broker.node().peers().set_cuts(BTreeSet::new()));

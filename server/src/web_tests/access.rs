@@ -6,8 +6,10 @@ use serde_json::{Value, json};
 use tidelog_client::{Client, Credentials};
 use tidelog_proto::security::Quota;
 use tidelog_raft::metadata::security::{SecurityCommand, UserChange};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
-use super::client::{Caller, LINES, Reply, UPGRADE, plain};
+use super::client::{Caller, LINES, Reply, UPGRADE, plain, soon};
 use super::cluster::Cluster;
 use crate::testing::users::{ALL, ana, until};
 
@@ -122,6 +124,32 @@ async fn streams_end_with_the_rights_of_their_user_or_issuer() {
         }
         holder.expect("GET topics/t/records?key=a", status, "").await;
     }
+}
+
+/// A call checked the rights only before it read its body, which the caller may delay.
+#[tokio::test]
+async fn rights_that_end_during_a_body_refuse_its_request() {
+    let (cluster, admin, user) = Cluster::secured(1).await;
+    cluster.queue(&[]).await;
+    admin.write("job").await;
+    let (accept, before) = (format!("receipts/{}/accept", user.receive("job").await), admin.read("").await);
+    let holder = user.bearing(&user.ticket("ada", "10m").await);
+    let write = "topics/t/records?key=a";
+    for (caller, path) in [(&user, write), (&holder, write), (&user, "queues/q/tasks"), (&user, &accept)] {
+        cluster.brokers.allow(ALL).await;
+        let mut stream = TcpStream::connect(caller.address).await.unwrap();
+        let login = caller.headers.last().unwrap();
+        let head = format!("POST /v1/{path} HTTP/1.1\r\n{login}\r\nexpect: 100-continue\r\ncontent-length: 1\r\n\r\n");
+        stream.write_all(head.as_bytes()).await.unwrap();
+        let (mut proceed, mut status) = (*b"HTTP/1.1 100 Continue\r\n\r\n", *b"HTTP/1.1 000");
+        soon("the request for the body", stream.read_exact(&mut proceed)).await.unwrap();
+        cluster.brokers.allow("").await;
+        stream.write_all(b"v").await.unwrap();
+        soon("the reply", stream.read_exact(&mut status)).await.unwrap();
+        assert_eq!(str::from_utf8(&status), Ok("HTTP/1.1 403"), "{path}");
+    }
+    assert_eq!(admin.read(&before.onward()).await.text, "");
+    admin.check("GET tasks/q/0/0 => 200 acquired").await;
 }
 
 /// In an open cluster, the streams of an expired ticket went on, and checked it every millisecond.

@@ -1,8 +1,12 @@
 //! Cursors, receipts, tickets and presence across the brokers of a cluster, one of which fails.
 
+use std::time::Duration;
+
+use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use serde_json::Value;
-use tidelog_client::{BrokerId, NewTopic};
+use tidelog_client::{BrokerId, Client, NewTopic};
+use tokio::time::timeout;
 
 use super::client::{Caller, LINES, plain};
 use super::cluster::Cluster;
@@ -63,6 +67,53 @@ async fn a_new_leader_keeps_the_locks_and_does_not_seem_empty() {
     }
     assert_eq!(http.call("POST queues/q/receive?wait=500ms").await.text, "");
     http.check(&format!("POST receipts/{receipt}/accept => 200")).await;
+}
+
+/// While a call waited for one leader, it held the jobs of another, and left them locked if its caller gave up.
+#[tokio::test]
+async fn an_abandoned_receive_releases_its_jobs() {
+    let (cluster, http) = Cluster::start(2, &[]).await;
+    cluster.create(NewTopic::new("u").partitions(2).replication_factor(1)).await;
+    cluster.native.queue("q").topic("u").config("lock_ms", "600000").open().await.unwrap();
+    // The leaders are asked in a random order.
+    for _ in 0..6 {
+        http.check("POST queues/q/tasks?partition=0 job => 200\nPOST queues/q/tasks?partition=1 job => 200").await;
+        let paused = cluster.brokers.pause(2).await;
+        let reply = timeout(Duration::from_millis(80), http.call("POST queues/q/receive?max=2")).await;
+        let received = reply.map_or(0, |reply| reply.text.lines().count());
+        // By the time of this answer, the broker has seen the end of the earlier connection.
+        http.check("GET openapi.json => 200").await;
+        drop(paused);
+        for _ in received..2 {
+            http.receive(r#""attempt":1"#).await;
+        }
+    }
+}
+
+/// A broker waited 250 ms for a new topic or queue, and then gave the final answer that it does not exist.
+#[tokio::test]
+async fn a_broker_with_old_metadata_reports_nothing_as_missing() {
+    let (cluster, _) = Cluster::start(3, &[]).await;
+    let controller = cluster.broker(1).node().metadata.leadership().borrow().leader.unwrap().get();
+    let (current, behind) = (cluster.at(controller), controller % 3 + 1);
+    let native = Client::connect(current.address.to_string()).await.unwrap();
+    let http = cluster.at(behind);
+    http.check("POST topics/t/records v => 200\nPOST topics/u/records v => 404").await;
+    cluster.brokers.cut_off(behind);
+    native.admin().create_topic(NewTopic::new("u").replication_factor(3)).await.unwrap();
+    native.admin().create_partitions("t", 4).await.unwrap();
+    native.queue("q").topic("u").open().await.unwrap();
+    let requests = [
+        "POST topics/u/records v",
+        "POST queues/q/tasks v",
+        "POST topics/t/records?partition=3 v",
+        "GET topics/t/records?partition=3",
+    ];
+    join_all(requests.map(|request| http.expect(request, 503, "metadata"))).await;
+    cluster.brokers.heal();
+    for request in requests {
+        until(request, async || http.call(request).await.status == 200).await;
+    }
 }
 
 #[tokio::test]

@@ -9,22 +9,23 @@ pub(crate) mod write;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, FutureExt};
 use parking_lot::Mutex;
-use tidelog_broker::access::permission::{NamedTopic, Permission};
+use tidelog_broker::access::permission::{NamedTopic, Permission, ReadGroup};
 use tidelog_broker::access::permit::Permit;
 use tidelog_broker::data_plane::ended;
 use tidelog_broker::replicas::Node;
 use tidelog_client::{BrokerId, Client, PartitionId, Producer, TopicName, embedded};
 use tidelog_link::Home;
 use tidelog_log::LogIdentity;
+use tidelog_proto::api::v1::{self, admin_client};
 use tidelog_proto::group::GroupId;
 use tidelog_raft::metadata::{MetadataState, Queue, Topic};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::failure::{Failure, Result, ensure, failure};
+use crate::failure::{Failure, Result, ensure, failure, unavailable};
 use crate::metrics::Metrics;
 use crate::shares::Shares;
 
@@ -33,9 +34,6 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(15);
 
 /// How long one try of a call may take.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// How long the broker waits for a topic or a queue that another broker may have just created.
-const METADATA_LAG: Duration = Duration::from_millis(250);
 
 pub(crate) struct Cluster {
     pub(crate) home: Arc<Home>,
@@ -111,6 +109,36 @@ impl Cluster {
         Box::pin(self.find_queue(permit.target()))
     }
 
+    /// Returns a queue of which another broker has issued a task or a receipt, with this partition and queue number.
+    pub(crate) async fn queue_with(
+        &self,
+        permit: &Permit<ReadGroup>,
+        partition: u32,
+        number: Option<u32>,
+    ) -> Result<(Arc<Queue>, Arc<Topic>)> {
+        let (queue, topic) = self.queue(permit).await?;
+        let is_known = partition < topic.partition_count() && number.is_none_or(|it| it == queue.number.get());
+        self.catch_up_unless(&|_| is_known).await?;
+        self.queue(permit).await
+    }
+
+    /// Returns once the metadata has what a request names, or is known to be current. Another broker may have just
+    /// created it, and callers do not retry the answer that something is missing.
+    pub(crate) async fn catch_up_unless(&self, is_there: &(dyn Fn(&MetadataState) -> bool + Sync)) -> Result<()> {
+        if is_there(&self.metadata.borrow()) {
+            return Ok(());
+        }
+        let caught_up = timeout(CALL_TIMEOUT, self.catch_up()).boxed().await.unwrap_or_else(|late| Err(late.into()));
+        caught_up.map_err(|failure| failure.at(&"this broker cannot tell whether its metadata is current"))
+    }
+
+    /// Like [`Cluster::catch_up_unless`], for a partition of an existing topic.
+    pub(crate) async fn catch_up_with(&self, topic: &TopicName, partition: Option<u32>) -> Result<()> {
+        let Some(partition) = partition else { return Ok(()) };
+        self.catch_up_unless(&|state| state.topic_by_name(topic).is_none_or(|it| partition < it.partition_count()))
+            .await
+    }
+
     /// Checks that a topic still exists, and has no further partitions.
     pub(crate) fn is_current(&self, topic: &Topic) -> bool {
         self.metadata.borrow().topic(topic.id).is_some_and(|now| now.partitions.len() == topic.partitions.len())
@@ -150,7 +178,7 @@ impl Cluster {
     }
 
     async fn find_topic(&self, name: &TopicName) -> Result<Arc<Topic>> {
-        self.wait_for(&|state| state.topic_by_name(name).is_some()).await;
+        self.catch_up_unless(&|state| state.topic_by_name(name).is_some()).await?;
         let topic = self.metadata.borrow().topic_by_name(name).cloned().ok_or_else(|| {
             failure!(
                 404,
@@ -165,16 +193,22 @@ impl Cluster {
     }
 
     async fn find_queue(&self, name: &GroupId) -> Result<(Arc<Queue>, Arc<Topic>)> {
-        self.wait_for(&|state| state.queue(name).is_some()).await;
+        self.catch_up_unless(&|state| state.queue(name).is_some()).await?;
         let state = self.metadata.borrow();
         let found = state.queue(name).and_then(|queue| Some((queue.clone(), state.topic(queue.topic_id)?.clone())));
         found.ok_or_else(|| failure!(404, GroupIdNotFound, "there is no queue {name}; tidelog queue create makes one"))
     }
 
-    async fn wait_for(&self, is_there: &(dyn Fn(&MetadataState) -> bool + Sync)) {
-        if !is_there(&self.metadata.borrow()) {
-            drop(timeout(METADATA_LAG, self.metadata.clone().wait_for(is_there)).await);
+    /// Waits until this broker has applied all acknowledged changes of the metadata.
+    async fn catch_up(&self) -> Result<()> {
+        let group = &self.node().metadata;
+        let leader = group.leadership().borrow().leader.ok_or_else(|| unavailable("the metadata has no leader"))?;
+        if leader == self.node().config.node_id {
+            return group.read_barrier().await.map_err(unavailable);
         }
+        let call = embedded::call(&self.client, leader, admin_client::DESCRIBE_CLUSTER, v1::DescribeClusterRequest {});
+        let (version, mut metadata) = (call.await.map_err(unavailable)?.metadata_version, self.metadata.clone());
+        metadata.wait_for(|state| state.metadata_version().get() >= version).await.map(drop).map_err(unavailable)
     }
 }
 

@@ -75,6 +75,11 @@ impl Rights {
         on_topic(&self.access, topic)
     }
 
+    /// Checks that a permit still holds. The caller may have delayed its body since it got the permit.
+    pub(crate) fn confirm(&self, permit: &Permit<impl Permission>) -> Result<()> {
+        Ok(self.access.renew(&mut permit.clone())?)
+    }
+
     /// With a ticket, checks that it allows a record, and adds the sender.
     pub(crate) fn stamp(&self, topic: &TopicName, record: &mut JsonRecord) -> Result<()> {
         self.check_ticket(Operation::Write, topic, &mut |scope| scope.stamp(topic, record))

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::reply::{self, Reply};
 use super::{Call, body, write};
-use crate::cluster::jobs::has_ended;
+use crate::cluster::jobs::{Receiver, has_ended};
 use crate::cursor::Receipt;
 use crate::failure::{Failure, Result, ensure, failure, invalid};
 use crate::json::{escape_breaks, items};
@@ -66,7 +66,7 @@ pub(super) async fn status(mut call: Call<'_>) -> Result<Reply> {
     let (task, wait) = (call.names.join("/").parse::<TaskId>().map_err(invalid)?, call.query.wait()?);
     call.no_body().await?;
     let permit = call.rights.full()?.permit(queue_name(&task.queue)?)?;
-    let (_, topic) = call.api.cluster.queue(&permit).await?;
+    let (_, topic) = call.api.cluster.queue_with(&permit, task.partition, None).await?;
     on_topic::<DescribeTopic>(call.rights.full()?, &topic.name)?;
     Ok(reply::json(task_object(
         &task,
@@ -85,18 +85,18 @@ pub(super) async fn receive(mut call: Call<'_>) -> Result<Reply> {
     rights.admit(Rate::FetchBytes, 0).await?;
     let member = rights.user().map_or_else(|| MEMBER.to_owned(), |user| format!("{MEMBER}:{:.60}", user.as_str()));
     let revoked = rights.revoked(Box::new(move |access| access.renew(&mut permit).and(access.renew(&mut of_topic))));
-    let jobs = unless(revoked, cluster.receive(&queue, &member, max as usize, Instant::now() + wait)).await?;
+    let receiver = Receiver { queue, topic, member, max: max as usize, deadline: Instant::now() + wait };
+    let jobs = unless(revoked, cluster.receive(receiver.clone())).await?;
     let mut lines = Vec::new();
-    for v1::DeliveredRecord { partition, record, lock_id, lock_ms, attempt, .. } in jobs {
+    for job in jobs {
+        let (receipt, v1::DeliveredRecord { partition, record, lock_ms, attempt, .. }) = (receiver.receipt(&job), job);
         let v1::Record { offset, timestamp_ms: timestamp, key, value, headers, .. } = record.unwrap_or_default();
         let headers: Headers =
             headers.iter().map(|it| RecordHeader { key: &it.key, value: it.value.as_deref() }).collect();
         let (key, value, headers) = (key.as_deref(), value.as_deref(), headers.iter());
         let view = RecordView { offset: Offset::new(offset), timestamp, key, value, headers };
-        record_json::write(&topic.name, partition, &view, &mut lines);
+        record_json::write(&receiver.topic.name, partition, &view, &mut lines);
         lines.pop();
-        let (queue, queue_number, member) = (queue.name.to_string(), queue.number.get(), member.clone());
-        let receipt = Receipt { queue, queue_number, member, partition, offset, lock_id };
         let (task, receipt) = (receipt.task(), receipt.text());
         let _ = writeln!(lines, r#","task":"{task}","attempt":{attempt},"lock_ms":{lock_ms},"receipt":"{receipt}"}}"#);
     }
@@ -111,12 +111,15 @@ pub(super) async fn receive(mut call: Call<'_>) -> Result<Reply> {
 
 pub(super) async fn settle(mut call: Call<'_>) -> Result<Reply> {
     let (receipt, cluster) = (Receipt::parse(&call.names[0])?, &call.api.cluster);
-    let (queue, topic) = cluster.queue(&call.rights.full()?.permit::<ReadGroup>(queue_name(&receipt.queue)?)?).await?;
-    on_topic::<ReadTopic>(call.rights.full()?, &topic.name)?;
+    let permit = call.rights.full()?.permit::<ReadGroup>(queue_name(&receipt.queue)?)?;
+    let (queue, topic) = cluster.queue_with(&permit, receipt.partition, Some(receipt.queue_number)).await?;
+    let of_topic = on_topic::<ReadTopic>(call.rights.full()?, &topic.name)?;
     cluster.check_version("settling over HTTP")?;
     let is_ours = queue.number.get() == receipt.queue_number && receipt.member.starts_with(MEMBER);
     ensure!(is_ours, 409, InvalidRecordState, "the receipt belongs to an earlier queue of this name");
     let outcome = outcome(&mut call).await?;
+    call.rights.confirm(&permit)?;
+    call.rights.confirm(&of_topic)?;
     let (is_renewal, task) = (matches!(outcome, Outcome::Renew(_)), receipt.task());
     let answer = match cluster.settle(&topic, &receipt, outcome).await {
         Ok(is_cancelled) if is_renewal => json!({ "task": task, "cancelled": is_cancelled }),

@@ -89,8 +89,10 @@ impl Api {
             // If this fails, the topic is reported as missing.
             drop(metadata(node, rights.full()?, request).await);
         }
+        self.cluster.catch_up_with(name, records.iter().filter_map(|(record, _)| record.partition).max()).await?;
         let topic = self.cluster.topic(permit).await?;
         let (writer, mut keyless) = (self.cluster.writer(&topic, records.len() == 1).await?, None);
+        rights.confirm(permit)?;
         for (record, line) in &mut records {
             let stamped = rights.stamp(name, record);
             // The producer would stay with one partition for many requests.

@@ -1,15 +1,17 @@
 //! Receives and settles jobs as a detached member, whose locks outlast its streams.
 
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::stream::{BoxStream, StreamExt};
 use tidelog_client::{BrokerId, CallError, QueueError, Record, embedded};
 use tidelog_proto::api::v1::consume_request::Step;
+use tidelog_proto::api::v1::settlement::Outcome;
 use tidelog_proto::api::v1::{self, queues_client};
 use tidelog_proto::record_json::JsonRecord;
 use tidelog_raft::metadata::{Queue, Topic};
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{CALL_TIMEOUT, Cluster, Retries, check_partition};
@@ -18,6 +20,9 @@ use crate::failure::{Failure, Result, invalid, unavailable};
 
 /// A leader adds no job to a response once its jobs have this size.
 const JOBS_BYTES_MAX: u32 = 1024 * 1024;
+
+/// After this time, a call that has jobs asks no further leader, because their locks are running.
+const GATHER_TIME_MAX: Duration = Duration::from_millis(250);
 
 /// How often a waiting call looks for new leaders.
 const LEADERS_INTERVAL: Duration = Duration::from_secs(1);
@@ -44,26 +49,61 @@ struct Member {
     served_partitions: usize,
 }
 
+/// A call that takes up to `max` jobs, and waits for the first until `deadline`.
+#[derive(Clone)]
+pub(crate) struct Receiver {
+    pub(crate) queue: Arc<Queue>,
+    pub(crate) topic: Arc<Topic>,
+    pub(crate) member: String,
+    pub(crate) max: usize,
+    pub(crate) deadline: Instant,
+}
+
+type Jobs = Result<Vec<v1::DeliveredRecord>>;
+
+impl Receiver {
+    pub(crate) fn receipt(&self, job: &v1::DeliveredRecord) -> Receipt {
+        let (queue, queue_number, member) = (self.queue.name.to_string(), self.queue.number.get(), self.member.clone());
+        let offset = job.record.as_ref().map_or(0, |record| record.offset);
+        Receipt { queue, queue_number, member, partition: job.partition, offset, lock_id: job.lock_id }
+    }
+}
+
 impl Cluster {
-    /// Locks up to `max` jobs. Waits for the first until `deadline`. Returns none only if all partitions have none.
-    pub(crate) async fn receive(
-        &self,
-        queue: &Queue,
-        member_id: &str,
-        max: usize,
-        deadline: Instant,
-    ) -> Result<Vec<v1::DeliveredRecord>> {
+    /// Locks jobs. Returns none only if all partitions have none. If the caller leaves, releases what it has locked.
+    pub(crate) async fn receive(self: &Arc<Self>, receiver: Receiver) -> Jobs {
+        let (cluster, (mut caller, answer)) = (Arc::clone(self), oneshot::channel());
+        // A task, because a leader may lock jobs for a request whose caller has just left.
+        self.home.spawn(Box::pin(async move {
+            let jobs = cluster.lock(&receiver, &mut caller).await;
+            let Err(Ok(abandoned)) = caller.send(jobs) else { return };
+            let Ok((_, topic)) = cluster.find_queue(&receiver.queue.name).await else { return };
+            for receipt in abandoned.iter().map(|job| receiver.receipt(job)) {
+                let (topic, own, release) = (Arc::clone(&topic), Arc::clone(&cluster), v1::Release::default());
+                // If this fails, the lock ends by its time.
+                let release = async move { drop(own.settle(&topic, &receipt, Outcome::Release(release)).await) };
+                cluster.home.spawn(Box::pin(release));
+            }
+        }));
+        answer.await.map_err(|_| Failure::stopping())?
+    }
+
+    async fn lock(&self, receiver: &Receiver, caller: &mut oneshot::Sender<Jobs>) -> Jobs {
+        let &Receiver { ref queue, member: ref member_id, max, deadline, .. } = receiver;
         let (mut members, mut jobs, mut turn) = (Vec::<Member>::new(), Vec::new(), None);
         loop {
             let (current, topic) = self.find_queue(&queue.name).await?;
             if current.number != queue.number {
                 return Err(unavailable("the queue was deleted and created again"));
             }
-            let (mut leaders, mut failure) = (self.leaders(&topic), None);
+            let (mut leaders, mut failure, began) = (self.leaders(&topic), None, Instant::now());
             members.retain(|member| leaders.contains(&member.broker));
             // No partition waits for the backlog of another.
             fastrand::shuffle(&mut leaders);
             for leader in leaders {
+                if caller.is_closed() || !jobs.is_empty() && began.elapsed() > GATHER_TIME_MAX {
+                    return Ok(jobs);
+                }
                 let known = members.iter().position(|member| member.broker == leader);
                 let mut member = known
                     .map_or_else(|| self.join(leader, queue.name.as_str(), member_id), |at| members.swap_remove(at));
@@ -96,18 +136,14 @@ impl Cluster {
             };
             tokio::select! {
                 () = wait => {}
+                () = caller.closed() => return Ok(jobs),
                 () = self.stopping() => return Err(Failure::stopping()),
             }
         }
     }
 
     /// Settles a job or renews its lock. Returns whether the leader reports the job as cancelled.
-    pub(crate) async fn settle(
-        &self,
-        topic: &Topic,
-        receipt: &Receipt,
-        outcome: v1::settlement::Outcome,
-    ) -> Result<bool> {
+    pub(crate) async fn settle(&self, topic: &Topic, receipt: &Receipt, outcome: Outcome) -> Result<bool> {
         let (&Receipt { partition, offset, lock_id, .. }, retries, mut is_sent) = (receipt, Retries::new(), false);
         check_partition(topic, Some(partition))?;
         let item = v1::Settlement { partition, offset, lock_id, outcome: Some(outcome), ..Default::default() };

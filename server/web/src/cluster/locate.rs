@@ -42,11 +42,11 @@ impl Cluster {
         partition: Option<u32>,
     ) -> BoxFuture<'a, Result<(Range, Option<Failure>)>> {
         Box::pin(async move {
-            let retries = Retries::new();
+            let (retries, name) = (Retries::new(), &permit.target().name);
             if let Start::Cursor(cursor) = start {
-                self.wait_for(&|state| state.topic_by_name(&permit.target().name).is_none_or(|it| cursor.is_of(it.id)))
-                    .await;
+                self.catch_up_unless(&|state| state.topic_by_name(name).is_none_or(|it| cursor.is_of(it.id))).await?;
             }
+            self.catch_up_with(name, partition).await?;
             loop {
                 let topic = self.topic(permit).await?;
                 check_partition(&topic, partition)?;
