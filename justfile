@@ -114,10 +114,9 @@ weigh *ARGS:
 features:
     tests/testkit/features
 
-# Create an archive and a Debian package in target/package
+# Create an archive and a Debian package in target/package, with profile-guided optimisation; needs llvm-tools
 package:
-    cargo build --release --locked -p tidelog
-    packaging/package "${CARGO_TARGET_DIR:-target}/release/tidelog" "${CARGO_TARGET_DIR:-target}/package"
+    program=$(packaging/optimise) && packaging/package "$program" "${CARGO_TARGET_DIR:-target}/package"
 
 # Check that the crates build outside the checkout, with `cargo install --git` and in a new project
 package-check:

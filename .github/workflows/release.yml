@@ -22,7 +22,7 @@ jobs:
       - name: Build the archive and the package
         run: >
           docker run --rm -v "$PWD:/tidelog" -w /tidelog docker.io/library/rust:1.95-bookworm sh -c
-          'cargo build --release --locked -p tidelog && packaging/package target/release/tidelog target/package'
+          'rustup component add llvm-tools && program=$(packaging/optimise) && packaging/package "$program" target/package'
       - name: Check the version, the archive and the image
         run: |
           archive=tidelog-${GITHUB_REF_NAME#v}-$(uname -m)-linux.tar.gz
