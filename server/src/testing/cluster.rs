@@ -257,10 +257,11 @@ impl TestCluster {
 
     /// Blocks both workers of a broker until the result is dropped.
     #[cfg(test)]
-    pub(crate) async fn pause(&self, id: u32) -> [std::sync::mpsc::Sender<()>; 2] {
+    pub(crate) async fn pause(&self, id: u32) -> [std::sync::mpsc::SyncSender<()>; 2] {
         let (_, running) = self.running().find(|(other, _)| *other == id).expect("the broker runs");
         let block = async || {
-            let ((resume, resumed), (begin, begun)) = (std::sync::mpsc::channel(), tokio::sync::oneshot::channel());
+            let ((resume, resumed), (begin, begun)) =
+                (std::sync::mpsc::sync_channel(0), tokio::sync::oneshot::channel());
             running.runtime.spawn(async move { begin.send(()).map(|()| resumed.recv()) });
             begun.await.expect("the broker runs");
             resume
