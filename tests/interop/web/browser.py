@@ -151,6 +151,11 @@ def chat():
         assert "secret" not in str(eve.evaluate("events"))
         if path := os.environ.get("SCREENSHOT"):
             bob.screenshot(path=path)
+        # An error that cannot pass is shown, and costs no reconnect.
+        eve.evaluate("location.hash = 'x'.repeat(300)")
+        expect(eve.locator("#notices")).to_contain_text("Not following chat")
+        expect(eve.locator("#present")).to_be_empty()
+        assert eve.evaluate("sockets.length") == 1
         eve.click("text=# beach")
         expect(eve.locator("#present")).to_have_text("eve")
         expect(ada.locator("#present")).to_have_text("ada bob")
