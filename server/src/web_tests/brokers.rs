@@ -6,9 +6,11 @@ use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use serde_json::Value;
 use tidelog_client::{BrokerId, Client, NewTopic};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::client::{Caller, LINES, plain};
+use super::client::{Caller, LINES, plain, soon};
 use super::cluster::Cluster;
 use crate::testing::users::{ALL, until};
 
@@ -79,12 +81,14 @@ async fn an_abandoned_receive_releases_its_jobs() {
     for _ in 0..6 {
         http.check("POST queues/q/tasks?partition=0 job => 200\nPOST queues/q/tasks?partition=1 job => 200").await;
         let paused = cluster.brokers.pause(2).await;
-        let reply = timeout(Duration::from_millis(80), http.call("POST queues/q/receive?max=2")).await;
-        let received = reply.map_or(0, |reply| reply.text.lines().count());
-        // By the time of this answer, the broker has seen the end of the earlier connection.
-        http.check("GET openapi.json => 200").await;
+        let (mut stream, mut reply) = (TcpStream::connect(http.address).await.unwrap(), String::new());
+        stream.write_all(b"POST /v1/queues/q/receive?max=2 HTTP/1.1\r\nhost: localhost\r\n\r\n").await.unwrap();
+        drop(timeout(Duration::from_millis(80), stream.readable()).await);
+        // The broker closes its side once it has answered, or has seen that the caller has left.
+        stream.shutdown().await.unwrap();
+        soon("the end of the connection", stream.read_to_string(&mut reply)).await.unwrap();
         drop(paused);
-        for _ in received..2 {
+        for _ in reply.matches("receipt").count()..2 {
             http.receive(r#""attempt":1"#).await;
         }
     }

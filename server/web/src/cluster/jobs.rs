@@ -73,19 +73,27 @@ impl Cluster {
     /// Locks jobs. Returns none only if all partitions have none. If the caller leaves, releases what it has locked.
     pub(crate) async fn receive(self: &Arc<Self>, receiver: Receiver) -> Jobs {
         let (cluster, (mut caller, answer)) = (Arc::clone(self), oneshot::channel());
+        let (take, taken) = oneshot::channel();
         // A task, because a leader may lock jobs for a request whose caller has just left.
         self.home.spawn(Box::pin(async move {
             let jobs = cluster.lock(&receiver, &mut caller).await;
-            let Err(Ok(abandoned)) = caller.send(jobs) else { return };
+            let receipts: Vec<_> = jobs.iter().flatten().map(|job| receiver.receipt(job)).collect();
+            drop(caller.send(jobs));
+            if receipts.is_empty() || taken.await.is_ok() {
+                return;
+            }
             let Ok((_, topic)) = cluster.find_queue(&receiver.queue.name).await else { return };
-            for receipt in abandoned.iter().map(|job| receiver.receipt(job)) {
+            for receipt in receipts {
                 let (topic, own, release) = (Arc::clone(&topic), Arc::clone(&cluster), v1::Release::default());
                 // If this fails, the lock ends by its time.
                 let release = async move { drop(own.settle(&topic, &receipt, Outcome::Release(release)).await) };
                 cluster.home.spawn(Box::pin(release));
             }
         }));
-        answer.await.map_err(|_| Failure::stopping())?
+        let jobs = answer.await.map_err(|_| Failure::stopping())?;
+        // The task has ended if there are no jobs.
+        let _ = take.send(());
+        jobs
     }
 
     async fn lock(&self, receiver: &Receiver, caller: &mut oneshot::Sender<Jobs>) -> Jobs {
