@@ -1,10 +1,8 @@
-//! `backup` and `restore`: records, configs and interruptions.
+//! `backup` and `restore`: records and configs.
 
 use std::fs;
 
-use rustix::process::Signal;
 use serde_json::json;
-use tidelog_testkit::poll;
 
 use crate::broker::Broker;
 
@@ -51,30 +49,4 @@ fn a_backup_restores_records_and_configs_in_another_cluster() {
     assert!(!to.done("topic list").contains("damaged"), "a failed restore leaves no topic");
     fs::remove_file(format!("{path}/backup.json")).unwrap();
     to.refuses(&format!("restore other {path}"), "there is no backup.json");
-}
-
-#[test]
-#[ignore = "slow; `just slow` runs it"]
-fn an_interrupted_backup_or_restore_reports_how_far_it_came() {
-    let broker = Broker::start();
-    broker.done("topic create t");
-    let count = 600_000;
-    broker.produce("t", (0..count).map(|number| format!("{number}\n")).collect::<String>());
-    let [part, whole] = ["part", "whole"].map(|name| broker.path(name));
-    broker.done(&format!("backup t {whole}"));
-
-    let interrupted = |line: &str, has_begun: &dyn Fn() -> bool, expected: &str| {
-        let mut copy = broker.spawn(line);
-        poll("the copy starts", || has_begun().then_some(()));
-        copy.signal(Signal::INT);
-        let (stderr, code) = (copy.errors(), copy.wait());
-        assert!(code == 1 && stderr.contains("error: interrupted after ") && stderr.contains(expected), "{stderr}");
-    };
-    let expected = format!("the backup in {part} is incomplete: delete the directory");
-    interrupted(&format!("backup t {part}"), &|| fs::exists(&part).unwrap(), &expected);
-    broker.refuses(&format!("restore u {part}"), "no backup.json");
-
-    let expected = format!(" of {count} records; the incomplete topic u was deleted");
-    interrupted(&format!("restore u {whole}"), &|| broker.done("topic list").contains("\nu "), &expected);
-    assert!(!broker.done("topic list").contains("\nu "));
 }

@@ -2,6 +2,7 @@
 //! join them.
 
 mod administration;
+mod backups;
 mod certificates;
 mod consumers;
 mod http_port;
