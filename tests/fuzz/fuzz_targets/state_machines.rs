@@ -14,9 +14,9 @@ use libfuzzer_sys::fuzz_target;
 use tidelog_fuzz::checksums::seal_snapshot;
 use tidelog_fuzz::input::Input;
 use tidelog_proto::ids::RaftIndex;
-use tidelog_raft::coordinator::{CoordinatorCommand, CoordinatorState, GroupError, GroupOutcome};
-use tidelog_raft::metadata::{ClusterVersion, MetadataCommand, MetadataError, MetadataOutcome, MetadataState};
-use tidelog_raft::queues::{PartitionQueues, QueueChange};
+use tidelog_state::coordinator::{CoordinatorCommand, CoordinatorState, GroupError, GroupOutcome};
+use tidelog_state::metadata::{ClusterVersion, MetadataCommand, MetadataError, MetadataOutcome, MetadataState};
+use tidelog_state::queues::{PartitionQueues, QueueChange};
 
 /// The maximum number of consecutive unsettled records in one run of a `QueueChange`. On a real leader, `unsettled_max`
 /// provides such a limit. Without one, the state could outgrow the maximum snapshot size.

@@ -7,14 +7,14 @@ use bytes::Bytes;
 use tidelog_log::LogIdentity;
 use tidelog_proto::group::{GroupId, MemberId};
 use tidelog_proto::ids::{BrokerId, Offset, PartitionId, ProducerId, RaftIndex, TopicId, TopicName};
-use tidelog_raft::coordinator::{
+use tidelog_state::coordinator::{
     CommittedOffset, Committer, CoordinatorCommand, CoordinatorState, GroupChange, GroupEpoch, Member, Transfer,
 };
-use tidelog_raft::metadata::{
+use tidelog_state::metadata::{
     Address, Assignment, BootId, ClusterId, ClusterVersion, ConfigChange, CreateTopic, DirectoryId, MetadataCommand,
     MetadataState, Rack, RegisterBroker,
 };
-use tidelog_raft::queues::{
+use tidelog_state::queues::{
     DeadLetterWriter, Ending, Failure, FailureCause, Forget, MessageId, OffsetMap, QueueChange, QueueNumber,
     RecordPhase, RecordRun, Seek, TaskResult, UnsettledRecord,
 };
