@@ -192,6 +192,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             replica: vote.leader_id.voted_for,
             committed: vote.committed,
         };
+        self.shared.log.voted_term.fetch_max(vote.leader_id.term, Ordering::Relaxed);
         let (completion, saved) = completion();
         self.shared.journal.save_vote(self.shared.log.identity, stored, completion).map_err(io::Error::other)?;
         saved_or_failed(saved).await?;

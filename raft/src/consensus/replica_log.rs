@@ -1,6 +1,7 @@
 //! A replica's log, plus the state that the log store, the state machine and the replica's handles share.
 
 use std::fmt;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -51,6 +52,8 @@ pub(crate) struct ReplicaLog {
     flushing: watch::Sender<Flushing>,
     /// The newest term whose first entry has been applied. The state machine updates it.
     pub(crate) begun_term: watch::Sender<Option<RaftTerm>>,
+    /// The newest term in which this replica has voted. Unlike openraft's metrics, it does not wait for the vote's sync.
+    pub(crate) voted_term: AtomicU64,
     /// Where the log reports that it is in use. Set when the replica is open.
     pub(crate) active: OnceLock<Arc<GroupQueue>>,
     /// Notified after each append.
@@ -113,6 +116,7 @@ impl ReplicaLog {
             installed: Mutex::default(),
             flushing: watch::Sender::new(flushing),
             begun_term: watch::Sender::new(None),
+            voted_term: AtomicU64::new(0),
             active: OnceLock::new(),
             appends: Notify::new(),
             readers: OnceLock::new(),

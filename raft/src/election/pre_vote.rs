@@ -104,3 +104,45 @@ fn ballot(open: &Open, is_leader_gone: bool) -> VoteRequest<TypeConfig> {
     request.leadership_transfer = is_leader_gone;
     request
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::Ordering;
+
+    use tidelog_log::environment::simulated::SimulatedEnvironment;
+
+    use super::*;
+    use crate::cluster_tests::machines::{Broker, GROUP, Machines, append_somewhere, replicas, until};
+    use crate::partition::full_disk_tests::RunningMachine;
+    use crate::replicated_log::ReplicatedLog;
+
+    /// Regression: if a sync took longer than the turn of a candidate, the next candidate split the vote.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn candidate_refuses_a_rival_while_it_syncs_its_own_vote() {
+        let (machines, disk) = (Machines::new(2), RunningMachine::new(SimulatedEnvironment::new(1)));
+        let first = machines.start(1, None);
+        let second = machines.start_on(Arc::new(disk.machine.clone()), 2, Some(first.host.me().identity.cluster_id));
+        let groups = [first.open(&replicas(1..=2)).await, second.open(&replicas(1..=2)).await];
+        append_somewhere(&groups, 0, "first").await;
+        let transfer = async || {
+            groups[1].transfer_leadership(Some(first.id())).await.ok();
+            groups[0].leadership().borrow().is_serving
+        };
+        until("the first broker leads", transfer).await;
+        let open = |broker: &Broker| broker.host.peers().groups().all().get(&GROUP).cloned().expect("it is open");
+        let (rival, candidate) = (open(&first), open(&second));
+        let grants = async || {
+            let answer = first.within(ask(first.host.peers(), GROUP, candidate.replica, &ballot(&rival, true))).await;
+            answer.map(|answer| answer.vote_granted)
+        };
+        until("a follower grants a pre-vote", async || grants().await == Some(true)).await;
+
+        disk.is_stalled.store(true, Ordering::Relaxed);
+        let vote = candidate.raft.server_metrics().borrow_watched().vote;
+        let take_over =
+            candidate.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, candidate.replica, None));
+        take_over.await.expect("it runs").expect("it has the whole log");
+        until("a candidate refuses it", async || grants().await == Some(false)).await;
+        disk.is_stalled.store(false, Ordering::Relaxed);
+    }
+}
