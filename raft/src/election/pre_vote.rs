@@ -58,7 +58,7 @@ async fn elect(peers: &Peers, open: &Open, vote: Vote, is_leader_gone: bool) -> 
     let (mut granted, mut is_outdated) = (BTreeSet::from([me]), false);
     while !is_quorum(members.membership(), |voter| granted.contains(&voter)) {
         let Some((voter, answer)) = answers.next().await else {
-            if is_outdated {
+            if is_outdated && stays_in_term(open, vote).await {
                 // The pre-vote of openraft adopts the later term, which the next attempt needs.
                 drop(open.raft.trigger().elect(true).await);
             }
@@ -70,7 +70,7 @@ async fn elect(peers: &Peers, open: &Open, vote: Vote, is_leader_gone: bool) -> 
     }
     drop(answers);
     // If the vote has changed meanwhile, another replica may have become leader, and the pre-votes are stale.
-    if open.raft.server_metrics().borrow_watched().vote != vote {
+    if open.raft.server_metrics().borrow_watched().vote != vote || open.term() > vote.leader_id.term {
         return false;
     }
     let started = match is_leader_gone {
@@ -82,6 +82,14 @@ async fn elect(peers: &Peers, open: &Open, vote: Vote, is_leader_gone: bool) -> 
     let is_new = |epoch: u32| u64::from(epoch) > vote.leader_id.term;
     let elected = leadership.wait_for(|now| is_new(now.epoch.get()) && now.is_settled(me.broker()));
     started.is_ok() && timeout(ELECTED_WITHIN, elected).await.is_ok_and(|elected| elected.is_ok())
+}
+
+/// Checks that no candidate or leader brings the replica into a later term. The request of one may be on its way, and a
+/// pre-vote that runs just after it would depose the winner.
+async fn stays_in_term(open: &Open, vote: Vote) -> bool {
+    let mut metrics = open.raft.server_metrics();
+    let has_voted = async { while metrics.borrow_and_update().vote == vote && metrics.changed().await.is_ok() {} };
+    timeout(ASK_TIMEOUT, has_voted).await.is_err() && open.term() == vote.leader_id.term
 }
 
 /// Asks a replica for a pre-vote; `None` if it does not answer.
@@ -116,7 +124,8 @@ mod tests {
     use crate::partition::full_disk_tests::RunningMachine;
     use crate::replicated_log::ReplicatedLog;
 
-    /// Regression: if a sync took longer than the turn of a candidate, the next candidate split the vote.
+    /// Regression: if a sync took longer than the turn of a candidate, the next candidate split the vote, or
+    /// deposed the winner.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn candidate_refuses_a_rival_while_it_syncs_its_own_vote() {
         let (machines, disk) = (Machines::new(2), RunningMachine::new(SimulatedEnvironment::new(1)));
@@ -143,6 +152,7 @@ mod tests {
             candidate.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, candidate.replica, None));
         take_over.await.expect("it runs").expect("it has the whole log");
         until("a candidate refuses it", async || grants().await == Some(false)).await;
+        assert!(!stays_in_term(&candidate, vote).await, "it starts no further election");
         disk.is_stalled.store(false, Ordering::Relaxed);
     }
 }

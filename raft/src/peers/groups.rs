@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use openraft::async_runtime::WatchReceiver;
 use parking_lot::{Mutex, MutexGuard};
 use tidelog_log::LogIdentity;
 use tidelog_proto::sorted_map::SortedMap;
@@ -57,6 +58,12 @@ pub(crate) struct Open {
 impl Open {
     pub(crate) fn set_cut_off(&self, now: bool) {
         self.is_cut_off.send_if_modified(|is_cut_off| std::mem::replace(is_cut_off, now) != now);
+    }
+
+    /// Returns the term of this replica, even if its vote in that term is not synced yet.
+    pub(crate) fn term(&self) -> u64 {
+        let synced = self.raft.server_metrics().borrow_watched().vote.leader_id.term;
+        synced.max(self.log.voted_term.load(Ordering::Relaxed))
     }
 
     /// Records that another replica claims to lead in a later term. Returns `true` if this claim is new.

@@ -1,7 +1,6 @@
 //! The gRPC service that answers other brokers.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -354,8 +353,7 @@ async fn answer_pre_vote(
     }
     let vote = open.raft.server_metrics().borrow_watched().vote;
     let last = open.raft.data_metrics().borrow_watched().last_log;
-    let is_next_term =
-        request.vote.leader_id.term > vote.leader_id.term.max(open.log.voted_term.load(Ordering::Relaxed));
+    let is_next_term = request.vote.leader_id.term > open.term();
     Some(VoteResponse::new(vote, last, !is_led && is_next_term && request.last_log_id >= last))
 }
 
