@@ -44,6 +44,8 @@ pub(crate) struct Script {
     /// How many more batches succeed before the stream breaks. A produced batch that breaks the stream is stored, but
     /// not acknowledged.
     breaks_after: Option<usize>,
+    /// Whether the first broker answers nothing on its streams. It still stores batches.
+    is_first_silent: bool,
     /// The initial credit of each fetch stream.
     first_credits: Vec<u32>,
     opened_at: Vec<u64>,
@@ -108,6 +110,10 @@ impl Scripted {
             }),
             ..v1::Error::new(ErrorCode::NotLeader, "scripted")
         })
+    }
+
+    fn is_silent(&self) -> bool {
+        self.id == 0 && self.script.lock().unwrap().is_first_silent
     }
 
     fn ack(&self, batch: v1::ProduceBatch) -> v1::ProduceAck {
@@ -199,7 +205,7 @@ impl Broker for Scripted {
                     return vec![Err(Status::unavailable("scripted"))];
                 }
             }
-            vec![Ok(v1::ProduceResponse { acks })]
+            if broker.is_silent() { Vec::new() } else { vec![Ok(v1::ProduceResponse { acks })] }
         }))
     }
 
@@ -211,6 +217,9 @@ impl Broker for Scripted {
         Ok(answers(request, move |request| {
             if std::mem::take(&mut is_first) {
                 broker.script.lock().unwrap().first_credits.push(request.credit_bytes);
+            }
+            if broker.is_silent() {
+                return Vec::new();
             }
             let opened = request.commands.into_iter().filter_map(|command| match command.command {
                 Some(v1::fetch_command::Command::Open(open)) => Some(broker.open(command.fetch_id, &open)),
@@ -373,6 +382,22 @@ async fn producer_and_consumer_follow_a_new_leader() {
     assert_eq!(delivery.await.unwrap().offset, Some(Offset::new(10)));
     let consumer = client.consumer().assign_until(TOPIC, 0, Position::Start, Offset::new(11)).build().await.unwrap();
     assert_eq!(read_all(consumer).await, (0..11).collect::<Vec<_>>());
+}
+
+/// Regression: both waited for a silent leader until their connection timed out, and sometimes twice.
+#[tokio::test]
+async fn producer_and_consumer_leave_a_silent_leader_once_it_is_replaced() {
+    let (client, script, producer) = start_with(1).await;
+    script.lock().unwrap().is_first_silent = true;
+    let delivery = producer.send(Record::to(TOPIC).value("1")).await.unwrap();
+    let consumer = client.consumer().assign_until(TOPIC, 0, Position::Start, Offset::new(2)).build().await.unwrap();
+    while script.lock().unwrap().log_end() < 2 || script.lock().unwrap().first_credits.is_empty() {
+        tokio::task::yield_now().await;
+    }
+    script.lock().unwrap().move_leader();
+    let both = async { (delivery.await.unwrap().offset, read_all(consumer).await) };
+    let done = tokio::time::timeout(Duration::from_secs(25), both).await.expect("before their requests time out");
+    assert_eq!((done, script.lock().unwrap().log_end()), ((Some(Offset::new(1)), vec![0, 1]), 2));
 }
 
 #[tokio::test]

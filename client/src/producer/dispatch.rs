@@ -16,6 +16,10 @@ use crate::connection::broker_streams::StreamId;
 use crate::metadata::{Metadata, Route};
 use crate::{BrokerError, CallError, ProduceError};
 
+/// A leader that leaves a batch unanswered for this long may have been replaced. The producer then looks that up, and
+/// again at this interval.
+const SILENCE: Duration = Duration::from_secs(1);
+
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SendSettings {
     pub(super) acks: Acks,
@@ -43,11 +47,11 @@ pub(super) struct Round<'a, T> {
     /// For each stream, the batches to send in its next request.
     pub(super) requests: SortedMap<StreamId, Vec<v1::ProduceBatch>>,
     pub(super) completions: Vec<Completion<T>>,
-    /// The topics with an unknown leader.
+    /// The topics with an unknown or silent leader.
     pub(super) unrouted: BTreeSet<TopicName>,
     /// Whether a producer id must be requested.
     pub(super) wants_identity: bool,
-    /// The streams on which a batch has waited longer than `ack_timeout` for its ack.
+    /// The streams on which a batch has waited longer than `ack_timeout` for its ack, or waits for a replaced leader.
     pub(super) stuck: SortedSet<StreamId>,
 }
 
@@ -82,6 +86,8 @@ pub(super) struct Dispatcher<T> {
     /// The partition that was served last. The next round starts after this partition, so that all partitions take
     /// turns.
     last_served: Option<Slot>,
+    /// When silent leaders may be looked up again.
+    next_lookup: Duration,
 }
 
 impl<T: Default> Dispatcher<T> {
@@ -95,6 +101,7 @@ impl<T: Default> Dispatcher<T> {
             transactional_id: None,
             next_correlation: 0,
             last_served: None,
+            next_lookup: Duration::ZERO,
         }
     }
 
@@ -159,10 +166,26 @@ impl<T: Default> Dispatcher<T> {
         for slot in self.turns() {
             self.send_partition(slot, round, &mut open);
         }
-        let ack_timeout = self.settings.ack_timeout;
-        let is_silent = |window: &Window<T>| window.oldest_sent_at().is_some_and(|at| at + ack_timeout <= round.now);
-        round.stuck = self.windows.values().filter_map(|window| window.stream.filter(|_| is_silent(window))).collect();
+        self.check_silent_leaders(round);
         self.idle.extend(self.windows.extract_if(.., |_, window| window.is_idle() && window.retry_at <= round.now));
+    }
+
+    /// Finds the streams to give up, and the topics whose leaders to look up.
+    fn check_silent_leaders(&mut self, round: &mut Round<'_, T>) {
+        let is_lookup_due = self.next_lookup <= round.now;
+        for window in self.windows.values() {
+            let Some((stream, sent_at)) = window.stream.zip(window.oldest_sent_at()) else { continue };
+            let is_silent = sent_at + SILENCE <= round.now;
+            let leader = || round.metadata.route(&window.topic, window.partition).map(|route| route.broker);
+            // Without idempotence, a repeated batch may be stored twice, so the former leader gets its whole time.
+            let is_replaced = || self.settings.is_idempotent && leader().is_some_and(|it| Some(it) != window.broker);
+            if sent_at + self.settings.ack_timeout <= round.now || is_silent && is_replaced() {
+                round.stuck.insert(stream);
+            } else if is_silent && is_lookup_due {
+                round.unrouted.insert(window.topic.clone());
+                self.next_lookup = round.now + SILENCE;
+            }
+        }
     }
 
     /// Returns all partitions in round-robin order, starting after the one that was served last.
@@ -206,6 +229,7 @@ impl<T: Default> Dispatcher<T> {
                 return;
             }
             let (correlation_id, partition) = (self.next_correlation, window.partition.get());
+            window.broker = Some(route.broker);
             let Some(batch) = window.send(round.now, stream, correlation_id) else { return };
             self.next_correlation += 1;
             self.last_served = Some(slot);
@@ -321,8 +345,9 @@ impl<T: Default> Dispatcher<T> {
         let settings = self.settings;
         let of_windows = self.windows.values().flat_map(|window| {
             let expires = window.oldest_created_at().map(|at| at + settings.delivery_timeout);
-            let stuck = window.oldest_sent_at().map(|at| at + settings.ack_timeout);
-            [Some(window.retry_at), expires, stuck]
+            let after = |wait| window.oldest_sent_at().map(|at| at + wait);
+            let lookup = after(SILENCE).map(|at| at.max(self.next_lookup));
+            [Some(window.retry_at), expires, after(settings.ack_timeout), after(SILENCE), lookup]
         });
         let of_queues = accumulator.filled().flat_map(|slot| {
             let expires = accumulator.oldest_created_at(slot).map(|at| at + settings.delivery_timeout);

@@ -70,7 +70,7 @@ pub(super) struct SenderTask {
     flushes: VecDeque<(BatchNumber, oneshot::Sender<()>)>,
     /// The pending calls of `close`.
     closes: Vec<oneshot::Sender<()>>,
-    /// The topics for which the current step could not find a partition's leader.
+    /// The topics for which the current step found no leader of a partition, or a silent one.
     unrouted: BTreeSet<TopicName>,
     settings: SendSettings,
     is_closing: bool,

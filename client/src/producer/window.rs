@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tidelog_proto::batch::ProducerStamp;
 use tidelog_proto::error_code::ErrorCode;
-use tidelog_proto::ids::{PartitionId, ProducerEpoch, ProducerId, Sequence, TopicName};
+use tidelog_proto::ids::{BrokerId, PartitionId, ProducerEpoch, ProducerId, Sequence, TopicName};
 
 use super::batch::{Appended, Batch, BatchNumber, Completion};
 use crate::connection::backoff::{Backoff, Moment};
@@ -49,6 +49,8 @@ pub(super) struct Window<T> {
     in_flight: VecDeque<Batch<T>>,
     /// The stream on which the in-flight batches were sent, if there are any.
     pub(super) stream: Option<StreamId>,
+    /// The broker that got the last batch.
+    pub(super) broker: Option<BrokerId>,
     is_draining: bool,
     reset: Reset,
     failures: u32,
@@ -78,6 +80,7 @@ impl<T: Default> Window<T> {
             to_send: VecDeque::new(),
             in_flight: VecDeque::new(),
             stream: None,
+            broker: None,
             is_draining: false,
             reset: Reset::No,
             failures: 0,

@@ -164,6 +164,11 @@ impl Fetcher {
                 step.wake_at(assignment.retry_at);
             }
             Phase::Closed => self.open(slot, moment, streams, step),
+            // The former leader may hang, and never answer.
+            Phase::Open { is_confirmed: false, .. } if has_moved(assignment, streams) => {
+                self.stop(slot, Phase::Closed);
+                step.wake_at(moment.now);
+            }
             Phase::Open { stream, fetch_id, is_confirmed, sent_at, must_seek } => {
                 if must_seek && streams.has_room(stream) {
                     step.seek(stream, fetch_id, assignment);
@@ -200,7 +205,7 @@ impl Fetcher {
         let fetch_id = self.next_fetch_id;
         self.next_fetch_id = self.next_fetch_id.wrapping_add(1);
         self.by_fetch_id.insert(fetch_id, slot);
-        assignment.topic_id = Some(route.topic_id);
+        (assignment.topic_id, assignment.broker) = (Some(route.topic_id), Some(route.broker));
         assignment.phase = Phase::Open { stream, fetch_id, is_confirmed: false, sent_at: moment.now, must_seek: false };
         step.open(stream, fetch_id, assignment, &route, self.settings.isolation, self.filter.as_deref());
     }
@@ -455,6 +460,14 @@ impl Fetcher {
         let (topic, partition) = (TopicName::clone(&assignment.topic), assignment.partition);
         ConsumeError::Corrupt { topic, partition, position: Some(at), error }
     }
+}
+
+/// Checks whether the broker at which a partition was opened is now neither its leader nor its nearest replica.
+fn has_moved(assignment: &Assignment, streams: &impl FetchStreams) -> bool {
+    [true, false].into_iter().all(|from_leader| {
+        let route = streams.route(&assignment.topic, assignment.partition, from_leader);
+        route.is_some_and(|route| Some(route.broker) != assignment.broker)
+    })
 }
 
 /// Checks whether a partition was waiting for its leader to become known, and the leader is known now.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tidelog_proto::api::Position;
 use tidelog_proto::batch::RecordBatch;
-use tidelog_proto::ids::{Offset, PartitionId, TopicId, TopicName};
+use tidelog_proto::ids::{BrokerId, Offset, PartitionId, TopicId, TopicName};
 
 use super::credit::StreamId;
 use crate::connection::backoff::{Backoff, Moment};
@@ -84,6 +84,8 @@ pub(crate) struct Assignment {
     pub(crate) retry_at: Duration,
     /// Whether the partition could not be opened because its leader was unknown.
     pub(crate) is_unrouted: bool,
+    /// The broker at which the partition was last opened.
+    pub(crate) broker: Option<BrokerId>,
     /// The last reported high watermark.
     pub(crate) high_watermark: Option<Offset>,
     /// How far the application has processed the partition, which determines the offset to commit; `None` without a
@@ -107,6 +109,7 @@ impl Assignment {
             failures: 0,
             retry_at: Duration::ZERO,
             is_unrouted: false,
+            broker: None,
             high_watermark: None,
             progress: None,
         }
