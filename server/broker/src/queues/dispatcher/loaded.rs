@@ -1,7 +1,7 @@
 //! Caches the content of the records that will be delivered soon. Other records are reloaded from the log just before
 //! their delivery.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 
 use tidelog_proto::api::v1;
 use tidelog_proto::ids::Offset;
@@ -14,9 +14,12 @@ const BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The content that a queue without members keeps.
 const IDLE_BYTES_MAX: usize = 64 * 1024;
 
+/// The number of records that an empty cache keeps room for.
+const IDLE_CAPACITY: usize = 14;
+
 #[derive(Debug, Default)]
 pub(super) struct Loaded {
-    records: BTreeMap<Offset, Box<QueuedRecord>>,
+    records: HashMap<Offset, Box<QueuedRecord>>,
     content_bytes: usize,
     /// Whether records have lost their content, and must not be delivered.
     pub(super) is_hollow: bool,
@@ -45,16 +48,21 @@ impl Loaded {
     }
 
     pub(super) fn take(&mut self, offset: Offset) -> Option<Box<QueuedRecord>> {
-        self.records.remove(&offset).inspect(|record| self.content_bytes -= record.bytes)
+        let record = self.records.remove(&offset)?;
+        self.content_bytes -= record.bytes;
+        if self.records.is_empty() {
+            self.records.shrink_to(IDLE_CAPACITY);
+        }
+        Some(record)
     }
 
     /// Keeps only the terms of the records, unless they are small.
     pub(super) fn hollow(&mut self) {
         if self.content_bytes > IDLE_BYTES_MAX {
-            for record in self.records.values_mut() {
-                (record.content, record.bytes) =
-                    (v1::Record { offset: record.content.offset, ..Default::default() }, 0);
-            }
+            self.records.values_mut().for_each(|record| {
+                record.content = v1::Record { offset: record.content.offset, ..Default::default() };
+                record.bytes = 0;
+            });
             (self.content_bytes, self.is_hollow) = (0, true);
         }
     }
