@@ -210,7 +210,10 @@ fn a_batch_that_would_exceed_the_ratio_limit_stays_uncompressed() {
 
 proptest! {
     #[test]
-    fn lz4_frames_round_trip(plain in prop::collection::vec(0_u8..3, 0..200_000)) {
+    fn lz4_frames_round_trip(length in 0_usize..200_000, seed: u64) {
+        // A strategy for each byte would take a hundred times as long as the codec.
+        let mut random = fastrand::Rng::with_seed(seed);
+        let plain: Vec<u8> = (0..length).map(|_| random.u8(..3)).collect();
         prop_assert_eq!(unpack(Compression::Lz4, &lz4_ours(&plain), WIDE).unwrap(), plain);
     }
 
