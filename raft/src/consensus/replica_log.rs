@@ -81,6 +81,26 @@ struct Flushing {
     has_failed: bool,
     /// When an append was last reported as activity.
     reported: Option<Instant>,
+    slowest: SlowestFlush,
+}
+
+/// The longest recent wait for a flush. It is forgotten after four times its length, or ten minutes.
+#[derive(Clone, Copy, Debug)]
+struct SlowestFlush {
+    took: Duration,
+    ended: Instant,
+}
+
+impl SlowestFlush {
+    fn at(self, now: Instant) -> Duration {
+        if now - self.ended < (4 * self.took).min(Duration::from_secs(600)) { self.took } else { Duration::ZERO }
+    }
+
+    fn note(&mut self, began: Instant, ended: Instant) {
+        if ended - began >= self.at(ended) {
+            *self = Self { took: ended - began, ended };
+        }
+    }
 }
 
 impl Flushing {
@@ -100,7 +120,9 @@ impl ReplicaLog {
     ) -> Arc<Self> {
         let end = reader.end_index().get();
         let since = Instant::now();
-        let flushing = Flushing { appended_end: end, flushed_end: end, since, has_failed: false, reported: None };
+        let slowest = SlowestFlush { took: Duration::ZERO, ended: since };
+        let flushing =
+            Flushing { appended_end: end, flushed_end: end, since, has_failed: false, reported: None, slowest };
         Arc::new(Self {
             identity,
             reader,
@@ -198,8 +220,12 @@ impl ReplicaLog {
     /// slow disk is not a stalled one.
     pub(crate) fn note_flush(&self, end_index: u64) {
         self.flushing.send_modify(|flushing| {
+            let now = Instant::now();
+            if flushing.flushed_end < flushing.appended_end {
+                flushing.slowest.note(flushing.since, now);
+            }
             flushing.flushed_end = flushing.flushed_end.max(end_index.min(flushing.appended_end));
-            flushing.since = Instant::now();
+            flushing.since = now;
         });
     }
 
@@ -215,6 +241,11 @@ impl ReplicaLog {
     /// Records that an append failed permanently.
     pub(crate) fn note_failure(&self) {
         self.flushing.send_modify(|flushing| flushing.has_failed = true);
+    }
+
+    /// Returns how long the slowest of the recent flushes took.
+    pub(crate) fn slowest_flush(&self) -> Duration {
+        self.flushing.borrow().slowest.at(Instant::now())
     }
 
     /// Returns for how long the disk has made no progress; `None` if nothing is in flight, or if writes are only
@@ -310,4 +341,21 @@ pub(crate) fn raise_high_watermark(published: &watch::Sender<Offset>, to: Offset
         // An announcement takes eight locks. A receiver that subscribes after this check reads the new value.
         rises && published.receiver_count() > 0
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slow_flush_outlasts_quick_ones_and_is_then_forgotten() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let mut slowest = SlowestFlush { took: Duration::ZERO, ended: start };
+        slowest.note(at(0), at(30));
+        slowest.note(at(30), at(31));
+        assert_eq!([31, 149, 150].map(|now| slowest.at(at(now)).as_secs()), [30, 30, 0]);
+        slowest.note(at(150), at(152));
+        assert_eq!(slowest.at(at(152)).as_secs(), 2);
+    }
 }

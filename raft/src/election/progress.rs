@@ -23,6 +23,10 @@ const LAG_SAMPLES: usize = 5;
 /// the leadership first if the leader's own disk is the cause.
 const STUCK_SAMPLES: u32 = 8;
 
+/// A stuck leader waits for three times its own slowest flush before it gives way, but at most this long. The followers'
+/// disks may be as slow as its own, and an election would only add syncs.
+const PATIENCE_MAX: Duration = Duration::from_secs(120);
+
 /// Updates the progress of a replica whenever it leads, until the group stops. Calls `changed` when the replica starts
 /// or ceases to give way.
 pub(crate) async fn follow_progress(open: &Open, changed: impl Fn()) {
@@ -76,7 +80,9 @@ async fn sample(open: &Open, changed: &impl Fn()) {
         open.progress.is_stuck.store(samples.is_stuck(), Ordering::Relaxed);
         // If the followers cannot write either, a leader with a full disk stays, and serves reads.
         let could_be_replaced = || !open.log.stalls.is_stalled() || committed_end == end;
-        let gives_way = samples.is_stuck() && could_be_replaced() && open.raft.voter_ids().nth(1).is_some();
+        let is_overdue = || SAMPLE * samples.waited >= PATIENCE_MAX.min(3 * open.log.slowest_flush());
+        let gives_way =
+            samples.is_stuck() && is_overdue() && could_be_replaced() && open.raft.voter_ids().nth(1).is_some();
         if open.progress.gives_way.swap(gives_way, Ordering::Relaxed) != gives_way {
             let partition = open.log.identity;
             match gives_way {
