@@ -44,6 +44,12 @@ pub trait Environment: fmt::Debug + Send + Sync + 'static {
     /// The thread could not be started.
     fn spawn(&self, name: &str, task: Box<dyn Task>) -> io::Result<Arc<dyn TaskHandle>>;
 
+    /// Calls `sync` once with each number below `count`, and returns the outcomes in that order. The calls overlap if
+    /// the environment can run them at the same time.
+    fn sync_together(&self, count: usize, sync: &(dyn Fn(usize) -> io::Result<()> + Sync)) -> Vec<io::Result<()>> {
+        (0..count).map(sync).collect()
+    }
+
     /// Opens the file at `path`.
     ///
     /// A new file's name is durable only after [`Environment::sync_dir`] is called on its directory.

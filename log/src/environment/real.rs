@@ -73,6 +73,10 @@ impl Environment for RealEnvironment {
         Ok(Arc::new(TaskThread::spawn(name, task)?))
     }
 
+    fn sync_together(&self, count: usize, sync: &(dyn Fn(usize) -> io::Result<()> + Sync)) -> Vec<io::Result<()>> {
+        thread::sync_together(count, sync)
+    }
+
     fn open_file(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn StorageFile>> {
         let mut options = OpenOptions::new();
         options.read(true).mode(FILE_MODE);

@@ -199,6 +199,11 @@ impl SimulatedEnvironment {
         self.machine.lock().disk.set_capacity_bytes(capacity_bytes);
     }
 
+    /// Sets how long the sync of a file takes on the monotonic clock.
+    pub fn set_sync_time(&self, time: Duration) {
+        self.machine.lock().sync_time = time;
+    }
+
     /// Sets how many dirty bytes other processes have in the page cache.
     pub fn set_dirty_elsewhere(&self, bytes: u64) {
         self.machine.lock().dirty_elsewhere_bytes = bytes;

@@ -1,13 +1,14 @@
 //! The loop of a storage thread.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::MutexGuard;
 
 use super::group_commit::GroupCommit;
 use super::metrics::StorageMetrics;
 use super::shared::{Shared, State, TaskId};
-use super::sync_job::SyncJob;
+use super::sync_job::{Disk, SyncJob};
 use super::work::{LogKey, ReadyCompletion, Work};
 use crate::environment::{Environment, Filesystem, Step, Task};
 use crate::writer::LogWriter;
@@ -20,6 +21,8 @@ pub(super) struct StorageTask {
     id: TaskId,
     parts: TaskParts,
     part: Part,
+    /// How long this task's last step of a group commit took.
+    last_sync: Duration,
 }
 
 /// The resources that both tasks share.
@@ -54,7 +57,7 @@ struct Input {
 
 impl StorageTask {
     pub(super) fn new(id: TaskId, parts: TaskParts) -> Self {
-        Self { id, parts, part: Part::Wait }
+        Self { id, parts, part: Part::Wait, last_sync: Duration::ZERO }
     }
 
     /// Selects the next step of an idle task: run a ready disk job if it can, otherwise write. If the other task is
@@ -80,12 +83,18 @@ impl StorageTask {
         Part::Sync(job)
     }
 
-    /// Runs one sync of `job`. After the last one, starts the next job before any completion runs, to keep the disk
+    /// Runs one step of `job`. After the last one, starts the next job before any completion runs, to keep the disk
     /// busy.
-    fn sync(&self, mut job: SyncJob) -> Part {
-        let begun = self.parts.environment.monotonic();
-        let is_last = job.run_next(self.parts.filesystem.as_ref(), self.parts.syncfs_files_min);
-        self.parts.metrics.note_sync(self.parts.environment.monotonic() - begun);
+    fn sync(&mut self, mut job: SyncJob) -> Part {
+        let (environment, filesystem) = (self.parts.environment.as_ref(), self.parts.filesystem.as_ref());
+        let syncfs_files_min = self.parts.syncfs_files_min;
+        let begun = environment.monotonic();
+        let is_last = job.run_next(&Disk { environment, filesystem, syncfs_files_min, last_sync: self.last_sync });
+        let took = environment.monotonic() - begun;
+        self.parts.metrics.note_sync(took);
+        if matches!(job, SyncJob::Round(_)) {
+            self.last_sync = took;
+        }
         if !is_last {
             return Part::Sync(job);
         }

@@ -11,6 +11,7 @@ mod write_out_tests;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use tidelog_proto::ids::RaftIndex;
 
@@ -101,6 +102,26 @@ fn failed_sync_poisons_only_its_log_and_is_never_retried() {
     all_ok(others);
     storage.shutdown().unwrap();
     assert_eq!(syncs_of(&machine.take_trace(), 1), 1);
+}
+
+/// Without `syncfs`, one write to each of 100 partitions took 30 s on a disk with syncs of 300 ms.
+#[test]
+fn slow_syncs_overlap_and_a_failed_one_poisons_only_its_log() {
+    const SYNC: Duration = Duration::from_millis(300);
+    let machine = SimulatedEnvironment::new(5);
+    let (_storage, logs) = start(&machine, &config(), 100, SEGMENT_BYTES);
+    machine.set_sync_time(SYNC);
+    let outcomes: Vec<_> = logs.iter().map(|(handle, _)| synced(handle, 0..1)).collect();
+    machine.start_trace();
+    machine.fail(FaultTarget::Sync, 70..71);
+    let begun = machine.monotonic();
+    machine.run_until_idle();
+    // The first sync shows that the disk is slow. Then 64 overlap, and the other 35.
+    assert_eq!(machine.monotonic() - begun, 3 * SYNC);
+    let failed: Vec<_> = (0..100).filter(|&log| outcomes[log].try_take().unwrap().is_err()).collect();
+    assert_eq!(failed, [70]);
+    let trace = machine.take_trace();
+    assert!((0..100).all(|log| syncs_of(&trace, log) == 1));
 }
 
 #[test]

@@ -1,11 +1,12 @@
 //! The jobs for the disk: a group commit, a checkpoint, or a write-out. [`ReadyJobs::take`] decides which is next.
 
 use std::io;
+use std::time::Duration;
 
 use tidelog_proto::sorted_map::SortedMap;
 
 use super::work::LogKey;
-use crate::environment::Filesystem;
+use crate::environment::{Environment, Filesystem};
 use crate::writer::{PendingCheckpoint, PendingSync, PendingWriteOut};
 
 /// `syncfs` writes all dirty pages on the file system, including unrelated ones. If more than this many dirty bytes are
@@ -15,6 +16,22 @@ const OTHER_BYTES_MAX: u64 = 32 * 1024 * 1024;
 /// Under constant load, this many syncs may overtake a pending write-out (a background flush of unsynced data). If a
 /// request is waiting for the write-out, only one sync may.
 const SYNCS_PER_WRITE_OUT: u32 = 8;
+
+/// After a sync that took this long, the next ones overlap. Starting a thread then costs little beside a sync.
+const OVERLAP_AFTER: Duration = Duration::from_millis(1);
+
+/// At most this many syncs overlap. Each needs a thread.
+const OVERLAPPING_MAX: usize = 64;
+
+/// The disk on which a job runs.
+pub(super) struct Disk<'a> {
+    pub(super) environment: &'a dyn Environment,
+    pub(super) filesystem: &'a dyn Filesystem,
+    /// See [`StorageConfig`](super::StorageConfig).
+    pub(super) syncfs_files_min: Option<usize>,
+    /// How long the last step of a group commit took.
+    pub(super) last_sync: Duration,
+}
 
 /// The jobs that are ready to run.
 #[derive(Default)]
@@ -100,10 +117,11 @@ impl SyncJob {
         }
     }
 
-    /// Runs the job's next sync, even if an earlier one failed. Returns whether the job is finished.
-    pub(super) fn run_next(&mut self, filesystem: &dyn Filesystem, syncfs_files_min: Option<usize>) -> bool {
+    /// Runs the job's next sync, or several that overlap, even if an earlier one failed. Returns whether the job is
+    /// finished.
+    pub(super) fn run_next(&mut self, disk: &Disk<'_>) -> bool {
         match self {
-            Self::Round(round) => round.run_next(filesystem, syncfs_files_min),
+            Self::Round(round) => round.run_next(disk),
             Self::Checkpoint { pending, outcome, .. } => {
                 *outcome = pending.run();
                 true
@@ -117,17 +135,28 @@ impl SyncJob {
 }
 
 impl SyncRound {
-    fn run_next(&mut self, filesystem: &dyn Filesystem, syncfs_files_min: Option<usize>) -> bool {
+    fn run_next(&mut self, &Disk { environment, filesystem, syncfs_files_min, last_sync }: &Disk<'_>) -> bool {
         let is_begun = !self.done.is_empty();
         let is_large = syncfs_files_min.is_some_and(|min| self.waiting.len() >= min);
         let bytes_max = self.bytes + OTHER_BYTES_MAX;
         if !is_begun && is_large && filesystem.dirty_bytes().is_some_and(|dirty_bytes| dirty_bytes <= bytes_max) {
             self.sync_filesystem(filesystem);
+        } else if self.waiting.len() > 1 && last_sync >= OVERLAP_AFTER {
+            self.sync_together(environment);
         } else if let Some((key, pending)) = self.waiting.pop_first() {
             let outcome = pending.run();
             self.done.push(LogSync { key, pending, outcome });
         }
         self.waiting.is_empty()
+    }
+
+    fn sync_together(&mut self, environment: &dyn Environment) {
+        let syncs: Vec<_> = std::iter::from_fn(|| self.waiting.pop_first()).take(OVERLAPPING_MAX).collect();
+        let outcomes = environment.sync_together(syncs.len(), &|number| syncs[number].1.run());
+        assert_eq!(outcomes.len(), syncs.len(), "each sync has an outcome");
+        for ((key, pending), outcome) in syncs.into_iter().zip(outcomes) {
+            self.done.push(LogSync { key, pending, outcome });
+        }
     }
 
     fn sync_filesystem(&mut self, filesystem: &dyn Filesystem) {

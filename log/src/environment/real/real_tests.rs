@@ -4,6 +4,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::time::Duration;
 
 use crate::environment::{Environment, OpenMode, RealEnvironment, Step, Task};
 
@@ -100,6 +101,20 @@ fn wake_up_during_a_step_is_not_lost() {
     answer.send(Step::Done).unwrap();
     task.join();
     task.join();
+}
+
+#[test]
+fn syncs_overlap_and_keep_their_outcomes() {
+    let begun = (parking_lot::Mutex::new(0), parking_lot::Condvar::new());
+    let outcomes = RealEnvironment::new().sync_together(8, &|number| {
+        let mut count = begun.0.lock();
+        *count += 1;
+        begun.1.notify_all();
+        let waited = begun.1.wait_while_for(&mut count, |count| *count < 8, Duration::from_secs(60));
+        assert!(!waited.timed_out(), "the other syncs have not begun");
+        if number == 5 { Err(io::ErrorKind::Other.into()) } else { Ok(()) }
+    });
+    assert_eq!(outcomes.iter().map(Result::is_err).collect::<Vec<_>>(), (0..8).map(|at| at == 5).collect::<Vec<_>>());
 }
 
 #[test]

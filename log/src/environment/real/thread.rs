@@ -1,4 +1,4 @@
-//! A task with its own thread.
+//! Threads: one for each task, and one for each of several syncs that overlap.
 
 use std::io;
 use std::sync::Arc;
@@ -58,4 +58,17 @@ fn step_until_done(task: &mut dyn Task, woken: &AtomicBool) {
             Step::Done => return,
         }
     }
+}
+
+/// Runs each sync on a thread of its own. The calling thread runs the first, and any whose thread cannot be started.
+pub(super) fn sync_together(count: usize, sync: &(dyn Fn(usize) -> io::Result<()> + Sync)) -> Vec<io::Result<()>> {
+    thread::scope(|scope| {
+        let start = |number| thread::Builder::new().name("sync".to_owned()).spawn_scoped(scope, move || sync(number));
+        let threads: Vec<_> = (0..count).map(|number| if number == 0 { None } else { start(number).ok() }).collect();
+        let outcomes = threads.into_iter().enumerate().map(|(number, thread)| match thread {
+            Some(thread) => thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+            None => sync(number),
+        });
+        outcomes.collect()
+    })
 }

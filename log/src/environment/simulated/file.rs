@@ -129,6 +129,7 @@ impl StorageFile for SimulatedFile {
             || format!("sync {}", path.display()),
             |state| {
                 state.disk.inode_mut(*inode).sync();
+                state.monotonic = state.monotonic.saturating_add(state.sync_time);
                 Ok(())
             },
             |state| state.fail_sync(*inode),

@@ -42,6 +42,8 @@ pub(super) struct State {
     pub(super) is_syncfs_silent: bool,
     pub(super) now_ms: i64,
     pub(super) monotonic: Duration,
+    /// How far the sync of a file advances `monotonic`.
+    pub(super) sync_time: Duration,
     /// Random numbers for the program. Separate from those for faults, so that a fault does not change the program's
     /// choices.
     pub(super) program_rng: Rng,
@@ -64,6 +66,7 @@ impl Machine {
             is_syncfs_silent: false,
             now_ms,
             monotonic: Duration::ZERO,
+            sync_time: Duration::ZERO,
             program_rng: rng.fork(),
             fault_rng: rng.fork(),
             trace: None,

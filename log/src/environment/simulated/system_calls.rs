@@ -36,6 +36,16 @@ impl Environment for SimulatedEnvironment {
         Ok(Arc::new(SimulatedTask { machine: Arc::clone(&self.machine), id }))
     }
 
+    /// Runs the syncs one after another, but all from the same time on the clock.
+    fn sync_together(&self, count: usize, sync: &(dyn Fn(usize) -> io::Result<()> + Sync)) -> Vec<io::Result<()>> {
+        let begun = self.monotonic();
+        let from_the_start = |number| {
+            self.machine.lock().monotonic = begun;
+            sync(number)
+        };
+        (0..count).map(from_the_start).collect()
+    }
+
     fn open_file(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn StorageFile>> {
         let mut state = self.machine.lock();
         state.faults.acquire(FaultTarget::Open, Errno::MFILE)?;

@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tidelog_proto::ids::{Offset, RaftIndex};
 
@@ -102,6 +103,8 @@ impl Case {
         };
         let count = 1 + u32::try_from(rng.below(4)).unwrap();
         let (storage, logs) = start(&machine, &config, count, SEGMENT_BYTES);
+        // Slow syncs overlap.
+        machine.set_sync_time(Duration::from_millis(2 * (seed % 2)));
         let logs = logs.into_iter().map(|(handle, reader)| TestedLog {
             handle,
             reader,
