@@ -221,7 +221,8 @@ impl ReplicaLog {
     pub(crate) fn note_flush(&self, end_index: u64) {
         self.flushing.send_modify(|flushing| {
             let now = Instant::now();
-            if flushing.flushed_end < flushing.appended_end {
+            // A wait for free space says nothing about the speed of the disk.
+            if flushing.flushed_end < flushing.appended_end && !self.stalls.is_stalled() {
                 flushing.slowest.note(flushing.since, now);
             }
             flushing.flushed_end = flushing.flushed_end.max(end_index.min(flushing.appended_end));
