@@ -81,7 +81,7 @@ impl Admin {
     ) -> BoxFuture<'a, Result<(), AdminError>> {
         Box::pin(async move {
             let (cluster, request) = (&self.cluster, &request);
-            let answer = cluster.retried(|tries| async move {
+            let answer = cluster.retried(target, |tries| async move {
                 let (from, response) = match cluster.send(target, tries, path, Arc::clone(request)).await {
                     Err(CallError::Refused { error, .. }) if is_final(&error) => return Ok(Err(error)),
                     answer => answer?,

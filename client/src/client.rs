@@ -8,7 +8,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Semaphore;
 
 use crate::cluster::metadata_cache::{MetadataCache, MetadataSettings};
-use crate::cluster::{Cluster, LONG_POLLS_MAX};
+use crate::cluster::{Cluster, LONG_POLLS_MAX, Target};
 use crate::connection::backoff::Backoff;
 use crate::connection::bootstrap;
 use crate::connection::connector::Connector;
@@ -206,7 +206,7 @@ impl ClientBuilder {
     /// If an address is not `host:port`, or no broker answers within the request timeout.
     pub async fn connect(self) -> Result<Client, CallError> {
         let cluster = self.unconnected()?;
-        cluster.retried(|_| cluster.metadata.refresh(Vec::new())).await?;
+        cluster.retried(Target::Any, |_| cluster.metadata.refresh(Vec::new())).await?;
         Ok(Client { cluster })
     }
 

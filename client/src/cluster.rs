@@ -78,7 +78,7 @@ impl Cluster {
         request: Arc<dyn Payload>,
         keep: &'a (dyn Fn(Bytes) -> Result<(), Status> + Sync),
     ) -> BoxFuture<'a, Result<(), CallError>> {
-        Box::pin(self.retried(move |tries| {
+        Box::pin(self.retried(target, move |tries| {
             let sent = self.send(target, tries, path, Arc::clone(&request));
             async move {
                 let (address, response) = sent.await?;
@@ -118,8 +118,8 @@ impl Cluster {
     }
 
     /// Runs `attempt` until it succeeds, fails with a final error, or reaches the request timeout or the retry limit.
-    /// `attempt` receives the number of earlier failures.
-    pub(crate) async fn retried<T, F, R>(&self, attempt: F) -> Result<T, CallError>
+    /// `attempt` receives the number of earlier failures. A timeout names the address of `target`.
+    pub(crate) async fn retried<T, F, R>(&self, target: Target<'_>, attempt: F) -> Result<T, CallError>
     where
         F: Fn(u32) -> R,
         R: Future<Output = Result<T, CallError>>,
@@ -129,8 +129,7 @@ impl Cluster {
         loop {
             let remaining = deadline.saturating_duration_since(Instant::now());
             let Ok(result) = timeout(remaining, attempt(failures)).await else {
-                let late = || CallError::TimedOut { address: self.bootstrap_text(), after: self.request_timeout };
-                return Err(obstacle.unwrap_or_else(late));
+                return Err(obstacle.unwrap_or_else(|| self.timed_out(target)));
             };
             let error = match result {
                 Ok(value) => return Ok(value),
@@ -149,6 +148,17 @@ impl Cluster {
             obstacle = waits.then_some(error);
             sleep_until(next_try).await;
         }
+    }
+
+    /// Returns the error for a call to `target` that has reached the request timeout.
+    fn timed_out(&self, target: Target<'_>) -> CallError {
+        let known = self.metadata.current();
+        let address = match target {
+            Target::Any => None,
+            Target::Broker(broker) => known.address(broker).map(ToString::to_string),
+            Target::Leader(topic, partition) => known.route(topic, partition).map(|route| route.address.to_string()),
+        };
+        CallError::TimedOut { address: address.unwrap_or_else(|| self.bootstrap_text()), after: self.request_timeout }
     }
 
     /// Returns the partition whose leader is the coordinator of `group`.

@@ -16,6 +16,7 @@ fn losing_the_majority_is_a_warning_and_health_names_the_offline_brokers() {
     assert_eq!(health.code, 10);
     for expected in [
         "brokers that answer: 3; that do not: 1, 2.",
+        "does not answer (waited 5000 ms): restart it",
         "until 2 brokers out of 1, 2, 3 answer again",
         "no records can be written to t/0",
         "not healthy: 3 brokers, 1 partition",

@@ -370,7 +370,7 @@ fn read_ack(result: Option<v1::produce_ack::Result>) -> Result<Appended, BrokerE
 async fn init_producer_id(cluster: Arc<Cluster>) -> Identity {
     let cluster = &cluster;
     let address = || cluster.bootstrap_text();
-    let requested = cluster.retried(|tries| async move {
+    let requested = cluster.retried(Target::Any, |tries| async move {
         let response = cluster
             .call_once(Target::Any, tries, broker_client::INIT_PRODUCER_ID, v1::InitProducerIdRequest {})
             .await?;

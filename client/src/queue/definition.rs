@@ -143,7 +143,7 @@ impl Queue {
 
     /// Refreshes the topic's metadata and returns it.
     pub(super) async fn current_topic(&self) -> Result<Arc<Topic>, QueueError> {
-        self.cluster.retried(|_| self.cluster.metadata.find((*self.topic).clone())).await?;
+        self.cluster.retried(Target::Any, |_| self.cluster.metadata.find((*self.topic).clone())).await?;
         self.known_topic()
     }
 

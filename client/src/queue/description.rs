@@ -120,7 +120,7 @@ impl Queue {
 
     async fn describe_once(&self) -> Result<QueueDescription, QueueError> {
         let (mut partitions, mut members) = (BTreeMap::new(), BTreeMap::<String, QueueMember>::new());
-        for answer in self.cluster.retried(|_| self.describe_at_leaders()).await? {
+        for answer in self.cluster.retried(Target::Any, |_| self.describe_at_leaders()).await? {
             partitions.extend(answer.partitions.into_iter().map(|it| (it.partition, QueuePartition::from(it))));
             for member in answer.members {
                 let known = members.entry(member.member_id.clone()).or_default();

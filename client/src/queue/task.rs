@@ -157,7 +157,7 @@ impl Task {
             let request = v1::AwaitRecordRequest { queue: queue.clone(), partition, offset, wait_ms };
             cluster.call_once(leader, tries, queues_client::AWAIT_RECORD, request)
         };
-        let answer = cluster.retried(call).await?;
+        let answer = cluster.retried(leader, call).await?;
         let status = RecordStatus::read(answer.status).map_err(|error| self.queue.malformed(error))?;
         Ok(TaskStatus { status, result: answer.result })
     }

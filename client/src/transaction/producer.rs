@@ -176,7 +176,7 @@ impl TransactionalProducer {
         let (cluster, deadline) = (&self.records.cluster, Instant::now() + self.records.delivery_timeout);
         let ended = loop {
             let target = Target::Leader(&self.coordinator.0, self.coordinator.1);
-            let sent = cluster.retried(|_| {
+            let sent = cluster.retried(target, |_| {
                 cluster.call_once(target, tries.fetch_add(1, Ordering::Relaxed), END_TRANSACTION, self.end(true))
             });
             match sent.await {

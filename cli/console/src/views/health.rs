@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tidelog_client::{
-    AccessDescription, Admin, AdminError, BrokerDescription, BrokerId, BrokerStatus, Client, ClusterDescription,
-    DiskCheck, ErrorCode, IsolationLevel, OffsetSpec,
+    AccessDescription, Admin, AdminError, BrokerDescription, BrokerId, BrokerStatus, CallError, Client,
+    ClusterDescription, DiskCheck, ErrorCode, IsolationLevel, OffsetSpec,
 };
 use tidelog_proto::text::Timestamp;
 use tidelog_records::clock::now_ms;
@@ -156,7 +156,12 @@ pub async fn survey(admin: &Admin, findings: &mut Findings) -> Option<Replicatio
             Err(error) => {
                 let BrokerDescription { id, address, .. } = broker;
                 let remedy = "restart it, or see tidelog cluster replace --help if its disk is lost";
-                findings.problem("broker", format!("broker {id} at {address} does not answer ({error}): {remedy}"));
+                let cause = match error {
+                    // The text of this error advises the check that is running.
+                    AdminError::Call(CallError::TimedOut { after, .. }) => format!("waited {} ms", after.as_millis()),
+                    error => error.to_string(),
+                };
+                findings.problem("broker", format!("broker {id} at {address} does not answer ({cause}): {remedy}"));
             }
         }
     }
