@@ -121,14 +121,16 @@ fn a_broker_may_restart_at_another_address() {
 
 #[test]
 fn a_second_signal_ends_a_broker_at_once() {
-    // An open stream delays the clean shutdown.
     let broker = Broker::start();
     broker.done("topic create t");
-    let _consumer = broker.spawn("consume t -o start");
+    broker.done("produce t --value v");
+    let mut consumer = broker.spawn("consume t -o start");
+    let mut lines = consumer.lines();
+    assert_eq!(lines.next().unwrap(), "v");
+    // The stream of a paused consumer holds up the clean shutdown for 30 s.
+    consumer.signal(Signal::STOP);
     broker.signal(Signal::INT);
-    let (code, _dir) = broker.end(Signal::TERM);
-    // The exit code is 0 if the clean shutdown completes before the second signal arrives, and 1 otherwise.
-    assert!(matches!(code, 0 | 1), "{code}");
+    assert_eq!(broker.end(Signal::TERM).0, 1);
 }
 
 /// Shells start processes with a soft limit of 1024 open files, and each partition needs three files.
