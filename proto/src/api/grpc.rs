@@ -7,6 +7,8 @@
 #[cfg(feature = "client")]
 pub(super) mod client;
 mod codec;
+#[cfg(feature = "server")]
+mod implement;
 pub(super) mod message_stream;
 mod pieces;
 #[cfg(feature = "server")]

@@ -79,11 +79,19 @@ impl PeerService {
     }
 }
 
-#[tonic::async_trait]
-impl Peer for PeerService {
-    type LinkStream = BoxStream<'static, Result<peer::Answers, Status>>;
-    type ReadLogStream = BoxStream<'static, Result<peer::LogPart, Status>>;
+type Responses<T> = BoxStream<'static, Result<T, Status>>;
 
+tidelog_proto::implement_service!(Peer for PeerService {
+    type LinkStream = Responses<peer::Answers>;
+    type ReadLogStream = Responses<peer::LogPart>;
+    fn describe(peer::DescribeRequest) -> peer::DescribeResponse;
+    fn link(Streaming<peer::Requests>) -> Responses<peer::Answers>;
+    fn install_state(Streaming<peer::StatePart>) -> peer::StateInstalled;
+    fn read_log(peer::ReadLogRequest) -> Responses<peer::LogPart>;
+    fn propose(peer::ProposeRequest) -> peer::ProposeResponse;
+});
+
+impl PeerService {
     async fn describe(
         &self,
         request: Request<peer::DescribeRequest>,
@@ -107,7 +115,7 @@ impl Peer for PeerService {
     async fn link(
         &self,
         mut request: Request<Streaming<peer::Requests>>,
-    ) -> Result<Response<Self::LinkStream>, Status> {
+    ) -> Result<Response<Responses<peer::Answers>>, Status> {
         let mut requests = match raw_body::of_request(&mut request) {
             Some(body) => link_requests(body, PEER_MESSAGE_BYTES_MAX).boxed(),
             None => request.into_inner().boxed(),
@@ -202,7 +210,10 @@ impl Peer for PeerService {
         Ok(Response::new(peer::StateInstalled { vote: Some(wire::vote(&installed.vote)) }))
     }
 
-    async fn read_log(&self, request: Request<peer::ReadLogRequest>) -> Result<Response<Self::ReadLogStream>, Status> {
+    async fn read_log(
+        &self,
+        request: Request<peer::ReadLogRequest>,
+    ) -> Result<Response<Responses<peer::LogPart>>, Status> {
         let request = request.into_inner();
         self.peers.judge(request.introduction.as_ref())?;
         Ok(Response::new(self.peers.log_parts(&request)?))

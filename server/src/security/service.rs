@@ -29,17 +29,22 @@ impl SecurityService {
     }
 }
 
+type Responses = BoxStream<'static, Result<v1::LoginResponse, Status>>;
+
 /// Implements the unary calls from a table of their names, their messages and the functions that serve them.
 macro_rules! security_calls {
     ($($call:ident($request:ident) -> $response:ident = $module:ident;)*) => {
-        #[tonic::async_trait]
-        impl Security for SecurityService {
-            type LoginStream = BoxStream<'static, Result<v1::LoginResponse, Status>>;
+        tidelog_proto::implement_service!(Security for SecurityService {
+            type LoginStream = Responses;
+            fn login(Streaming<v1::LoginRequest>) -> Responses;
+            $(fn $call(v1::$request) -> v1::$response;)*
+        });
 
+        impl SecurityService {
             async fn login(
                 &self,
                 request: Request<Streaming<v1::LoginRequest>>,
-            ) -> Result<Response<Self::LoginStream>, Status> {
+            ) -> Result<Response<Responses>, Status> {
                 let address = origin(&request)?.address;
                 let responses = login::login(&self.node, address, requests(request.into_inner())).await.map_err(status)?;
                 Ok(Response::new(responses.map_err(status).boxed()))

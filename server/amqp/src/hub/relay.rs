@@ -114,8 +114,11 @@ impl Hub {
     }
 }
 
-#[tonic::async_trait]
-impl Amqp for RelayService {
+tidelog_proto::implement_service!(Amqp for RelayService {
+    fn relay(RelayRequest) -> RelayResponse;
+});
+
+impl RelayService {
     async fn relay(&self, request: Request<RelayRequest>) -> Result<Response<RelayResponse>, Status> {
         let request = request.into_inner();
         if request.request_id == 0 {

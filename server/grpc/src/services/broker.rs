@@ -66,16 +66,24 @@ impl BrokerService {
 
 type Responses<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-#[tonic::async_trait]
-impl Broker for BrokerService {
+tidelog_proto::implement_service!(Broker for BrokerService {
     type ProduceStream = Responses<v1::ProduceResponse>;
     type FetchStream = Responses<v1::FetchResponse>;
     type FetchRecordsStream = Responses<v1::FetchRecordsResponse>;
+    fn produce(Streaming<v1::ProduceRequest>) -> Responses<v1::ProduceResponse>;
+    fn fetch(Streaming<v1::FetchRequest>) -> Responses<v1::FetchResponse>;
+    fn list_offsets(v1::ListOffsetsRequest) -> v1::ListOffsetsResponse;
+    fn metadata(v1::MetadataRequest) -> v1::MetadataResponse;
+    fn init_producer_id(v1::InitProducerIdRequest) -> v1::InitProducerIdResponse;
+    fn produce_records(v1::ProduceRecordsRequest) -> v1::ProduceRecordsResponse;
+    fn fetch_records(v1::FetchRecordsRequest) -> Responses<v1::FetchRecordsResponse>;
+});
 
+impl BrokerService {
     async fn produce(
         &self,
         mut request: Request<Streaming<v1::ProduceRequest>>,
-    ) -> Result<Response<Self::ProduceStream>, Status> {
+    ) -> Result<Response<Responses<v1::ProduceResponse>>, Status> {
         let body = raw_body::of_request(&mut request);
         let body = body.ok_or_else(|| Status::internal("the request has no body of its own"))?;
         let request = request.map(|_| Messages::requests(body, MESSAGE_BYTES_MAX));
@@ -85,7 +93,7 @@ impl Broker for BrokerService {
     async fn fetch(
         &self,
         request: Request<Streaming<v1::FetchRequest>>,
-    ) -> Result<Response<Self::FetchStream>, Status> {
+    ) -> Result<Response<Responses<v1::FetchResponse>>, Status> {
         let responses = fetch(Arc::clone(&self.plane), request);
         Ok(raw_body::response(fetch_body(responses), Box::pin(stream::empty())))
     }
@@ -121,7 +129,7 @@ impl Broker for BrokerService {
     async fn fetch_records(
         &self,
         request: Request<v1::FetchRecordsRequest>,
-    ) -> Result<Response<Self::FetchRecordsStream>, Status> {
+    ) -> Result<Response<Responses<v1::FetchRecordsResponse>>, Status> {
         let access = access_of(&self.plane.gate, &request);
         let records = serve_records(Arc::clone(&self.plane), access.clone(), request.into_inner()).await;
         let records = records.map_err(status)?.map_ok(move |response| readdressed(&access, response));

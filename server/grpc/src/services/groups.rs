@@ -16,17 +16,19 @@ use crate::status::{requests, respond, status};
 #[derive(Debug)]
 pub(crate) struct GroupsService(pub(crate) Arc<Node>);
 
+type Responses = BoxStream<'static, Result<v1::JoinResponse, Status>>;
+
 /// Implements the unary calls from a table of their names and messages.
 macro_rules! group_calls {
     ($($call:ident($request:ident) -> $response:ident;)*) => {
-        #[tonic::async_trait]
-        impl Groups for GroupsService {
-            type JoinStream = BoxStream<'static, Result<v1::JoinResponse, Status>>;
+        tidelog_proto::implement_service!(Groups for GroupsService {
+            type JoinStream = Responses;
+            fn join(Streaming<v1::JoinRequest>) -> Responses;
+            $(fn $call(v1::$request) -> v1::$response;)*
+        });
 
-            async fn join(
-                &self,
-                request: Request<Streaming<v1::JoinRequest>>,
-            ) -> Result<Response<Self::JoinStream>, Status> {
+        impl GroupsService {
+            async fn join(&self, request: Request<Streaming<v1::JoinRequest>>) -> Result<Response<Responses>, Status> {
                 let access = access_of(&self.0.plane.gate, &request);
                 let responses = calls::join(Arc::clone(&self.0), access, requests(request.into_inner()));
                 Ok(Response::new(Box::pin(responses.map_err(status))))

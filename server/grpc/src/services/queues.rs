@@ -19,6 +19,8 @@ use crate::status::{requests, respond, status};
 /// Serves a unary call.
 pub(crate) type Handler<Q, T> = for<'a> fn(&'a Node, &'a Access, Q) -> BoxFuture<'a, Result<T, CallError>>;
 
+type Responses = BoxStream<'static, Result<v1::ConsumeResponse, Status>>;
+
 /// Implements the unary calls from a table of their names and messages.
 macro_rules! queue_calls {
     ($($call:ident($request:ident) -> $response:ident;)*) => {
@@ -29,14 +31,17 @@ macro_rules! queue_calls {
             $(pub $call: Handler<v1::$request, v1::$response>,)*
         }
 
-        #[tonic::async_trait]
-        impl Queues for QueuesService {
-            type ConsumeStream = BoxStream<'static, Result<v1::ConsumeResponse, Status>>;
+        tidelog_proto::implement_service!(Queues for QueuesService {
+            type ConsumeStream = Responses;
+            fn consume(Streaming<v1::ConsumeRequest>) -> Responses;
+            $(fn $call(v1::$request) -> v1::$response;)*
+        });
 
+        impl QueuesService {
             async fn consume(
                 &self,
                 request: Request<Streaming<v1::ConsumeRequest>>,
-            ) -> Result<Response<Self::ConsumeStream>, Status> {
+            ) -> Result<Response<Responses>, Status> {
                 let access = access_of(&self.node.plane.gate, &request);
                 let responses = calls::consume(Arc::clone(&self.node), access, requests(request.into_inner()));
                 Ok(Response::new(Box::pin(responses.map_err(status))))
