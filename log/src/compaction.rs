@@ -145,8 +145,8 @@ impl CompactionPlan {
     }
 
     /// Reads the segments and writes the remaining records to new files. Needs memory for one decompressed batch, plus
-    /// `compaction_buffer_bytes` for the key table. The table grows beyond that only if the keys of a single batch do
-    /// not fit.
+    /// up to `compaction_buffer_bytes` for the key table. The table grows beyond that only if the keys of a single batch
+    /// do not fit.
     ///
     /// # Errors
     /// Damage, an unreadable batch, or a file that could not be written. The log is unchanged. The new files are
@@ -160,8 +160,10 @@ impl CompactionPlan {
     }
 
     fn rewrite(&self) -> Result<Compaction, CompactionError> {
-        let mut table =
-            KeyTable::new(self.segments[0].context.environment.as_ref(), self.config.compaction_buffer_bytes);
+        let end_offset = self.segments.iter().rev().find_map(|segment| Some(segment.summary?.end_offset));
+        let dirty_records = end_offset.and_then(|end| end.distance_from(self.compacted_to)).unwrap_or(0);
+        let environment = self.segments[0].context.environment.as_ref();
+        let mut table = KeyTable::new(environment, dirty_records, self.config.compaction_buffer_bytes);
         let covered_to = self.read_keys(&mut table)?;
         let mut rewrite = Rewrite::new(self, &table, covered_to);
         let mut number = 0;

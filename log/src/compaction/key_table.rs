@@ -33,9 +33,10 @@ struct Slot {
 const FREE_SLOT: Slot = Slot { hash: [0; 2], offset: FREE };
 
 impl KeyTable {
-    /// Creates a table of `buffer_bytes`, rounded down to whole slots. The table has at least one slot.
-    pub(super) fn new(environment: &dyn Environment, buffer_bytes: usize) -> Self {
-        let slots = vec![FREE_SLOT; (buffer_bytes / size_of::<Slot>()).max(1)];
+    /// Creates a table with two slots for each of `records`, but of at most `buffer_bytes`. It has at least one slot.
+    pub(super) fn new(environment: &dyn Environment, records: u64, buffer_bytes: usize) -> Self {
+        let wanted = usize::try_from(records.saturating_mul(2)).unwrap_or(usize::MAX);
+        let slots = vec![FREE_SLOT; wanted.min(buffer_bytes / size_of::<Slot>()).max(1)];
         let mut hash_key = [0; 16];
         hash_key[..8].copy_from_slice(&environment.random_u64().to_le_bytes());
         hash_key[8..].copy_from_slice(&environment.random_u64().to_le_bytes());
@@ -97,7 +98,7 @@ mod tests {
 
     #[test]
     fn table_returns_the_last_offset_of_each_key() {
-        let mut table = KeyTable::new(&RealEnvironment::new(), 100 * size_of::<Slot>());
+        let mut table = KeyTable::new(&RealEnvironment::new(), 1000, 100 * size_of::<Slot>());
         assert!(table.make_room(75));
         for offset in 0..198_u64 {
             table.note(&(offset % 99).to_le_bytes(), Offset::new(offset));
@@ -110,8 +111,20 @@ mod tests {
     }
 
     #[test]
+    fn table_for_few_records_is_small_and_holds_them_all() {
+        for records in 1..20 {
+            let mut table = KeyTable::new(&RealEnvironment::new(), records, 32 << 20);
+            for offset in 0..records {
+                assert!(table.make_room(1));
+                table.note(&offset.to_le_bytes(), Offset::new(offset));
+            }
+            assert!(table.slots.len() < 40);
+        }
+    }
+
+    #[test]
     fn empty_table_grows_for_a_larger_batch() {
-        let mut table = KeyTable::new(&RealEnvironment::new(), size_of::<Slot>());
+        let mut table = KeyTable::new(&RealEnvironment::new(), 1000, size_of::<Slot>());
         assert!(table.make_room(1000));
         for offset in 0..1000_u64 {
             table.note(&offset.to_le_bytes(), Offset::new(offset));
