@@ -11,6 +11,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
+
 #[cfg(test)]
 mod contract_tests;
 pub(crate) mod mapping_cache;
@@ -44,10 +46,10 @@ pub trait Environment: fmt::Debug + Send + Sync + 'static {
     /// The thread could not be started.
     fn spawn(&self, name: &str, task: Box<dyn Task>) -> io::Result<Arc<dyn TaskHandle>>;
 
-    /// Calls `sync` once with each number below `count`, and returns the outcomes in that order. The calls overlap if
-    /// the environment can run them at the same time.
-    fn sync_together(&self, count: usize, sync: &(dyn Fn(usize) -> io::Result<()> + Sync)) -> Vec<io::Result<()>> {
-        (0..count).map(sync).collect()
+    /// Calls `work` once with each number below `count`, and returns when all calls have. They overlap if the
+    /// environment can run them at the same time.
+    fn run_together(&self, count: usize, work: &(dyn Fn(usize) + Sync)) {
+        (0..count).for_each(work);
     }
 
     /// Opens the file at `path`.
@@ -145,6 +147,16 @@ pub trait Environment: fmt::Debug + Send + Sync + 'static {
     /// # Errors
     /// I/O errors.
     fn open_filesystem(&self, dir: &Path) -> io::Result<Arc<dyn Filesystem>>;
+}
+
+/// Applies `work`, which waits for the disk, to all items at the same time. Returns the results in their order.
+pub(crate) fn map_together<T: Send, R: Send>(environment: &dyn Environment, items: Vec<T>, work: fn(T) -> R) -> Vec<R> {
+    let places: Vec<_> = items.into_iter().map(|item| Mutex::new((Some(item), None))).collect();
+    environment.run_together(places.len(), &|number| {
+        let (item, result) = &mut *places[number].lock();
+        *result = item.take().map(work);
+    });
+    places.into_iter().map(|place| place.into_inner().1.expect("the work has run once for each item")).collect()
 }
 
 /// Opens a file if it exists.

@@ -25,6 +25,7 @@
 //! | `request`, `handle`, `outcome` | requests and their outcomes |
 //! | `queues`, `work` | accept or reject requests, and give each log its turn |
 //! | `group_commit` | schedules writes and completions, and prepares jobs for the disk |
+//! | `group_commit/gathered` | closes several logs together, and prepares their first appends together |
 //! | `owned_log` | the state of one log: its writer and waiting appends |
 //! | `sync_job` | selects the next job for the disk and runs it |
 //! | `storage_task`, `shared` | the loop of the two threads, and their shared state |

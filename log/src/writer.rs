@@ -305,8 +305,12 @@ impl LogWriter {
         Ok(())
     }
 
+    pub(crate) fn is_marked_clean(&self) -> bool {
+        self.checkpoint.clean_end.is_some()
+    }
+
     /// Clears the clean-shutdown marker. This must happen before the log is first changed.
-    fn clear_clean_shutdown(&mut self) -> Result<(), WriteError> {
+    pub(crate) fn clear_clean_shutdown(&mut self) -> Result<(), WriteError> {
         match self.checkpoint.clean_end {
             None => Ok(()),
             Some(_) => self.replace_checkpoint(Checkpoint { clean_end: None, ..self.checkpoint }),

@@ -73,8 +73,8 @@ impl Environment for RealEnvironment {
         Ok(Arc::new(TaskThread::spawn(name, task)?))
     }
 
-    fn sync_together(&self, count: usize, sync: &(dyn Fn(usize) -> io::Result<()> + Sync)) -> Vec<io::Result<()>> {
-        thread::sync_together(count, sync)
+    fn run_together(&self, count: usize, work: &(dyn Fn(usize) + Sync)) {
+        thread::run_together(count, work);
     }
 
     fn open_file(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn StorageFile>> {

@@ -3,6 +3,8 @@
 //! `GroupCommit` has no threads or locks of its own. One storage task holds it at a time. That task passes in requests
 //! and finished syncs, and runs the resulting disk jobs and completion callbacks.
 
+mod gathered;
+
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -74,6 +76,7 @@ pub(super) struct GroupCommit {
     write_outs: VecDeque<LogKey>,
     /// Requests that had to wait for their log's I/O and can run now.
     unparked: VecDeque<(LogKey, Work)>,
+    gathered: gathered::Gathered,
     /// The write buffer. All logs share it, so that idle logs need no buffer of their own.
     staging: Staging,
     /// The completion callbacks of finished requests, in the order in which they must run.
@@ -101,6 +104,7 @@ impl GroupCommit {
             prefills_at: Duration::ZERO,
             write_outs: VecDeque::new(),
             unparked: VecDeque::new(),
+            gathered: gathered::Gathered::default(),
             staging: Staging::new(),
             due: Vec::new(),
             effects: Effects::default(),
@@ -424,14 +428,6 @@ impl GroupCommit {
     /// Returns whether nothing is in flight and nothing is left to do.
     pub(super) fn is_idle(&self) -> bool {
         self.jobs == 0 && self.round.is_empty() && self.unparked.is_empty()
-    }
-
-    /// Closes one of the remaining logs. Returns `false` if none is left. No disk job may be in flight.
-    pub(super) fn close_next(&mut self) -> bool {
-        let Some((_, log)) = self.logs.pop_first() else { return false };
-        let identity = log.identity();
-        self.failures.extend(log.close().err().map(|error| (identity, error)));
-        true
     }
 
     /// Returns the logs that could not be closed.

@@ -204,6 +204,19 @@ impl OwnedLog {
             })
     }
 
+    /// Returns whether the log's next append must first clear the marker of a clean shutdown.
+    pub(super) fn is_marked_clean(&self) -> bool {
+        self.writer.is_marked_clean() && !self.is_poisoned()
+    }
+
+    /// Clears the marker of a clean shutdown. A failure poisons the log, unless it may pass: then the append tries again.
+    pub(super) fn clear_clean_shutdown(&mut self) {
+        let outcome = self.writer.clear_clean_shutdown();
+        if self.is_poisoned() {
+            self.failure = outcome.err();
+        }
+    }
+
     /// Runs a closure with the writer.
     pub(super) fn exclusive(&mut self, exclusive: Exclusive) {
         exclusive(&mut self.writer);

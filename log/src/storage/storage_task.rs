@@ -91,7 +91,9 @@ impl StorageTask {
         let begun = environment.monotonic();
         let is_last = job.run_next(&Disk { environment, filesystem, syncfs_files_min, last_sync: self.last_sync });
         let took = environment.monotonic() - begun;
-        self.parts.metrics.note_sync(took);
+        // A checkpoint syncs its file, and then the directory.
+        let syncs = if matches!(job, SyncJob::Checkpoint { .. }) { 2 } else { 1 };
+        (0..syncs).for_each(|_| self.parts.metrics.note_sync(took / syncs));
         if matches!(job, SyncJob::Round(_)) {
             self.last_sync = took;
         }
@@ -115,7 +117,14 @@ impl StorageTask {
         // Run the ready completions first, to preserve order: the work below may complete later requests of the same
         // log.
         run_due(&mut commit);
+        let mut has_worked = false;
         for (key, work) in commit.take_unparked().into_iter().chain(input.work) {
+            has_worked = true;
+            if let Some(work) = commit.gather(key, work) {
+                self.execute(&mut commit, key, work);
+            }
+        }
+        for (key, work) in commit.run_gathered(self.parts.environment.as_ref(), has_worked) {
             self.execute(&mut commit, key, work);
         }
         self.after_write(commit)
@@ -148,7 +157,7 @@ impl StorageTask {
         let is_syncing = state.syncing.is_some();
         commit.prepare_jobs(&mut state.ready, more_to_write && !is_syncing, now);
         let input = Input::take(&mut state, &mut commit);
-        if input.is_some() || commit.has_unparked() || commit.has_due() {
+        if input.is_some() || commit.has_unparked() || commit.has_due() || commit.has_gathered() {
             let is_job_free = !state.ready.is_empty() && !is_syncing;
             drop(state);
             if is_job_free {
@@ -165,9 +174,9 @@ impl StorageTask {
         state.take_job().map_or(Part::Wait, |job| self.begin_sync(state, job))
     }
 
-    /// Closes one log during shutdown. Ends the task once all logs are closed.
+    /// Closes some logs during shutdown. Ends the task once all logs are closed.
     fn close_next(&self, mut commit: Box<GroupCommit>) -> Part {
-        if commit.close_next() {
+        if commit.close_next(self.parts.environment.as_ref()) {
             return Part::Write(commit, Input::default());
         }
         self.parts.shared.lock().closed = Some(commit.take_failures());

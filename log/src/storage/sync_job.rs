@@ -6,7 +6,7 @@ use std::time::Duration;
 use tidelog_proto::sorted_map::SortedMap;
 
 use super::work::LogKey;
-use crate::environment::{Environment, Filesystem};
+use crate::environment::{Environment, Filesystem, map_together};
 use crate::writer::{PendingCheckpoint, PendingSync, PendingWriteOut};
 
 /// `syncfs` writes all dirty pages on the file system, including unrelated ones. If more than this many dirty bytes are
@@ -21,7 +21,7 @@ const SYNCS_PER_WRITE_OUT: u32 = 8;
 const OVERLAP_AFTER: Duration = Duration::from_millis(1);
 
 /// At most this many syncs overlap. Each needs a thread.
-const OVERLAPPING_MAX: usize = 64;
+pub(super) const OVERLAPPING_MAX: usize = 64;
 
 /// The disk on which a job runs.
 pub(super) struct Disk<'a> {
@@ -104,6 +104,13 @@ pub(super) struct LogSync {
     pub(super) outcome: io::Result<()>,
 }
 
+impl LogSync {
+    fn run((key, pending): (LogKey, PendingSync)) -> Self {
+        let outcome = pending.run();
+        Self { key, pending, outcome }
+    }
+}
+
 impl SyncJob {
     pub(super) fn write_out(key: LogKey, pending: PendingWriteOut, is_awaited: bool) -> Self {
         Self::WriteOut { key, pending, is_awaited, outcome: Ok(()) }
@@ -142,21 +149,12 @@ impl SyncRound {
         if !is_begun && is_large && filesystem.dirty_bytes().is_some_and(|dirty_bytes| dirty_bytes <= bytes_max) {
             self.sync_filesystem(filesystem);
         } else if self.waiting.len() > 1 && last_sync >= OVERLAP_AFTER {
-            self.sync_together(environment);
-        } else if let Some((key, pending)) = self.waiting.pop_first() {
-            let outcome = pending.run();
-            self.done.push(LogSync { key, pending, outcome });
+            let syncs = std::iter::from_fn(|| self.waiting.pop_first()).take(OVERLAPPING_MAX).collect();
+            self.done.extend(map_together(environment, syncs, LogSync::run));
+        } else {
+            self.done.extend(self.waiting.pop_first().map(LogSync::run));
         }
         self.waiting.is_empty()
-    }
-
-    fn sync_together(&mut self, environment: &dyn Environment) {
-        let syncs: Vec<_> = std::iter::from_fn(|| self.waiting.pop_first()).take(OVERLAPPING_MAX).collect();
-        let outcomes = environment.sync_together(syncs.len(), &|number| syncs[number].1.run());
-        assert_eq!(outcomes.len(), syncs.len(), "each sync has an outcome");
-        for ((key, pending), outcome) in syncs.into_iter().zip(outcomes) {
-            self.done.push(LogSync { key, pending, outcome });
-        }
     }
 
     fn sync_filesystem(&mut self, filesystem: &dyn Filesystem) {

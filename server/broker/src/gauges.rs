@@ -27,7 +27,11 @@ pub(crate) fn register(metrics: &Metrics, node: &Arc<Node>) {
     metrics.register("storage_written_bytes", "Bytes written to logs", storage.written_bytes.clone());
     let write = "Duration of each write to a log. One write stores all batches that wait for it";
     metrics.register("storage_write_seconds", write, storage.write_seconds.clone());
-    metrics.register("storage_sync_seconds", "Duration of each disk sync", storage.sync_seconds.clone());
+    metrics.register(
+        "storage_sync_seconds",
+        "Duration of each disk sync; syncs that overlap count as one",
+        storage.sync_seconds.clone(),
+    );
     let sent = "Bytes of entries sent to other brokers";
     metrics.register("replication_sent_bytes", sent, replication.sent_bytes.clone());
     let replicate = "Time from sending entries until another broker has stored them durably";

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 
-use crate::environment::{Environment, OpenMode, RealEnvironment, Step, Task};
+use crate::environment::{Environment, OpenMode, RealEnvironment, Step, Task, map_together};
 
 #[test]
 fn positioned_writes_can_be_read_directly_and_through_a_mapping() {
@@ -104,17 +104,18 @@ fn wake_up_during_a_step_is_not_lost() {
 }
 
 #[test]
-fn syncs_overlap_and_keep_their_outcomes() {
+fn work_overlaps_and_keeps_the_order_of_its_results() {
     let begun = (parking_lot::Mutex::new(0), parking_lot::Condvar::new());
-    let outcomes = RealEnvironment::new().sync_together(8, &|number| {
-        let mut count = begun.0.lock();
+    let items = (0..8).map(|number| (number, &begun)).collect();
+    let results = map_together(&RealEnvironment::new(), items, |(number, (count, changed))| {
+        let mut count = count.lock();
         *count += 1;
-        begun.1.notify_all();
-        let waited = begun.1.wait_while_for(&mut count, |count| *count < 8, Duration::from_secs(60));
-        assert!(!waited.timed_out(), "the other syncs have not begun");
-        if number == 5 { Err(io::ErrorKind::Other.into()) } else { Ok(()) }
+        changed.notify_all();
+        let waited = changed.wait_while_for(&mut count, |count| *count < 8, Duration::from_secs(60));
+        assert!(!waited.timed_out(), "the other calls have not begun");
+        number
     });
-    assert_eq!(outcomes.iter().map(Result::is_err).collect::<Vec<_>>(), (0..8).map(|at| at == 5).collect::<Vec<_>>());
+    assert_eq!(results, [0, 1, 2, 3, 4, 5, 6, 7]);
 }
 
 #[test]

@@ -60,15 +60,14 @@ fn step_until_done(task: &mut dyn Task, woken: &AtomicBool) {
     }
 }
 
-/// Runs each sync on a thread of its own. The calling thread runs the first, and any whose thread cannot be started.
-pub(super) fn sync_together(count: usize, sync: &(dyn Fn(usize) -> io::Result<()> + Sync)) -> Vec<io::Result<()>> {
+/// Runs each call on a thread of its own. The calling thread runs the last, and any whose thread cannot be started.
+pub(super) fn run_together(count: usize, work: &(dyn Fn(usize) + Sync)) {
     thread::scope(|scope| {
-        let start = |number| thread::Builder::new().name("sync".to_owned()).spawn_scoped(scope, move || sync(number));
-        let threads: Vec<_> = (0..count).map(|number| if number == 0 { None } else { start(number).ok() }).collect();
-        let outcomes = threads.into_iter().enumerate().map(|(number, thread)| match thread {
-            Some(thread) => thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
-            None => sync(number),
-        });
-        outcomes.collect()
-    })
+        for number in 0..count {
+            let start = || thread::Builder::new().name("sync".to_owned()).spawn_scoped(scope, move || work(number));
+            if number + 1 == count || start().is_err() {
+                work(number);
+            }
+        }
+    });
 }

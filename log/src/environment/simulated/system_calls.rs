@@ -36,14 +36,15 @@ impl Environment for SimulatedEnvironment {
         Ok(Arc::new(SimulatedTask { machine: Arc::clone(&self.machine), id }))
     }
 
-    /// Runs the syncs one after another, but all from the same time on the clock.
-    fn sync_together(&self, count: usize, sync: &(dyn Fn(usize) -> io::Result<()> + Sync)) -> Vec<io::Result<()>> {
+    /// Runs the calls one after another, but all from the same time on the clock.
+    fn run_together(&self, count: usize, work: &(dyn Fn(usize) + Sync)) {
         let begun = self.monotonic();
-        let from_the_start = |number| {
-            self.machine.lock().monotonic = begun;
-            sync(number)
-        };
-        (0..count).map(from_the_start).collect()
+        let ends = (0..count).map(|number| {
+            work(number);
+            std::mem::replace(&mut self.machine.lock().monotonic, begun)
+        });
+        let ended = ends.max().unwrap_or(begun);
+        self.machine.lock().monotonic = ended;
     }
 
     fn open_file(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn StorageFile>> {

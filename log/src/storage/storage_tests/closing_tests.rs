@@ -3,13 +3,15 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::test_logs::{
     Record, SEGMENT_BYTES, all_ok, config, done, frames, one_log, open, start, steps, synced, values,
     values_after_crash,
 };
-use crate::environment::simulated::SimulatedEnvironment;
-use crate::storage::{Durability, Request, ShutdownError, StorageConfig, SubmitError};
+use crate::environment::Environment;
+use crate::environment::simulated::{FaultTarget, SimulatedEnvironment};
+use crate::storage::{Durability, LogHandle, Request, ShutdownError, StorageConfig, SubmitError};
 
 #[test]
 fn abandoned_log_is_not_written_and_is_recovered_as_after_a_crash() {
@@ -44,6 +46,49 @@ fn close_completes_earlier_requests_and_the_next_opening_is_clean() {
     handle.append(frames(&handle, 5..6), Durability::Synced, record.note(3)).unwrap();
     storage.shutdown().unwrap();
     assert_eq!(record.take(), [(3, true)]);
+}
+
+/// Returns how long it takes to close `count` logs, to append to them after that, and to shut down.
+fn times_of_a_restart(count: u32) -> [Duration; 3] {
+    let machine = SimulatedEnvironment::new(16);
+    let timed = |work: &mut dyn FnMut()| {
+        let begun = machine.monotonic();
+        work();
+        machine.run_until_idle();
+        machine.monotonic() - begun
+    };
+    let (storage, logs) = start(&machine, &config(), count, SEGMENT_BYTES);
+    machine.set_sync_time(Duration::from_millis(300));
+    let record = Record::default();
+    let closing = timed(&mut || logs.iter().for_each(|(handle, _)| handle.close(record.note(0)).unwrap()));
+    let reopen = |number| storage.add(open(Arc::new(machine.clone()), number, SEGMENT_BYTES).writer).unwrap();
+    let handles: Vec<_> = (0..count).map(reopen).collect();
+    let append = |handle: &LogHandle| handle.append(frames(handle, 0..1), Durability::Written, record.note(1)).unwrap();
+    let appending = timed(&mut || handles.iter().for_each(append));
+    assert!(record.all_ok() && record.len() == 2 * count as usize);
+    let mut storage = Some(storage);
+    [closing, appending, timed(&mut || storage.take().unwrap().shutdown().unwrap())]
+}
+
+/// With syncs of 300 ms, 100 partitions took 155 s to stop, and a minute until they accepted records again.
+#[test]
+fn many_logs_close_and_resume_as_quickly_as_one() {
+    let of_one = times_of_a_restart(1);
+    assert!(of_one.iter().all(|time| !time.is_zero()));
+    assert_eq!(times_of_a_restart(50), of_one);
+}
+
+#[test]
+fn failure_to_clear_a_clean_shutdown_fails_only_that_log() {
+    let machine = SimulatedEnvironment::new(17);
+    start(&machine, &config(), 3, SEGMENT_BYTES).0.shutdown().unwrap();
+    let (_storage, logs) = start(&machine, &config(), 3, SEGMENT_BYTES);
+    let outcomes: Vec<_> = logs.iter().map(|(handle, _)| synced(handle, 0..1)).collect();
+    // Each log syncs its checkpoint and its directory.
+    machine.fail(FaultTarget::Sync, 2..3);
+    machine.run_until_idle();
+    let are_stored: Vec<_> = outcomes.iter().map(|outcome| outcome.try_take().unwrap().is_ok()).collect();
+    assert_eq!(are_stored, [true, false, true]);
 }
 
 #[test]
