@@ -173,7 +173,9 @@ impl Replica {
         parts: ReplicaParts,
         machine: impl FnOnce(Option<StateContent>, &Arc<ReplicaLog>) -> Result<Machine, OpenGroupError>,
     ) -> Result<Self, OpenGroupError> {
-        let files = StateFiles::open(Arc::clone(&parts.environment), &parts.dir).map_err(OpenGroupError::Io)?;
+        let (environment, dir) = (Arc::clone(&parts.environment), parts.dir.clone());
+        let files =
+            blocking(move || StateFiles::open(environment, &dir)).await.flatten().map_err(OpenGroupError::Io)?;
         let purged = parts.hard_states.get(parts.identity).purged.map(|mark| mark.index);
         let stored = newest_state(files.clone(), parts.reader.end_index(), purged).await?;
         let (identity, replica, peers) = (parts.identity, parts.replica, parts.peers);

@@ -1,10 +1,13 @@
 //! `serve`: start, shutdown and errors.
 
+use std::collections::BTreeSet;
+use std::fs;
 use std::net::TcpListener;
 use std::process::Command;
+use std::time::Duration;
 
 use rustix::process::Signal;
-use tidelog_testkit::poll;
+use tidelog_testkit::{Lines, Process, not_run, pass, poll};
 
 use crate::broker::{Broker, serve};
 use crate::http::get;
@@ -119,18 +122,62 @@ fn a_broker_may_restart_at_another_address() {
     });
 }
 
-#[test]
-fn a_second_signal_ends_a_broker_at_once() {
-    let broker = Broker::start();
+/// Starts a consumer and pauses it. Its stream holds up a clean shutdown of the broker.
+fn paused_consumer(broker: &Broker) -> (Process, Lines) {
     broker.done("topic create t");
     broker.done("produce t --value v");
     let mut consumer = broker.spawn("consume t -o start");
     let mut lines = consumer.lines();
     assert_eq!(lines.next().unwrap(), "v");
-    // The stream of a paused consumer holds up the clean shutdown for 30 s.
     consumer.signal(Signal::STOP);
+    (consumer, lines)
+}
+
+#[test]
+fn a_second_signal_ends_a_broker_at_once() {
+    let broker = Broker::with("shutdown_timeout_ms=600000");
+    let _consumer = paused_consumer(&broker);
     broker.signal(Signal::INT);
+    poll("the shutdown begins", || (get(&broker.http_address, "/health/ready", "localhost").0 == 503).then_some(()));
+    // Signals within 100 ms count as one.
+    pass(Duration::from_millis(150));
     assert_eq!(broker.end(Signal::TERM).0, 1);
+}
+
+/// Regression test: the connection stayed open, and the broker exited with "the broker is still in use".
+#[test]
+fn a_broker_stops_cleanly_although_a_client_hangs() {
+    let broker = Broker::with("shutdown_timeout_ms=200");
+    let _consumer = paused_consumer(&broker);
+    assert_eq!(broker.end(Signal::TERM).0, 0);
+}
+
+/// Regression test: opening a partition synced on a thread that serves connections. With a slow disk, clients lost their
+/// connection, and `topic create` reported that its own topic already exists.
+#[test]
+fn threads_that_serve_connections_never_sync() {
+    if Command::new("strace").arg("-V").output().is_err() {
+        return not_run("strace is missing");
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let trace = dir.path().join("trace");
+    let mut traced = tidelog_testkit::tidelog("strace");
+    traced.args(["-Df", "--seccomp-bpf", "-e", "trace=/^(f(data)?sync|syncfs|epoll_p?wait)$", "-o"]).arg(&trace);
+    traced.arg(Shell::default().command("").get_program());
+    // The only worker is the thread that waits for sockets.
+    traced.env("TOKIO_WORKER_THREADS", "1");
+    let command = tidelog_testkit::serve(traced, &dir.path().join("data"), "log=warn");
+    let broker = Broker::start_by(command, dir);
+    let at_start = fs::read_to_string(&trace).unwrap().lines().count();
+    for line in ["topic create t -p 2", "produce t --value v", "consume t -g g -o start -n 1", "topic delete t --yes"] {
+        broker.done(line);
+    }
+    let trace = fs::read_to_string(&trace).unwrap();
+    let threads = |call: &str| -> BTreeSet<_> {
+        trace.lines().skip(at_start).filter(|line| line.contains(call)).filter_map(|it| it.split(' ').next()).collect()
+    };
+    let (serving, syncing) = (threads("epoll_"), threads("sync"));
+    assert!(!serving.is_empty() && !syncing.is_empty() && serving.is_disjoint(&syncing), "{serving:?} {syncing:?}");
 }
 
 /// Shells start processes with a soft limit of 1024 open files, and each partition needs three files.

@@ -60,10 +60,11 @@ struct TlsFailures(Attempts);
 pub(crate) fn connections(
     port: Box<dyn Port>,
     plane: Arc<DataPlane>,
+    places: Arc<Places>,
 ) -> impl Stream<Item = io::Result<Connection>> + Send {
     // One more than the limit, so that the port accepts a connection even if all others are in their handshakes.
     let connections_max = plane.config.connections_max.max(1) + 1;
-    accepted(port, Arc::clone(&plane))
+    accepted(port, Arc::clone(&plane), places)
         .map(move |accepted| recognise(accepted, Arc::clone(&plane)))
         .buffer_unordered(connections_max)
         .filter_map(|connection| async { connection.map(Ok) })
@@ -115,9 +116,12 @@ async fn recognise(((mut stream, socket), client, extra): Accepted, plane: Arc<D
     None
 }
 
-fn accepted(port: Box<dyn Port>, plane: Arc<DataPlane>) -> impl Stream<Item = Accepted> + Send {
-    let config = &plane.config;
-    let places = Places::new(config.connections_max, config.connections_per_ip_max, plane.metrics.connections.clone());
+/// Returns the places for the connections of the main port.
+pub(crate) fn places(plane: &DataPlane) -> Arc<Places> {
+    Places::new(plane.config.connections_max, plane.config.connections_per_ip_max, plane.metrics.connections.clone())
+}
+
+fn accepted(port: Box<dyn Port>, plane: Arc<DataPlane>, places: Arc<Places>) -> impl Stream<Item = Accepted> + Send {
     stream::unfold((port, plane, places), move |(port, plane, places)| async move {
         let connection = accept(port.as_ref(), &plane, &places).await;
         Some((connection, (port, plane, places)))
@@ -198,7 +202,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let plane = data_plane(BrokerConfig { connections_max, connections_per_ip_max, ..config() });
-        (address, connections(Box::new(listener), Arc::clone(&plane)), plane)
+        (address, connections(Box::new(listener), Arc::clone(&plane), places(&plane)), plane)
     }
 
     /// Connects as an HTTP/2 client.

@@ -19,6 +19,7 @@ use tidelog_proto::api::v1::queues_server::QueuesServer;
 use tidelog_proto::api::v1::transactions_server::TransactionsServer;
 use tidelog_raft::peers::PEER_WINDOW_BYTES;
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::timeout;
 use tonic::body::Body;
 use tonic::service::{LayerExt, Routes};
 use tonic::transport::Server;
@@ -28,7 +29,7 @@ use crate::access_layer::AccessLayer;
 use crate::call_deadline::DeadlineLayer;
 use crate::http_api::WithHttpApi;
 use crate::listener::peer_connection::{confine, is_peer};
-use crate::listener::{Connection, connections};
+use crate::listener::{Connection, connections, places};
 use crate::platform::Port;
 use crate::request_limits::body::scan_requests;
 use crate::services::broker::BrokerService;
@@ -77,7 +78,8 @@ pub fn broker_routes(broker: impl Broker) -> Routes {
     Routes::new(MapRequestLayer::new(raw_body::detach).named_layer(broker))
 }
 
-/// Serves the port until `stop` resolves. Then accepts no more connections, and returns once all have ended.
+/// Serves the port until `stop` resolves. Then accepts no more connections, and returns once all have ended. Closes
+/// those that are still open at the shutdown timeout.
 pub fn serve(
     port: Box<dyn Port>,
     routes: Routes,
@@ -87,7 +89,8 @@ pub fn serve(
     Box::pin(async move {
         // The window is a setting of the server, so connections of brokers are handed to a second one.
         let (to_peers, mut of_peers) = mpsc::unbounded_channel();
-        let of_clients = connections(port, Arc::clone(&plane)).filter_map(move |connection| {
+        let places = places(&plane);
+        let of_clients = connections(port, Arc::clone(&plane), Arc::clone(&places)).filter_map(move |connection| {
             ready(match connection {
                 // The connection limits bound the channel. Sending fails only while the broker stops.
                 Ok(connection) if is_peer(&connection.head) => {
@@ -106,6 +109,12 @@ pub fn serve(
             served = &mut servers => return served.map(drop),
             _ = stop => stopping.send_replace(()),
         }
+        if let Ok(served) = timeout(plane.config.shutdown_timeout, &mut servers).await {
+            return served.map(drop);
+        }
+        // Each connection has a task of its own, which would outlive the servers and keep the broker in use.
+        tracing::warn!("closing the connections that are still open at shutdown_timeout_ms");
+        while places.close_oldest().is_some() {}
         servers.await.map(drop)
     })
 }

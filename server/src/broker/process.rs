@@ -7,6 +7,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use tidelog_broker::config::BrokerConfig;
@@ -16,13 +17,16 @@ use tidelog_log::environment::Environment;
 use tidelog_raft::metadata::ListenerName;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 use tonic::service::Routes;
 
 use crate::broker::disk_space;
 use crate::transport::grpc;
 use crate::transport::health::Readiness;
 use crate::transport::http::{self, Observed, Pages, SharedPages};
+
+/// How long the gRPC server may take to end after it has closed its connections at the shutdown timeout.
+const CUT_WITHIN: Duration = Duration::from_secs(5);
 
 /// The bound ports of a broker, not served yet.
 #[derive(Debug)]
@@ -127,8 +131,10 @@ impl Process {
         self.readiness.send_replace(Readiness::Ending);
         drop(self.stop_grpc);
         self.plane.end_streams();
-        let ended = match timeout(self.plane.config.shutdown_timeout, &mut self.grpc).await {
-            Ok(Ok(Ok(()))) => Ended::Drained,
+        let cut_at = Instant::now() + self.plane.config.shutdown_timeout;
+        let ended = match timeout_at(cut_at + CUT_WITHIN, &mut self.grpc).await {
+            Ok(Ok(Ok(()))) if Instant::now() < cut_at => Ended::Drained,
+            Ok(Ok(Ok(()))) => Ended::Cut,
             Ok(Ok(Err(error))) => Ended::Failed(error),
             // The gRPC server's task panicked. The panic has already been logged.
             Ok(Err(_)) => Ended::Cut,
