@@ -6,6 +6,7 @@
 //! - `builder`, `position`, `record` and `error` are the public types
 
 mod builder;
+mod commit_position;
 mod error;
 pub(crate) mod fetch;
 pub(crate) mod group;
@@ -23,13 +24,13 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 pub use builder::ConsumerBuilder;
+use commit_position::{CommitPosition, PartitionLease};
 pub use error::{CommitError, ConsumeError, ConsumerConfigError, NotAssigned};
 use fetch::fetcher::{FetchSettings, Fetcher};
 use fetch::partition::{Assignment, Slot};
 use fetch::task::FetchTask;
 use futures_util::Stream;
 use group::commands::Command;
-use group::commit_position::{CommitPosition, PartitionLease};
 pub use group::membership::AutoCommit;
 use group::membership::GroupSettings;
 pub use group::rebalance_events::{AssignedPartition, Rebalance, Rebalances, Revocation};

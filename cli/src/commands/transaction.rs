@@ -4,8 +4,6 @@ mod change;
 mod show;
 
 use clap::Subcommand;
-use tidelog_console::views::text::rounded_duration;
-use tidelog_records::clock::now_ms;
 
 use crate::error::CommandError;
 use crate::options::{Options, Outcome};
@@ -58,9 +56,4 @@ impl TransactionCommand {
             output.finish().and(done).map(|()| Outcome::Done)
         })
     }
-}
-
-/// Returns how long ago a transaction began.
-pub(crate) fn age(began_ms: i64) -> String {
-    rounded_duration(now_ms().saturating_sub(began_ms).max(0).unsigned_abs())
 }

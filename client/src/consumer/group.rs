@@ -1,7 +1,6 @@
 //! Membership in a consumer group: assignments, heartbeats and commits.
 
 pub(crate) mod commands;
-pub(crate) mod commit_position;
 pub(crate) mod member;
 pub(crate) mod membership;
 pub(crate) mod rebalance_events;

@@ -9,8 +9,8 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::commit_position::LostPosition;
 use super::fetch::fetcher::Fetcher;
-use super::group::commit_position::LostPosition;
 use crate::ConsumeError;
 use crate::connection::backoff::Moment;
 

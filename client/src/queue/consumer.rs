@@ -12,7 +12,7 @@ use super::definition::Queue;
 use super::error::QueueError;
 use super::job::Job;
 use super::job::batch::JobBatch;
-use super::member::command::Command;
+use super::job::command::Command;
 use super::member::task::{MemberSettings, MemberTask};
 use crate::CallError;
 use crate::spawn::spawn;

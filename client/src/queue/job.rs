@@ -1,6 +1,7 @@
 //! A record that a queue has delivered.
 
 pub(super) mod batch;
+pub(super) mod command;
 pub(super) mod context;
 pub(super) mod outcome;
 
@@ -15,7 +16,7 @@ use tidelog_proto::api::v1::settlement::Outcome;
 use tokio::sync::{mpsc, oneshot};
 
 use super::error::SettleError;
-use super::member::command::{Command, Reply, Settlement};
+use command::{Command, Reply, Settlement};
 
 /// A delivered record that the application must settle: accept, retry, release or reject. The record is locked for this
 /// consumer. By default, the consumer keeps renewing the lock until the job is settled.

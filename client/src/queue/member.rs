@@ -2,9 +2,8 @@
 //!
 //! - `held` (tracks records and outcomes) and `credit` (splits the prefetch among brokers) are I/O-free state machines
 //! - `suspects` holds back the records that may crash the application, so that they run one at a time
-//! - `task`, `streams` and `liveness` do the I/O; `command` is what jobs and the consumer send to the task
+//! - `task`, `streams` and `liveness` do the I/O
 
-pub(super) mod command;
 mod credit;
 mod held;
 #[cfg(test)]

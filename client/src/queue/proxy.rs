@@ -11,7 +11,7 @@ use super::definition::Queue;
 use super::error::{QueueError, SettleError};
 use super::job::Job;
 use super::job::batch::JobBatch;
-use super::member::command::Command;
+use super::job::command::Command;
 use crate::CallError;
 
 /// The answer to a settlement.

@@ -1,5 +1,5 @@
-//! Finds import cycles between the top-level modules of a crate. A module and its submodules count as one. The crate
-//! root and test code are left out.
+//! Finds import cycles between the top-level modules of a crate, and between sibling folders at any depth. A module and
+//! its submodules count as one. The crate root and test code are left out.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,14 +35,21 @@ pub(crate) fn complaints(sources: &[Source]) -> Vec<String> {
     }
     let roots = sources.iter().filter_map(|it| it.path.strip_suffix("/main.rs").or(it.path.strip_suffix("/lib.rs")));
     let roots: BTreeSet<&str> = roots.collect();
+    let folders: BTreeSet<&str> = modules.keys().filter_map(|name| folder(name)).collect();
+    let is_folder = |module: &str| folders.contains(module);
     let mut imported: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for (name, module) in &modules {
-        let Some(from) = top_module(&modules, &roots, name) else { continue };
-        let found = module
-            .paths
-            .iter()
-            .filter_map(|path| top_module(&modules, &roots, item_module(&modules, &roots, name, path, 0)?));
-        imported.entry(from).or_default().extend(found.filter(|to| *to != from));
+        let own = lineage(&modules, &roots, name);
+        for used in module.paths.iter().filter_map(|path| item_module(&modules, &roots, name, path, 0)) {
+            let siblings =
+                own.iter().zip(lineage(&modules, &roots, used)).enumerate().find(|(_, (from, to))| *from != to);
+            if let Some((depth, (from, to))) = siblings
+                && (depth == 0 || is_folder(from) && is_folder(to))
+            {
+                imported.entry(from).or_default().insert(to);
+                imported.entry(to).or_default();
+            }
+        }
     }
     let reachable = imported.keys().map(|from| {
         let (mut found, mut left) = (BTreeSet::new(), vec![*from]);
@@ -60,14 +67,19 @@ pub(crate) fn complaints(sources: &[Source]) -> Vec<String> {
     circles.iter().map(|circle| format!("modules import each other in a circle: {}", circle.join(", "))).collect()
 }
 
-/// Returns the top-level module that contains a module. Returns `None` for a crate root, and for a module that only test
-/// code declares.
-fn top_module<'a>(modules: &Modules<'_>, roots: &BTreeSet<&str>, module: &'a str) -> Option<&'a str> {
-    let (parent, name) = module.rsplit_once('/')?;
-    if roots.contains(module) || modules.get(parent).is_some_and(|parent| !parent.children.contains(name)) {
-        return None;
+/// Returns a module after its ancestors, from the top-level module on. Returns nothing for a crate root, and for a
+/// module that only test code declares.
+fn lineage<'a>(modules: &Modules<'_>, roots: &BTreeSet<&str>, mut module: &'a str) -> Vec<&'a str> {
+    let mut lineage = Vec::new();
+    while !roots.contains(module) {
+        let Some((parent, name)) = module.rsplit_once('/') else { return Vec::new() };
+        if modules.get(parent).is_some_and(|parent| !parent.children.contains(name)) {
+            return Vec::new();
+        }
+        lineage.insert(0, module);
+        module = parent;
     }
-    if roots.contains(parent) { Some(module) } else { top_module(modules, roots, parent) }
+    lineage
 }
 
 fn folder(of: &str) -> Option<&str> {

@@ -15,7 +15,7 @@ const LAYERS: [(&str, &str, &str); 26] = [
     ("raft/chrono-tz", "chrono-tz", ""),
     ("server/broker", "tidelog-broker", "proto log state raft tokio prost"),
     ("server/kafka", "tidelog-kafka", "proto log state raft broker tokio prost"),
-    ("server/link", "tidelog-link", "proto raft broker client tokio tonic"),
+    ("server/link", "tidelog-link", "proto raft broker client tokio tonic hyper"),
     ("server/web", "tidelog-web", "proto log raft broker grpc link client tokio tonic hyper prost"),
     ("server/amqp", "tidelog-amqp", "proto log state raft broker link client tokio tonic prost"),
     ("server/grpc", "tidelog-grpc", "proto log state raft broker tokio tonic hyper prost"),
@@ -43,6 +43,9 @@ const TESTKIT: &str = "tests/testkit";
 
 /// Libraries that only some layers may use. `tokio` also stands for `tokio-util`, and so on.
 const CONFINED: [&str; 5] = ["tokio", "tonic", "hyper", "prost", "openraft"];
+
+/// Libraries that count as `hyper`.
+const HTTP_LIBRARIES: [&str; 3] = ["axum", "h2", "tower"];
 
 /// Finds dependencies on higher or unrelated layers.
 pub(crate) fn complaints(manifests: &[Manifest]) -> Vec<String> {
@@ -79,6 +82,7 @@ fn manifest_complaints(manifest: &Manifest) -> Vec<String> {
         let confined = CONFINED
             .into_iter()
             .find(is_of)
+            .or(HTTP_LIBRARIES.into_iter().find(is_of).map(|_| "hyper"))
             .or(dependency.strip_prefix("tidelog").map(|it| it.trim_start_matches('-')));
         if confined.is_some_and(|confined| !below.split_whitespace().any(|allowed| allowed == confined)) {
             complaints.push(format!("{folder}: may not depend on {dependency}"));

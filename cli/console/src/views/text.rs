@@ -3,6 +3,7 @@
 use std::fmt;
 
 pub use tidelog_proto::text::Counted;
+use tidelog_records::clock::now_ms;
 
 /// Escapes control characters, so that text from a record or a client stays on one line and cannot control the
 /// terminal.
@@ -44,6 +45,11 @@ pub fn rounded_duration(ms: u64) -> String {
         seconds @ ..172_800 => format!("{} h", seconds / 3600),
         seconds => format!("{} days", seconds / 86_400),
     }
+}
+
+/// Formats how long ago something began.
+pub fn age(began_ms: i64) -> String {
+    rounded_duration(now_ms().saturating_sub(began_ms).max(0).unsigned_abs())
 }
 
 /// Joins texts with commas.

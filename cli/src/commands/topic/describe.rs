@@ -3,10 +3,10 @@
 use clap::Args;
 use serde_json::{Value, json};
 use tidelog_client::{BrokerId, ConfigEntry, ConfigSource, PartitionDescription, RetentionHold, TopicDescription};
+use tidelog_console::views::text::age;
 use tidelog_console::views::transactions::{HeldBack, held_back};
 use tidelog_proto::text::{annotated_bytes, annotated_ms};
 
-use crate::commands::transaction::age;
 use crate::error::CommandError;
 use crate::session::Connection;
 use crate::terminal::{ByteCount, Output, Table, or_dash};

@@ -10,7 +10,7 @@ use tidelog_proto::ids::{BrokerId, Offset, PartitionId, TopicId, TopicName};
 
 use super::credit::StreamId;
 use crate::connection::backoff::{Backoff, Moment};
-use crate::consumer::group::commit_position::CommitPosition;
+use crate::consumer::commit_position::CommitPosition;
 use crate::{BrokerError, ConsumeError};
 
 /// The index of a partition in the fetcher's list of assigned partitions.

@@ -9,10 +9,10 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
 use super::commands::{Command, Commits, PendingCommit};
-use super::commit_position::PartitionLease;
 use super::membership::{AutoCommit, GroupSettings, Membership};
 use super::rebalance_events::{AssignedPartition, Rebalance, Revocation};
 use super::staged::StagedOffsets;
+use crate::consumer::commit_position::PartitionLease;
 use crate::consumer::shared::ConsumerShared;
 use crate::{BrokerError, CallError, CommitError};
 

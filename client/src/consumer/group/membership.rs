@@ -10,10 +10,10 @@ use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{Offset, PartitionId, TopicId, TopicName};
 use tidelog_proto::sorted_map::SortedMap;
 
-use super::commit_position::{CommitPosition, LostPosition};
 use super::rebalance_events::AssignedPartition;
 use crate::OffsetCommit;
 use crate::Position;
+use crate::consumer::commit_position::{CommitPosition, LostPosition};
 use crate::consumer::fetch::fetcher::Fetcher;
 use crate::consumer::fetch::partition::{Assignment, Slot};
 

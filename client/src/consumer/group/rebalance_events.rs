@@ -9,9 +9,9 @@ use tidelog_proto::ids::{PartitionId, TopicName};
 use tokio::sync::mpsc;
 
 use super::commands::Commits;
-use super::commit_position::PartitionLease;
 use crate::CommitError;
 use crate::OffsetCommit;
+use crate::consumer::commit_position::PartitionLease;
 
 /// How many rebalance events can be queued. While the queue is full, further events are dropped.
 const EVENTS_MAX: usize = 64;

@@ -9,9 +9,9 @@ use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::Offset;
 
 use super::commands::{Command, Commits};
-use super::commit_position::PartitionLease;
 use super::membership::{AutoCommit, Key};
 use super::session::OFFSETS_MAX;
+use crate::consumer::commit_position::PartitionLease;
 use crate::consumer::shared::ConsumerShared;
 use crate::{BrokerError, CommitError};
 

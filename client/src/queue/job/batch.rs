@@ -8,9 +8,9 @@ use tidelog_proto::api::v1::settlement::Outcome;
 use tokio::sync::oneshot;
 
 use super::Job;
+use super::command::{BatchReply, Command, Reply, Settlement};
 use super::outcome::{self, ACCEPT, RELEASE};
 use crate::queue::error::SettleError;
-use crate::queue::member::command::{BatchReply, Command, Reply, Settlement};
 
 /// Jobs that are settled together, with one message to each leader. Dropping the batch releases its records for
 /// redelivery.

@@ -9,9 +9,9 @@ use tidelog_proto::api::v1::settlement::Outcome;
 use tidelog_proto::ids::BrokerId;
 use tidelog_proto::sorted_map::SortedMap;
 
-use super::command::{Reply, Settlement};
 use crate::BrokerError;
 use crate::queue::error::SettleError;
+use crate::queue::job::command::{Reply, Settlement};
 use crate::queue::job::context::{DeliveryId, Interruption, JobContext};
 use crate::queue::job::outcome::{ACCEPT, RELEASE, RENEW, RENEW_WAITING};
 

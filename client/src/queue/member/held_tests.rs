@@ -6,8 +6,8 @@ use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::settlement::Outcome;
 use tokio::sync::oneshot;
 
-use super::command::{BatchReply, Reply, Settlement};
 use super::held::Held;
+use crate::queue::job::command::{BatchReply, Reply, Settlement};
 use crate::queue::job::outcome::{ACCEPT, RELEASE, RENEW, RENEW_WAITING, accept};
 use crate::{BrokerId, ErrorCode, Interruption, JobContext, SettleError, TopicName};
 

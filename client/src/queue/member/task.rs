@@ -16,7 +16,6 @@ use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::command::Command;
 use super::credit::Credits;
 use super::held::{Held, ROUNDS_PER_LOCK};
 use super::streams::{EVENTS_MAX, Event, Streams};
@@ -24,6 +23,7 @@ use super::suspects::Suspects;
 use crate::queue::definition::Queue;
 use crate::queue::error::QueueError;
 use crate::queue::job::Job;
+use crate::queue::job::command::Command;
 use crate::queue::job::context::{DeliveryId, Interruption, JobContext};
 use crate::{CallError, events};
 

@@ -7,8 +7,8 @@ use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::settlement::Outcome;
 use tokio::sync::oneshot;
 
+use super::context::DeliveryId;
 use crate::queue::error::SettleError;
-use crate::queue::job::context::DeliveryId;
 
 type Sender = oneshot::Sender<Result<(), SettleError>>;
 
@@ -60,7 +60,7 @@ impl Settlement {
     }
 
     /// Checks whether this reports work that is repeated if it is not stored, unlike a renewal or a release.
-    pub(super) const fn is_verdict(&self) -> bool {
+    pub(crate) const fn is_verdict(&self) -> bool {
         !matches!(self.outcome, Outcome::Renew(_) | Outcome::Release(_))
     }
 }
@@ -73,7 +73,7 @@ impl BatchReply {
 
 impl Reply {
     /// Passes an answer to the caller, unless it has stopped waiting.
-    pub(super) fn send(self, result: Result<(), SettleError>) {
+    pub(crate) fn send(self, result: Result<(), SettleError>) {
         match self {
             Self::None => {}
             Self::One(sender) => drop(sender.send(result)),
