@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::process::Command;
 
 use rustix::process::Signal;
-use tidelog_testkit::poll;
+use tidelog_testkit::{not_run, poll};
 
 use crate::broker::{Broker, free_addresses};
 use crate::dev_cluster::DevCluster;
@@ -109,7 +109,7 @@ fn a_broker_with_a_full_disk_hands_over_its_leaderships() {
     let cluster = DevCluster::up(3);
     let disk = rustix::fs::statvfs(cluster.home.path()).unwrap();
     if disk.f_bavail * disk.f_frsize >= RESERVE_MAX {
-        return eprintln!("SKIPPED: more space is free than the largest reserve");
+        return not_run("more space is free than the largest reserve");
     }
     cluster.done("topic create t -p 3 -r 3");
     Shell::with(&format!("disk_reserve_bytes={RESERVE_MAX}")).in_home(cluster.home.path()).done("dev restart 2");

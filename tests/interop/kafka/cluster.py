@@ -205,9 +205,16 @@ def start_kafka(cluster):
 
 
 def each(checks, names):
-    """Runs the named checks, or all, and reports those that were skipped."""
+    """Runs the named checks, or all. A check that cannot run is skipped, unless it was named."""
     for name in names or checks:
         try:
             print(f"{name}: {checks[name]() or 'ok'}", flush=True)
         except Skipped as reason:
-            print(f"SKIPPED: {name} ({reason})", flush=True)
+            skip(name, reason, names)
+
+
+def skip(name, reason, names):
+    """Reports a check that cannot run. Exits with an error if it is one of `names`, or if `CI` is set."""
+    if name in names or os.environ.get("CI"):
+        sys.exit(f"{name} cannot run: {reason}")
+    print(f"SKIPPED: {name} ({reason})", flush=True)

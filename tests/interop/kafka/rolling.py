@@ -11,7 +11,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 from clients import CLIENTS, check_stored
-from cluster import Brokers, Skipped, until
+from cluster import Brokers, Skipped, skip, until
 
 BROKERS = [1, 2, 3, 4]
 # A driver begins a line of its log with this if a call or a callback of its client reports an error.
@@ -90,7 +90,7 @@ def main(program, rounds="20", *names):
         try:
             drivers[name] = CLIENTS[name][0]()
         except Skipped as reason:
-            print(f"SKIPPED: {name} ({reason})", flush=True)
+            skip(name, reason, names)
     with Brokers(program, len(BROKERS)) as cluster:
         for name in drivers:
             cluster.tidelog("topic", "create", name, "-p", 3, "-r", 3)
