@@ -33,7 +33,9 @@ fn damaged_and_lost_logs_are_repaired_from_other_replicas() {
     cluster.done("topic create t -p 1 -c segment_bytes=262144");
     fill(&cluster, 0);
     for broker in 1..=3 {
-        let sealed = &files(&cluster.log_dir(broker, 0), "log")[1];
+        // A follower may lag, and still write to the second segment.
+        let segments = || Some(files(&cluster.log_dir(broker, 0), "log")).filter(|segments| segments.len() > 2);
+        let sealed = &poll("the second segment is sealed", segments)[1];
         let sound = fs::read(sealed).unwrap();
         flip(sealed, 100_000);
         poll("the damage is found and repaired", || (fs::read(sealed).unwrap() == sound).then_some(()));
