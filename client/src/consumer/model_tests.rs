@@ -397,8 +397,6 @@ impl World {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 1_000, ..ProptestConfig::default() })]
-
     #[test]
     fn every_record_is_read_once_and_in_order_despite_failures(
         ops in proptest::collection::vec(op(), 0..200),

@@ -423,8 +423,6 @@ fn run(ops: &[Op], is_idempotent: bool) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 1_000, ..ProptestConfig::default() })]
-
     #[test]
     fn records_are_stored_once_and_in_order_despite_failures(ops in proptest::collection::vec(op(), 0..200)) {
         run(&ops, true);

@@ -319,6 +319,7 @@ async fn admins_make_the_calls_of_clients_and_brokers_make_all() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow; `just slow` runs it"]
 async fn callers_without_valid_credentials_reach_only_the_open_calls() {
     let (mut matrix, other) = (Matrix::start(AccessMode::Login).await, Secured::start(&[]).await);
     let (Matrix { secured, anonymous, .. }, admin) = (&matrix, &matrix.secured.admin);

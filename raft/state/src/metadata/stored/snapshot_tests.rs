@@ -239,6 +239,7 @@ fn duplicate_or_unordered_lists_are_rejected() {
 }
 
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn snapshot_of_a_cluster_at_its_limits_fits() {
     let mut cluster = Cluster::of(u32::try_from(MetadataLimit::Brokers.allowed()).unwrap());
     cluster.apply_unchecked(&MetadataCommand::SetClusterVersion { cluster_version: ClusterVersion::NEWEST });
