@@ -70,7 +70,7 @@ groups SECONDS='300':
 # Fail system calls of three brokers for ROUNDS rounds, and check their recovery and `cluster health`
 heal ROUNDS='200':
     cargo build --release -p tidelog -p tidelog-prove
-    target/release/prove --heal {{ ROUNDS }} --keep-going
+    "${CARGO_TARGET_DIR:-target}/release/prove" --heal {{ ROUNDS }} --keep-going
 
 # Simulate the metadata, placement and heartbeats of 100 brokers with 100,000 partitions
 scale:
@@ -143,7 +143,7 @@ console:
     tests/console/run
 
 # Test the HTTP API against its description, in a headless browser, and with many streams; kill a route 50 times
-web program="target/release/tidelog":
+web program=(env("CARGO_TARGET_DIR", "target") / "release/tidelog"):
     cargo build --release --locked -p tidelog
     python3 tests/interop/web/schema.py {{program}}
     python3 tests/interop/web/browser.py {{program}}

@@ -1,4 +1,4 @@
-//! Sample commands for the replicated state machines: one of each kind, in an order in which most of them succeed.
+//! Sample commands for the replicated state machines: the main kinds, in an order in which most of them succeed.
 
 use std::collections::BTreeMap;
 use std::error::Error;
