@@ -182,7 +182,8 @@ async fn logins(connection: &Connection, options: Options) -> Result<Outcome, Co
         answers.iter().find(|answer| answer.is_ok()).or(answers.first()).cloned().ok_or(RunError::Broken)??;
     let mut table = Table::new(&["BROKER", "ADDRESS", "USER", "LACKS", "CALLS", "LAST"]);
     for (broker, answer) in brokers.iter().zip(answers) {
-        let callers = answer.inspect_err(|error| note(format!("the clients of {error}"))).map(|access| access.callers);
+        let left_out = |error: &_| note(format!("the clients of broker {} are not listed: {error}", broker.id));
+        let callers = answer.inspect_err(left_out).map(|access| access.callers);
         for UnauthorizedCaller { address, user, permission, calls, last_ms } in callers.unwrap_or_default() {
             let lacks = match (&user, permission.as_str()) {
                 (Some(_), _) => permission,

@@ -9,7 +9,7 @@ use tidelog_proto::text::{annotated_bytes, annotated_ms};
 
 use crate::error::CommandError;
 use crate::session::Connection;
-use crate::terminal::{ByteCount, Output, Table, or_dash};
+use crate::terminal::{ByteCount, Output, Table, note, or_dash};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Describe {
@@ -37,7 +37,12 @@ impl Describe {
             holds_table(holds).write(output)?;
             output.heading("")?;
         }
-        configs_table(&topic.configs).write(output)
+        configs_table(&topic.configs).write(output)?;
+        if topic.partitions.iter().any(|partition| partition.replica.is_none()) {
+            output.flush()?;
+            note("some offsets are unknown; to find missing brokers, run: tidelog cluster health");
+        }
+        Ok(())
     }
 }
 
