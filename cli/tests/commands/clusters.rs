@@ -1,5 +1,8 @@
 //! `cluster health`, and how commands select their cluster.
 
+use std::thread;
+use std::time::{Duration, Instant};
+
 use rustix::process::Signal;
 use tidelog_testkit::poll;
 
@@ -21,6 +24,29 @@ fn health_reports_a_healthy_cluster_and_an_offline_one() {
         assert_eq!((run.code, run.objects_of("health")[0]["healthy"].as_bool()), (10, Some(false)), "{run:?}");
         assert!(run.objects_of("problem")[0]["problem"].as_str().unwrap().contains(&expected), "{run:?}");
     }
+}
+
+/// Regression: the check compared a broker's count of open replicas with a later list of topics.
+#[test]
+fn a_cluster_stays_healthy_while_topics_are_created_grown_and_deleted() {
+    let broker = Broker::start();
+    let (mut checks, shell) = (Vec::new(), Shell::at(&broker.address));
+    let change = |line: String| {
+        let start = Instant::now();
+        shell.done(&line);
+        start.elapsed()
+    };
+    let round = |n| [format!("create t{n}"), format!("add-partitions t{n} 2"), format!("delete t{n} --yes")];
+    let slowest = thread::scope(|scope| {
+        let changes = scope.spawn(|| (0..15).flat_map(round).map(|line| change(format!("topic {line}"))).max());
+        while !changes.is_finished() {
+            checks.push(broker.run("cluster health"));
+        }
+        changes.join().unwrap()
+    });
+    checks.retain(|run| run.code != 0);
+    // If a partition takes longer to open, the check is right to report it.
+    assert!(checks.is_empty() || slowest > Some(Duration::from_secs(1)), "{checks:#?}");
 }
 
 /// A network partition separates one broker from its peers, but not from clients, so the health check still reaches it.

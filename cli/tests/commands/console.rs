@@ -23,6 +23,9 @@ fn pages_show_the_cluster_and_escape_the_content_of_records() {
         assert!(!page.contains("<script>alert"), "{path}: {page}");
         page
     };
+    // The broker creates its audit topic in the background.
+    poll("the audit topic exists", || (broker.run("topic describe __audit").code == 0).then_some(()));
+    broker.done("cluster health --exit-when-healthy --timeout 60");
     for (path, expected) in [
         ("/", "The cluster is healthy"),
         ("/topics", "<a href=\"/topics/orders\">orders</a>"),

@@ -177,6 +177,7 @@ pub async fn survey(admin: &Admin, findings: &mut Findings) -> Option<Replicatio
     }
     let is_complete = check_topics(admin, findings, &mut replication).await?;
     replication.settle(admin).await;
+    replication.allow_for_changes(admin).await;
     replication.report(findings);
     is_complete.then_some(replication)
 }

@@ -1,16 +1,22 @@
 //! Which replicas are in sync, put together from the reports of all brokers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fmt;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use tidelog_client::{Admin, BrokerId, BrokerStatus, ClusterDescription, DiskCheck, PartitionDescription};
+use tokio::time::{sleep, timeout};
 
 use super::{Findings, is_led};
 use crate::views::text::Counted;
 
 /// Partitions reported as offline are checked a second time, but at most this many of them.
 const DOUBTS_MAX: usize = 100;
+
+/// How long the check waits for partitions to open and to get a leader, and how often it asks.
+const OPENING_TIMEOUT: Duration = Duration::from_secs(1);
+const OPENING_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A Raft group.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -116,6 +122,52 @@ impl Replication {
             self.without_leader.insert(group);
         }
         self.is_cut_short |= !self.doubtful.is_empty();
+    }
+
+    /// Drops the problems that are due to topics created or deleted during the check, which reads the brokers and the
+    /// topics at different times. New partitions get [`OPENING_TIMEOUT`] to open and to elect a leader.
+    pub(super) async fn allow_for_changes(&mut self, admin: &Admin) {
+        let is_serving = |this: &Self| this.opening().is_empty() && this.without_leader.is_empty();
+        if is_serving(self) && self.missing.is_empty() {
+            return;
+        }
+        let wait = async {
+            loop {
+                self.recheck(admin).await;
+                if is_serving(self) {
+                    return;
+                }
+                sleep(OPENING_INTERVAL).await;
+            }
+        };
+        // After the timeout, the remaining problems stand.
+        _ = timeout(OPENING_TIMEOUT, wait).await;
+    }
+
+    async fn recheck(&mut self, admin: &Admin) {
+        let statuses = join_all(self.opening().into_keys().map(|broker| admin.describe_broker(broker))).await;
+        self.opened.extend(statuses.iter().flatten().map(|status| (status.broker.id, status.replica_count)));
+        // The list follows the counts, so that no topic is left that was deleted before a count.
+        if let Ok(topics) = admin.list_topics(true).await {
+            self.retain_topics(&topics.iter().map(|topic| topic.name.as_str()).collect());
+        }
+        let has_leader = async |group: &Group| match group {
+            Group::Partition(topic, partition) => is_led(admin, topic, *partition).await,
+            Group::Metadata => false,
+        };
+        let mut answers = join_all(self.without_leader.iter().map(has_leader)).await.into_iter();
+        self.without_leader.retain(|_| answers.next() != Some(true));
+    }
+
+    fn retain_topics(&mut self, topics: &HashSet<&str>) {
+        let exists = |group: &Group| match group {
+            Group::Partition(topic, _) => topics.contains(topic.as_str()),
+            Group::Metadata => true,
+        };
+        self.voters.retain(|group, _| exists(group));
+        self.without_leader.retain(exists);
+        self.missing.values_mut().for_each(|groups| groups.retain(exists));
+        self.missing.retain(|_, groups| !groups.is_empty());
     }
 
     /// Returns the brokers that answer but have not opened all their partitions, each with the number it should have.
