@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::Path;
 
+use tidelog_proto::frame::FRAME_HEADER_BYTES;
+use tidelog_proto::segment_header::SEGMENT_HEADER_BYTES;
 use tidelog_testkit::poll;
 
 use crate::dev_cluster::DevCluster;
@@ -27,6 +29,18 @@ fn check(cluster: &DevCluster, count: usize) {
     assert!(is_right, "a record is missing, duplicated or out of order");
 }
 
+/// Reads a segment without the fields in which replicas differ: each frame's `commit_lag`, and its header's checksum.
+fn replicated_bytes(segment: &Path) -> Vec<u8> {
+    let mut bytes = fs::read(segment).unwrap();
+    let mut position = SEGMENT_HEADER_BYTES;
+    while let Some(header) = bytes.get_mut(position..position + FRAME_HEADER_BYTES) {
+        header[..4].fill(0);
+        header[12..16].fill(0);
+        position += FRAME_HEADER_BYTES + u32::from_le_bytes(header[8..12].try_into().unwrap()) as usize;
+    }
+    bytes
+}
+
 #[test]
 fn damaged_and_lost_logs_are_repaired_from_other_replicas() {
     let cluster = DevCluster::up_with(3, "scrub_interval_ms=1000");
@@ -36,15 +50,17 @@ fn damaged_and_lost_logs_are_repaired_from_other_replicas() {
         // A follower may lag, and still write to the second segment.
         let segments = || Some(files(&cluster.log_dir(broker, 0), "log")).filter(|segments| segments.len() > 2);
         let sealed = &poll("the second segment is sealed", segments)[1];
-        let sound = fs::read(sealed).unwrap();
-        flip(sealed, 100_000);
-        poll("the damage is found and repaired", || (fs::read(sealed).unwrap() == sound).then_some(()));
+        let sound = replicated_bytes(sealed);
+        // The segment may hold a single record.
+        flip(sealed, 200);
+        poll("the damage is found and repaired", || (replicated_bytes(sealed) == sound).then_some(()));
         check(&cluster, RECORDS);
     }
 
     // In the active segment, recovery treats a damaged entry as a torn write unless it knows that the entry was
     // committed. Later entries carry that proof, so produce some more records. Without them, the result would depend on
-    // which broker leads and on when the last checkpoint was written.
+    // which broker leads and on when the last checkpoint was written. They must not start a new segment.
+    cluster.done("topic alter t -c segment_bytes=1048576");
     for number in RECORDS..RECORDS + LATER {
         cluster.done(&format!("produce t --value {number:0>500}"));
     }
