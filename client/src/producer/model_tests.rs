@@ -512,6 +512,38 @@ fn records_time_out_and_unsent_ones_are_not_stored() {
 }
 
 #[test]
+fn a_batch_that_the_broker_gave_up_on_may_be_stored() {
+    for code in [ErrorCode::RequestTimedOut, ErrorCode::StorageError] {
+        let mut world = World::new(true);
+        world.cluster.gives_up = Some(code);
+        world.send_one();
+        world.now += DELIVERY_TIMEOUT;
+        world.finish();
+        assert_eq!(world.cluster.logs[&0].tokens, [0]);
+        assert!(matches!(world.results[&0], Err(ProduceError::TimedOut { may_be_stored: true, .. })), "{code:?}");
+    }
+}
+
+#[test]
+fn a_batch_that_may_be_stored_is_not_sent_again_in_a_new_epoch() {
+    let mut world = World::new(true);
+    world.send_one();
+    for _ in 0..2 {
+        world.append(0, 380);
+        world.now += Duration::from_secs(2);
+        world.step();
+        world.cluster.serve(0);
+    }
+    world.break_stream(0);
+    // Only the older batch expires. It leaves a gap in the sequences, which needs a new epoch.
+    world.now = DELIVERY_TIMEOUT + Duration::from_secs(1);
+    world.finish();
+    world.check(true);
+    assert_eq!(world.cluster.logs[&0].tokens, [0, 1, 2]);
+    assert!(world.results[&2].as_ref().is_err_and(ProduceError::may_be_stored), "{:?}", world.results[&2]);
+}
+
+#[test]
 fn another_producer_id_follows_the_last_epoch() {
     let mut world = World::new(true);
     world.append(0, 10);
