@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use tidelog_proto::frame::FRAME_HEADER_BYTES;
+use tidelog_proto::frame::{FRAME_HEADER_BYTES, FrameHeader};
 use tidelog_proto::segment_header::SEGMENT_HEADER_BYTES;
 use tidelog_testkit::poll;
 
@@ -33,10 +33,10 @@ fn check(cluster: &DevCluster, count: usize) {
 fn replicated_bytes(segment: &Path) -> Vec<u8> {
     let mut bytes = fs::read(segment).unwrap();
     let mut position = SEGMENT_HEADER_BYTES;
-    while let Some(header) = bytes.get_mut(position..position + FRAME_HEADER_BYTES) {
-        header[..4].fill(0);
-        header[12..16].fill(0);
-        position += FRAME_HEADER_BYTES + u32::from_le_bytes(header[8..12].try_into().unwrap()) as usize;
+    while let Ok(mut header) = FrameHeader::decode(&bytes[position..]) {
+        (header.header_crc, header.stamp.commit_lag) = (0, 0);
+        bytes[position..][..FRAME_HEADER_BYTES].copy_from_slice(&header.encode());
+        position += FRAME_HEADER_BYTES + header.body_bytes as usize;
     }
     bytes
 }
