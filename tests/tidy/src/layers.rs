@@ -12,7 +12,6 @@ const LAYERS: [(&str, &str, &str); 26] = [
     ("raft", "tidelog-raft", "proto log state tokio tonic hyper prost openraft"),
     // Only `openraft` uses these two.
     ("raft/base2histogram", "base2histogram", ""),
-    ("raft/chrono-tz", "chrono-tz", ""),
     ("server/broker", "tidelog-broker", "proto log state raft tokio prost"),
     ("server/kafka", "tidelog-kafka", "proto log state raft broker tokio prost"),
     ("server/link", "tidelog-link", "proto raft broker client tokio tonic hyper"),

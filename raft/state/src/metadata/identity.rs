@@ -61,11 +61,14 @@ impl ClusterVersion {
     /// registered.
     pub const SECOND: Self = Self(2);
 
-    /// Enables every entry that a broker of release 0.2.0 cannot read.
+    /// The version of release 0.3.0. Enables transactions, schedules, and the state of the other protocols.
     pub const THIRD: Self = Self(3);
 
+    /// Enables every entry that a broker of release 0.3.0 cannot read.
+    pub const FOURTH: Self = Self(4);
+
     /// Newest version that this release supports. New clusters start with it.
-    pub const NEWEST: Self = Self::THIRD;
+    pub const NEWEST: Self = Self::FOURTH;
 
     /// Creates a version from its number.
     #[must_use]
