@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 mod cluster;
+mod cluster_configs;
 mod configs;
 mod error;
 mod groups;
@@ -22,6 +23,7 @@ pub use cluster::{
     Alert, BrokerDescription, BrokerRemoval, BrokerStatus, ClusterDescription, ClusterUpgrade, DataDirStatus,
     DiskCheck, Election, Traffic, TroubledPartition,
 };
+pub use cluster_configs::ClusterConfig;
 pub use configs::{ConfigChange, ConfigEntry, ConfigSource};
 pub use error::{AdminError, Subject};
 use futures_util::future::BoxFuture;

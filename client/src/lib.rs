@@ -75,11 +75,11 @@ pub use admin::offset_check::OffsetCheck;
 pub use admin::transactions::{OpenTransaction, TransactionDescription, TransactionState};
 pub use admin::users::{NewPassword, RoleListing, UserChange, UserList, UserListing};
 pub use admin::{
-    Admin, AdminError, Alert, BrokerDescription, BrokerRemoval, BrokerStatus, CheckedOffset, ClusterDescription,
-    ClusterUpgrade, CommittedOffset, ConfigChange, ConfigEntry, ConfigSource, CreatedTopic, DataDirStatus, DiskCheck,
-    Election, GroupDescription, GroupLag, GroupListing, GroupMember, GroupPartition, Lag, ListedOffset, NewTopic,
-    OffsetCommit, OffsetSpec, PartitionDescription, ReaderPlace, ReplicaDescription, Subject, TopicDescription,
-    TopicListing, Traffic, TroubledPartition,
+    Admin, AdminError, Alert, BrokerDescription, BrokerRemoval, BrokerStatus, CheckedOffset, ClusterConfig,
+    ClusterDescription, ClusterUpgrade, CommittedOffset, ConfigChange, ConfigEntry, ConfigSource, CreatedTopic,
+    DataDirStatus, DiskCheck, Election, GroupDescription, GroupLag, GroupListing, GroupMember, GroupPartition, Lag,
+    ListedOffset, NewTopic, OffsetCommit, OffsetSpec, PartitionDescription, ReaderPlace, ReplicaDescription, Subject,
+    TopicDescription, TopicListing, Traffic, TroubledPartition,
 };
 pub use client::{Client, ClientBuilder};
 pub use connection::backoff::Backoff;

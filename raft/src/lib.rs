@@ -6,6 +6,7 @@
 //! - [`MetadataGroup`]: a replica of the metadata group
 //! - [`Coordinator`]: the consumer groups of a partition that stores them
 //! - [`Producers`]: the state of a partition's idempotent producers
+//! - [`ClusterClock`]: the time that a majority of the brokers confirms
 //! - [`ReplicaId`]: the identity of a voter or learner
 //! - [`HardState`], [`Vote`], [`PurgeMark`]: the durable Raft state of a group
 //! - [`journal`]: stores the hard states of all groups, with shared syncs
@@ -29,7 +30,7 @@
 //! consensus                     openraft's types, and its log store
 //! replicated_log                the interface of a partition
 //! journal, directory, metrics   votes and purge marks; the identity of this broker; counters
-//! producers, tasks              the state of idempotent producers; boxed tasks and blocking work
+//! producers, clock, tasks       the state of idempotent producers; the guarded clock; boxed tasks and blocking work
 //! ```
 //!
 //! ```
@@ -64,6 +65,7 @@
 
 #![forbid(unsafe_code)]
 
+mod clock;
 mod consensus;
 mod directory;
 mod election;
@@ -83,6 +85,7 @@ mod tasks;
 #[cfg(test)]
 mod cluster_tests;
 
+pub use clock::{ClockDoubt, ClusterClock, ConfirmedTime};
 pub use consensus::membership::MembershipError;
 pub use directory::{DirectoryError, DirectoryIdentity};
 pub use host::{Host, HostConfig, HostError, advertised_address, lone_founder};
@@ -91,7 +94,7 @@ pub use metadata_group::{MetadataGroup, ProposeError};
 pub use metrics::ReplicationMetrics;
 pub use metrics::elections::Election;
 pub use partition::coordinator::{CoordinateError, Coordinator};
-pub use partition::group::{CleanUpError, Group, GroupKind, Hold};
+pub use partition::group::{CleanUpError, Group, GroupKind, Hold, Removed};
 pub use producers::{BATCHES_MAX, ProducedBatch, Producer, Producers, ProducersConfig, SequenceError, Verdict};
 pub use replica::health::GroupHealth;
 pub use replica::leadership_transfer::{TransferDelay, TransferError};
@@ -100,6 +103,6 @@ pub use replica::{Bootstrap, OpenGroupError};
 pub use replicated_log::batch_observer::{BatchObserver, ObserveStages, Stage};
 pub use replicated_log::{AppendCondition, AppendedBatch, Leadership, Pending, ProduceError, ReplicatedLog};
 pub use snapshot::format::StateError;
-pub use tasks::{blocking, spawn};
+pub use tasks::{Supervisor, TaskPanic, block_in_place_on_this_thread, blocking, spawn};
 pub use tidelog_state::metadata::METADATA_LOG;
 pub use tidelog_state::{ReplicaId, coordinator, metadata, queues, transactions};

@@ -64,6 +64,7 @@ pub use self::discovery::Stranger;
 pub(crate) use self::groups::{Groups, Open};
 pub(crate) use self::network::GroupNetwork;
 pub use self::service::{PeerService, Untrusted};
+use crate::clock::ClusterClock;
 use crate::metrics::ReplicationMetrics;
 pub use crate::peers::handshake::BrokerStart;
 pub(crate) use crate::peers::heartbeat::{Heartbeats, PeerHeartbeats};
@@ -72,6 +73,7 @@ pub(crate) use crate::peers::link_faults::Cuts;
 use crate::peers::rpc_stream::Link;
 pub(crate) use crate::peers::throttle::Pace;
 use crate::replicated_log::Leadership;
+use crate::tasks::Supervisor;
 
 /// The interface through which peer requests reach this broker's replica of the metadata group.
 #[tonic::async_trait]
@@ -118,6 +120,7 @@ struct Shared {
     /// The failure detector task. It starts when this broker opens its first replica.
     failure_detector: OnceLock<AbortHandle>,
     metrics: ReplicationMetrics,
+    supervisor: Supervisor,
 }
 
 impl Peers {
@@ -137,6 +140,7 @@ impl Peers {
             led: watch::Sender::new(LedGroups::new(me.boot_counter)),
             failure_detector: OnceLock::new(),
             metrics: ReplicationMetrics::new(),
+            supervisor: Supervisor::default(),
         }))
     }
 
@@ -224,6 +228,12 @@ impl Peers {
         &self.0.led
     }
 
+    /// Returns the supervisor of this broker's background tasks.
+    #[must_use]
+    pub fn supervisor(&self) -> &Supervisor {
+        &self.0.supervisor
+    }
+
     /// Returns the metrics of all groups.
     #[must_use]
     pub fn metrics(&self) -> &ReplicationMetrics {
@@ -284,7 +294,23 @@ impl Peers {
     /// behind. Leaves out brokers that are down or do not report their time.
     #[must_use]
     pub fn clocks_ahead_ms(&self) -> BTreeMap<BrokerId, i64> {
-        self.0.liveness.heard().clocks()
+        let local = self.clock().local_origin();
+        let origins = self.0.liveness.heard().clock_origins();
+        origins.into_iter().map(|(broker, origin)| (broker, origin.saturating_sub(local))).collect()
+    }
+
+    /// Returns the guarded clock.
+    #[must_use]
+    pub fn clock(&self) -> &ClusterClock {
+        &self.0.liveness.clock
+    }
+
+    /// Compares the guarded clock with the wall clocks of the brokers in `metadata`, which must be current. The clock
+    /// confirms no time until then.
+    pub fn compare_clocks(&self, metadata: &MetadataState) {
+        let mut origins = self.0.liveness.heard().clock_origins();
+        origins.retain(|broker, _| metadata.broker(*broker).is_some());
+        self.clock().compare(origins.into_values().collect(), metadata.brokers().len());
     }
 
     /// Removes and returns the followers that have lost acknowledged entries and must be replaced. Covers the

@@ -139,7 +139,7 @@ async fn begin(
 /// Makes a replica the only voter of its group, and closes its log.
 pub(crate) async fn force_single_member(parts: ReplicaParts) -> io::Result<()> {
     let log = ReplicaLog::new(parts.identity, parts.reader, parts.handle, parts.durability, parts.tail_budget);
-    let mut store = LogStore::open(Arc::clone(&log), parts.environment, parts.journal, parts.hard_states)?;
+    let mut store = LogStore::open(Arc::clone(&log), parts.peers.clock().clone(), parts.journal, parts.hard_states)?;
     store.catch_up_with_purge().await?;
     store.force_single_member(parts.replica).await?;
     end_log(&log.handle, Request::Close).await
@@ -199,7 +199,7 @@ impl Replica {
         let state = GroupState::new(applied, machine, Arc::clone(&log), files.clone(), Arc::clone(&chosen_snapshot));
 
         let won = peers.metrics().elections.of(identity, &parts.environment);
-        let store = LogStore::open(Arc::clone(&log), parts.environment, parts.journal, Arc::clone(&parts.hard_states));
+        let store = LogStore::open(Arc::clone(&log), peers.clock().clone(), parts.journal, parts.hard_states.clone());
         let mut store = store.map_err(OpenGroupError::Io)?;
         let begun = begin(&mut store, replica, &parts.founding, known.as_ref()).await;
         let is_preferred = begun.map_err(OpenGroupError::Io)?;
@@ -470,6 +470,7 @@ fn group_config() -> Result<Config, OpenGroupError> {
         cluster_name: "tidelog".to_owned(),
         // The failure detector starts all elections, so groups have no timers.
         enable_tick: false,
+        enable_elect: false,
         // Without ticks, this is only the timeout of a heartbeat. It must be below the election timeout.
         heartbeat_interval: ELECTION_TIMEOUT_MS.0 - 1,
         election_timeout_min: ELECTION_TIMEOUT_MS.0,

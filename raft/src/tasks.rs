@@ -1,10 +1,13 @@
 //! Starts tasks and blocking work. Both are boxed, because Tokio compiles its whole task machinery for each type.
 
 use std::any::Any;
+use std::cell::Cell;
 use std::io;
+use std::panic::{AssertUnwindSafe, Location};
 
+use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
 
 /// The result of boxed work. Only the caller knows its type.
@@ -17,10 +20,63 @@ pub fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) 
     tokio::spawn(Box::pin(task) as BoxFuture<'static, T>)
 }
 
+/// Starts the tasks that a broker cannot work without, and reports the first that panics. Clones share that report.
+#[derive(Clone, Debug, Default)]
+pub struct Supervisor(watch::Sender<Option<TaskPanic>>);
+
+/// A background task has panicked.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the background task started at {started_at} has panicked: {message}")]
+pub struct TaskPanic {
+    started_at: &'static Location<'static>,
+    message: String,
+}
+
+impl Supervisor {
+    /// Starts a task. The place of this call is its name.
+    #[track_caller]
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+        spawn(self.watch(task))
+    }
+
+    /// Wraps a task that the caller starts itself.
+    #[track_caller]
+    pub fn watch<F: Future<Output = ()>>(&self, task: F) -> impl Future<Output = ()> + use<F> {
+        let started_at = Location::caller();
+        let first = self.0.clone();
+        AssertUnwindSafe(task).catch_unwind().map(move |ended| {
+            let Err(payload) = ended else { return };
+            let formatted = payload.downcast_ref::<String>().map(String::as_str);
+            let message = formatted.or(payload.downcast_ref::<&str>().copied()).unwrap_or("no message").to_owned();
+            tracing::error!(task = %started_at, reason = message, "background task panicked");
+            first.send_modify(|first| _ = first.get_or_insert(TaskPanic { started_at, message }));
+        })
+    }
+
+    /// Returns the first panic, if there was one.
+    #[must_use]
+    pub fn panic(&self) -> Option<TaskPanic> {
+        self.0.borrow().clone()
+    }
+
+    /// Waits until a task has panicked.
+    pub async fn panicked(&self) {
+        // The wait cannot fail, because `self` holds the sender.
+        drop(self.0.subscribe().wait_for(Option::is_some).await);
+    }
+}
+
+thread_local! {
+    static BLOCKS_IN_PLACE: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Makes [`blocking`] run its work in place whenever it is called on this thread. That keeps a simulation reproducible,
+/// but every task then waits for the disk.
+pub fn block_in_place_on_this_thread() {
+    BLOCKS_IN_PLACE.set(true);
+}
+
 /// Runs `work` on a separate thread, because it may block on disk I/O.
-///
-/// A single-threaded runtime runs the work in place instead. That keeps simulations reproducible, but every task then
-/// waits for the disk: production brokers need a multi-threaded runtime.
 ///
 /// # Errors
 /// The runtime is shutting down, or the work panicked on its thread.
@@ -29,7 +85,7 @@ pub fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) ->
 }
 
 async fn run(work: Work) -> io::Result<AnyResult> {
-    if Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread {
+    if BLOCKS_IN_PLACE.get() {
         return Ok(work());
     }
     spawn_blocking(work).await.map_err(io::Error::other)

@@ -81,6 +81,10 @@ admin_calls! {
         joined, each, topics::delete_records::delete_records;
     describe_configs(DescribeConfigsRequest) -> DescribeConfigsResponse =
         joined, each, topics::describe_configs::describe_configs;
+    describe_cluster_configs(DescribeClusterConfigsRequest) -> DescribeClusterConfigsResponse =
+        joined, whole, brokers::cluster_configs::describe;
+    alter_cluster_configs(AlterClusterConfigsRequest) -> AlterClusterConfigsResponse =
+        joined, whole, brokers::cluster_configs::alter;
     describe_cluster(DescribeClusterRequest) -> DescribeClusterResponse =
         joined, each, brokers::describe::describe_cluster;
     describe_broker(DescribeBrokerRequest) -> DescribeBrokerResponse =

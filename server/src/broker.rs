@@ -120,13 +120,18 @@ impl Broker {
             spawn_once_registered(&node, Box::pin(audit_topic::run(Arc::clone(&node))));
             spawn_once_registered(&node, Box::pin(rules::run(Arc::clone(&node))));
             spawn_once_registered(&node, Box::pin(ticker::run(Arc::clone(&node))));
+            node.spawn(Box::pin(end_streams_after_panic(Arc::clone(&node))));
             visitors::attach(&node);
             // Start serving before joining: other brokers must be able to reach this one for it to join the cluster.
             let kafka = KafkaServer::start(&node, &FOR_KAFKA);
             ports.grpc = extra_ports::joined(&node, ports.grpc, std::mem::take(&mut ports.extra), &extra);
             let process = Process::start(ports, (routes, health), plane, environment);
             let broker = Self { process, kafka, amqp, web, node, address, http_address, exporter, dialer };
-            if let Err(error) = broker.node.join_or_found(first_admin).await {
+            let joined = tokio::select! {
+                joined = broker.node.join_or_found(first_admin) => joined,
+                () = broker.failed() => Err(broker.node.supervisor().panic().map_or(StartError::Stopped, StartError::Panic)),
+            };
+            if let Err(error) = joined {
                 // Ignore a failure of the shutdown, and report why the start failed.
                 drop(broker.stop().await);
                 return Err(BrokerError::Start(error));
@@ -202,6 +207,12 @@ impl Broker {
         self.node.topology()
     }
 
+    /// Waits until a background task has panicked. The broker then ends the streams of its clients; call
+    /// [`Broker::stop`], which closes the logs and returns the panic.
+    pub async fn failed(&self) {
+        self.node.supervisor().panicked().await;
+    }
+
     /// Shuts down cleanly: rejects new requests, completes the accepted ones, and closes every partition.
     ///
     /// # Errors
@@ -252,7 +263,14 @@ pub fn recover_metadata(data_dir: &Path) -> BoxFuture<'_, Result<BrokerId, Broke
     .boxed()
 }
 
+async fn end_streams_after_panic(node: Arc<Node>) {
+    node.supervisor().panicked().await;
+    node.transfer_leadership(2).await;
+    node.plane.end_streams();
+}
+
 /// Runs a background task from the broker's registration until its shutdown.
+#[track_caller]
 fn spawn_once_registered(node: &Node, task: BoxFuture<'static, ()>) {
     let mut registered = node.registered.subscribe();
     node.spawn(Box::pin(async move {

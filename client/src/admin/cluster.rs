@@ -236,6 +236,17 @@ impl Admin {
         self.broker_status(broker, true).await
     }
 
+    /// Returns the alerts of a broker that make the cluster unhealthy, such as a wrong clock. Unlike
+    /// [`BrokerStatus::alerts`], they end with their cause. Brokers before 0.4.0 report none.
+    ///
+    /// # Errors
+    /// If the broker does not exist or does not answer.
+    pub async fn broker_problems(&self, broker: BrokerId) -> Result<Vec<Alert>, AdminError> {
+        let request = v1::DescribeBrokerRequest::default();
+        let read = |answer: v1::DescribeBrokerResponse| Ok(answer.problems.into_iter().map(Alert::from).collect());
+        self.about(Subject::Broker(broker), Target::Broker(broker), admin_client::DESCRIBE_BROKER, request, read).await
+    }
+
     async fn broker_status(&self, broker: BrokerId, check_disk: bool) -> Result<(BrokerStatus, DiskCheck), AdminError> {
         let request = v1::DescribeBrokerRequest { check_disk, include_replica_sizes: false };
         self.about(Subject::Broker(broker), Target::Broker(broker), admin_client::DESCRIBE_BROKER, request, |answer| {

@@ -78,6 +78,8 @@ unscripted! {
     describe_configs(v1::DescribeConfigsRequest) -> v1::DescribeConfigsResponse;
     describe_cluster(v1::DescribeClusterRequest) -> v1::DescribeClusterResponse;
     describe_broker(v1::DescribeBrokerRequest) -> v1::DescribeBrokerResponse;
+    describe_cluster_configs(v1::DescribeClusterConfigsRequest) -> v1::DescribeClusterConfigsResponse;
+    alter_cluster_configs(v1::AlterClusterConfigsRequest) -> v1::AlterClusterConfigsResponse;
     upgrade_cluster(v1::UpgradeClusterRequest) -> v1::UpgradeClusterResponse;
 }
 

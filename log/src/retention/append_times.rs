@@ -10,6 +10,14 @@ use crate::identity::{LOG_ENDING, SegmentName};
 use crate::reader::{LogReader, SegmentInfo};
 use crate::segment::SegmentContext;
 
+/// An append time that is at most this far ahead is taken as true: its entry is just newer than the caller's reading of
+/// the clock. The time of its file must not replace it, because that comes from a local clock which may be behind.
+const AHEAD_MAX_MS: i64 = 60 * 60 * 1000;
+
+fn is_far_ahead(append_time_ms: i64, now_ms: i64) -> bool {
+    append_time_ms.saturating_sub(now_ms) > AHEAD_MAX_MS
+}
+
 /// The state of the active segment, used to decide whether it must roll for retention or compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ActiveSegment {
@@ -40,7 +48,7 @@ impl SegmentContext {
         let mut later_ms = now_ms;
         for segment in segments.iter_mut().rev() {
             let Some(summary) = &mut segment.summary else { continue };
-            if summary.last_append_time_ms > now_ms {
+            if is_far_ahead(summary.last_append_time_ms, now_ms) {
                 summary.last_append_time_ms = self.modified_ms(segment.name, now_ms).unwrap_or(later_ms);
             }
             later_ms = summary.last_append_time_ms;
@@ -65,7 +73,7 @@ impl LogReader {
     pub fn active_segment(&self, now_ms: i64) -> ActiveSegment {
         let view = self.shared.view.load();
         let base_offset = view.segments.last().map_or(view.end.offset, |segment| segment.base_offset());
-        let is_ahead = view.end.first_append_time_ms.is_some_and(|first_ms| first_ms > now_ms);
+        let is_ahead = view.end.first_append_time_ms.is_some_and(|first_ms| is_far_ahead(first_ms, now_ms));
         let first_append_time_ms = if is_ahead {
             // The previous segment was sealed when this one was created, so its modification time approximates this
             // segment's start.
@@ -88,7 +96,7 @@ impl LogReader {
 
     /// Returns an upper bound for the append time of a record in the active segment.
     pub(crate) fn written_by_ms(&self, append_time_ms: i64, now_ms: i64) -> i64 {
-        if append_time_ms <= now_ms {
+        if !is_far_ahead(append_time_ms, now_ms) {
             return append_time_ms;
         }
         let active = self.shared.view.load().segments.last().map(|segment| segment.name);

@@ -700,6 +700,74 @@ pub struct DescribeConfigsResult {
     #[prost(message, optional, tag = "2")]
     pub error: ::core::option::Option<Error>,
 }
+/// Requests the configs of the cluster.
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct DescribeClusterConfigsRequest {}
+/// The configs of the cluster.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct DescribeClusterConfigsResponse {
+    /// The default of each topic config, and `offsets_retention_minutes`, sorted by key.
+    #[prost(message, repeated, tag = "1")]
+    pub configs: ::prost::alloc::vec::Vec<ClusterConfig>,
+}
+/// A default that holds for the whole cluster.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ClusterConfig {
+    /// The key.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// The value in force, as text.
+    #[prost(string, tag = "2")]
+    pub value: ::prost::alloc::string::String,
+    /// Whether the value is set for the cluster. If not, it follows from `brokers`.
+    #[prost(bool, tag = "3")]
+    pub is_set: bool,
+    /// What the brokers have in their own configs or built in, as far as it is known.
+    #[prost(message, repeated, tag = "4")]
+    pub brokers: ::prost::alloc::vec::Vec<BrokerConfigValue>,
+}
+/// The value that one broker has for a config.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct BrokerConfigValue {
+    /// The broker.
+    #[prost(uint32, tag = "1")]
+    pub broker_id: u32,
+    /// The value as text.
+    #[prost(string, tag = "2")]
+    pub value: ::prost::alloc::string::String,
+}
+/// Changes configs of the cluster atomically.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct AlterClusterConfigsRequest {
+    /// The changes, at least one. After a reset, the configs of the brokers apply again.
+    #[prost(message, repeated, tag = "1")]
+    pub changes: ::prost::alloc::vec::Vec<ConfigChange>,
+    /// Validates the request without changing anything. The response is the same as for a change.
+    #[prost(bool, tag = "2")]
+    pub validate_only: bool,
+}
+/// The result of an `AlterClusterConfigsRequest`.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct AlterClusterConfigsResponse {
+    /// The error, if nothing was changed. Absent: all changes are committed.
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<Error>,
+    /// All configs after the change. Empty on error.
+    #[prost(message, repeated, tag = "2")]
+    pub configs: ::prost::alloc::vec::Vec<ClusterConfig>,
+}
 /// The source of a config value, in ascending precedence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -708,7 +776,7 @@ pub enum ConfigSource {
     Unspecified = 0,
     /// The built-in default.
     Default = 1,
-    /// The broker's config file, environment or flags.
+    /// The broker's config file, environment or flags. For a topic, also a config of the cluster.
     Broker = 2,
     /// Set for the topic.
     Topic = 3,
@@ -1242,6 +1310,9 @@ pub struct DescribeBrokerResponse {
     /// Whether the broker can store records, if the request asks for it. Absent from brokers before 0.3.0.
     #[prost(message, optional, tag = "15")]
     pub disk_check: ::core::option::Option<DiskCheck>,
+    /// The alerts that make the cluster unhealthy, while their cause lasts. Brokers before 0.4.0 leave it empty.
+    #[prost(message, repeated, tag = "16")]
+    pub problems: ::prost::alloc::vec::Vec<Alert>,
 }
 /// Whether a broker can store records.
 #[derive(Debug)]
@@ -1596,6 +1667,16 @@ pub mod admin_client {
         super::DescribeConfigsRequest,
         super::DescribeConfigsResponse,
     > = client::Method::new("/tidelog.v1.Admin/DescribeConfigs");
+    /// The method `DescribeClusterConfigs`.
+    pub const DESCRIBE_CLUSTER_CONFIGS: client::Method<
+        super::DescribeClusterConfigsRequest,
+        super::DescribeClusterConfigsResponse,
+    > = client::Method::new("/tidelog.v1.Admin/DescribeClusterConfigs");
+    /// The method `AlterClusterConfigs`.
+    pub const ALTER_CLUSTER_CONFIGS: client::Method<
+        super::AlterClusterConfigsRequest,
+        super::AlterClusterConfigsResponse,
+    > = client::Method::new("/tidelog.v1.Admin/AlterClusterConfigs");
     /// The method `DescribeCluster`.
     pub const DESCRIBE_CLUSTER: client::Method<
         super::DescribeClusterRequest,
@@ -1720,6 +1801,27 @@ pub mod admin_client {
             request: impl tonic::IntoRequest<super::DescribeConfigsRequest>,
         ) -> tonic::Result<tonic::Response<super::DescribeConfigsResponse>> {
             client::unary(&mut self.inner, DESCRIBE_CONFIGS, request.into_request())
+                .await
+        }
+        /// Returns the defaults that hold for the whole cluster, and where the config files of brokers differ.
+        pub async fn describe_cluster_configs(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DescribeClusterConfigsRequest>,
+        ) -> tonic::Result<tonic::Response<super::DescribeClusterConfigsResponse>> {
+            client::unary(
+                    &mut self.inner,
+                    DESCRIBE_CLUSTER_CONFIGS,
+                    request.into_request(),
+                )
+                .await
+        }
+        /// Changes defaults for the whole cluster, without a restart. They override the config files of all brokers. Needs
+        /// cluster version 4.
+        pub async fn alter_cluster_configs(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AlterClusterConfigsRequest>,
+        ) -> tonic::Result<tonic::Response<super::AlterClusterConfigsResponse>> {
+            client::unary(&mut self.inner, ALTER_CLUSTER_CONFIGS, request.into_request())
                 .await
         }
         /// Returns the brokers of the cluster.
@@ -1859,6 +1961,17 @@ pub mod admin_server {
             &self,
             request: tonic::Request<super::DescribeConfigsRequest>,
         ) -> tonic::Result<tonic::Response<super::DescribeConfigsResponse>>;
+        /// Returns the defaults that hold for the whole cluster, and where the config files of brokers differ.
+        async fn describe_cluster_configs(
+            &self,
+            request: tonic::Request<super::DescribeClusterConfigsRequest>,
+        ) -> tonic::Result<tonic::Response<super::DescribeClusterConfigsResponse>>;
+        /// Changes defaults for the whole cluster, without a restart. They override the config files of all brokers. Needs
+        /// cluster version 4.
+        async fn alter_cluster_configs(
+            &self,
+            request: tonic::Request<super::AlterClusterConfigsRequest>,
+        ) -> tonic::Result<tonic::Response<super::AlterClusterConfigsResponse>>;
         /// Returns the brokers of the cluster.
         async fn describe_cluster(
             &self,
@@ -1944,6 +2057,12 @@ pub mod admin_server {
             }
             "/tidelog.v1.Admin/DescribeConfigs" => {
                 call.unary(|service, request| service.describe_configs(request))
+            }
+            "/tidelog.v1.Admin/DescribeClusterConfigs" => {
+                call.unary(|service, request| service.describe_cluster_configs(request))
+            }
+            "/tidelog.v1.Admin/AlterClusterConfigs" => {
+                call.unary(|service, request| service.alter_cluster_configs(request))
             }
             "/tidelog.v1.Admin/DescribeCluster" => {
                 call.unary(|service, request| service.describe_cluster(request))

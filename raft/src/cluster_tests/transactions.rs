@@ -212,7 +212,7 @@ async fn catch_up(deleted: u64, expected: Vec<u64>) {
     let ((raft, log), vote) = (find(&brokers[2]), find(&brokers[0]).0.server_metrics().borrow_watched().vote);
     let last = entries.len() as u64 - 1;
     let request = AppendEntriesRequest { vote, prev_log_id: None, entries, leader_commit: None };
-    raft.append_entries(request).await.expect("it runs");
+    drop(raft.append_entries(request).await.expect("it runs"));
     assert!(log.settled(last).await);
     // After a restart, it no longer knows that its entries match the leader's, so no heartbeat commits them.
     late.close().await.expect("it closes");

@@ -57,7 +57,13 @@ pub(crate) fn open_store(identity: LogIdentity, tail_bytes_max: u64) -> (Fixture
     let (journal, _) = Journal::open(Arc::clone(&environment), dir.path()).expect("it was just made");
     let handle = storage.add(log.writer).expect("the storage runs");
     let log = ReplicaLog::new(identity, log.reader, handle, Durability::Synced, TailBudget::new(tail_bytes_max));
-    let store = LogStore::open(Arc::clone(&log), environment, journal.handle(), Arc::default()).expect("an empty log");
+    let store = LogStore::open(
+        Arc::clone(&log),
+        crate::clock::ClusterClock::new(environment),
+        journal.handle(),
+        Arc::default(),
+    )
+    .expect("an empty log");
     (Fixture { _storage: storage, _journal: journal, dir }, log, store)
 }
 

@@ -8,8 +8,8 @@ use tidelog_log::SEAL_PAYLOAD;
 use tidelog_proto::batch::{AssignError, RecordBatch, TimestampType};
 use tidelog_proto::frame::{Frame, FrameError, FrameSeed, FrameStamp, FrameType};
 use tidelog_proto::ids::{LeaderEpoch, Offset, RaftIndex, RaftTerm};
-use tidelog_state::ReplicaId;
 
+use crate::clock::ClusterClock;
 use crate::consensus::membership::{Membership, MembershipError, decode_membership, encode_membership};
 use crate::consensus::type_config::{CommittedLeaderId, LogId};
 use crate::producers::Trim;
@@ -102,6 +102,16 @@ impl LogEntry {
         match &self.body {
             Body::New(_) => None,
             Body::Framed(frame, _) => Some(frame),
+        }
+    }
+
+    /// Returns the time to stamp the entry with. Append times never decrease, so while clocks disagree, only entries
+    /// whose age matters get the later time.
+    pub(crate) fn time_ms(&self, clock: &ClusterClock) -> i64 {
+        match &self.body {
+            Body::Framed(frame, _) => frame.stamp().append_time_ms,
+            Body::New(Payload::Proposal(Proposal::Batch(..) | Proposal::Transaction(_))) => clock.now_ms(),
+            Body::New(_) => clock.earliest_ms(),
         }
     }
 
@@ -217,11 +227,6 @@ impl RaftEntry for LogEntry {
         (&self.leader_id, self.index)
     }
 
-    fn set_log_id(&mut self, new: LogId) {
-        self.leader_id = *new.committed_leader_id();
-        self.index = new.index();
-    }
-
     fn get_membership(&self) -> Option<Membership> {
         match &self.body {
             Body::New(payload) => payload.get_membership(),
@@ -232,8 +237,7 @@ impl RaftEntry for LogEntry {
 
 impl RaftPayload for Payload {
     type D = Proposal;
-    type NodeId = ReplicaId;
-    type Node = ();
+    type Membership = Membership;
 
     fn blank() -> Self {
         Self::Blank

@@ -17,7 +17,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use parking_lot::Mutex;
-use tidelog_log::environment::Environment;
 use tidelog_log::storage::{Append, Durability, Request};
 use tidelog_log::{AppendError, ReadError, SegmentName};
 use tidelog_proto::frame::Frame;
@@ -25,6 +24,7 @@ use tidelog_proto::ids::{Offset, RaftIndex, RaftTerm};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
+use crate::clock::ClusterClock;
 use crate::consensus::disk_full::Stalled;
 use crate::consensus::entry::{LogEntry, Place};
 use crate::consensus::replica_log::ReplicaLog;
@@ -55,7 +55,7 @@ pub(crate) struct LogStoreReader {
 /// The state that the writer and the readers of a log share.
 struct SharedStore {
     log: Arc<ReplicaLog>,
-    environment: Arc<dyn Environment>,
+    clock: ClusterClock,
     journal: JournalHandle,
     hard_states: Arc<HardStates>,
     /// Runs the retries of appends that wait for disk space.
@@ -86,7 +86,7 @@ impl LogStore {
     /// The last entry is unreadable.
     pub(crate) fn open(
         log: Arc<ReplicaLog>,
-        environment: Arc<dyn Environment>,
+        clock: ClusterClock,
         journal: JournalHandle,
         hard_states: Arc<HardStates>,
     ) -> io::Result<Self> {
@@ -95,7 +95,7 @@ impl LogStore {
         let end_index = log.reader.end_index();
         let shared = SharedStore {
             log,
-            environment,
+            clock,
             journal,
             hard_states,
             runtime: Handle::current(),
@@ -230,9 +230,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.shared.log.reader.expect_reads(is_leader || self.shared.log.is_read());
         let mut frames: Vec<Frame> = Vec::with_capacity(entries.len());
         let mut watchers = Vec::new();
-        let now_ms = self.shared.environment.now_ms();
         for entry in entries {
-            let entry = self.place(entry, now_ms)?;
+            let time_ms = entry.time_ms(&self.shared.clock);
+            let entry = self.place(entry, time_ms)?;
             frames.extend(entry.frame().cloned());
             watchers.extend(entry.watcher().cloned());
             self.shared.log.tail.lock().push(entry);

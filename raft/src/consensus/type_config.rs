@@ -23,6 +23,8 @@ impl RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = leader_id_std::LeaderId<u64, ReplicaId>;
     type Vote = Vote;
+    type Membership = openraft::impls::Membership<ReplicaId, ()>;
+    type MembershipEdit = openraft::impls::ChangeMembers<ReplicaId, ()>;
     type Payload = Payload;
     type Entry = LogEntry;
     type AsyncRuntime = Runtime;

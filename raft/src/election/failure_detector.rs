@@ -19,7 +19,6 @@ use super::schedule::Schedule;
 use super::situation::{Need, Situation, reaches_majority};
 use crate::peers::{LeaderClaim, Open, PeerHeartbeats, Peers};
 use crate::state_machine::RaftHandle;
-use crate::tasks::spawn;
 
 /// How often the failure detector checks which brokers are silent.
 const LOOK: Duration = Duration::from_millis(100);
@@ -27,7 +26,7 @@ const LOOK: Duration = Duration::from_millis(100);
 /// Starts to monitor the leaders of all groups that this broker opens. Does nothing if it was called before.
 pub(crate) fn start(peers: &Peers) {
     let detector = || Detector { peers: peers.clone(), schedule: Schedule::default(), greeted: BTreeSet::new() };
-    peers.failure_detector().get_or_init(|| spawn(detector().run()).abort_handle());
+    peers.failure_detector().get_or_init(|| peers.supervisor().spawn(detector().run()).abort_handle());
 }
 
 struct Detector {

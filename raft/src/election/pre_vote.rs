@@ -106,10 +106,10 @@ async fn ask(
 
 /// Creates the request with which this replica asks for votes in the next term.
 fn ballot(open: &Open, is_leader_gone: bool) -> VoteRequest<TypeConfig> {
-    let term = open.raft.server_metrics().borrow_watched().vote.leader_id.term;
+    let vote = open.raft.server_metrics().borrow_watched().vote;
     let last = open.raft.data_metrics().borrow_watched().last_log;
-    let mut request = VoteRequest::new(Vote::new(term + 1, open.replica), last);
-    request.leadership_transfer = is_leader_gone;
+    let mut request = VoteRequest::new(Vote::new(vote.leader_id.term + 1, open.replica), last);
+    request.leadership_transfer_from = is_leader_gone.then_some(vote);
     request
 }
 

@@ -18,7 +18,6 @@ use crate::replica::{Replica, applied, read_barrier};
 use crate::replicated_log::{Leadership, ProduceError};
 use crate::state_machine::RaftHandle;
 use crate::state_machine::coordinator::SharedGroups;
-use crate::tasks::spawn;
 
 /// Maximum number of commands that are queued for the next Raft entry. When the queue is full, callers wait for room.
 const WAITING_MAX: usize = 4096;
@@ -56,7 +55,7 @@ impl Coordinator {
     pub(crate) fn new(groups: SharedGroups, replica: &Replica) -> Self {
         let (commands, waiting) = mpsc::channel(WAITING_MAX);
         let (raft, leadership) = (replica.raft.clone(), replica.leadership.clone());
-        spawn(propose_together(raft.clone(), leadership.clone(), waiting));
+        replica.peers.supervisor().spawn(propose_together(raft.clone(), leadership.clone(), waiting));
         Self { groups, raft, leadership, is_cut_off: replica.is_cut_off.subscribe(), commands }
     }
 

@@ -42,14 +42,13 @@ use crate::state_machine::coordinator::{CoordinatorMachine, SharedGroups};
 use crate::state_machine::data::DataMachine;
 use crate::state_machine::high_watermark::Partition;
 use crate::state_machine::kind::Machine;
-use crate::tasks::spawn;
 
 mod append;
 mod clean_up;
 mod delivery_state;
 mod transactions;
 
-pub use clean_up::CleanUpError;
+pub use clean_up::{CleanUpError, Removed};
 pub use delivery_state::Hold;
 
 /// Maximum number of batches that have passed the sequence check but are not yet proposed to Raft. A longer queue
@@ -79,6 +78,7 @@ pub struct Group {
     /// The Raft start index at which retention last removed old snapshots. It only saves work, so its ordering is
     /// relaxed.
     released_to: AtomicU64,
+    removed: parking_lot::Mutex<Removed>,
 }
 
 struct Proposed {
@@ -115,8 +115,15 @@ impl Group {
         replica.log.readers.get_or_init(|| Arc::<Partition>::downgrade(&partition));
         let coordinator = groups.map(|groups| Coordinator::new(groups, &replica));
         let (proposals, queue) = mpsc::channel(PROPOSALS_MAX);
-        spawn(propose_in_order(replica.raft.clone(), queue));
-        Ok(Self { replica, partition, coordinator, proposals, released_to: AtomicU64::new(0) })
+        replica.peers.supervisor().spawn(propose_in_order(replica.raft.clone(), queue));
+        Ok(Self {
+            replica,
+            partition,
+            coordinator,
+            proposals,
+            released_to: AtomicU64::new(0),
+            removed: parking_lot::Mutex::default(),
+        })
     }
 
     /// Returns the consumer groups of the partition; `None` if it stores records.
@@ -335,7 +342,7 @@ impl ReplicatedLog for Group {
                 let log_start_offset = self.replica.log.reader.log_start_offset();
                 return Err(ProduceError::OffsetOutOfRange { offset, log_start_offset, high_watermark });
             }
-            let start = self.move_start(offset).await?;
+            let start = self.move_start(offset, |removed| &mut removed.on_request).await?;
             let reader = &self.replica.log.reader;
             if reader.holds_only_deleted()
                 && let Err(error) = self.seal().await

@@ -95,7 +95,7 @@ async fn a_vote_does_not_acknowledge_unsynced_entries() {
         (server.borrow_watched().vote.leader_id.term, data.borrow_watched().last_log)
     };
     let mut ballot = VoteRequest::new(Vote::new(term + 1, ReplicaId::new(BrokerId::new(9), 1)), last_log);
-    ballot.leadership_transfer = true;
+    ballot.leadership_transfer_from = Some(raft.server_metrics().borrow_watched().vote);
     let voted = timeout(PATIENCE, raft.vote(ballot)).await.expect("a vote needs no space").expect("it runs");
     assert!(voted.vote_granted);
     let confirmed = timeout(Duration::from_millis(500), &mut last).await;

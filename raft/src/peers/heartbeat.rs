@@ -18,6 +18,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::led_groups::{LeaderClaim, LedGroups, read_claim};
+use crate::clock::ClusterClock;
 
 /// A broker counts as down if this broker has listened for this long, and no request has arrived from it.
 pub(super) const SILENCE: Duration = Duration::from_millis(1000);
@@ -28,8 +29,9 @@ const CLOCK_READINGS: usize = 4;
 /// The heartbeats received from other brokers.
 #[derive(Debug)]
 pub(crate) struct Heartbeats {
-    /// This broker's clock, with which the clocks of other brokers are compared.
+    /// Has the wall clock that this broker reports to the others.
     environment: Arc<dyn Environment>,
+    pub(super) clock: ClusterClock,
     heard: Mutex<PeerHeartbeats>,
     /// Incremented to wake watchers when a broker gains or loses a leadership, goes down or comes up.
     news: watch::Sender<u64>,
@@ -68,23 +70,21 @@ struct Broker {
     is_full: bool,
     version: u64,
     leads: BTreeMap<LogIdentity, LeaderClaim>,
-    /// Recent readings of how far this peer's clock is ahead of the local clock, in milliseconds, newest last.
-    clock_ahead_ms: VecDeque<i64>,
+    /// Recent readings of the origin of this peer's clock, newest last.
+    clock_origins: VecDeque<i64>,
 }
 
 impl Broker {
-    fn note_clock(&mut self, ahead_ms: i64) {
-        if self.clock_ahead_ms.len() == CLOCK_READINGS {
-            self.clock_ahead_ms.pop_front();
+    fn note_clock(&mut self, origin: i64) {
+        if self.clock_origins.len() == CLOCK_READINGS {
+            self.clock_origins.pop_front();
         }
-        self.clock_ahead_ms.push_back(ahead_ms);
+        self.clock_origins.push_back(origin);
     }
 
-    /// Returns how far the peer's clock is ahead, in milliseconds. Uses the reading closest to zero, to discount
-    /// delayed heartbeats. Returns `None` until [`CLOCK_READINGS`] readings exist.
-    fn clock_ahead_ms(&self) -> Option<i64> {
-        let is_known = self.clock_ahead_ms.len() == CLOCK_READINGS;
-        self.clock_ahead_ms.iter().copied().min_by_key(|ahead_ms| ahead_ms.unsigned_abs()).filter(|_| is_known)
+    /// Returns the origin of the peer's clock. Uses the highest reading, because a delay lowers one.
+    fn clock_origin(&self) -> Option<i64> {
+        self.clock_origins.iter().copied().max()
     }
 
     fn is_up(&self) -> bool {
@@ -120,7 +120,14 @@ impl Broker {
 impl Heartbeats {
     /// Creates an empty state. Clocks of other brokers are compared with the clock of `environment`.
     pub(crate) fn new(environment: Arc<dyn Environment>) -> Self {
-        Self { environment, heard: Mutex::default(), news: watch::Sender::new(0), is_full: AtomicBool::new(false) }
+        let clock = ClusterClock::new(Arc::clone(&environment));
+        Self {
+            environment,
+            clock,
+            heard: Mutex::default(),
+            news: watch::Sender::new(0),
+            is_full: AtomicBool::new(false),
+        }
     }
 
     pub(crate) fn heard(&self) -> MutexGuard<'_, PeerHeartbeats> {
@@ -140,7 +147,7 @@ impl Heartbeats {
             let was_down = broker.up_until.replace(Instant::now() + SILENCE).is_none();
             (broker.is_gone, broker.is_full) = (false, heartbeat.is_full);
             if let Some(time_ms) = heartbeat.time_ms {
-                broker.note_clock(time_ms.saturating_sub(self.environment.now_ms()));
+                broker.note_clock(self.clock.origin_of(time_ms));
             }
             let changed = broker.update_claims(heartbeat);
             news.groups.extend(&changed);
@@ -223,10 +230,10 @@ impl PeerHeartbeats {
         self.brokers.get(&broker).is_some_and(Broker::is_up)
     }
 
-    /// Returns how far each broker's clock is ahead, in milliseconds. Only covers live brokers with enough readings.
-    pub(super) fn clocks(&self) -> BTreeMap<BrokerId, i64> {
+    /// Returns the origin of each broker's clock. Only covers live brokers that report their time.
+    pub(super) fn clock_origins(&self) -> BTreeMap<BrokerId, i64> {
         let up = self.brokers.iter().filter(|(_, broker)| broker.is_up());
-        filled(up.filter_map(|(id, broker)| Some((*id, broker.clock_ahead_ms()?))))
+        filled(up.filter_map(|(id, broker)| Some((*id, broker.clock_origin()?))))
     }
 
     /// Checks whether a broker has fallen silent or refuses connections. One that has just joined is neither up nor down.
@@ -370,6 +377,7 @@ mod tests {
             beat(ahead, Some(now_ms + 3_600_000 + number));
             beat(BrokerId::new(4), None);
         }
-        assert_eq!(liveness.heard().clocks(), BTreeMap::from([(right, -5), (ahead, 3_600_002)]));
+        let local = liveness.clock.local_origin();
+        assert_eq!(liveness.heard().clock_origins(), BTreeMap::from([(right, local - 5), (ahead, local + 3_600_005)]));
     }
 }

@@ -20,7 +20,7 @@ use openraft::AnyError;
 use openraft::async_runtime::WatchReceiver;
 use openraft::entry::RaftEntry;
 use openraft::errors::{RPCError, Unreachable};
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::peer::answer::Message as Reply;
 use tidelog_state::ReplicaId;
@@ -44,7 +44,7 @@ const COMMIT_DELAY: Duration = Duration::from_millis(50);
 
 type Append = AppendEntriesRequest<TypeConfig>;
 
-pub(super) type Appended = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+pub(super) type Appended = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// One stream of requests to a follower.
 pub(super) struct Replication {
@@ -156,7 +156,7 @@ impl Replication {
     }
 
     /// Takes the reply to the oldest request. Returns `None` if the follower must count as unreachable.
-    async fn answered(&mut self, reply: Option<Reply>) -> Option<StreamAppendResult<TypeConfig>> {
+    async fn answered(&mut self, reply: Option<Reply>) -> Option<AppendResult<TypeConfig>> {
         let sent = self.in_flight.pop_front()?;
         self.requests.commit_may_wait = matches!(&reply, Some(Reply::Matched(matched)) if matched.commit_may_wait);
         let appended = wire::read_appended(reply?)?;
@@ -164,7 +164,7 @@ impl Replication {
             self.peers.metrics().replicate_seconds.observe(sent.at.elapsed().as_secs_f64());
             sent.watched.inspect(|watched| watched.replicated(self.to.broker()));
         }
-        if let Err(StreamAppendError::Conflict(before)) = &appended
+        if let Err(AppendError::Conflict { log_id: before, .. }) = &appended
             && !may_lack(&self.peers, self.requests.log.identity, self.to, before.index()).boxed().await
         {
             return None;

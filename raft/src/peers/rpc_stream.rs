@@ -23,7 +23,6 @@ use tower::ServiceExt;
 use super::Peers;
 use super::connector::ANSWER_BYTES_MAX;
 use super::heartbeat::SILENCE;
-use crate::tasks::spawn;
 
 /// Maximum number of requests queued for one stream, across all groups. This is enough to fill a message, yet few
 /// enough that a slow peer soon slows the groups down.
@@ -92,7 +91,7 @@ impl Link {
     pub(super) fn new(peers: &Peers, to: BrokerId) -> Self {
         let lane = || Lane::new(peers.clone(), to);
         let urgent = Arc::new(lane());
-        let heartbeats = spawn(beat(peers.clone(), Arc::clone(&urgent))).abort_handle();
+        let heartbeats = peers.supervisor().spawn(beat(peers.clone(), Arc::clone(&urgent))).abort_handle();
         Self { bulk: lane(), urgent, heartbeats }
     }
 }
@@ -107,7 +106,7 @@ impl Lane {
     /// Starts a task that keeps a stream to a broker open.
     pub(crate) fn new(peers: Peers, to: BrokerId) -> Self {
         let (sender, open) = watch::channel(None);
-        Self { open, task: spawn(keep_open(peers, to, sender)) }
+        Self { open, task: peers.clone().supervisor().spawn(keep_open(peers, to, sender)) }
     }
 
     /// Checks whether the stream is open now.

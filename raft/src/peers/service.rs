@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, FuturesUnordered};
 use futures_util::{FutureExt, StreamExt, TryStreamExt, poll, stream};
 use openraft::async_runtime::WatchReceiver;
-use openraft::raft::{VoteRequest, VoteResponse};
+use openraft::raft::VoteResponse;
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::grpc::raw_body;
@@ -309,7 +309,7 @@ async fn reply(peers: &Peers, caller: BrokerId, group: LogIdentity, request: pee
             let append = wire::read_append(append, group.seed())?;
             let previous = append.prev_log_id;
             let last = append.entries.last().map(openraft::entry::RaftEntry::log_id).or(previous);
-            let response = raft.append_entries(append).await.ok()?.into_stream_result(previous, last);
+            let response = raft.append_entries(append).await.ok()?;
             // openraft takes a saved vote as proof that all earlier appends are flushed. But votes go to the journal
             // and do not wait for the log, so only the log itself knows.
             if response.is_ok()
@@ -322,11 +322,16 @@ async fn reply(peers: &Peers, caller: BrokerId, group: LogIdentity, request: pee
         }
         Message::Vote(ballot) => {
             let open = opening(peers, group, replica).await?;
-            open.raft.vote(wire::read_ballot(&ballot)?).await.ok().map(|response| wire::ballot_answer(&response))
+            let mut request = wire::read_ballot(&ballot)?;
+            if ballot.leadership_transfer {
+                // A term has one leader, so the ballot need not name it: one from an earlier leader fails by its term.
+                request.leadership_transfer_from = open.raft.with_raft_state(|state| *state.vote_ref()).await.ok();
+            }
+            open.raft.vote(request).await.ok().map(|response| wire::ballot_answer(&response))
         }
         Message::PreVote(ballot) => {
             let open = opening(peers, group, replica).await?;
-            let response = answer_pre_vote(peers, caller, group, open, wire::read_ballot(&ballot)?).await?;
+            let response = answer_pre_vote(peers, caller, group, open, &ballot).await?;
             Some(wire::ballot_answer(&response))
         }
         Message::Transfer(transfer) => {
@@ -346,8 +351,9 @@ async fn answer_pre_vote(
     caller: BrokerId,
     group: LogIdentity,
     open: Open,
-    request: VoteRequest<TypeConfig>,
+    ballot: &peer::Ballot,
 ) -> Option<VoteResponse<TypeConfig>> {
+    let request = wire::read_ballot(ballot)?;
     if open.progress.has_stopped() {
         return None;
     }
@@ -359,7 +365,7 @@ async fn answer_pre_vote(
     }
     let others = peers.liveness();
     let is_led = is_leading || leader.is_some_and(|leader| leader != caller && others.heard().leads(leader, group));
-    if !is_led && !request.leadership_transfer {
+    if !is_led && !ballot.leadership_transfer {
         return open.raft.pre_vote(request).await.ok();
     }
     let vote = open.raft.server_metrics().borrow_watched().vote;

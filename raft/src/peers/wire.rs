@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use openraft::entry::RaftEntry;
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use tidelog_log::LogIdentity;
@@ -107,20 +107,20 @@ pub(crate) fn read_append(append: peer::Append, seed: FrameSeed) -> Option<Appen
     })
 }
 
-pub(crate) fn appended(result: StreamAppendResult<TypeConfig>, commit_may_wait: bool) -> Reply {
+pub(crate) fn appended(result: AppendResult<TypeConfig>, commit_may_wait: bool) -> Reply {
     match result {
         Ok(last) => Reply::Matched(peer::Matched { last: last.as_ref().map(entry_id), commit_may_wait }),
-        Err(StreamAppendError::Conflict(at)) => Reply::Conflict(entry_id(&at)),
-        Err(StreamAppendError::HigherVote(higher)) => Reply::HigherVote(vote(&higher)),
+        Err(AppendError::Conflict { log_id: at, hint: _ }) => Reply::Conflict(entry_id(&at)),
+        Err(AppendError::HigherVote(higher)) => Reply::HigherVote(vote(&higher)),
     }
 }
 
 /// Decodes the response to an append request; `None` if the reply is for another kind of request.
-pub(crate) fn read_appended(reply: Reply) -> Option<StreamAppendResult<TypeConfig>> {
+pub(crate) fn read_appended(reply: Reply) -> Option<AppendResult<TypeConfig>> {
     match reply {
         Reply::Matched(matched) => Some(Ok(read_if_said(matched.last)?)),
-        Reply::Conflict(at) => Some(Err(StreamAppendError::Conflict(read_entry_id(at)?))),
-        Reply::HigherVote(higher) => Some(Err(StreamAppendError::HigherVote(read_vote(&higher)?))),
+        Reply::Conflict(at) => Some(Err(AppendError::Conflict { log_id: read_entry_id(at)?, hint: None })),
+        Reply::HigherVote(higher) => Some(Err(AppendError::HigherVote(read_vote(&higher)?))),
         Reply::Ballot(_) | Reply::Transfer(_) | Reply::Heartbeat(_) => None,
     }
 }
@@ -129,14 +129,13 @@ pub(crate) fn ballot(request: &VoteRequest<TypeConfig>) -> peer::Ballot {
     peer::Ballot {
         vote: Some(vote(&request.vote)),
         last: request.last_log_id.as_ref().map(entry_id),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer: request.leadership_transfer_from.is_some(),
     }
 }
 
+/// Decodes a ballot, without its flag `leadership_transfer`.
 pub(crate) fn read_ballot(ballot: &peer::Ballot) -> Option<VoteRequest<TypeConfig>> {
-    let mut request = VoteRequest::new(read_vote(ballot.vote.as_ref()?)?, read_if_said(ballot.last)?);
-    request.leadership_transfer = ballot.leadership_transfer;
-    Some(request)
+    Some(VoteRequest::new(read_vote(ballot.vote.as_ref()?)?, read_if_said(ballot.last)?))
 }
 
 pub(crate) fn ballot_answer(response: &VoteResponse<TypeConfig>) -> Reply {

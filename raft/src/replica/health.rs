@@ -56,7 +56,7 @@ pub(super) fn monitor(
     let stops = peers.metrics().replicas_stopped.clone();
     let (poison, poisoned) = mpsc::channel(1);
     open.log.reader.on_poison(move |cause| drop(poison.try_send(cause)));
-    spawn(async move {
+    peers.supervisor().spawn(async move {
         let partition = open.log.identity;
         let changed = || changes.add(partition);
         let followed = join(follow_leadership(&open, leadership, won, changed), follow_progress(&open, changed));

@@ -163,7 +163,7 @@ impl Replica {
             };
             Members {
                 voters: membership.voter_ids().collect(),
-                learners: membership.learner_ids().collect(),
+                learners: membership.non_write_voter_ids().collect(),
                 is_joint: membership.get_joint_config().len() > 1,
                 caught_up: replication.filter(|(_, matched)| is_near(matched)).map(|(id, _)| *id).collect(),
             }

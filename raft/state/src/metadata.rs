@@ -63,6 +63,7 @@ mod address;
 mod apply;
 mod broker;
 mod changes;
+mod cluster_configs;
 mod command;
 mod error;
 mod identity;
@@ -80,6 +81,7 @@ mod topic_configs;
 
 pub use address::{Address, AddressError, ListenerAddresses, ListenerName, Rack, RackError};
 pub use broker::{Broker, FIRST_INCARNATION, RemovedBroker};
+pub use cluster_configs::{ClusterConfigs, OFFSETS_RETENTION};
 pub use command::{Assignment, ConfigChange, CreateTopic, MetadataCommand, PutQueue, RegisterBroker};
 pub use error::{AssignmentError, MetadataError};
 pub use identity::{BootId, ClusterId, ClusterVersion, DirectoryId};

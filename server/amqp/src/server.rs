@@ -57,7 +57,7 @@ async fn serve(
     };
     relay.0.get_or_init(|| Arc::downgrade(&hub));
     while let Some((stream, caller)) = if next.is_some() { next.take() } else { accepted.recv().await } {
-        hub.home.spawn(Box::pin(connection::serve(
+        hub.home.spawn_for_client(Box::pin(connection::serve(
             Arc::clone(&hub),
             stream,
             caller.origin,

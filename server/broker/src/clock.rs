@@ -1,4 +1,5 @@
-//! The wall clock.
+//! The local wall clock, for certificates, logins and logs. Times that are stored with data, or that decide when data is
+//! deleted, come from [`tidelog_raft::ClusterClock`].
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -52,13 +52,15 @@ use tidelog_raft::coordinator::{
     ConsumerGroup, CoordinatorCommand, CoordinatorState, GroupChange, GroupError, GroupOutcome,
 };
 use tidelog_raft::metadata::MetadataState;
-use tidelog_raft::{CoordinateError, Coordinator, Group};
+use tidelog_raft::{ClusterClock, CoordinateError, Coordinator, Group};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
-use crate::clock::now_ms;
+use crate::metrics::Removals;
+use crate::removal::Removal;
 use crate::replicas::Node;
+use crate::replicas::defaults::Defaults;
 use crate::replicas::feature::{Attachment, Feature};
 use classic::ClassicGroups;
 use expiry::IdleGroups;
@@ -108,7 +110,9 @@ impl Feature for ConsumerGroups {
         let groups = Arc::new(Groups {
             coordinator: group.coordinator()?.clone(),
             metadata: node.metadata.state(),
-            retention: node.config.offsets_retention,
+            defaults: node.defaults.subscribe(),
+            clock: node.clock().clone(),
+            removals: node.plane.metrics.removals(),
             sessions: Mutex::default(),
             classic: Mutex::default(),
             wake_classic: Notify::new(),
@@ -119,7 +123,10 @@ impl Feature for ConsumerGroups {
             confirmed: watch::Sender::new(None),
             rebalances: node.plane.metrics.rebalances.clone(),
         });
-        Some(Box::new(Coordination { _task: JoinSet::from_iter([Arc::clone(&groups).run()]), groups }))
+        Some(Box::new(Coordination {
+            _task: JoinSet::from_iter([node.supervisor().watch(Arc::clone(&groups).run())]),
+            groups,
+        }))
     }
 }
 
@@ -128,8 +135,9 @@ impl Feature for ConsumerGroups {
 pub struct Groups {
     coordinator: Coordinator,
     metadata: watch::Receiver<MetadataState>,
-    /// How long the offsets of a group without members are kept.
-    retention: Duration,
+    defaults: watch::Receiver<Arc<Defaults>>,
+    clock: ClusterClock,
+    removals: Removals,
     /// The members' sessions; `None` while this broker does not lead the partition. Hold this lock only briefly, and
     /// never together with the lock of the replicated state.
     sessions: Mutex<Option<Sessions>>,
@@ -275,7 +283,7 @@ impl Groups {
                 self.sessions.lock().as_ref().map(|sessions| sessions.expired(&group_id, now)).unwrap_or_default();
             let change = if !gone.is_empty() {
                 tracing::info!(group = %group_id, members = ?gone, "members removed after session timeout");
-                GroupChange::Leave { member_ids: gone, time_ms: now_ms() }
+                GroupChange::Leave { member_ids: gone, time_ms: self.clock.now_ms() }
             } else if transfers.is_empty() {
                 self.sessions.lock().iter_mut().for_each(|sessions| sessions.note_assigned(&group_id));
                 if !is_withholding {
@@ -376,7 +384,7 @@ impl Groups {
         let (mut missing, mut idle_groups) = (SortedSet::new(), IdleGroups::default());
         self.earlier.lock().clear();
         loop {
-            let now = (now_ms(), self.coordinator.look(CoordinatorState::clone));
+            let now = (self.clock.now_ms(), self.coordinator.look(CoordinatorState::clone));
             {
                 let mut earlier = self.earlier.lock();
                 if earlier.len() == EARLIER_MAX {
@@ -385,13 +393,15 @@ impl Groups {
                 earlier.push_back(now);
             }
             sleep(TIDY_INTERVAL).await;
+            let Some(confirmed) = self.clock.confirmed() else { continue };
+            let Some(retention) = self.defaults.borrow().offsets_retention() else { continue };
             let metadata = self.metadata.borrow().clone();
             let is_missing = |topic_id: &TopicId| metadata.topic(*topic_id).is_none();
             let mut still_missing = SortedSet::new();
             let changes: Vec<(GroupId, GroupChange)> = self.coordinator.look(|groups| {
                 let idle = groups.groups().filter(|(_, group)| group.member_count() == 0);
                 let idle = idle.map(|(id, group)| (id.clone(), group.last_active_ms(), group.offsets().len() > 0));
-                let expired = idle_groups.expired(idle, self.retention, now_ms(), Instant::now());
+                let expired = idle_groups.expired(idle, retention, confirmed, Instant::now());
                 let mut changes = Vec::new();
                 for (group_id, group) in groups.groups() {
                     if let Some(last_active_ms) = expired.get(group_id) {
@@ -414,8 +424,17 @@ impl Groups {
             });
             missing = still_missing;
             for (group_id, change) in changes {
-                if let Err(error) = self.change(&group_id, change).await {
-                    tracing::debug!(group = %group_id, %error, "failed to expire consumer group state, will retry");
+                let (removal, count) = match &change {
+                    GroupChange::DeleteOffsets { partitions } => {
+                        (Removal::OffsetOfDeletedTopic, partitions.len() as u64)
+                    }
+                    _ => (Removal::GroupExpired, 1),
+                };
+                match self.change(&group_id, change).await {
+                    Ok(_) => self.removals.count(removal, count),
+                    Err(error) => {
+                        tracing::debug!(group = %group_id, %error, "failed to expire consumer group state, will retry");
+                    }
                 }
             }
         }

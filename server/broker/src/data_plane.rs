@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use arc_swap::ArcSwapOption;
 use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
+use tidelog_raft::ClusterClock;
 use tidelog_raft::metadata::ClusterVersion;
 use tokio::sync::{Semaphore, watch};
 
@@ -65,6 +66,8 @@ pub struct DataPlane {
     pub extensions: Extensions,
     /// Set when the broker has joined its cluster.
     pub(crate) coordinators: OnceLock<Box<dyn Coordinators>>,
+    /// Set when the data directory is open.
+    pub(crate) clock: OnceLock<ClusterClock>,
     /// The cluster version, or 0 while it is unknown.
     cluster_version: AtomicU32,
     /// The number of open replicas, whose file descriptors connections must not take.
@@ -91,6 +94,7 @@ impl DataPlane {
             listeners: Listeners::default(),
             extensions: Extensions::default(),
             coordinators: OnceLock::new(),
+            clock: OnceLock::new(),
             cluster_version: AtomicU32::new(0),
             replica_count: AtomicU64::new(0),
             ending: watch::Sender::new(false),
@@ -100,6 +104,11 @@ impl DataPlane {
     /// With `Some`, makes the broker reject every batch with `DISK_FULL`. With `None`, it accepts batches again.
     pub fn set_disk_shortage(&self, shortage: Option<DiskShortage>) {
         self.disk_shortage.store(shortage.map(Arc::new));
+    }
+
+    /// Returns the time of the cluster, for timestamps. Nothing may be deleted by it.
+    pub fn now_ms(&self) -> i64 {
+        self.clock.get().map_or_else(crate::clock::now_ms, ClusterClock::now_ms)
     }
 
     /// Ends all streams. Each stream first completes the requests that it has already read.
@@ -132,6 +141,11 @@ impl DataPlane {
     /// Checks whether all brokers know transactions.
     pub fn has_third_version(&self) -> bool {
         self.cluster_version.load(Ordering::Relaxed) >= ClusterVersion::THIRD.get()
+    }
+
+    /// Checks whether all brokers know the entries of cluster version 4.
+    pub fn has_fourth_version(&self) -> bool {
+        self.cluster_version.load(Ordering::Relaxed) >= ClusterVersion::FOURTH.get()
     }
 
     /// Rejects `feature` below cluster version 3.

@@ -4,7 +4,9 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum AlertRule {
     Certificate,
+    CleanUpPaused,
     ClockSkew,
+    ConfigMismatch,
     DiskSpace,
     GroupLag,
     JwtKeys,
@@ -33,11 +35,19 @@ impl AlertRule {
         matches!(self, Self::Certificate | Self::ClockSkew | Self::OpenFiles | Self::QueueMissed | Self::QueueSuspended)
     }
 
+    /// Returns whether the cluster is not healthy while the alert fires and its cause lasts. The health check finds
+    /// problems of replication and of disks by itself.
+    pub const fn affects_health(self) -> bool {
+        matches!(self, Self::CleanUpPaused | Self::ClockSkew | Self::ConfigMismatch | Self::QueueSchedule)
+    }
+
     /// Returns the rule's name as used in metrics, logs and the API.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Certificate => "certificate",
+            Self::CleanUpPaused => "clean-up-paused",
             Self::ClockSkew => "clock-skew",
+            Self::ConfigMismatch => "config-mismatch",
             Self::DiskSpace => "disk-space",
             Self::GroupLag => "group-lag",
             Self::JwtKeys => "jwt-keys",

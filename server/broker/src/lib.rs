@@ -42,6 +42,7 @@ pub mod partitions;
 pub mod produce;
 pub mod queues;
 pub mod remote;
+pub mod removal;
 pub mod replicas;
 pub mod reply_error;
 #[cfg(test)]

@@ -22,7 +22,9 @@ use crate::data_plane::DataPlane;
 use crate::lifecycle::find_cluster::{JOIN_RETRY, find_cluster, look_for_others};
 use crate::lifecycle::start_error::StartError;
 use crate::queues::retention::QueueHolds;
-use crate::replicas::{Node, maintenance, metadata_voters, preferred_leaders, reconcile, routing, scrub};
+use crate::replicas::{
+    Node, clock_skew, defaults, maintenance, metadata_voters, preferred_leaders, reconcile, routing, scrub,
+};
 use crate::transactions::{self, TransactionCoordinators};
 use crate::{gauges as cluster, queues};
 
@@ -89,7 +91,7 @@ impl Node {
         Box::pin(async move {
             // Start these tasks before registering. The registration may not commit until this broker has voted in the
             // metadata group and added other brokers to that group.
-            self.tasks.lock().push(tokio::spawn(reconcile::keep_metadata_open(Arc::clone(self))));
+            self.tasks.lock().push(self.supervisor().spawn(reconcile::keep_metadata_open(Arc::clone(self))));
             self.spawn(Box::pin(metadata_voters::follow(Arc::clone(self))));
             self.spawn(Box::pin(look_for_others(Arc::clone(self))));
             if let Some(verifiers) = first_admin {
@@ -97,13 +99,16 @@ impl Node {
             }
             self.register().await?;
             self.plane.gate.set_current();
+            // The metadata is current now, so it shows which brokers make a majority.
+            clock_skew::start(self).await;
+            self.spawn(Box::pin(defaults::share(Arc::clone(self))));
             self.registered.send_replace(true);
             // This task ends by itself instead of being cancelled, because a replica must not be dropped halfway through
             // opening or closing.
-            self.tasks.lock().push(tokio::spawn(reconcile::run(Arc::clone(self))));
+            self.tasks.lock().push(self.supervisor().spawn(reconcile::run(Arc::clone(self))));
             // The queue supervisor is not cancelled at shutdown either: it must first wait for the queue tasks that it has
             // started.
-            self.tasks.lock().push(tokio::spawn(queues::supervisor::run(Arc::clone(self))));
+            self.tasks.lock().push(self.supervisor().spawn(queues::supervisor::run(Arc::clone(self))));
             self.spawn(Box::pin(routing::run(Arc::clone(self))));
             self.spawn(Box::pin(maintenance::run(Arc::clone(self))));
             self.spawn(Box::pin(maintenance::watch_disk(Arc::clone(self))));
@@ -124,7 +129,9 @@ impl Node {
         })
     }
 
-    /// Runs a background task until the node stops. The task is then dropped at its current `await`.
+    /// Runs a background task until the node stops. The task is then dropped at its current `await`. Its panic ends
+    /// the broker.
+    #[track_caller]
     pub fn spawn(&self, task: BoxFuture<'static, ()>) {
         let mut stopping = self.stopping.subscribe();
         let task = async move {
@@ -133,7 +140,7 @@ impl Node {
                 _ = stopping.wait_for(|stopping| *stopping) => {}
             }
         };
-        self.tasks.lock().push(tokio::spawn(task));
+        self.tasks.lock().push(self.supervisor().spawn(task));
     }
 
     /// Creates the cluster and its first admin. Both steps may be repeated after a crash.
@@ -189,21 +196,26 @@ impl Node {
     /// still pending get no reply.
     ///
     /// # Errors
-    /// Something failed to close. Acknowledged records are on disk nevertheless.
+    /// Something failed to close, or a background task has panicked. Acknowledged records are on disk nevertheless.
     pub fn stop(self: Arc<Self>) -> BoxFuture<'static, Result<(), StartError>> {
         Box::pin(async move {
             self.stopping.send_replace(true);
             let tasks = std::mem::take(&mut *self.tasks.lock());
             for task in tasks {
+                // The supervisor catches panics, so this fails only when the runtime shuts down.
                 task.await.map_err(|_| StartError::Stopped)?;
             }
             let open = std::mem::take(&mut *self.partitions());
             let closing = open.into_values().map(|partition| async move { partition.group.close().await });
             let closed = reconcile::all_ended(closing).await;
             let metadata_closed = self.metadata.close().await;
+            let panic = self.supervisor().panic();
             let Some(node) = Arc::into_inner(self) else { return Err(StartError::InUse) };
             let host = node.host;
             let stopped = blocking(move || host.shutdown()).await.map_err(|_| StartError::Stopped)?;
+            if let Some(panic) = panic {
+                return Err(StartError::Panic(panic));
+            }
             closed.and(metadata_closed).map_err(StartError::Close)?;
             stopped.map_err(StartError::Host)
         })

@@ -26,6 +26,7 @@ use tidelog_proto::ids::TopicName;
 use tidelog_raft::transactions::EndCause;
 
 use crate::metrics::process::ProcessMetrics;
+use crate::removal::Removal;
 
 /// Maximum number of topic names used as metric labels. Group names have a separate limit of the same size. Further
 /// topics share one label; further groups have no metrics.
@@ -64,6 +65,9 @@ macro_rules! metrics {
                 }
                 for cause in EndCause::ALL {
                     drop(metrics.transactions_aborted.get_or_create(&Label("cause", cause.as_str().to_owned())));
+                }
+                for removal in Removal::ALL {
+                    drop(metrics.removals.get_or_create(&removal.labels()));
                 }
                 for lacking in ["credentials", "permission"] {
                     drop(metrics.refusals.get_or_create(&Label("lacking", lacking.to_owned())));
@@ -114,6 +118,8 @@ metrics! {
     disk_bytes: Gauge = Gauge::default(), "disk_bytes", "Size of the data directory's file system";
     disk_free_bytes: Gauge =
         Gauge::default(), "disk_free_bytes", "Free space in the data directory's file system";
+    removals: Family<[(&'static str, &'static str); 2], Counter> =
+        Family::default(), "removed", "Records, offsets and state that this broker has removed, by kind and reason";
     deleted_segments: Counter = Counter::default(), "deleted_segments", "Segments deleted by retention";
     cleaned_bytes: Counter = Counter::default(), "cleaned_bytes", "Bytes freed by retention and compaction";
     pub(crate) cleanups_failed: Counter = Counter::default(),
@@ -167,6 +173,19 @@ impl From<&Metrics> for AccessMetrics {
             unauthenticated_peer_calls: metrics.unauthenticated_peer_calls.clone(),
             throttled_seconds: metrics.throttled_seconds.clone(),
             audit_dropped: metrics.audit_dropped.clone(),
+        }
+    }
+}
+
+/// Counts removals by their reason. Clones share the counters.
+#[derive(Clone, Debug, Default)]
+pub struct Removals(Family<[(&'static str, &'static str); 2], Counter>);
+
+impl Removals {
+    /// See [`Metrics::removed`].
+    pub fn count(&self, removal: Removal, count: u64) {
+        if count > 0 {
+            self.0.get_or_create(&removal.labels()).inc_by(count);
         }
     }
 }
@@ -286,6 +305,16 @@ impl Metrics {
     pub fn disk(&self) -> Option<(u64, u64)> {
         let bytes = |gauge: &Gauge| u64::try_from(gauge.get()).unwrap_or(0);
         Some((bytes(&self.disk_free_bytes), bytes(&self.disk_bytes))).filter(|(_, total_bytes)| *total_bytes > 0)
+    }
+
+    /// Counts a removal once it has taken effect. Only the broker that has decided it counts it.
+    pub fn removed(&self, removal: Removal, count: u64) {
+        self.removals().count(removal, count);
+    }
+
+    /// Returns the counters of removals, for a component that does not hold the metrics.
+    pub fn removals(&self) -> Removals {
+        Removals(self.removals.clone())
     }
 
     /// Counts what retention and compaction have freed.

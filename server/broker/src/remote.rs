@@ -44,6 +44,13 @@ pub trait OtherBrokers: fmt::Debug + Send + Sync {
         request: v1::ListOffsetsRequest,
     ) -> Answer<'a, v1::ListOffsetsResponse>;
 
+    fn describe_configs<'a>(
+        &self,
+        peers: &'a Peers,
+        broker: BrokerId,
+        request: v1::DescribeConfigsRequest,
+    ) -> Answer<'a, v1::DescribeConfigsResponse>;
+
     /// Asks a coordinator whether a consumer group exists.
     fn has_group<'a>(&self, peers: &'a Peers, coordinator: BrokerId, group_id: &'a GroupId) -> Answer<'a, bool>;
 

@@ -11,6 +11,7 @@
 //! - `preferred_leaders`: moves leadership to the preferred leaders
 //! - `maintenance`: checkpoints, and detection of stalled disks
 //! - `clean_up`: retention, compaction, and the limit on the state of idempotent producers
+//! - `clock_skew`, `defaults`: the time and the configs by which the cluster deletes
 //! - `scrub`: verifies sealed segments
 //! - `disk_check`: checks on request that the disk works
 //! - `status`: the health and the size of each replica, kept current while it is in use
@@ -19,6 +20,7 @@
 pub mod append;
 mod clean_up;
 pub mod clock_skew;
+pub mod defaults;
 pub mod disk_check;
 pub(crate) mod feature;
 pub mod health;

@@ -70,6 +70,8 @@ calls! {
         CreatePartitions: Users, Request, "`alter` on each topic";
         DeleteRecords: Users, Request, "`delete` on each topic";
         DescribeConfigs: Users, Request, "`describe-configs` on each topic, or on `cluster` for a broker";
+        DescribeClusterConfigs: Users, Request, "`describe-configs` on `cluster`";
+        AlterClusterConfigs: Users, Request, "`alter-configs` on `cluster`";
         DescribeCluster: Users, Request, "a login";
         DescribeBroker: Users, Request, "`describe` on `cluster`";
         TransferLeadership: Users, Request, "`alter` on `cluster`";

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use tidelog_broker::limits::MESSAGE_BYTES_MAX;
 use tidelog_broker::remote::{Answer, OtherBrokers, Reply};
 use tidelog_proto::api::peer::participation_client::ParticipationClient;
+use tidelog_proto::api::v1::admin_client::AdminClient;
 use tidelog_proto::api::v1::broker_client::BrokerClient;
 use tidelog_proto::api::v1::groups_client::GroupsClient;
 use tidelog_proto::api::{decode_status_details, peer, v1};
@@ -101,6 +102,18 @@ impl OtherBrokers for Forwarder {
         Box::pin(async move {
             let mut client = BrokerClient::new(peers.channel(leader).await.map_err(reason)?);
             Ok(client.list_offsets(request).await.map_err(reason)?.into_inner())
+        })
+    }
+
+    fn describe_configs<'a>(
+        &self,
+        peers: &'a Peers,
+        broker: BrokerId,
+        request: v1::DescribeConfigsRequest,
+    ) -> Answer<'a, v1::DescribeConfigsResponse> {
+        Box::pin(async move {
+            let mut client = AdminClient::new(peers.channel(broker).await.map_err(reason)?);
+            Ok(client.describe_configs(request).await.map_err(reason)?.into_inner())
         })
     }
 

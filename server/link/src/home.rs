@@ -61,20 +61,26 @@ impl Home {
         }));
     }
 
-    /// Runs a task until the protocol stops.
+    /// Runs a background task until the protocol stops. Its panic ends the broker.
+    #[track_caller]
     pub fn spawn(&self, task: BoxFuture<'static, ()>) {
-        self.spawn_with_handle(task);
+        self.node.supervisor().spawn(self.until_stopped(task));
     }
 
-    pub fn spawn_with_handle(&self, task: BoxFuture<'static, ()>) -> JoinHandle<()> {
+    /// Runs a task that serves one client until the protocol stops. Its panic ends only that client's work.
+    pub fn spawn_for_client(&self, task: BoxFuture<'static, ()>) -> JoinHandle<()> {
+        tokio::spawn(self.until_stopped(task))
+    }
+
+    fn until_stopped(&self, task: BoxFuture<'static, ()>) -> impl Future<Output = ()> + use<> {
         let mut running = self.running.clone();
-        tokio::spawn(async move {
+        async move {
             tokio::select! {
                 biased;
                 _ = running.changed() => {}
                 () = task => {}
             }
-        })
+        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! Calls that describe, replace and remove brokers.
 
+pub(crate) mod cluster_configs;
 pub(crate) mod describe;
 pub(crate) mod remove;
 pub(crate) mod replace;

@@ -30,6 +30,8 @@ struct Entry {
     /// When a check last reported the finding.
     found: Instant,
     is_firing: bool,
+    /// Whether the last check reported the finding.
+    is_present: bool,
 }
 
 /// A violation of an alert rule, and the time when it began.
@@ -73,7 +75,7 @@ impl AlertBook {
                 (entry.alert.message, entry.found) = (message, now);
             } else if self.count(rule) < ALERTS_PER_RULE_MAX {
                 let alert = Alert { rule, group: key.1.clone(), message, since_ms: now_ms };
-                self.known.insert(key, Entry { alert, since: now, found: now, is_firing: false });
+                self.known.insert(key, Entry { alert, since: now, found: now, is_firing: false, is_present: true });
             } else {
                 self.left_out += 1;
             }
@@ -82,6 +84,7 @@ impl AlertBook {
         let (after, mut changes) = (self.after, Vec::new());
         self.known.retain(|_, entry| {
             let is_wrong = entry.found == now;
+            entry.is_present = is_wrong;
             if is_wrong && !entry.is_firing && (now - entry.since >= after || entry.alert.rule.fires_at_once()) {
                 entry.is_firing = true;
                 changes.push(AlertChange { alert: entry.alert.clone(), is_firing: true });
@@ -104,6 +107,12 @@ impl AlertBook {
     /// Returns the firing alerts.
     pub(crate) fn firing(&self) -> impl Iterator<Item = Alert> {
         self.known.values().filter(|entry| entry.is_firing).map(|entry| entry.alert.clone())
+    }
+
+    /// Returns the firing alerts that make the cluster unhealthy, without those that only wait to resolve.
+    pub(crate) fn problems(&self) -> impl Iterator<Item = Alert> {
+        let present = self.known.values().filter(|entry| entry.is_firing && entry.is_present);
+        present.filter(|entry| entry.alert.rule.affects_health()).map(|entry| entry.alert.clone())
     }
 
     /// Returns the number of findings that the last check dropped because their rule had too many alerts.

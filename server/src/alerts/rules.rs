@@ -87,10 +87,8 @@ fn check_rules(node: &Node) -> Vec<Finding> {
         wrong(AlertRule::JwtKeys, message);
     }
 
-    if let Some(ahead_ms) = clock_skew::deviation_ms(node) {
-        let (seconds, side) = (ahead_ms.unsigned_abs() / 1000, if ahead_ms > 0 { "ahead of" } else { "behind" });
-        let remedy = "other brokers lead the partitions until the clock is correct; check the time synchronization";
-        wrong(AlertRule::ClockSkew, format!("the clock is {seconds} s {side} the clocks of most brokers: {remedy}"));
+    if let Some(message) = clock_skew::problem(node) {
+        wrong(AlertRule::ClockSkew, message);
     }
 
     if let Some(OpenFiles { open, limit }) = OpenFiles::read().filter(|files| files.is_short()) {
@@ -140,6 +138,7 @@ fn check_rules(node: &Node) -> Vec<Finding> {
         }
     }
 
+    findings.extend(tidelog_broker::replicas::defaults::findings(node));
     findings.extend(node.queues().reports.lock().values().flat_map(|report| report.findings.clone()));
     findings.extend(tidelog_broker::queues::owner::findings(node));
     findings.extend(tidelog_amqp::findings(node));

@@ -3,7 +3,6 @@
 use prost::Message as _;
 use tidelog_broker::access::Access;
 use tidelog_broker::access::permission::{AlterGroup, DescribeGroup, WriteTopic};
-use tidelog_broker::clock::now_ms;
 use tidelog_broker::cluster::{change, describe};
 use tidelog_broker::queues::calls::definition::permitted;
 use tidelog_broker::queues::owner;
@@ -47,7 +46,7 @@ pub(crate) async fn put(
     if headers.iter().any(is_wrong) {
         return Err(invalid("task", format!("{PRIORITY} must be 0 to 9, and {ONLY_FOR_QUEUE} the name of this queue")));
     }
-    let settings = topic.configs.settings(&node.config.topic);
+    let settings = node.defaults().settings(&topic.configs);
     if key.is_none() && settings.cleanup_policy.compacts() {
         return Err(invalid("task", format!("topic {} is compacted, so the task needs a key", topic.name)));
     }
@@ -57,7 +56,7 @@ pub(crate) async fn put(
         time_zone: parsed.zone_name.to_owned(),
         task: task.encode_to_vec().into(),
         owner: owner::of_schedule(&state, access, &topic.name),
-        cursor: new_cursor(node, partition_of(&name, &task, topic), now_ms(), None).await?,
+        cursor: new_cursor(node, partition_of(&name, &task, topic), node.clock().now_ms(), None).await?,
     };
     let (queue_name, put) = (queue.name.clone(), Some(schedule.clone()));
     let command = MetadataCommand::ChangeSchedule { queue: queue_name, name: name.clone(), schedule: put };

@@ -11,10 +11,10 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use prost::Message as _;
-use tidelog_broker::clock::now_ms;
 use tidelog_broker::cluster::change::propose_error;
 use tidelog_broker::finding::{AlertRule, Finding};
 use tidelog_broker::queues::owner::schedule_suspension;
+use tidelog_broker::removal::Removal;
 use tidelog_broker::replicas::{Node, append};
 use tidelog_proto::api::v1;
 use tidelog_proto::batch::{BatchBuilder, Compression, NewRecord, ProducerStamp, RecordBatch, RecordHeader};
@@ -35,6 +35,9 @@ const CATCH_UP_MS: i64 = 60 * 60 * 1000;
 
 /// A schedule moves to another partition only if its next tick is further ahead than this. Otherwise it moves after it.
 const MOVE_MARGIN_MS: i64 = 2_000;
+
+/// A cursor that is further ahead was set by a wrong clock, and goes back. One that is not repeats no tick.
+const AHEAD_MAX_MS: i64 = 60_000;
 
 /// The longest sleep before a tick, because the wall clock may jump.
 const SLEEP_MAX: Duration = Duration::from_secs(60);
@@ -140,7 +143,9 @@ async fn follow(node: &Node, key: Key, mut schedule: watch::Receiver<Arc<Schedul
 
 /// Submits the next task of a schedule if it is due. Returns the time until the next step.
 async fn step(node: &Node, (queue, name): &Key) -> Result<Duration, v1::Error> {
-    let (state, now_ms) = (node.metadata.state().borrow().clone(), now_ms());
+    let state = node.metadata.state().borrow().clone();
+    let now_ms =
+        node.clock().confirmed().ok_or_else(|| failure("no majority of the brokers has confirmed the time"))?.ms();
     let found = state.queue(queue).and_then(|queue| queue.schedules.get(name).zip(state.topic(queue.topic_id)));
     let Some((schedule, topic)) = found else { return Ok(SLEEP_MAX) };
     let (cron, from) = (Cron::parse(&schedule.cron, &schedule.time_zone).map_err(failure)?, schedule.cursor);
@@ -149,22 +154,30 @@ async fn step(node: &Node, (queue, name): &Key) -> Result<Duration, v1::Error> {
     let partition = partition_of(name, &task, topic);
     // A new key or a grown topic moves the tasks. That is safe only while no leader can be submitting one.
     let moves = partition != from.partition && tick_ms.saturating_sub(now_ms) > MOVE_MARGIN_MS;
-    if tick_ms > now_ms && !moves {
+    let is_ahead = from.after_ms.saturating_sub(node.clock().now_ms()) > AHEAD_MAX_MS;
+    if tick_ms > now_ms && !moves && !is_ahead {
         return Ok(Duration::from_millis(tick_ms.abs_diff(now_ms)));
     }
     let resume_ms = cron.last_before_tick(from.after_ms, now_ms - CATCH_UP_MS, now_ms);
-    let to = if moves {
+    let mut skips = false;
+    let to = if is_ahead {
+        tracing::warn!(%queue, schedule = name, cursor_ms = from.after_ms, "schedule was ahead of the time, reset");
+        new_cursor(node, partition, now_ms, None).await?
+    } else if moves {
         new_cursor(node, partition, from.after_ms, from.last_ms).await?
     } else if let Some(reason) = schedule_suspension(&state, schedule, &topic.name) {
         return Err(failure(reason));
     } else if resume_ms >= tick_ms {
         tracing::warn!(%queue, schedule = name, first_ms = tick_ms, until_ms = resume_ms, "missed ticks skipped");
+        skips = true;
         // The sequence number may have been used for a skipped tick.
         new_cursor(node, partition, resume_ms, from.last_ms).await?
     } else {
         // A deposed leader must not submit the task of a schedule that was deleted.
         node.metadata.read_barrier().await.map_err(failure)?;
-        match append::write(node, topic.id, from.partition, vec![batch(name, &task, from, tick_ms)?], &mut 0).await {
+        match append::write(node, topic.id, from.partition, vec![batch(node, name, &task, from, tick_ms)?], &mut 0)
+            .await
+        {
             // The partition has lost earlier tasks in a recovery.
             Err(error) if error.known_code() == Some(ErrorCode::OutOfOrderSequence) => {
                 new_cursor(node, partition, from.after_ms, from.last_ms).await?
@@ -179,6 +192,7 @@ async fn step(node: &Node, (queue, name): &Key) -> Result<Duration, v1::Error> {
     };
     let advance = MetadataCommand::AdvanceSchedule { queue: queue.clone(), name: name.clone(), from, to };
     node.metadata.propose(&advance).await.map_err(|error| propose_error(&error))?;
+    node.plane.metrics.removed(Removal::MissedTicks, skips.into());
     // The changed cursor ends this wait.
     Ok(RETRY)
 }
@@ -200,7 +214,13 @@ pub(super) async fn new_cursor(
     Ok(ScheduleCursor { after_ms, producer, partition, sequence: 0, last_ms })
 }
 
-fn batch(name: &str, task: &v1::Record, cursor: ScheduleCursor, tick_ms: i64) -> Result<RecordBatch, v1::Error> {
+fn batch(
+    node: &Node,
+    name: &str,
+    task: &v1::Record,
+    cursor: ScheduleCursor,
+    tick_ms: i64,
+) -> Result<RecordBatch, v1::Error> {
     let tick = tick_ms.to_string();
     let own = task.headers.iter().map(|header| RecordHeader { key: &header.key, value: header.value.as_deref() });
     let added = [(SCHEDULE, name), (SCHEDULED_AT, &tick)];
@@ -210,7 +230,7 @@ fn batch(name: &str, task: &v1::Record, cursor: ScheduleCursor, tick_ms: i64) ->
     let stamp = ProducerStamp { id: cursor.producer, epoch: ProducerEpoch::new(0), base_sequence };
     let mut builder = BatchBuilder::new(Compression::None).producer(stamp);
     let (key, value) = (task.key.as_deref(), task.value.as_deref());
-    builder.push(&NewRecord { timestamp: now_ms(), key, value, headers: &headers }).map_err(failure)?;
+    builder.push(&NewRecord { timestamp: node.clock().now_ms(), key, value, headers: &headers }).map_err(failure)?;
     builder.finish().map_err(failure)
 }
 

@@ -24,7 +24,7 @@ pub(super) fn list(node: &Node, access: &Access) -> Vec<String> {
     if security.mode != AccessMode::Open {
         let remedy = format!("for each, run: {upgrade}tidelog queue alter QUEUE --owner USER");
         // A topic with `queue_hold_max_ms` has consented to the holds within it.
-        let is_unlimited = |topic: &Topic| topic.configs.settings(&node.config.topic).queue_hold_max_ms.is_none();
+        let is_unlimited = |topic: &Topic| node.defaults().settings(&topic.configs).queue_hold_max_ms.is_none();
         let holds_unasked = |queue: &Queue| {
             queue.configs.retention_hold() > holds::UNASKED_MAX
                 && state.topic(queue.topic_id).is_some_and(|it| is_unlimited(it))

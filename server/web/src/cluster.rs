@@ -82,7 +82,7 @@ impl Cluster {
     }
 
     pub(crate) fn spawn(&self, task: BoxFuture<'static, ()>) -> Task {
-        Task(self.home.spawn_with_handle(task))
+        Task(self.home.spawn_for_client(task))
     }
 
     /// Waits until the broker begins to stop.

@@ -143,7 +143,7 @@ impl Listener for HttpListener {
 
     fn accept(&self, stream: Box<dyn ByteStream>, caller: Caller) -> BoxFuture<'_, ()> {
         if let Some(server) = self.0.upgrade() {
-            server.home.spawn(Box::pin(http1::serve(Arc::clone(&server), stream, caller.origin)));
+            server.home.spawn_for_client(Box::pin(http1::serve(Arc::clone(&server), stream, caller.origin)));
         }
         Box::pin(async {})
     }

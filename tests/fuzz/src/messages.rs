@@ -28,6 +28,8 @@ pub const CHECKS: &[fn(Bytes)] = checks! {
     peer: DescribeRequest DescribeResponse Requests Answers StatePart StateInstalled ReadLogRequest LogPart
         ProposeRequest ProposeResponse;
     otlp: ExportTraceServiceRequest ExportTraceServiceResponse;
+    v1: DescribeClusterConfigsRequest DescribeClusterConfigsResponse AlterClusterConfigsRequest
+        AlterClusterConfigsResponse;
     v1: UpgradeClusterRequest UpgradeClusterResponse ConsumeRequest ConsumeResponse PutQueueRequest PutQueueResponse
         DeleteQueueRequest DeleteQueueResponse ListQueuesRequest ListQueuesResponse DescribeQueueRequest
         DescribeQueueResponse ListRecordsRequest ListRecordsResponse ChangeRecordsRequest ChangeRecordsResponse

@@ -68,6 +68,7 @@ pub(crate) fn address(id: u32) -> String {
 impl Cluster {
     /// Starts `count` brokers with empty disks. A fourth broker, if any, stays down until `restart` starts it.
     pub(crate) fn start(sim: &mut Sim<'_>, count: u32, is_traced: bool) -> Result<Self, AnyError> {
+        tidelog_raft::block_in_place_on_this_thread();
         let mut machines = Vec::new();
         for id in 1..=count {
             let environment = SimulatedEnvironment::new(fastrand::u64(..));

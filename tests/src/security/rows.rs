@@ -200,6 +200,11 @@ fn cluster(names: &Names) -> Vec<Row> {
     vec![
         row!("Admin/DescribeConfigs", DescribeConfigsRequest { resources: vec![of_broker] }
             -> DescribeConfigsResponse, "describe-configs cluster"),
+        row!("Admin/DescribeClusterConfigs", DescribeClusterConfigsRequest {}
+            -> DescribeClusterConfigsResponse, "describe-configs cluster"),
+        row!("Admin/AlterClusterConfigs",
+            AlterClusterConfigsRequest { changes: vec![v1::ConfigChange { key: "retention_ms".into(), value: None }] }
+            -> AlterClusterConfigsResponse, "alter-configs cluster"),
         row!("Admin/DescribeCluster", DescribeClusterRequest {} -> DescribeClusterResponse),
         row!("Admin/DescribeBroker", DescribeBrokerRequest {} -> DescribeBrokerResponse, "describe cluster"),
         row!("Admin/TransferLeadership", TransferLeadershipRequest { topic: topic(), to_broker_id: Some(1) }

@@ -141,10 +141,12 @@ pub async fn survey(admin: &Admin, findings: &mut Findings) -> Option<Replicatio
     }
     let asked: Vec<_> = cluster.brokers.iter().map(|broker| admin.check_broker(broker.id)).collect();
     let (mut held, mut replication) = (BTreeMap::new(), Replication::new(&cluster));
+    let mut alerting = Vec::new();
     for (broker, status) in cluster.brokers.iter().zip(join_all(asked).await) {
         match status {
             Ok((status, disk)) => {
                 held.insert(broker.id, status.replica_count);
+                alerting.extend((!status.alerts.is_empty()).then_some(broker.id));
                 findings.broker(&status, &disk);
                 replication.add_broker(status, &disk);
             }
@@ -165,6 +167,7 @@ pub async fn survey(admin: &Admin, findings: &mut Findings) -> Option<Replicatio
             }
         }
     }
+    check_alerts(admin, &alerting, findings).await;
     // Brokers of the first release do not know this call.
     for (broker, access) in held.keys().zip(join_all(held.keys().map(|broker| admin.describe_access(*broker))).await) {
         access.into_iter().for_each(|access| findings.access(*broker, access));
@@ -180,6 +183,21 @@ pub async fn survey(admin: &Admin, findings: &mut Findings) -> Option<Replicatio
     replication.allow_for_changes(admin).await;
     replication.report(findings);
     is_complete.then_some(replication)
+}
+
+/// Adds the alerts of `brokers` that make the cluster unhealthy.
+async fn check_alerts(admin: &Admin, brokers: &[BrokerId], findings: &mut Findings) {
+    let asked: Vec<_> = brokers.iter().map(|broker| admin.broker_problems(*broker)).collect();
+    for (id, answer) in brokers.iter().zip(join_all(asked).await) {
+        match answer {
+            Ok(alerts) => {
+                for alert in alerts {
+                    findings.problem("alert", format!("broker {id} reports {}: {}", alert.rule, alert.message));
+                }
+            }
+            Err(error) => findings.problem("broker", format!("the alerts of broker {id} cannot be read: {error}")),
+        }
+    }
 }
 
 /// Checks every partition. Returns whether all topics were described; `None` if they cannot be listed.

@@ -162,6 +162,7 @@ async fn serve(
     loop {
         tokio::select! {
             () = interrupt.asked() => break,
+            () = broker.failed() => break,
             Some(()) = hangups.recv() => if reloads {
                 tracing::info!("SIGHUP received, reloading certificates and JWT keys; other configs need a restart");
                 broker.reload();

@@ -20,7 +20,29 @@ use crate::replica::Release;
 use crate::replicated_log::ProduceError;
 use crate::tasks::blocking;
 
+/// What a replica has removed as the leader. Records below a new log start count by their offsets.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Removed {
+    /// Records older than `retention_ms`.
+    pub by_age: u64,
+    /// Records beyond `retention_bytes`.
+    pub by_size: u64,
+    /// Records that a client has deleted.
+    pub on_request: u64,
+    /// Records that compaction has dropped.
+    pub by_compaction: u64,
+    /// States of idempotent producers.
+    pub producers: u64,
+}
+
 impl Group {
+    /// Returns what this replica has removed since the previous call.
+    #[must_use]
+    pub fn take_removed(&self) -> Removed {
+        std::mem::take(&mut self.removed.lock())
+    }
+
     /// Runs [`Group::apply_retention`], then [`Group::compact`].
     ///
     /// # Errors
@@ -102,6 +124,7 @@ impl Group {
                     return Err(CleanUpError::Compaction(error));
                 }
             };
+            let stats = compaction.stats();
             let install =
                 move |writer: &mut LogWriter| writer.install_compaction(compaction).map(|_| writer.compacted_to());
             let compacted_to = ask_writer(handle, install)
@@ -109,6 +132,9 @@ impl Group {
                 .and_then(|it| it.map_err(io::Error::other))
                 .map_err(CleanUpError::Io)?;
             self.partition.drop_ranges(|ranges| ranges.drop_compacted(compacted_to));
+            if self.replica.serving().is_ok() {
+                self.removed.lock().by_compaction += stats.superseded_records + stats.expired_tombstones;
+            }
             Ok(())
         }
         .boxed()
@@ -138,7 +164,11 @@ impl Group {
                 return Ok(0);
             }
             let producers_kept = u32::try_from(kept).unwrap_or(u32::MAX);
-            self.replica.propose(Proposal::Trim(Trim { producers_kept })).await.map(|_| excess)
+            let before = self.producer_count();
+            self.replica.propose(Proposal::Trim(Trim { producers_kept })).await?;
+            let dropped = before.saturating_sub(self.producer_count());
+            self.removed.lock().producers += dropped as u64;
+            Ok(excess)
         }
         .boxed()
     }
@@ -160,13 +190,20 @@ impl Group {
     /// Raises the log start offset as retention demands, and seals the active segment if its records are due for
     /// deletion or compaction.
     async fn retain(&self, config: &LogConfig, now_ms: i64, hold: Hold) -> Result<(), CleanUpError> {
-        let (reader, retained) = (self.replica.log.reader.clone(), config.clone());
-        let look = move || (reader.retention_start(&retained, now_ms), reader.active_segment(now_ms));
-        let (start, active) = blocking(look).await.map_err(CleanUpError::Io)?;
-        let start =
-            start.map(|start| start.min(*self.partition.last_stable_offset.borrow()).min(hold.offset.unwrap_or(start)));
-        if let Some(start) = start.filter(|start| *start > self.replica.log.reader.log_start_offset()) {
-            self.move_start(start).await.map_err(CleanUpError::Retention)?;
+        let reader = self.replica.log.reader.clone();
+        let limits = [LogConfig { retention_bytes: None, ..config.clone() }, config.clone()];
+        let look = move || (limits.map(|limit| reader.retention_start(&limit, now_ms)), reader.active_segment(now_ms));
+        let ([by_age, by_size], active) = blocking(look).await.map_err(CleanUpError::Io)?;
+        let stable = *self.partition.last_stable_offset.borrow();
+        let allowed = |start: Option<Offset>| {
+            let start = start?.min(stable).min(hold.offset.unwrap_or(stable));
+            (start > self.replica.log.reader.log_start_offset()).then_some(start)
+        };
+        if let Some(start) = allowed(by_age) {
+            self.move_start(start, |removed| &mut removed.by_age).await.map_err(CleanUpError::Retention)?;
+        }
+        if let Some(start) = allowed(by_size).filter(|_| by_size > by_age) {
+            self.move_start(start, |removed| &mut removed.by_size).await.map_err(CleanUpError::Retention)?;
         }
         if active.is_due(self.replica.log.reader.log_start_offset(), config, now_ms) {
             self.seal().await.map_err(CleanUpError::Retention)?;
@@ -174,11 +211,18 @@ impl Group {
         Ok(())
     }
 
-    pub(super) async fn move_start(&self, offset: Offset) -> Result<Offset, ProduceError> {
-        match self.replica.propose(Proposal::LogStart(offset)).await?.outcome {
-            Outcome::LogStart(start) => Ok(start),
-            _ => Err(ProduceError::Stopped),
-        }
+    /// Raises the log start offset, and counts the removed records under `reason`.
+    pub(super) async fn move_start(
+        &self,
+        offset: Offset,
+        reason: fn(&mut Removed) -> &mut u64,
+    ) -> Result<Offset, ProduceError> {
+        let before = self.replica.log.reader.log_start_offset();
+        let Outcome::LogStart(start) = self.replica.propose(Proposal::LogStart(offset)).await?.outcome else {
+            return Err(ProduceError::Stopped);
+        };
+        *reason(&mut self.removed.lock()) += start.min(offset).get().saturating_sub(before.get());
+        Ok(start)
     }
 
     /// Seals the active segment on every replica. Waits until this replica has persisted the snapshot that covers the

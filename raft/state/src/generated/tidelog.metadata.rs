@@ -301,7 +301,7 @@ pub struct Quota {
 pub struct Command {
     #[prost(
         oneof = "command::Verb",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25"
     )]
     pub verb: ::core::option::Option<command::Verb>,
 }
@@ -359,6 +359,11 @@ pub mod command {
         /// since cluster version 3
         #[prost(message, tag = "23")]
         SecurityIf(super::SecurityIf),
+        /// since cluster version 4, like ReportConfigs
+        #[prost(message, tag = "24")]
+        AlterClusterConfigs(super::AlterClusterConfigs),
+        #[prost(message, tag = "25")]
+        ReportConfigs(super::ReportConfigs),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -448,6 +453,21 @@ pub struct AlterTopicConfigs {
     pub topic_id: ::prost::bytes::Bytes,
     #[prost(message, repeated, tag = "2")]
     pub changes: ::prost::alloc::vec::Vec<Config>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AlterClusterConfigs {
+    #[prost(message, repeated, tag = "1")]
+    pub changes: ::prost::alloc::vec::Vec<Config>,
+}
+/// What a broker's own config sets. Has no effect unless boot_id is that of the broker's last registration.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReportConfigs {
+    #[prost(uint32, tag = "1")]
+    pub broker_id: u32,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub boot_id: ::prost::bytes::Bytes,
+    #[prost(message, repeated, tag = "3")]
+    pub configs: ::prost::alloc::vec::Vec<Config>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreatePartitions {
@@ -670,6 +690,19 @@ pub struct Content {
     /// since cluster version 2; absent until its first change
     #[prost(message, optional, tag = "11")]
     pub security: ::core::option::Option<Security>,
+    /// since cluster version 4, like broker_configs
+    #[prost(message, repeated, tag = "12")]
+    pub cluster_configs: ::prost::alloc::vec::Vec<Config>,
+    /// BrokerConfigs
+    #[prost(bytes = "bytes", repeated, tag = "13")]
+    pub broker_configs: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BrokerConfigs {
+    #[prost(uint32, tag = "1")]
+    pub broker_id: u32,
+    #[prost(message, repeated, tag = "2")]
+    pub configs: ::prost::alloc::vec::Vec<Config>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Cluster {

@@ -3,6 +3,7 @@
 mod allocate_producer_ids;
 mod alter_topic_configs;
 mod assign_replicas;
+mod cluster_configs;
 mod create_topic;
 mod delete_topic;
 mod format_cluster;
@@ -87,6 +88,10 @@ impl MetadataState {
             MetadataCommand::RegisterBroker(command) => self.register_broker(cluster, command),
             MetadataCommand::SetListeners { broker_id, boot_id, listeners } => {
                 self.set_listeners(cluster, (*broker_id, *boot_id), listeners)
+            }
+            MetadataCommand::AlterClusterConfigs { changes } => self.alter_cluster_configs(cluster, changes),
+            MetadataCommand::ReportConfigs { broker_id, boot_id, configs } => {
+                self.report_configs(cluster, *broker_id, *boot_id, configs)
             }
             MetadataCommand::CreateTopic(command) => self.create_topic(cluster, command),
             MetadataCommand::DeleteTopic { topic_id } => self.delete_topic(*topic_id),

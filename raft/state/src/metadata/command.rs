@@ -161,6 +161,20 @@ pub enum MetadataCommand {
         /// The command.
         command: SecurityCommand,
     },
+    /// Changes the defaults of the whole cluster. Requires [`ClusterVersion::FOURTH`].
+    AlterClusterConfigs {
+        /// The changes, which apply together or not at all.
+        changes: Vec<ConfigChange>,
+    },
+    /// Records the defaults that a broker's own config sets. Requires [`ClusterVersion::FOURTH`].
+    ReportConfigs {
+        /// Broker ID.
+        broker_id: BrokerId,
+        /// The run of the broker that has read the config. The report of an earlier run has no effect.
+        boot_id: BootId,
+        /// The defaults.
+        configs: Vec<ConfigChange>,
+    },
     /// Confirms that a broker has deleted all data of a deleted topic.
     ReplicaDataDeleted {
         /// Broker ID.

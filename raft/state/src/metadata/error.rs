@@ -190,6 +190,15 @@ pub enum MetadataError {
     /// A config is invalid.
     #[error(transparent)]
     Config(#[from] TopicConfigError),
+    /// The retention of committed offsets is invalid.
+    #[error(
+        "offsets_retention_minutes cannot be {value:?}: it must be {}",
+        super::cluster_configs::OFFSETS_RETENTION_KIND
+    )]
+    OffsetsRetention {
+        /// The rejected value.
+        value: String,
+    },
     /// The command contains no config change.
     #[error("no config change requested")]
     NoChanges,
@@ -313,6 +322,7 @@ impl MetadataError {
             Self::NoReplica { .. } => ErrorCode::InvalidReplicaAssignment,
             Self::NoPartitions | Self::PartitionsChanged { .. } => ErrorCode::InvalidPartitions,
             Self::Assignment { error, .. } => error.code(),
+            Self::OffsetsRetention { .. } => ErrorCode::InvalidConfig,
             Self::Config(error) => error.code(),
             Self::QueueConfig(error) => error.code(),
             Self::Security(error) => error.code(),

@@ -18,6 +18,8 @@ pub enum MetadataOutcome {
     ClusterVersionSet(ClusterVersion),
     /// The broker was registered, or its registration updated.
     BrokerRegistered(BrokerId),
+    /// The configs of the cluster, or those that a broker has reported, were changed.
+    ClusterConfigsAltered,
     /// The topic was created.
     TopicCreated(Arc<Topic>),
     /// The topic was deleted. Its files are deleted later.

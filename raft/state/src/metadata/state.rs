@@ -1,6 +1,6 @@
 //! The metadata of a cluster, and queries on it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tidelog_log::LogIdentity;
@@ -13,7 +13,10 @@ use tidelog_proto::sorted_map::SortedMap;
 use super::changes::Totals;
 use super::security::Security;
 use super::shared_map::SharedMap;
-use super::{Broker, ClusterId, ClusterVersion, DeletedTopic, DirectoryId, MetadataError, Queue, RemovedBroker, Topic};
+use super::{
+    Broker, ClusterConfigs, ClusterId, ClusterVersion, DeletedTopic, DirectoryId, MetadataError, Queue, RemovedBroker,
+    Topic,
+};
 use crate::queues::QueueNumber;
 use crate::replica_id::ReplicaId;
 
@@ -47,6 +50,8 @@ pub struct MetadataState {
     /// The numeric ID of the most recently created queue; 0 if none was ever created.
     pub(super) last_queue: u32,
     pub(super) security: Arc<Security>,
+    pub(super) cluster_configs: Arc<ClusterConfigs>,
+    pub(super) broker_configs: Arc<BTreeMap<BrokerId, ClusterConfigs>>,
 }
 
 /// ID and version of the cluster.
@@ -96,6 +101,8 @@ impl MetadataState {
             queue_partition_count: 0,
             last_queue: 0,
             security: Arc::default(),
+            cluster_configs: Arc::default(),
+            broker_configs: Arc::default(),
         }
     }
 
@@ -138,6 +145,18 @@ impl MetadataState {
             && self.removed.is_empty()
             && self.topics().all(|topic| topic.internal && topic.name.as_str() == AUDIT_TOPIC)
             && self.deleted.is_empty()
+    }
+
+    /// Returns the defaults that are set for the whole cluster.
+    #[must_use]
+    pub fn cluster_configs(&self) -> &Arc<ClusterConfigs> {
+        &self.cluster_configs
+    }
+
+    /// Returns the defaults that brokers have last reported from their own configs.
+    #[must_use]
+    pub fn broker_configs(&self) -> &Arc<BTreeMap<BrokerId, ClusterConfigs>> {
+        &self.broker_configs
     }
 
     /// Returns a registered broker.

@@ -93,6 +93,14 @@ impl TopicConfigs {
         Ok(())
     }
 
+    /// Takes the value of `key` from `other`, or resets it if `other` does not set it.
+    pub fn copy_from(&mut self, other: &Self, key: TopicConfigKey) {
+        match other.get(key) {
+            Some(value) => self.set.insert(key, value),
+            None => self.set.remove(&key),
+        };
+    }
+
     /// Returns the configs after applying all changes.
     ///
     /// # Errors

@@ -56,7 +56,7 @@ impl Hub {
     }
 
     pub(crate) fn settings(&self, topic: &TopicName) -> Option<TopicSettings> {
-        Some(self.metadata().topic_by_name(topic)?.configs.settings(&self.node().config.topic))
+        Some(self.node().defaults().settings(&self.metadata().topic_by_name(topic)?.configs))
     }
 
     /// Returns the topic that a queue has, or would have.

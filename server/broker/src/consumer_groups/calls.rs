@@ -21,7 +21,6 @@ use super::offsets::{check_readable, committed, described, group_id, id_bytes, p
 use super::{Groups, consumer_protocol};
 use crate::access::Access;
 use crate::access::permission::{DeleteGroup, DescribeGroup, Permission, SeekGroup};
-use crate::clock::now_ms;
 use crate::consumer_groups::rebalance::assignor;
 use crate::replicas::Node;
 use crate::reply_error::{CallError, CallStream, refused_field};
@@ -48,7 +47,7 @@ pub async fn commit_offsets(
 ) -> Result<v1::CommitOffsetsResponse, CallError> {
     let (groups, group_id) = coordinator::<SeekGroup>(node, &access, &request.group_id).await?;
     node.check_not_queue(&groups, &group_id)?;
-    let offsets = committed(&request.offsets, &groups.metadata.borrow().clone(), &access, now_ms());
+    let offsets = committed(&request.offsets, &groups.metadata.borrow().clone(), &access, groups.clock.now_ms());
     let offsets = offsets?;
     let outcome = groups.change(&group_id, GroupChange::Commit { by: None, offsets }).await;
     outcome.map_err(|error| coordinate_error(&error))?;

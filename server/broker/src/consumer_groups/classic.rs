@@ -27,7 +27,6 @@ pub(crate) use self::group::ClassicGroup;
 use self::group::Write;
 pub use self::messages::{Claim, Join, Joined, Phase, Refusal};
 use super::{Groups, TICK};
-use crate::clock::now_ms;
 
 /// The interval of the timers while a group rebalances.
 const REBALANCE_TICK: Duration = Duration::from_millis(50);
@@ -134,9 +133,9 @@ impl Groups {
         let keeps_empty = self.metadata.borrow().cluster_version() >= Some(ClusterVersion::THIRD);
         let change = if write.generation.is_none() && keeps_empty {
             let EndedGeneration { number, protocol_type } = write.ended.clone();
-            GroupChange::EndGeneration { number, protocol_type, time_ms: now_ms() }
+            GroupChange::EndGeneration { number, protocol_type, time_ms: self.clock.now_ms() }
         } else {
-            GroupChange::SetGeneration { generation: write.generation.clone(), time_ms: now_ms() }
+            GroupChange::SetGeneration { generation: write.generation.clone(), time_ms: self.clock.now_ms() }
         };
         let outcome = match self.change(&group_id, change).await {
             Ok(_) | Err(CoordinateError::Refused(GroupError::UnknownGroup { .. })) => {

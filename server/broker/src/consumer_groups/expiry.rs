@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tidelog_proto::group::GroupId;
 use tidelog_proto::sorted_map::SortedMap;
+use tidelog_raft::ConfirmedTime;
 use tokio::time::Instant;
 
 /// A coordinator must see a group idle for this long before it also counts idle time from before it took over. That
@@ -32,12 +33,12 @@ struct Idle {
 
 impl IdleGroups {
     /// Returns the groups that have been idle for `retention`. `idle` lists every group that is idle at `now`, with the
-    /// time of its last activity and whether it has offsets. `wall_ms` is the current wall clock time.
+    /// time of its last activity and whether it has offsets.
     pub(crate) fn expired(
         &mut self,
         idle: impl Iterator<Item = (GroupId, i64, bool)>,
         retention: Duration,
-        wall_ms: i64,
+        confirmed: ConfirmedTime,
         now: Instant,
     ) -> SortedMap<GroupId, i64> {
         let before = std::mem::take(&mut self.0);
@@ -47,7 +48,7 @@ impl IdleGroups {
         };
         self.0 = idle.map(known).collect();
         let is_over = |idle: &Idle| {
-            let idle_ms = u64::try_from(wall_ms.saturating_sub(idle.last_active_ms)).unwrap_or(0);
+            let idle_ms = u64::try_from(confirmed.ms().saturating_sub(idle.last_active_ms)).unwrap_or(0);
             let watched = now - idle.since;
             let retention = if idle.has_offsets { retention } else { retention.min(WITHOUT_OFFSETS) };
             watched >= retention || (watched >= WATCHED_MIN && Duration::from_millis(idle_ms) >= retention)
@@ -68,7 +69,7 @@ mod tests {
     fn count_expired(groups: &mut IdleGroups, start: Instant, hours: u32, ahead: u32, last_active_ms: i64) -> usize {
         let wall_ms = i64::try_from((HOUR * (hours + ahead)).as_millis()).expect("it fits");
         let idle = [(GroupId::new("g").expect("a name"), last_active_ms, true)];
-        groups.expired(idle.into_iter(), WEEK, wall_ms, start + HOUR * hours).len()
+        groups.expired(idle.into_iter(), WEEK, ConfirmedTime::assumed(wall_ms), start + HOUR * hours).len()
     }
 
     /// Regression: a clock that was 8 days ahead for 40 s expired every idle group.
@@ -86,7 +87,9 @@ mod tests {
         let (mut groups, start) = (IdleGroups::default(), Instant::now());
         let over = [0, 9, 10].map(|minutes| {
             let idle = [(GroupId::new("g").expect("a name"), 0, false)];
-            groups.expired(idle.into_iter(), WEEK, 0, start + Duration::from_secs(60 * minutes)).len()
+            groups
+                .expired(idle.into_iter(), WEEK, ConfirmedTime::assumed(0), start + Duration::from_secs(60 * minutes))
+                .len()
         });
         assert_eq!(over, [0, 0, 1]);
     }

@@ -22,7 +22,6 @@ use super::rebalance::pattern;
 use super::sessions::Sessions;
 use crate::access::Access;
 use crate::access::permission::DescribeTopic;
-use crate::clock::now_ms;
 
 /// The session timeout, which the broker sets in this protocol. It is Kafka's default.
 const SESSION_TIMEOUT_MS: u32 = 45_000;
@@ -165,7 +164,8 @@ impl Groups {
 
     /// Removes a member that is not classic, and reassigns its partitions.
     pub async fn remove_member(&self, group_id: &GroupId, member_id: &MemberId) -> Result<(), HeartbeatError> {
-        self.change(group_id, GroupChange::Leave { member_ids: vec![member_id.clone()], time_ms: now_ms() }).await?;
+        self.change(group_id, GroupChange::Leave { member_ids: vec![member_id.clone()], time_ms: self.clock.now_ms() })
+            .await?;
         self.led(|sessions| sessions.schedule_rebalance(filled([group_id.clone()])))
     }
 

@@ -17,7 +17,6 @@ use tidelog_raft::coordinator::ConsumerGroup;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use super::group_lags::{AppendTimes, GroupLag, GroupLags, LagResult};
-use crate::clock::now_ms;
 use crate::replicas::Node;
 
 /// Interval between two measurements of the lag.
@@ -80,7 +79,7 @@ pub async fn compute_lags(node: &Node) {
         reported.ranges.extend(answer.ranges);
         reported.appended_ms.extend(answer.appended_ms);
     }
-    let (now_ms, mut results) = (now_ms(), SortedMap::new());
+    let (now_ms, mut results) = (node.clock().now_ms(), SortedMap::new());
     for (group_id, group) in groups {
         let mut result = LagResult { is_known: true, ..LagResult::default() };
         for (partition, offset) in group.offsets().filter(|(partition, _)| exists(partition)) {

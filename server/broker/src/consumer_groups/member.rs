@@ -22,7 +22,6 @@ use super::sessions::{AssignmentReceiver, SentAssignment};
 use crate::access::Access;
 use crate::access::permission::{ReadGroup, ReadTopic};
 use crate::access::permit::{Denied, Permit};
-use crate::clock::now_ms;
 use crate::consumer_groups::rebalance::pattern;
 use crate::data_plane::ended;
 use crate::reply_error::{self, CallError, CallStream};
@@ -218,7 +217,7 @@ impl Membership {
             }
             Some(v1::join_request::Step::Leave(v1::MemberLeave {})) => {
                 let member_ids = vec![self.subscription.member_id.clone()];
-                let left = self.change(GroupChange::Leave { member_ids, time_ms: now_ms() }).await;
+                let left = self.change(GroupChange::Leave { member_ids, time_ms: self.groups.clock.now_ms() }).await;
                 left.map_err(|error| self.refusal(&error))?;
                 self.schedule_rebalance();
                 self.has_left = true;
@@ -283,7 +282,12 @@ impl Membership {
     /// Commits offsets. Invalid offsets are reported in the response; other errors end the stream.
     async fn commit(&self, commit: v1::MemberCommit) -> Result<v1::MemberCommitted, CallError> {
         let answer = |refused, error| v1::MemberCommitted { sequence: commit.sequence, refused, error };
-        let offsets = committed(&commit.offsets, &self.groups.metadata.borrow().clone(), &self.access, now_ms());
+        let offsets = committed(
+            &commit.offsets,
+            &self.groups.metadata.borrow().clone(),
+            &self.access,
+            self.groups.clock.now_ms(),
+        );
         let offsets = match offsets {
             Ok(offsets) => offsets,
             Err(error) => return Ok(answer(Vec::new(), Some(error))),

@@ -4,7 +4,7 @@ use std::io;
 
 use tidelog_proto::ids::BrokerId;
 use tidelog_raft::metadata::{Address, ClusterId, MetadataError};
-use tidelog_raft::{DirectoryIdentity, HostError, ProposeError};
+use tidelog_raft::{DirectoryIdentity, HostError, ProposeError, TaskPanic};
 
 /// The broker failed to start, or to shut down cleanly.
 #[derive(Debug, thiserror::Error)]
@@ -69,6 +69,9 @@ pub enum StartError {
     /// A task ended early.
     #[error("a task of the broker ended unexpectedly")]
     Stopped,
+    /// A background task has panicked. The broker has closed its logs.
+    #[error("{0}")]
+    Panic(TaskPanic),
 }
 
 impl StartError {

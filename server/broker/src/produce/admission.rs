@@ -16,7 +16,6 @@ use tidelog_raft::{AppendCondition, BatchObserver, Pending, ProduceError};
 
 use crate::access::Access;
 use crate::blocking_pool::BlockingPool;
-use crate::clock::now_ms;
 use crate::data_plane::{DataPlane, DiskShortage};
 use crate::limits::BATCH_BYTES_CEILING;
 use crate::participation::{self, Joining, Transaction};
@@ -189,7 +188,7 @@ pub(crate) async fn append(
     {
         return Err(Refusal::QueueFull(queue));
     }
-    let (settings, now_ms) = (partition.settings(), now_ms());
+    let (settings, now_ms) = (partition.settings(), plane.now_ms());
     let mut limits =
         if encoder == Encoder::Kafka { settings.kafka_produce_limits(now_ms) } else { settings.produce_limits(now_ms) };
     limits.batch_bytes_max = limits.batch_bytes_max.min(BATCH_BYTES_CEILING);

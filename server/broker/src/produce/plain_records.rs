@@ -226,7 +226,7 @@ async fn append(plane: &DataPlane, share: Share<'_>, deadline: Instant) -> Outco
         let refusal = Refusal::Log(ProduceError::NotLeader(leadership));
         return Outcome::Refused(Box::new(refusal.to_error(plane, hosted, None)));
     }
-    let now_ms = now_ms();
+    let now_ms = plane.now_ms();
     let batch = match build(hosted, request, places, now_ms) {
         Ok(batch) => batch,
         Err(error) => return Outcome::Refused(error),

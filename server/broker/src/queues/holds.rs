@@ -31,7 +31,7 @@ pub(super) fn unasked_end(hold: Duration) -> Duration {
 
 /// Returns the topic's `queue_hold_max_ms`.
 pub(super) fn limit(node: &Node, topic: &Topic) -> Option<Duration> {
-    topic.configs.settings(&node.config.topic).queue_hold_max_ms.map(Duration::from_millis)
+    node.defaults().settings(&topic.configs).queue_hold_max_ms.map(Duration::from_millis)
 }
 
 /// Returns the hold after which a queue starts to write dead letters. It ends a tenth before the topic's limit, so that

@@ -76,9 +76,9 @@ impl Feature for QueueHolds {
         node: &'a Node,
         group: &'a Group,
         config: &'a LogConfig,
-        now_ms: i64,
+        now: Option<tidelog_raft::ConfirmedTime>,
     ) -> Option<BoxFuture<'a, Hold>> {
-        Some(Box::pin(hold(node, group, config, now_ms)))
+        Some(Box::pin(hold(node, group, config, now.map_or(0, tidelog_raft::ConfirmedTime::ms))))
     }
 }
 

@@ -6,16 +6,14 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use tidelog_log::LogConfig;
-use tidelog_raft::metadata::ClusterVersion;
-use tidelog_raft::{CleanUpError, Hold, ReplicatedLog as _};
-use tokio::sync::watch;
+use tidelog_raft::metadata::{ClusterVersion, TopicSettings};
+use tidelog_raft::{CleanUpError, ConfirmedTime, Hold, ReplicatedLog as _};
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout};
 
 use super::open_partition::OpenPartition;
 use super::{Node, maintenance};
-use crate::clock::now_ms;
-use crate::replicas::clock_skew::{self, DeletionClock};
+use crate::removal::Removal;
 
 /// How many partitions are visited at the same time, so that one that waits for its quorum does not delay the others.
 const VISITS_MAX: usize = 16;
@@ -28,32 +26,42 @@ const YIELD_EVERY: usize = 64;
 
 /// Cleans up all replicas regularly. Never returns.
 pub(super) async fn run(node: &Node) {
-    let time_ms = watch::Sender::new(0);
-    let keep_time = async {
-        let (mut ticks, mut clock) = (maintenance::ticks(), DeletionClock::default());
-        loop {
-            ticks.tick().await;
-            time_ms.send_replace(clock.read(now_ms(), clock_skew::deviation_ms(node), Instant::now()));
-        }
-    };
     tokio::join!(
-        keep_time,
-        regularly(node, &time_ms, |now_ms| apply_retention(node, now_ms)),
-        regularly(node, &time_ms, |_| compact(node, &time_ms)),
-        regularly(node, &time_ms, |now_ms| trim_producers(node, now_ms)),
+        regularly(node, || apply_retention(node)),
+        regularly(node, || compact(node)),
+        regularly(node, || trim_producers(node)),
     );
 }
 
-/// Calls `work` with a fresh reading of the deletion clock, and pauses for `cleanup_interval_ms` before each call.
-async fn regularly<F: Future<Output = ()>>(node: &Node, time_ms: &watch::Sender<i64>, work: impl Fn(i64) -> F) {
-    let (mut time_ms, mut ended_at) = (time_ms.subscribe(), Instant::now());
-    while time_ms.changed().await.is_ok() {
+/// Calls `work` again and again, and pauses for `cleanup_interval_ms` before each call.
+async fn regularly<F: Future<Output = ()>>(node: &Node, work: impl Fn() -> F) {
+    let mut ticks = maintenance::ticks();
+    let mut ended_at = Instant::now();
+    loop {
+        ticks.tick().await;
         if ended_at.elapsed() >= node.config.cleanup_interval {
-            let now_ms = *time_ms.borrow_and_update();
-            work(now_ms).await;
+            work().await;
             ended_at = Instant::now();
-            time_ms.mark_unchanged();
         }
+    }
+}
+
+/// The rule and the time by which a replica deletes records. A majority of the brokers stands behind both.
+struct Mandate {
+    settings: Arc<TopicSettings>,
+    now: ConfirmedTime,
+}
+
+impl Mandate {
+    /// Returns `None` if the replica must keep its records: something is unconfirmed, or its log has outdated configs.
+    fn of(node: &Node, partition: &OpenPartition) -> Option<Self> {
+        let now = node.clock().confirmed()?;
+        let defaults = node.defaults();
+        let metadata = node.metadata.state().borrow().clone();
+        let topic = metadata.topic(partition.group.identity().topic_id)?;
+        let settings = partition.hosted.settings();
+        let is_current = defaults.follows(&metadata) && *settings == defaults.settings(&topic.configs);
+        (defaults.is_confirmed && is_current).then_some(Self { settings, now })
     }
 }
 
@@ -79,19 +87,26 @@ async fn visit_all<F: Future<Output = ()>>(node: &Node, what: &str, visit: impl 
         .await;
 }
 
-async fn apply_retention(node: &Node, now_ms: i64) {
-    visit_all(node, "retention", |partition| async move {
-        let config = partition.hosted.settings().log_config(&LogConfig::default());
-        let mut hold = Hold::default();
-        for feature in node.features {
-            let Some(held) = feature.hold(node, &partition.group, &config, now_ms) else { continue };
-            let Hold { offset, index } = held.await;
-            hold.offset = hold.offset.into_iter().chain(offset).min();
-            hold.index = hold.index.into_iter().chain(index).min();
-        }
-        note_outcome(node, &partition, partition.group.apply_retention(&config, now_ms, hold).await);
-    })
-    .await;
+async fn retain(node: &Node, partition: Arc<OpenPartition>) {
+    let engine = LogConfig::default();
+    let (config, now) = match Mandate::of(node, &partition) {
+        Some(mandate) => (mandate.settings.log_config(&engine), Some(mandate.now)),
+        // This still frees the segments below a log start that is committed already.
+        None => (LogConfig { retention_ms: None, retention_bytes: None, ..engine }, None),
+    };
+    let mut hold = Hold::default();
+    for feature in node.features {
+        let Some(held) = feature.hold(node, &partition.group, &config, now) else { continue };
+        let Hold { offset, index } = held.await;
+        hold.offset = hold.offset.into_iter().chain(offset).min();
+        hold.index = hold.index.into_iter().chain(index).min();
+    }
+    let now_ms = now.map_or_else(|| node.clock().now_ms(), ConfirmedTime::ms);
+    note_outcome(node, &partition, partition.group.apply_retention(&config, now_ms, hold).await);
+}
+
+async fn apply_retention(node: &Node) {
+    visit_all(node, "retention", |partition| retain(node, partition)).await;
     // Both steps are repeated by the next run if they time out.
     for feature in node.features {
         if let Some(work) = feature.maintain(node) {
@@ -104,14 +119,15 @@ async fn apply_retention(node: &Node, now_ms: i64) {
 }
 
 /// Compacts one partition at a time, which bounds the memory and the disk bandwidth that compaction takes.
-async fn compact(node: &Node, time_ms: &watch::Sender<i64>) {
+async fn compact(node: &Node) {
     // Weak references, so that a long run keeps no deleted partition open.
     let open: Vec<_> = node.partitions().values().map(Arc::downgrade).collect();
     for (number, partition) in open.into_iter().enumerate() {
-        if let Some(partition) = partition.upgrade().filter(|open| open.group.reader().may_need_compaction()) {
-            let (settings, now_ms) = (partition.hosted.settings(), *time_ms.borrow());
+        if let Some(partition) = partition.upgrade().filter(|open| open.group.reader().may_need_compaction())
+            && let Some(Mandate { settings, now }) = Mandate::of(node, &partition)
+        {
             let (config, limits) = (settings.log_config(&LogConfig::default()), settings.produce_limits(0).decode);
-            note_outcome(node, &partition, partition.group.compact(&config, now_ms, limits).await);
+            note_outcome(node, &partition, partition.group.compact(&config, now.ms(), limits).await);
         }
         if number % YIELD_EVERY == 0 {
             yield_now().await;
@@ -124,6 +140,12 @@ async fn compact(node: &Node, time_ms: &watch::Sender<i64>) {
 fn note_outcome(node: &Node, partition: &OpenPartition, outcome: Result<(), CleanUpError>) {
     let (segments, bytes) = partition.group.reader().take_freed();
     node.plane.metrics.cleaned(segments, bytes);
+    let removed = partition.group.take_removed();
+    node.plane.metrics.removed(Removal::RetentionTime, removed.by_age);
+    node.plane.metrics.removed(Removal::RetentionSize, removed.by_size);
+    node.plane.metrics.removed(Removal::DeleteRecords, removed.on_request);
+    node.plane.metrics.removed(Removal::Compaction, removed.by_compaction);
+    node.plane.metrics.removed(Removal::ProducerTrimmed, removed.producers);
     if bytes > 0 {
         node.statuses.note(partition.group.identity());
     }
@@ -135,7 +157,8 @@ fn note_outcome(node: &Node, partition: &OpenPartition, outcome: Result<(), Clea
 
 /// Expires the producers of idle partitions, and trims the largest partitions if this broker holds more states than
 /// `producer_states_max`. Only leaders trim, so that all replicas of a partition keep the same producers.
-async fn trim_producers(node: &Node, now_ms: i64) {
+async fn trim_producers(node: &Node) {
+    let Some(now) = node.clock().confirmed() else { return };
     if node.metadata.state().borrow().cluster_version() < Some(ClusterVersion::THIRD) {
         return;
     }
@@ -144,7 +167,7 @@ async fn trim_producers(node: &Node, now_ms: i64) {
         (fair_share(counts, node.config.producer_states_max), &node.plane.metrics.producer_states_evicted);
     let evicted_before = evicted.get();
     visit_all(node, "expiry of producers", |partition| async move {
-        match partition.group.trim_producers(kept, now_ms).await {
+        match partition.group.trim_producers(kept, now.ms()).await {
             Ok(excess) => drop(evicted.inc_by(excess as u64)),
             Err(error) => tracing::debug!(partition = %partition.group.identity(), %error, "failed to trim producers"),
         }

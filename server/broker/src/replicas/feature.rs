@@ -5,7 +5,7 @@ use std::fmt;
 
 use futures_util::future::BoxFuture;
 use tidelog_log::LogConfig;
-use tidelog_raft::{Group, Hold};
+use tidelog_raft::{ConfirmedTime, Group, Hold};
 
 use super::Node;
 
@@ -19,8 +19,14 @@ pub(crate) trait Feature: fmt::Debug + Sync {
         None
     }
 
-    /// Returns what retention must keep of a replica. The last argument is the time, in milliseconds.
-    fn hold<'a>(&self, _: &'a Node, _: &'a Group, _: &'a LogConfig, _: i64) -> Option<BoxFuture<'a, Hold>> {
+    /// Returns what retention must keep of a replica. The last argument is the time; without it, no hold may end.
+    fn hold<'a>(
+        &self,
+        _: &'a Node,
+        _: &'a Group,
+        _: &'a LogConfig,
+        _: Option<ConfirmedTime>,
+    ) -> Option<BoxFuture<'a, Hold>> {
         None
     }
 

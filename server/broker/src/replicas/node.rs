@@ -14,10 +14,11 @@ use tidelog_proto::ids::{BrokerId, RaftIndex, TopicId};
 use tidelog_proto::sorted_map::SortedSet;
 use tidelog_raft::metadata::{Address, MetadataCommand};
 use tidelog_raft::peers::Peers;
-use tidelog_raft::{Host, Leadership, MetadataGroup, ReplicatedLog as _};
+use tidelog_raft::{ClusterClock, Host, Leadership, MetadataGroup, ReplicatedLog as _, Supervisor};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
+use super::defaults::{Defaults, Reports};
 use super::feature::Feature;
 use super::missing_replicas::GrowingTopics;
 use super::open_partition::OpenPartition;
@@ -59,6 +60,10 @@ pub struct Node {
     /// The assigned replicas that have stopped or failed to open, until they are open. Changed only by the reconciling
     /// task.
     pub(crate) offline: Mutex<BTreeSet<LogIdentity>>,
+    /// The defaults in force. Changed only by the reconciling task.
+    pub(crate) defaults: watch::Sender<Arc<Defaults>>,
+    /// What other brokers have answered about their config files, before cluster version 4.
+    pub(super) reports: watch::Sender<Reports>,
     pub(super) routing: Routing,
     pub(super) statuses: Statuses,
     /// Held while the disk is checked.
@@ -92,7 +97,11 @@ impl Node {
         features: &'static [&'static dyn Feature],
     ) -> Self {
         plane.gate.follow(metadata.security());
+        plane.clock.get_or_init(|| host.peers().clock().clone());
+        let defaults = Defaults::new(&metadata.state().borrow(), &plane.config, &Reports::new());
         Self {
+            defaults: watch::Sender::new(Arc::new(defaults)),
+            reports: watch::Sender::default(),
             config: Arc::clone(&plane.config),
             address,
             described,
@@ -140,6 +149,24 @@ impl Node {
     #[must_use]
     pub fn peers(&self) -> &Peers {
         self.host.peers()
+    }
+
+    /// Returns the guarded clock.
+    #[must_use]
+    pub fn clock(&self) -> &ClusterClock {
+        self.peers().clock()
+    }
+
+    /// Returns the supervisor of the background tasks.
+    #[must_use]
+    pub fn supervisor(&self) -> &Supervisor {
+        self.peers().supervisor()
+    }
+
+    /// Returns the defaults in force for topics and groups.
+    #[must_use]
+    pub fn defaults(&self) -> Arc<Defaults> {
+        Arc::clone(&self.defaults.borrow())
     }
 
     /// Returns the leadership of a partition, as its replica here or the other brokers report it.

@@ -21,7 +21,7 @@ use tidelog_raft::{Bootstrap, GroupKind, ReplicaId, ReplicatedLog as _};
 use tokio::time::{Instant, sleep_until};
 
 use super::open_partition::OpenPartition;
-use super::{Node, routing};
+use super::{Node, defaults, routing};
 use crate::partitions::hosted::HostedPartition;
 use crate::replicas::rebuild::{replace_lost, replace_own};
 
@@ -69,10 +69,14 @@ struct WantedReplica {
 pub(crate) async fn run(node: Arc<Node>) {
     let (mut state, mut stopping) = (node.metadata.state(), node.stopping.subscribe());
     let (mut known, mut failed) = (MetadataState::new(), Topics::new());
+    let mut reports = node.reports.subscribe();
     let (mut back_off, mut retry_at) = (BackOff::default(), None);
     loop {
         let now = state.borrow_and_update().clone();
         let mut topics = changed_topics(&known, &now);
+        if defaults::update(&node, &now) {
+            topics.extend(now.topics().map(|topic| topic.id));
+        }
         if retry_at.take_if(|retry_at| *retry_at <= Instant::now()).is_some() {
             topics.extend(std::mem::take(&mut failed));
         }
@@ -91,6 +95,7 @@ pub(crate) async fn run(node: Arc<Node>) {
                 _ = stopping.wait_for(|stopping| *stopping) => return,
                 stopped = node.peers().stopped() => Some(stopped),
                 changed = state.changed() => if changed.is_err() { return } else { break },
+                _ = reports.changed() => break,
                 () = sleep_until(retry_at.unwrap_or_else(Instant::now)), if retry_at.is_some() => break,
                 () = node.reconcile_again.notified() => None,
             };
@@ -153,7 +158,7 @@ fn wanted_here(node: &Node, state: &MetadataState, topics: &Topics) -> Wanted {
         .iter()
         .filter_map(|topic_id| state.topic(*topic_id))
         .flat_map(|topic| {
-            let settings = Arc::new(topic.configs.settings(&node.config.topic));
+            let settings = Arc::new(node.defaults().settings(&topic.configs));
             let keeps_groups = topic.internal && topic.name.as_str() == COORDINATOR_TOPIC;
             let kind = if keeps_groups { GroupKind::ConsumerGroups } else { GroupKind::Records };
             let here = |(identity, partition): (LogIdentity, &metadata::Partition)| {

@@ -94,6 +94,7 @@ pub(crate) async fn describe_broker(
         exhausted_descriptors_max: open_files::limit().filter(|_| node.lacks_descriptors.load(Ordering::Relaxed)),
         replica_sizes: if request.include_replica_sizes { sizes::own(node) } else { Vec::new() },
         disk_check,
+        problems: AlertBook::of(node).problems().map(alert).collect(),
     })
 }
 

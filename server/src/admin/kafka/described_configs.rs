@@ -49,7 +49,8 @@ pub(super) fn shared_keys() -> impl Iterator<Item = TopicConfigKey> {
 /// Describes a topic. Tidelog's own configs are marked as read-only, so that tools do not copy them to Kafka, which
 /// refuses names that it does not know.
 pub(super) fn of_topic(node: &Node, topic: &Topic) -> Vec<Described> {
-    let own = topic.configs.describe(&node.config.topic).map(|config| {
+    let defaults = node.defaults();
+    let own = topic.configs.describe(&defaults.topic).map(|config| {
         let key = config.key;
         if let Some((_, name, _, config_type)) = SHARED.iter().find(|(shared, ..)| *shared == key) {
             return shared(key, config.into(), name, *config_type);
@@ -93,7 +94,7 @@ pub(super) fn of_broker(node: &Node) -> Vec<Described> {
         all.extend(names.iter().map(|name| Described { name: (*name).to_owned(), ..described.clone() }));
     }
     all.extend(SHARED.iter().map(|(key, _, name, config_type)| {
-        let config = TopicConfigs::default().in_force(*key, &node.config.topic);
+        let config = TopicConfigs::default().in_force(*key, &node.defaults().topic);
         Described { read_only: true, ..shared(*key, config.into(), name, *config_type) }
     }));
     let brokers = u32::try_from(node.metadata.state().borrow().brokers().len()).unwrap_or(u32::MAX);

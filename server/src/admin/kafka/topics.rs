@@ -133,7 +133,7 @@ pub(super) async fn create_partitions(call: &Call, request: create_partitions::R
 fn check_policy(call: &Call, name: &str) -> Result<(), Failure> {
     let state = call.node.metadata.state().borrow().clone();
     let topic = selector(name).ok().and_then(|selector| state.select(&selector));
-    let policy = topic.map(|topic| topic.configs.settings(&call.node.config.topic).cleanup_policy);
+    let policy = topic.map(|topic| call.node.defaults().settings(&topic.configs).cleanup_policy);
     if policy == Some(CleanupPolicy::Compact) && call.access.may(Operation::Delete, Resource::Topic(name)) {
         return Err(Failure { code: POLICY_VIOLATION, message: None });
     }

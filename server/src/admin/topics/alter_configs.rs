@@ -42,7 +42,7 @@ async fn alter(
     }
     let (found, permit) = find_topic::<AlterTopicConfigs>(node, access, topic.topic.as_ref(), &path)?;
     let changes: Vec<_> = topic.changes.into_iter().map(|change| canonical_config(change.key, change.value)).collect();
-    let compacts = |configs: &TopicConfigs| configs.settings(&node.config.topic).cleanup_policy.compacts();
+    let compacts = |configs: &TopicConfigs| node.defaults().settings(configs).cleanup_policy.compacts();
     if !compacts(&found.configs) && found.configs.altered(&changes).is_ok_and(|configs| compacts(&configs)) {
         let state = node.metadata.state().borrow().clone();
         if state.queues().any(|queue| queue.topic_id == found.id && queue.configs.hold_on_low_disk()) {

@@ -61,7 +61,12 @@ fn description(node: &Node, access: &Access, topic: &Topic) -> v1::TopicDescript
         internal: topic.internal,
         replication_factor: topic.replicas_each(),
         partitions: partitions.collect(),
-        configs: topic.configs.describe(&node.config.topic).filter(|_| sees_configs).map(v1::Config::from).collect(),
+        configs: topic
+            .configs
+            .describe(&node.defaults().topic)
+            .filter(|_| sees_configs)
+            .map(v1::Config::from)
+            .collect(),
         replicas_wanted: topic.replicas_wanted,
         holds: holds::list(node, access, topic),
     }

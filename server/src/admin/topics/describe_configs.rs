@@ -3,9 +3,10 @@
 use tidelog_broker::access::Access;
 use tidelog_broker::access::permission::{DescribeClusterConfigs, DescribeTopicConfigs};
 use tidelog_broker::cluster::checks::{check_count, find_topic, invalid};
-use tidelog_broker::replicas::Node;
+use tidelog_broker::replicas::{Node, defaults};
 use tidelog_broker::reply_error::CallError;
 use tidelog_proto::api::v1;
+use tidelog_raft::metadata::TopicConfigs;
 
 pub(crate) async fn describe_configs(
     node: &Node,
@@ -31,7 +32,7 @@ fn configs(
         None => Err(invalid(path, "either topic or broker_id must be set")),
         Some(v1::config_resource::Resource::Topic(topic)) => {
             let (topic, _) = find_topic::<DescribeTopicConfigs>(node, access, Some(topic), &path)?;
-            Ok(topic.configs.describe(&node.config.topic).map(v1::Config::from).collect())
+            Ok(topic.configs.describe(&node.defaults().topic).map(v1::Config::from).collect())
         }
         Some(v1::config_resource::Resource::BrokerId(broker_id)) => {
             access.permit::<DescribeClusterConfigs>(())?;
@@ -40,7 +41,13 @@ fn configs(
                 let message = format!("this is broker {me}; send the request to broker {broker_id}");
                 return Err(invalid(format!("{path}.broker_id"), message));
             }
-            Ok(node.described.clone())
+            let own = defaults::own_configs(&node.config);
+            let mut configs = node.described.clone();
+            for default in TopicConfigs::default().describe(&own.topic) {
+                configs.push(v1::Config { key: format!("topic.{}", default.key), read_only: true, ..default.into() });
+            }
+            configs.sort_unstable_by(|one, other| one.key.cmp(&other.key));
+            Ok(configs)
         }
     }
 }

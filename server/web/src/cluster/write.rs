@@ -37,7 +37,7 @@ impl Cluster {
     /// Returns a writer. At a full queue or disk, a single record fails, and several wait, to keep their order.
     pub(crate) async fn writer<'a>(&self, topic: &'a Topic, is_single: bool) -> Result<Writer<'a>> {
         let config = &self.node().config;
-        let limits = topic.configs.settings(&config.topic).produce_limits(now_ms());
+        let limits = self.node().defaults().settings(&topic.configs).produce_limits(self.node().clock().now_ms());
         let (max, buffer_bytes) = (limits.batch_bytes_max, BUFFER_BYTES_MIN.max(config.in_flight_bytes_max as usize));
         loop {
             if let Some((_, producer)) = self.producers.lock().iter().find(|(of, _)| *of == (max, is_single)) {

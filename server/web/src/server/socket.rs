@@ -262,7 +262,7 @@ impl Session<'_> {
         let record = record_json::read(record.as_bytes(), true, clock).map_err(|error| invalid(error).at(&"record"))?;
         let (delivery, output, id) =
             (self.api.send_one(rights, &permit, record).await?, Arc::clone(&self.output), id.to_owned());
-        self.api.cluster.home.spawn(Box::pin(async move {
+        self.api.cluster.home.spawn_for_client(Box::pin(async move {
             output.answer(&id, delivery.await.map(|stored| place(&stored)).map_err(Failure::from)).await;
             drop(turn);
         }));

@@ -44,6 +44,8 @@ stored_variants! {
         FormatCluster { cluster_id, cluster_version }
         SetClusterVersion { cluster_version }
         SetListeners { broker_id, boot_id, listeners }
+        AlterClusterConfigs { changes }
+        ReportConfigs { broker_id, boot_id, configs }
         DeleteTopic { topic_id }
         AlterTopicConfigs { topic_id, changes }
         CreatePartitions { topic_id, first_partition, assignments }

@@ -11,8 +11,8 @@ use super::{decode, messages};
 use crate::metadata::shared_map::SharedMap;
 use crate::metadata::state::Cluster;
 use crate::metadata::{
-    Broker, ClusterVersion, ConfigChange, DeletedTopic, KafkaConfig, MetadataLimit, MetadataState, Partition, Queue,
-    QueueConfigs, QueueOwner, RemovedBroker, Schedule, ScheduleCursor, Topic, TopicConfigs,
+    Broker, ClusterConfigs, ClusterVersion, ConfigChange, DeletedTopic, KafkaConfig, MetadataLimit, MetadataState,
+    Partition, Queue, QueueConfigs, QueueOwner, RemovedBroker, Schedule, ScheduleCursor, Topic, TopicConfigs,
 };
 use crate::stored::{Stored, StoredEntry, StoredError, stored_entries, stored_structs};
 
@@ -38,6 +38,8 @@ impl MetadataState {
             queues: self.queues.values().map(|queue| queue.stored().encode_to_vec().into()).collect(),
             last_queue: self.last_queue,
             security: (self.security.version > 0).then(|| self.security.stored()),
+            cluster_configs: self.cluster_configs.stored(),
+            broker_configs: encode_entries(self.broker_configs.iter()),
         };
         seal(content.encode_to_vec().into())
     }
@@ -56,6 +58,7 @@ impl MetadataState {
         }
         let check = |limit: MetadataLimit, list: &[Bytes]| limit.check(list.len()).map_err(Contradiction::from);
         check(MetadataLimit::Brokers, &stored.brokers)?;
+        check(MetadataLimit::Brokers, &stored.broker_configs)?;
         check(MetadataLimit::Topics, &stored.topics)?;
         check(MetadataLimit::DeletedTopics, &stored.deleted_topics)?;
         check(MetadataLimit::Queues, &stored.queues)?;
@@ -79,6 +82,8 @@ impl MetadataState {
             queues: Arc::new(queues.into_iter().map(|queue| (queue.name.clone(), Arc::new(queue))).collect()),
             last_queue: stored.last_queue,
             security: Arc::new(Option::restored(stored.security, "security")?.unwrap_or_default()),
+            cluster_configs: Arc::new(Stored::restored(stored.cluster_configs, "cluster_configs")?),
+            broker_configs: decode_entries(stored.broker_configs)?,
         };
         state.check()?;
         state.update_totals(&SharedMap::default());
@@ -135,6 +140,27 @@ stored_entries! {
     }
     broker_id: BrokerId => RemovedBroker = RemovedBroker { directory_id, next_incarnation }
     topic_id: TopicId => DeletedTopic = DeletedTopic { pending }
+}
+
+impl Stored<Vec<messages::Config>> for ClusterConfigs {
+    fn stored(&self) -> Vec<messages::Config> {
+        self.as_changes().stored()
+    }
+
+    fn restored(stored: Vec<messages::Config>, field: &'static str) -> Result<Self, StoredError> {
+        let changes: Vec<ConfigChange> = Stored::restored(stored, field)?;
+        Self::default().altered(&changes).map_err(|_| StoredError::Field { field })
+    }
+}
+
+impl StoredEntry<BrokerId, messages::BrokerConfigs> for ClusterConfigs {
+    fn stored_entry(&self, broker_id: &BrokerId) -> messages::BrokerConfigs {
+        messages::BrokerConfigs { broker_id: broker_id.get(), configs: self.stored() }
+    }
+
+    fn restored_entry(stored: messages::BrokerConfigs) -> Result<(BrokerId, Self), StoredError> {
+        Ok((Stored::restored(stored.broker_id, "broker_id")?, Self::restored(stored.configs, "configs")?))
+    }
 }
 
 impl StoredEntry<String, messages::ChangeSchedule> for Arc<Schedule> {

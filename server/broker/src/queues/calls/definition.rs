@@ -150,7 +150,7 @@ pub async fn put_queue(
         propose(node, permit, &MetadataCommand::PutQueue(command)).await?;
     }
     let queue = existing(node, &described).await?;
-    let retention = retention_of(&topic.configs.settings(&node.config.topic));
+    let retention = retention_of(&node.defaults().settings(&topic.configs));
     let mut policy = queue.configs.policy();
     policy.retention_hold = holds::within(policy.retention_hold, holds::limit(node, &topic));
     let delay_max_ms = u64::try_from(delay_max(retention, &policy).as_millis()).ok();

@@ -34,7 +34,7 @@ impl QueueTask {
             self.policy = Arc::new(queue.configs.policy());
         }
         let topic = metadata.topic(self.queue.topic_id);
-        self.retention = topic.and_then(|topic| retention_of(&topic.configs.settings(&self.node.config.topic)));
+        self.retention = topic.and_then(|topic| retention_of(&self.node.defaults().settings(&topic.configs)));
         for led in self.led.values_mut() {
             led.reader.policy = Arc::clone(&self.policy);
             led.dispatcher.configure(Arc::clone(&self.policy), self.retention);

@@ -49,7 +49,7 @@ pub(crate) async fn run(node: Arc<Node>) {
                     let outdated = Arc::new(Notify::new());
                     let run = QueueTask::new(Arc::clone(&node), queue).run(receiver, Arc::clone(&outdated));
                     node.queues().mark_changed(&name);
-                    tasks.insert(name, Running { task: tokio::spawn(run), outdated });
+                    tasks.insert(name, Running { task: node.supervisor().spawn(run), outdated });
                 }
                 Change::Refresh(name) => tasks.get(&name).into_iter().for_each(|task| task.outdated.notify_one()),
                 Change::Stop(name) => {

@@ -1,0 +1,281 @@
+//! The guarded clock: the time of the cluster, which one wrong wall clock cannot move.
+//!
+//! The clock runs on the monotonic clock, and regularly compares itself with the wall clocks of all brokers. It keeps
+//! the earliest and the latest time that it could be; both are equal unless clocks disagree. Records are stamped with the
+//! latest, and deleted by the earliest, so that doubt only ever keeps them longer.
+//!
+//! A clock is described by its *origin*: what it read when this machine's monotonic clock was zero. An origin changes
+//! only when its clock drifts or jumps.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::RwLock;
+use tidelog_log::environment::Environment;
+
+/// The local wall clock is read directly while it is this close. Heartbeats cannot compare clocks more exactly.
+const PRECISION_MS: u64 = 500;
+
+/// A larger change of the majority's time is a jump, and clocks that are further apart disagree.
+const STEP_MAX_MS: u64 = 2_000;
+
+/// How long a jump of the majority's time must last until the clock follows it: ten times its size, up to this.
+const DOUBT: Duration = Duration::from_secs(10 * 60);
+
+/// A time that has passed according to a majority of the brokers. Whatever deletes or expires by time takes this type.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ConfirmedTime(i64);
+
+impl ConfirmedTime {
+    /// Returns the milliseconds since the Unix epoch.
+    #[must_use]
+    pub const fn ms(self) -> i64 {
+        self.0
+    }
+
+    /// Makes up a time for a test.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn assumed(ms: i64) -> Self {
+        Self(ms)
+    }
+}
+
+/// Why the time is uncertain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ClockDoubt {
+    /// This broker has not heard the clocks of a majority since it started.
+    NoMajority,
+    /// The clocks of a majority have not agreed since this broker started.
+    Disagreement {
+        /// How far they are apart.
+        by_ms: u64,
+    },
+    /// The majority's time has jumped less than ten minutes ago.
+    Jump {
+        /// How far; negative if it went back.
+        by_ms: i64,
+    },
+}
+
+/// The time of the cluster, as one broker knows it. Clones share it.
+#[derive(Clone, Debug)]
+pub struct ClusterClock {
+    environment: Arc<dyn Environment>,
+    /// `None` until the first comparison.
+    estimate: Arc<RwLock<Option<Estimate>>>,
+}
+
+impl ClusterClock {
+    /// Creates a clock that reads the wall clock of `environment`, and confirms no time yet.
+    pub(crate) fn new(environment: Arc<dyn Environment>) -> Self {
+        Self { environment, estimate: Arc::default() }
+    }
+
+    /// Returns the time to store or show, in milliseconds since the Unix epoch. In doubt, it is the later one.
+    #[must_use]
+    pub fn now_ms(&self) -> i64 {
+        self.read(self.estimate.read().map(|estimate| estimate.latest))
+    }
+
+    /// Returns the time by which data may be deleted. With `None`, the caller must keep the data.
+    #[must_use]
+    pub fn confirmed(&self) -> Option<ConfirmedTime> {
+        let estimate = self.estimate.read().filter(|estimate| estimate.doubt != Some(ClockDoubt::NoMajority))?;
+        Some(ConfirmedTime(self.read(Some(estimate.earliest))))
+    }
+
+    /// Returns why the time is uncertain, if it is.
+    #[must_use]
+    pub fn doubt(&self) -> Option<ClockDoubt> {
+        self.estimate.read().map_or(Some(ClockDoubt::NoMajority), |estimate| estimate.doubt)
+    }
+
+    /// Returns how far the local wall clock is ahead of the cluster's time; 0 while that is uncertain.
+    #[must_use]
+    pub fn local_deviation_ms(&self) -> i64 {
+        let certain = self.estimate.read().filter(|estimate| estimate.doubt.is_none());
+        certain.map_or(0, |estimate| self.local_origin().saturating_sub(estimate.latest))
+    }
+
+    /// Like [`ClusterClock::now_ms`], but in doubt it is the earlier time.
+    pub(crate) fn earliest_ms(&self) -> i64 {
+        self.read(self.estimate.read().map(|estimate| estimate.earliest))
+    }
+
+    /// Returns the origin of a clock that reads `time_ms` now.
+    pub(crate) fn origin_of(&self, time_ms: i64) -> i64 {
+        time_ms.saturating_sub(i64::try_from(self.environment.monotonic().as_millis()).unwrap_or(i64::MAX))
+    }
+
+    pub(crate) fn local_origin(&self) -> i64 {
+        self.origin_of(self.environment.now_ms())
+    }
+
+    /// Compares the clock with the local wall clock and the `origins` of other brokers, in a cluster of `broker_count`.
+    pub(crate) fn compare(&self, mut origins: Vec<i64>, broker_count: usize) {
+        origins.push(self.local_origin());
+        origins.sort_unstable();
+        let mut estimate = self.estimate.write();
+        *estimate = Some(Estimate::next(*estimate, &origins, broker_count / 2 + 1, self.environment.monotonic()));
+    }
+
+    /// Reads the clock with this origin, or else the local wall clock.
+    fn read(&self, origin: Option<i64>) -> i64 {
+        let wall_ms = self.environment.now_ms();
+        let behind_ms = origin.map_or(0, |origin| origin.saturating_sub(self.origin_of(wall_ms)));
+        if behind_ms.unsigned_abs() <= PRECISION_MS { wall_ms } else { wall_ms.saturating_add(behind_ms) }
+    }
+}
+
+/// The origins between which that of the true time lies.
+#[derive(Clone, Copy, Debug)]
+struct Estimate {
+    earliest: i64,
+    latest: i64,
+    /// The origin that a majority last agreed on. It stays true while brokers are down, as the monotonic clock runs on.
+    trusted: Option<i64>,
+    doubt: Option<ClockDoubt>,
+    /// The monotonic time of the jump that `doubt` describes.
+    jumped_at: Option<Duration>,
+}
+
+impl Estimate {
+    fn certain(origin: i64) -> Self {
+        Self { earliest: origin, latest: origin, trusted: Some(origin), doubt: None, jumped_at: None }
+    }
+
+    fn untrusted(earliest: i64, latest: i64, doubt: ClockDoubt) -> Self {
+        Self { earliest, latest, trusted: None, doubt: Some(doubt), jumped_at: None }
+    }
+
+    /// Returns the estimate after a comparison. `origins` is sorted, and not empty.
+    fn next(last: Option<Self>, origins: &[i64], majority: usize, now: Duration) -> Self {
+        let Some(spare) = origins.len().checked_sub(majority) else {
+            let confirmed = last.filter(|last| last.doubt != Some(ClockDoubt::NoMajority));
+            return confirmed.unwrap_or(Self::untrusted(
+                origins[0],
+                origins[origins.len() - 1],
+                ClockDoubt::NoMajority,
+            ));
+        };
+        // A majority of the clocks reads at least `earliest`, and a majority at most `latest`.
+        let earliest = origins[spare];
+        let latest = origins[majority - 1].max(earliest);
+        let Some(trusted) = last.and_then(|last| last.trusted) else {
+            return match latest.abs_diff(earliest) {
+                ..=STEP_MAX_MS => Self::certain(latest),
+                by_ms => Self::untrusted(earliest, latest, ClockDoubt::Disagreement { by_ms }),
+            };
+        };
+        let claimed = trusted.clamp(earliest, latest);
+        let by_ms = claimed.saturating_sub(trusted);
+        // A second jump starts the wait again.
+        let is_same_jump = |last: &Self| match last.doubt {
+            Some(ClockDoubt::Jump { by_ms: before_ms }) => before_ms.abs_diff(by_ms) <= STEP_MAX_MS,
+            _ => false,
+        };
+        let jumped_at = last.filter(is_same_jump).and_then(|last| last.jumped_at).unwrap_or(now);
+        let doubt = Duration::from_millis(by_ms.unsigned_abs().saturating_mul(10)).min(DOUBT);
+        if by_ms.unsigned_abs() <= STEP_MAX_MS || now.saturating_sub(jumped_at) >= doubt {
+            return Self::certain(claimed);
+        }
+        Self {
+            earliest: trusted.min(claimed),
+            latest: trusted.max(claimed),
+            trusted: Some(trusted),
+            doubt: Some(ClockDoubt::Jump { by_ms }),
+            jumped_at: Some(jumped_at),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidelog_log::environment::simulated::SimulatedEnvironment;
+
+    use super::*;
+
+    const DAY_MS: i64 = 86_400_000;
+
+    /// A broker's clock. All times are given as their distance from the true time.
+    struct Broker {
+        machine: SimulatedEnvironment,
+        clock: ClusterClock,
+        broker_count: usize,
+    }
+
+    impl Broker {
+        fn one_of(broker_count: usize) -> Self {
+            let machine = SimulatedEnvironment::new(1);
+            Self { clock: ClusterClock::new(Arc::new(machine.clone())), machine, broker_count }
+        }
+
+        fn true_ms(&self) -> i64 {
+            -self.clock.origin_of(0)
+        }
+
+        /// Returns the confirmed time, and the time for stamps.
+        fn read(&self) -> (Option<i64>, i64) {
+            (self.clock.confirmed().map(|time| time.ms() - self.true_ms()), self.clock.now_ms() - self.true_ms())
+        }
+
+        fn compare(&self, own_ms: i64, others_ms: &[i64]) -> (Option<i64>, i64) {
+            self.machine.set_now_ms(self.true_ms() + own_ms);
+            self.clock.compare(others_ms.to_vec(), self.broker_count);
+            self.read()
+        }
+    }
+
+    #[test]
+    fn no_time_is_confirmed_without_a_majority() {
+        let broker = Broker::one_of(5);
+        assert_eq!(broker.clock.confirmed(), None);
+        assert_eq!(broker.compare(DAY_MS, &[DAY_MS]), (None, DAY_MS));
+        assert_eq!(broker.compare(DAY_MS, &[DAY_MS, 0, 0, 0]), (Some(0), 0));
+        assert_eq!(broker.clock.local_deviation_ms(), DAY_MS);
+    }
+
+    #[test]
+    fn one_against_one_deletes_by_the_earlier_clock_and_stamps_by_the_later() {
+        for (own_ms, other_ms) in [(DAY_MS, 0), (0, DAY_MS), (-DAY_MS, 0), (0, -DAY_MS)] {
+            let broker = Broker::one_of(3);
+            assert_eq!(broker.compare(own_ms, &[other_ms]), (Some(own_ms.min(other_ms)), own_ms.max(other_ms)));
+            assert_eq!(broker.clock.doubt(), Some(ClockDoubt::Disagreement { by_ms: DAY_MS.unsigned_abs() }));
+            assert_eq!(broker.compare(own_ms, &[other_ms, 0]), (Some(0), 0));
+            assert_eq!(broker.clock.doubt(), None);
+        }
+    }
+
+    #[test]
+    fn one_clock_never_moves_a_confirmed_time() {
+        for wrong_ms in [DAY_MS, -DAY_MS, 1_000] {
+            let broker = Broker::one_of(3);
+            broker.compare(0, &[0, 0]);
+            broker.machine.set_now_ms(broker.true_ms() + wrong_ms);
+            assert_eq!(broker.read(), (Some(0), 0), "before the next comparison");
+            for others_ms in [&[0, 0][..], &[0], &[]] {
+                assert_eq!(broker.compare(wrong_ms, others_ms), (Some(0), 0));
+                broker.machine.advance(DOUBT);
+            }
+            assert_eq!(broker.compare(0, &[wrong_ms]), (Some(0), 0));
+        }
+    }
+
+    #[test]
+    fn jump_of_the_majority_is_followed_after_ten_minutes() {
+        for jump_ms in [DAY_MS, -DAY_MS] {
+            let broker = Broker::one_of(1);
+            broker.compare(0, &[]);
+            broker.compare(jump_ms / 2, &[]);
+            for _ in 0..2 {
+                broker.machine.advance(DOUBT / 2);
+                assert_eq!(broker.compare(jump_ms, &[]), (Some(jump_ms.min(0)), jump_ms.max(0)));
+            }
+            broker.machine.advance(DOUBT / 2);
+            assert_eq!(broker.compare(jump_ms, &[]), (Some(jump_ms), jump_ms));
+            assert_eq!(broker.compare(jump_ms + 900, &[]), (Some(jump_ms + 900), jump_ms + 900), "a small step");
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! Every reason for which a broker removes records, offsets or state. `tidelog_removed_total` counts each.
+
+/// Defines the reasons from one table: the variant, then its labels `what` and `reason`, then its description.
+macro_rules! removals {
+    ($($name:ident = $what:literal, $reason:literal, $description:literal;)*) => {
+        /// What a broker has removed, and why.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Removal {
+            $(#[doc = $description] $name,)*
+        }
+
+        impl Removal {
+            pub const ALL: &[Self] = &[$(Self::$name,)*];
+
+            /// Returns the labels `what` and `reason`.
+            pub const fn labels(self) -> [(&'static str, &'static str); 2] {
+                match self {
+                    $(Self::$name => [("what", $what), ("reason", $reason)],)*
+                }
+            }
+
+            pub const fn description(self) -> &'static str {
+                match self {
+                    $(Self::$name => $description,)*
+                }
+            }
+        }
+    };
+}
+
+removals! {
+    // Logs
+    RetentionTime = "record", "retention-time", "Older than `retention_ms`";
+    RetentionSize = "record", "retention-size", "Beyond `retention_bytes`";
+    Compaction = "record", "compaction", "Superseded by a later record of its key, aborted, or an old tombstone";
+    DeleteRecords = "record", "delete-records", "Deleted on request";
+    ProducerTrimmed = "producer", "trimmed", "Idle for a day in an idle partition, or beyond `producer_states_max`";
+
+    // Replicas
+
+    // Queues
+
+    // AMQP
+
+    // Transactions
+
+    // Groups and schedules
+    GroupExpired = "group", "expired", "Without members for `offsets_retention_minutes`, or for ten minutes if it has no offsets";
+    OffsetOfDeletedTopic = "offset", "topic-deleted", "Committed for a topic that was deleted";
+    MissedTicks = "schedule-gap", "missed", "A run of ticks that were more than an hour late";
+}

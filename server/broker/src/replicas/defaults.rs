@@ -1,0 +1,214 @@
+//! The defaults in force for topics and groups, which one broker's config file cannot turn against the data.
+//!
+//! A config of the cluster overrides all files. Otherwise, for a config that decides what is deleted, the file that keeps
+//! most applies on every broker. For any other config, each broker follows its own file.
+
+mod share;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidelog_log::CleanupPolicy;
+use tidelog_proto::api::v1;
+use tidelog_proto::ids::BrokerId;
+use tidelog_raft::metadata::{
+    ClusterConfigs, ConfigValue, MetadataState, OFFSETS_RETENTION, TopicConfigKey, TopicConfigs, TopicSettings,
+};
+
+pub(crate) use self::share::share;
+use super::Node;
+use crate::config::BrokerConfig;
+use crate::finding::{AlertRule, Finding};
+
+/// What the configs of brokers set.
+pub(crate) type Reports = BTreeMap<BrokerId, ClusterConfigs>;
+
+/// The defaults in force on this broker.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Defaults {
+    /// The defaults of topics, as they are shown. [`Defaults::settings`] applies them.
+    pub topic: TopicConfigs,
+    offsets_retention_minutes: u64,
+    /// Whether one broker would only compact and another only delete. Topics without their own policy then do neither.
+    has_no_policy: bool,
+    /// Whether the configs of a majority of the brokers are known. Until then, nothing may be deleted by these defaults.
+    pub(crate) is_confirmed: bool,
+    of_brokers: Reports,
+    /// The parts of the metadata that these defaults follow from.
+    of_cluster: Arc<ClusterConfigs>,
+    replicated: Arc<Reports>,
+}
+
+impl Defaults {
+    /// Combines the configs in `metadata` with this broker's, and with those of other brokers that it has `asked`.
+    pub(crate) fn new(metadata: &MetadataState, config: &BrokerConfig, asked: &Reports) -> Self {
+        let report = |id| Some((id, metadata.broker_configs().get(&id).or(asked.get(&id))?.clone()));
+        let mut of_brokers: Reports = metadata.brokers().filter_map(|(id, _)| report(id)).collect();
+        let own = own_configs(config);
+        let mut topic = own.topic.clone();
+        of_brokers.insert(config.node_id, own);
+        let of_cluster = Arc::clone(metadata.cluster_configs());
+        for &key in TopicConfigKey::ALL {
+            for other in of_brokers.values() {
+                if keeps(key, &other.topic) > keeps(key, &topic) {
+                    topic.copy_from(&other.topic, key);
+                }
+            }
+            if of_cluster.topic.get(key).is_some() {
+                topic.copy_from(&of_cluster.topic, key);
+            }
+        }
+        let policy = TopicConfigKey::CleanupPolicy;
+        let is_wanted = |word| of_brokers.values().any(|it| value(policy, &it.topic) == ConfigValue::Word(word));
+        let longest = of_brokers.values().filter_map(|it| it.offsets_retention_minutes).max();
+        Self {
+            topic,
+            offsets_retention_minutes: of_cluster.offsets_retention_minutes.or(longest).unwrap_or(u64::MAX),
+            has_no_policy: of_cluster.topic.get(policy).is_none() && is_wanted("compact") && is_wanted("delete"),
+            is_confirmed: 2 * of_brokers.len() > metadata.brokers().len(),
+            of_brokers,
+            of_cluster,
+            replicated: Arc::clone(metadata.broker_configs()),
+        }
+    }
+
+    /// Returns the defaults that `node` has once it has applied `metadata`.
+    pub fn at(node: &Node, metadata: &MetadataState) -> Self {
+        Self::new(metadata, &node.config, &node.reports.borrow())
+    }
+
+    /// Checks whether these defaults include all configs of `metadata`.
+    pub(crate) fn follows(&self, metadata: &MetadataState) -> bool {
+        self.of_cluster == *metadata.cluster_configs() && self.replicated == *metadata.broker_configs()
+    }
+
+    /// Returns the settings of a topic with these `configs`.
+    pub fn settings(&self, configs: &TopicConfigs) -> TopicSettings {
+        let settings = configs.settings(&self.topic);
+        if self.has_no_policy && configs.get(TopicConfigKey::CleanupPolicy).is_none() {
+            let cleanup_policy = CleanupPolicy::Delete;
+            return TopicSettings { cleanup_policy, retention_ms: None, retention_bytes: None, ..settings };
+        }
+        settings
+    }
+
+    /// Returns how long the offsets of a group without members are kept; `None` while that is not confirmed.
+    pub(crate) fn offsets_retention(&self) -> Option<Duration> {
+        self.is_confirmed.then(|| Duration::from_secs(self.offsets_retention_minutes.saturating_mul(60)))
+    }
+
+    /// Lists all defaults with the value of each broker, sorted by key.
+    pub fn describe(&self) -> Vec<v1::ClusterConfig> {
+        let brokers = |read: &dyn Fn(&ClusterConfigs) -> Option<String>| {
+            let known = self.of_brokers.iter().filter_map(|(id, configs)| Some((id.get(), read(configs)?)));
+            known.map(|(broker_id, value)| v1::BrokerConfigValue { broker_id, value }).collect()
+        };
+        let mut configs = vec![v1::ClusterConfig {
+            key: OFFSETS_RETENTION.to_owned(),
+            value: self.offsets_retention_minutes.to_string(),
+            is_set: self.of_cluster.offsets_retention_minutes.is_some(),
+            brokers: brokers(&|configs| Some(configs.offsets_retention_minutes?.to_string())),
+        }];
+        configs.extend(TopicConfigKey::ALL.iter().map(|&key| v1::ClusterConfig {
+            key: key.to_string(),
+            value: value(key, &self.topic).to_string(),
+            is_set: self.of_cluster.topic.get(key).is_some(),
+            brokers: brokers(&|configs| Some(value(key, &configs.topic).to_string())),
+        }));
+        configs.sort_unstable_by(|one, other| one.key.cmp(&other.key));
+        configs
+    }
+
+    /// Describes the configs in which brokers differ, if there are any.
+    fn mismatch(&self) -> Option<String> {
+        let mut differences = Vec::new();
+        for config in self.describe().into_iter().filter(|config| !config.is_set) {
+            let mut ids_by_value = BTreeMap::<String, Vec<String>>::new();
+            for broker in config.brokers {
+                ids_by_value.entry(broker.value).or_default().push(broker.broker_id.to_string());
+            }
+            if ids_by_value.len() > 1 {
+                let values = ids_by_value.iter().map(|(value, ids)| format!("{value} on broker {}", ids.join(", ")));
+                differences.push(format!("{} ({})", config.key, values.collect::<Vec<_>>().join("; ")));
+            }
+        }
+        let remedy = "the cluster keeps what any broker would keep; make the files equal, or run: tidelog cluster \
+                      config set KEY=VALUE";
+        (!differences.is_empty())
+            .then(|| format!("the configs of brokers differ in {}: {remedy}", differences.join(", ")))
+    }
+}
+
+/// Returns the defaults that this broker's own config sets.
+pub fn own_configs(config: &BrokerConfig) -> ClusterConfigs {
+    let mut own = ClusterConfigs::default();
+    own.topic = config.topic.clone();
+    own.offsets_retention_minutes = Some(config.offsets_retention.as_secs() / 60);
+    own
+}
+
+/// Puts the defaults of `metadata` in force. Returns whether the settings of topics may have changed.
+pub(super) fn update(node: &Node, metadata: &MetadataState) -> bool {
+    let new = Arc::new(Defaults::at(node, metadata));
+    let old = node.defaults();
+    if new != old {
+        node.defaults.send_replace(Arc::clone(&new));
+    }
+    new.topic != old.topic || new.has_no_policy != old.has_no_policy
+}
+
+/// Reports brokers that differ, and a broker that deletes nothing because it has not heard a majority.
+pub fn findings(node: &Node) -> Vec<Finding> {
+    let defaults = node.defaults();
+    let mut findings = Vec::new();
+    // Every broker sees the same mismatch, so only the controller reports it.
+    if node.metadata.leadership().borrow().is_serving {
+        findings.extend(defaults.mismatch().map(|message| Finding {
+            rule: AlertRule::ConfigMismatch,
+            group: None,
+            message,
+        }));
+    }
+    if !defaults.is_confirmed || node.clock().confirmed().is_none() {
+        let message = "nothing expires, because no majority of the brokers has confirmed the time and the configs: \
+                       start the missing brokers, or remove lost ones with tidelog cluster remove";
+        findings.push(Finding { rule: AlertRule::CleanUpPaused, group: None, message: message.to_owned() });
+    }
+    findings
+}
+
+fn value(key: TopicConfigKey, configs: &TopicConfigs) -> ConfigValue {
+    configs.get(key).unwrap_or(key.default_value())
+}
+
+/// Ranks the value of `key` by how much data it keeps; `None` if the config makes no record due for deletion.
+fn keeps(key: TopicConfigKey, configs: &TopicConfigs) -> Option<u64> {
+    use TopicConfigKey as Key;
+    let value = value(key, configs);
+    match key {
+        Key::DeleteRetentionMs
+        | Key::MinCompactionLagMs
+        | Key::QueueHoldMaxMs
+        | Key::RetentionBytes
+        | Key::RetentionMs => Some(if let ConfigValue::Number(limit) = value { limit } else { u64::MAX }),
+        Key::CleanupPolicy => Some(match value {
+            ConfigValue::Word("delete") => 2,
+            ConfigValue::Word("compact") => 1,
+            _ => 0,
+        }),
+        Key::FlushMode => Some(u64::from(value == ConfigValue::Word("commit"))),
+        Key::BatchBytesMax
+        | Key::DecompressedBatchBytesMax
+        | Key::HeadersMax
+        | Key::IndexIntervalBytes
+        | Key::MaxCompactionLagMs
+        | Key::MinCleanableDirtyRatio
+        | Key::SegmentBytes
+        | Key::SegmentMs
+        | Key::TimestampAheadMaxMs
+        | Key::TimestampType => None,
+    }
+}
