@@ -43,6 +43,12 @@ removals! {
     // AMQP
 
     // Transactions
+    TransactionTimedOut = "transaction", "timeout", "Aborted after the timeout that its producer has set";
+    TransactionAborted = "transaction", "operator", "Aborted on request";
+    TransactionFenced = "transaction", "fenced", "Aborted because a new producer has taken its id";
+    TransactionalIdExpired = "transactional-id", "expired", "Idle for 7 days";
+    TransactionalIdEvicted = "transactional-id", "evicted", "Idle longest in a full coordinator";
+    TransactionalIdDeleted = "transactional-id", "deleted", "Deleted on request";
 
     // Groups and schedules
     GroupExpired = "group", "expired", "Without members for `offsets_retention_minutes`, or for ten minutes if it has no offsets";
