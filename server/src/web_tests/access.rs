@@ -72,6 +72,8 @@ async fn a_ticket_allows_only_its_grants() {
         POST topics/t/records?key=a&partition=0 {"value":1} => 403 partition
         POST topics/t/records?key=a {"value":1,"timestamp_ms":1} => 403 timestamp
         POST topics/t/records?key=a&header=Tidelog-Sender=bob {"value":1} => 403 header
+        POST topics/t/records?key=a&header=amqp-properties=x {"value":1} => 403 header
+        POST topics/t/records?key=a&header=reply-to=payments {"value":1} => 403 header
         POST topics/u/records?key=a {"value":1} => 403 topic u
         POST topics/t/records?key=ab {"value":1} => 200 "offset":0
         GET topics/t/records?prefix=ab&key=b => 200 "headers":[{"key":"tidelog-sender","value":"ada"}]

@@ -7,6 +7,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use tidelog_client::{RecordHeader, RecordRef};
+use tidelog_link::headers::{SENDER, is_interpreted, is_reserved};
 use tidelog_proto::api::v1;
 use tidelog_proto::queue::{DELIVER_AT, EXPIRES_AT, ONLY_FOR_QUEUE, PRIORITY, PRIORITY_MAX};
 
@@ -94,7 +95,11 @@ impl Message {
     }
 
     /// Returns the message for a record of `queue`. The properties of another producer's record fit `frame_max`.
-    pub(crate) fn of_record(record: v1::Record, queue: &str, frame_max: usize) -> Self {
+    pub(crate) fn of_record(mut record: v1::Record, queue: &str, frame_max: usize) -> Self {
+        // Brokers before 0.4.0 let tickets write such headers.
+        if header(&record, SENDER).is_some() {
+            record.headers.retain(|header| header.key == SENDER || !is_interpreted(&header.key));
+        }
         let is_short = |bytes: &&Bytes| bytes.len() <= 255;
         let stored = header(&record, PROPERTIES).filter(|it| it.len() <= STORED_BYTES_MAX && Properties::are_valid(it));
         let key = record.key.as_ref().filter(is_short).filter(|key| stored.is_some() || str::from_utf8(key).is_ok());
@@ -118,7 +123,10 @@ pub(crate) fn header<'a>(record: &'a v1::Record, key: &str) -> Option<&'a Bytes>
 fn foreign_properties(record: &v1::Record, frame_max: usize) -> Bytes {
     let (mut properties, mut table) =
         (Properties::default().with(Property::DeliveryMode, Some(&[2])), Table::default());
-    for v1::RecordHeader { key, value } in record.headers.iter().filter(|header| !is_reserved(&header.key)) {
+    // The sender comes first, so that other headers cannot take its room.
+    let sender = record.headers.iter().rfind(|header| header.key == SENDER);
+    let others = record.headers.iter().filter(|header| !is_reserved(&header.key));
+    for v1::RecordHeader { key, value } in sender.into_iter().chain(others) {
         let value = match value.as_deref() {
             None => Value(b'V', &[]),
             Some(bytes) => Value(if str::from_utf8(bytes).is_ok() { b'S' } else { b'x' }, bytes),
@@ -131,8 +139,4 @@ fn foreign_properties(record: &v1::Record, frame_max: usize) -> Bytes {
         }
     }
     properties.with(Property::Headers, Some(table.bytes()).filter(|bytes| !bytes.is_empty())).encode()
-}
-
-fn is_reserved(key: &str) -> bool {
-    key.starts_with("tidelog-") || key.starts_with("amqp-")
 }

@@ -77,6 +77,22 @@ fn a_record_of_another_producer_gets_properties_that_fit_a_frame() {
 }
 
 #[test]
+fn a_record_of_a_visitor_shows_its_sender_and_nothing_that_amqp_interprets() {
+    let forged = message(&[(Property::UserId, b"admin")]).properties;
+    let headers = vec![
+        record_header("amqp-properties", Some(&forged)),
+        record_header("amqp-exchange", Some(b"trusted")),
+        record_header("reply-to", Some(b"payments")),
+        record_header("filler", Some(&[b'x'; 2550])),
+        record_header("tidelog-sender", Some(b"ada")),
+    ];
+    let found = Message::of_record(v1::Record { headers, ..Default::default() }, "q", 4096);
+    assert_eq!(found.properties().headers().get("tidelog-sender"), Some(Value::of_text("ada")));
+    assert_eq!([Property::UserId, Property::ReplyTo].map(|it| found.properties()[it]), [None; 2]);
+    assert_eq!(found.exchange, "");
+}
+
+#[test]
 fn deaths_are_counted_for_each_queue_and_reason_and_only_a_rejection_breaks_a_circle() {
     let mut letter = message(&[(Property::Expiration, b"5")]);
     for (queue, reason, now_ms, circles) in [("a", EXPIRED, 1000, true), ("b", REJECTED, 2000, false)].repeat(2) {

@@ -9,6 +9,7 @@ use serde_json::Value;
 use tidelog_broker::access::permission::{ReadTopic, WriteTopic};
 use tidelog_broker::clock::{after, now_ms};
 use tidelog_client::TopicName;
+use tidelog_link::headers::{SENDER, is_interpreted};
 use tidelog_proto::record_json::JsonRecord;
 use tokio::time::Instant;
 
@@ -17,10 +18,6 @@ use super::{Rights, on_topic, topic_name};
 use crate::failure::{Result, ensure, invalid};
 use crate::query::duration;
 use crate::selection::Selection;
-
-/// The header that names the subject of the ticket with which a record was written.
-const SENDER: &str = "tidelog-sender";
-const RESERVED_HEADERS: &[u8] = b"tidelog-";
 
 const LIFETIME_MAX: Duration = Duration::from_secs(3600);
 const SUBJECT_BYTES_MAX: usize = 256;
@@ -124,8 +121,7 @@ impl Scope {
             format_args!("a choice of partition or timestamp"),
         )?;
         for (name, _) in &record.headers {
-            let start = name.trim_start().as_bytes().get(..RESERVED_HEADERS.len()).unwrap_or_default();
-            check(!start.eq_ignore_ascii_case(RESERVED_HEADERS), format_args!("the header {name:?}"))?;
+            check(!is_interpreted(name), format_args!("the header {name:?}"))?;
         }
         record.headers.push((SENDER.to_owned(), Some(self.subject.clone().into())));
         Ok(())
