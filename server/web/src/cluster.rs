@@ -1,6 +1,7 @@
 //! What the broker does in the cluster for its callers. Its client has all rights, so a topic or a queue is found only
 //! with a permit.
 
+pub(crate) mod encoded;
 pub(crate) mod jobs;
 pub(crate) mod locate;
 pub(crate) mod page;
@@ -35,6 +36,9 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(15);
 /// How long one try of a call may take.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Large records that wait for their readers take at most this multiple of `in_flight_bytes_max`.
+const ENCODED_FACTOR: u64 = 4;
+
 pub(crate) struct Cluster {
     pub(crate) home: Arc<Home>,
     pub(crate) metrics: Arc<Metrics>,
@@ -43,6 +47,7 @@ pub(crate) struct Cluster {
     /// By the `batch_bytes_max` of their topics, and by whether they send single records.
     producers: Mutex<Vec<((u32, bool), Producer)>>,
     pub(crate) pages: page::Pages,
+    pub(crate) encoded: encoded::EncodedRecords,
     /// The turns to watch the leaders of each queue.
     watchers: Shares,
     /// For each queue, wakes further calls while it has more jobs than its watchers take.
@@ -61,7 +66,9 @@ impl Cluster {
         let client = embedded::client(builder.request_timeout(PATIENCE).retries_max(u32::MAX), home.links())?;
         home.watch_brokers();
         let (metadata, pages) = (home.node.metadata.state(), page::Pages::new());
+        let encoded_bytes_max = ENCODED_FACTOR * u64::from(home.node.config.in_flight_bytes_max);
         Ok(Self {
+            encoded: encoded::EncodedRecords::new(metrics.unsent_record_bytes.clone(), encoded_bytes_max),
             home,
             metrics,
             metadata,

@@ -12,7 +12,7 @@
 //! rights                      logins, tickets, permits and quotas
 //! cluster                     writes, reads and jobs
 //! query, cursor, selection    what a caller asks for
-//! failure, json, metrics, shares
+//! failure, json, metrics, shares, text
 //! ```
 //!
 //! This crate is internal. Programs use `tidelog-server`, whose paths are stable.
@@ -34,5 +34,6 @@ mod shares;
 mod streams;
 #[cfg(test)]
 mod tests;
+mod text;
 
 pub use server::{Signpost, start};

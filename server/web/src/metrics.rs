@@ -12,6 +12,7 @@ tidelog_link::metrics! {
     streams: Gauge, "Open event streams, subscriptions of WebSockets, and reads that wait";
     feeds: Gauge, "Topics that the broker follows for its streams";
     events: Counter, "Events sent to streams";
+    unsent_record_bytes: Gauge, "Memory of the large records that wait for clients of the HTTP API";
     lagged: Counter, "Times that a stream fell behind, and continued from the log";
     resets: Counter, "Times that a stream was told that it has missed records";
     stalled: Counter, "Streams and WebSockets that the broker closed because their client did not read";

@@ -16,8 +16,9 @@ use tidelog_proto::record_json;
 use tidelog_raft::metadata::Topic;
 use tokio::time::Instant;
 
-use super::reply::{self, Reply};
+use super::reply::{self, Reply, WithHeader};
 use super::{Call, body, write};
+use crate::cluster::encoded::no_room;
 use crate::cluster::jobs::{Receiver, has_ended};
 use crate::cursor::Receipt;
 use crate::failure::{Failure, Result, ensure, failure, invalid};
@@ -83,6 +84,9 @@ pub(super) async fn receive(mut call: Call<'_>) -> Result<Reply> {
     let mut of_topic = on_topic::<ReadTopic>(rights.full()?, &topic.name)?;
     cluster.check_version("receiving over HTTP")?;
     rights.admit(Rate::FetchBytes, 0).await?;
+    if !cluster.encoded.has_room() {
+        return Err(no_room());
+    }
     let member = rights.user().map_or_else(|| MEMBER.to_owned(), |user| format!("{MEMBER}:{:.60}", user.as_str()));
     let revoked = rights.revoked(Box::new(move |access| access.renew(&mut permit).and(access.renew(&mut of_topic))));
     let receiver = Receiver { queue, topic, member, max: max as usize, deadline: Instant::now() + wait };
@@ -103,9 +107,10 @@ pub(super) async fn receive(mut call: Call<'_>) -> Result<Reply> {
     rights.charge(Rate::FetchBytes, lines.len());
     let lines = escape_breaks(lines);
     Ok(if call.wants_object() {
-        reply::json(format!(r#"{{"jobs":[{}]}}"#, items(&lines)))
+        let object = [r#"{"jobs":["#, &items(&lines), "]}\n"].concat();
+        reply::lines(cluster.encoded.count(object).into()).with("content-type", "application/json")
     } else {
-        reply::lines(lines.into())
+        reply::lines(cluster.encoded.count(lines).into())
     })
 }
 

@@ -4,8 +4,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tidelog_broker::access::quota::Rate;
-use tidelog_client::RecordView;
-use tidelog_proto::record_json;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
@@ -15,18 +13,19 @@ use crate::cluster::Retries;
 use crate::cluster::page::PageRoom;
 use crate::cursor::{Cursor, Start};
 use crate::failure::Result;
-use crate::json::{escape_breaks, items};
 use crate::rights::topic_name;
 use crate::selection::Selection;
 use crate::streams::inbox::MESSAGE;
 use crate::streams::subscription::{Subscription, Wanted};
+use crate::text::Text;
 
 const LIMIT_DEFAULT: u32 = 1000;
 const LIMIT_MAX: u32 = 10_000;
 
 struct Page {
-    lines: Vec<u8>,
-    _room: PageRoom,
+    /// The JSON of each record.
+    records: Vec<Bytes>,
+    room: PageRoom,
     cursor: Arc<Cursor>,
     is_caught_up: bool,
 }
@@ -37,22 +36,12 @@ pub(super) async fn records(mut call: Call<'_>) -> Result<Reply> {
     call.no_body().await?;
     let (deadline, wants_object) = (Instant::now() + wait.unwrap_or_default(), call.wants_object());
     let mut page = stored(&mut call, &wanted, limit).await?;
-    if page.lines.is_empty() && Instant::now() < deadline {
+    if page.records.is_empty() && Instant::now() < deadline {
         let wanted = Wanted { start: Start::Cursor(Arc::clone(&page.cursor)), ..wanted };
         let subscription = call.api.streams.subscribe(watch::channel(call.rights).1, wanted).await?;
         timeout_at(deadline, page.wait(subscription, limit)).await.unwrap_or(Ok(()))?;
     }
-    let lines = escape_breaks(page.lines);
-    let (cursor, is_caught_up) = (Arc::clone(&page.cursor), page.is_caught_up.to_string());
-    if wants_object {
-        let (records, cursor) = (items(&lines), cursor.text());
-        page.lines = format!(r#"{{"records":[{records}],"cursor":"{cursor}","caught_up":{is_caught_up}}}"#).into();
-        return Ok(reply::lines(Bytes::from_owner(page)).with("content-type", "application/json"));
-    }
-    page.lines = lines.into();
-    Ok(reply::lines(Bytes::from_owner(page))
-        .with("tidelog-cursor", cursor.text())
-        .with("tidelog-caught-up", &is_caught_up))
+    Ok(if wants_object { page.into_object() } else { page.into_lines() })
 }
 
 pub(super) async fn events(mut call: Call<'_>) -> Result<Reply> {
@@ -78,14 +67,16 @@ fn wanted(call: &mut Call<'_>, default_start: &str) -> Result<Wanted> {
 /// Returns the first records that the log has now.
 async fn stored(call: &mut Call<'_>, wanted: &Wanted, mut limit: u32) -> Result<Page> {
     let (Wanted { topic, selection, start, .. }, cluster, retries) = (wanted, &call.api.cluster, Retries::new());
-    let (permit, mut lines) = (call.rights.read(topic, selection, false)?, Vec::new());
+    let permit = call.rights.read(topic, selection, false)?;
     call.rights.admit(Rate::FetchBytes, 0).await?;
     let (bytes_max, mut room) = (call.rights.page_bytes_max(), PageRoom::default());
-    let mut take = |partition, record: &RecordView<'_>, _: &[u64]| {
-        record_json::write(topic, partition, record, &mut lines);
-        lines.push(b'\n');
+    let mut records = Vec::new();
+    let mut bytes = 0;
+    let mut take = |_, json: Bytes, _: &[u64]| {
+        bytes += json.len() + 1;
+        records.push(json);
         limit -= 1;
-        limit > 0 && lines.len() < bytes_max && cluster.pages.has_room(&mut room, lines.len())
+        limit > 0 && bytes < bytes_max && cluster.pages.has_room(&mut room, bytes)
     };
     let range = loop {
         let (mut range, gap) = cluster.locate(&permit, start, selection.partition).await?;
@@ -93,17 +84,18 @@ async fn stored(call: &mut Call<'_>, wanted: &Wanted, mut limit: u32) -> Result<
         let visitor = call.rights.visitor();
         match if range.is_empty() { Ok(0) } else { cluster.page(&mut range, selection, visitor, &mut take).await } {
             Ok(_) => break range,
+            Err(failure) if !cluster.encoded.has_room() => return Err(failure),
             Err(failure) => retries.after(failure).await?,
         }
     };
-    call.rights.charge(Rate::FetchBytes, lines.len());
-    Ok(Page { lines, _room: room, is_caught_up: range.is_empty(), cursor: range.cursor })
+    call.rights.charge(Rate::FetchBytes, bytes);
+    Ok(Page { records, room, is_caught_up: range.is_empty(), cursor: range.cursor })
 }
 
 impl Page {
     /// Waits for the first records of a stream. Cancel safe.
     async fn wait(&mut self, mut subscription: Box<Subscription>, mut limit: u32) -> Result<()> {
-        while self.lines.is_empty() {
+        while self.records.is_empty() {
             let Some(events) = subscription.next().await else { return subscription.failure.map_or(Ok(()), Err) };
             self.is_caught_up = false;
             for (event, cursor) in events {
@@ -112,8 +104,7 @@ impl Page {
                     return Ok(());
                 }
                 if event.name == MESSAGE {
-                    self.lines.extend_from_slice(event.data.as_bytes());
-                    self.lines.push(b'\n');
+                    self.records.push(event.data.clone());
                     limit -= 1;
                 }
                 self.cursor = cursor;
@@ -122,10 +113,25 @@ impl Page {
         }
         Ok(())
     }
-}
 
-impl AsRef<[u8]> for Page {
-    fn as_ref(&self) -> &[u8] {
-        &self.lines
+    fn into_lines(self) -> Reply {
+        let mut text = Text::within(self.room.0);
+        for record in &self.records {
+            text.share(record);
+            text.write(&["\n"]);
+        }
+        let is_caught_up = self.is_caught_up.to_string();
+        reply::lines(text).with("tidelog-cursor", self.cursor.text()).with("tidelog-caught-up", &is_caught_up)
+    }
+
+    fn into_object(self) -> Reply {
+        let mut text = Text::within(self.room.0);
+        text.write(&[r#"{"records":["#]);
+        for (earlier, record) in self.records.iter().enumerate() {
+            text.write(&[if earlier == 0 { "" } else { "," }]);
+            text.share(record);
+        }
+        text.write(&[r#"],"cursor":""#, self.cursor.text(), r#"","caught_up":"#, &self.is_caught_up.to_string(), "}"]);
+        reply::lines(text).with("content-type", "application/json")
     }
 }

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Response, StatusCode};
 
@@ -11,6 +10,7 @@ use crate::failure::Failure;
 use crate::rights::Rights;
 use crate::streams::inbox::MESSAGE;
 use crate::streams::subscription::{Events, Subscription};
+use crate::text::Text;
 
 const EVENT_STREAM: &str = "text/event-stream";
 
@@ -20,7 +20,7 @@ pub(crate) const RETRY: &str = "retry: 1000\n";
 pub(crate) type Reply = Response<Content>;
 
 pub(crate) enum Content {
-    Whole(Bytes),
+    Whole(Text),
     Events(Box<Subscription>),
     Socket(Arc<Rights>),
 }
@@ -53,7 +53,7 @@ pub(super) fn json_with_status(status: u16, mut object: Vec<u8>) -> Reply {
     new(status, Content::Whole(object.into())).with("content-type", "application/json")
 }
 
-pub(super) fn lines(lines: Bytes) -> Reply {
+pub(super) fn lines(lines: Text) -> Reply {
     new(200, Content::Whole(lines)).with("content-type", "application/x-ndjson; charset=utf-8")
 }
 
@@ -80,15 +80,17 @@ pub(crate) fn error_for(head: &Parts, failure: &Failure) -> Reply {
     events(Content::Whole(format!("{RETRY}event: closed\ndata: {}\n\n", failure.json()).into()))
 }
 
-/// Returns the parts of `start`, and then server-sent events.
-pub(crate) fn event_text(start: [&str; 2], events: &Events) -> String {
-    let mut to = String::with_capacity(events.iter().map(|(event, _)| event.bytes()).sum());
-    to.extend(start);
+/// Returns `start`, and then server-sent events.
+pub(crate) fn event_text(start: &str, events: Events) -> Text {
+    let mut text = Text::default();
+    text.write(&[start]);
     for (event, cursor) in events {
         if event.name != MESSAGE {
-            to.extend(["event: ", event.name, "\n"]);
+            text.write(&["event: ", event.name, "\n"]);
         }
-        to.extend(["id: ", cursor.text(), "\ndata: ", &event.data, "\n\n"]);
+        text.write(&["id: ", cursor.text(), "\ndata: "]);
+        text.share(&event.data);
+        text.write(&["\n\n"]);
     }
-    to
+    text
 }

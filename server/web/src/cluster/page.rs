@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures_util::future::{BoxFuture, OptionFuture};
 use tidelog_client::{ConsumeError, Consumer, Offset, Position, RecordView};
 use tidelog_raft::metadata::Topic;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::encoded::no_room;
 use super::locate::Range;
 use super::{CALL_TIMEOUT, Cluster, PATIENCE};
 use crate::cursor::Cursor;
@@ -44,10 +46,10 @@ pub(crate) struct Pages {
 
 /// The memory of a page. The caller keeps this until its client has the page.
 #[derive(Default)]
-pub(crate) struct PageRoom(Option<OwnedSemaphorePermit>);
+pub(crate) struct PageRoom(pub(crate) Option<OwnedSemaphorePermit>);
 
-/// Takes a record with its partition and the offsets after it. Returns whether the page has room for another.
-pub(crate) type Take<'a> = &'a mut (dyn FnMut(u32, &RecordView<'_>, &[u64]) -> bool + Send);
+/// Takes a record's partition, its JSON, and the offsets after it. Returns whether the page has room for another.
+pub(crate) type Take<'a> = &'a mut (dyn FnMut(u32, Bytes, &[u64]) -> bool + Send);
 
 impl Pages {
     pub(super) fn new() -> Self {
@@ -127,10 +129,14 @@ impl Cluster {
             let partition = batch.partition().get();
             for record in batch.records().map_err(unreadable)?.views() {
                 let record = record.map_err(unreadable)?;
+                let encode = || self.encoded.json(topic, partition, &record).ok_or_else(no_room);
+                let json = selection.matches(partition, &record).then(encode).transpose()?;
                 offsets[partition as usize] = record.offset.get() + 1;
-                if !selection.matches(partition, &record) {
+                let Some(json) = json else {
                     *skipped += bytes_of(&record);
-                } else if !take(partition, &record, offsets) {
+                    continue;
+                };
+                if !take(partition, json, offsets) {
                     return Ok(false);
                 }
             }

@@ -5,10 +5,8 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::FutureExt;
 use http::{Request, Response, Version};
-use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -28,15 +26,13 @@ use super::{Server, socket};
 use crate::api::reply::{self, Content, Reply, WithHeader};
 use crate::failure::failure;
 use crate::streams::subscription::Subscription;
+use crate::text::{CHUNK_BYTES_MAX, Text};
 
 /// How long a client may take to read a reply and send its next request. Load balancers usually give up after 60 s, and
 /// must be the first to close.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 
 const BUFFER_BYTES: usize = 128 * 1024;
-
-/// Stands for the length of a chunk until that is known.
-const CHUNK_HEAD: &str = "00000000\r\n";
 
 const API_HINT: &str = "The HTTP API is on this port, and /v1/openapi.json describes it.\n";
 
@@ -95,7 +91,7 @@ async fn serve_requests(server: &Server, stream: Stream, origin: &Origin) -> Opt
 }
 
 impl Exchange<'_> {
-    async fn respond(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
+    async fn respond(&self, request: Request<Incoming>) -> Response<Text> {
         *self.idle_since.lock() = None;
         let (version, address) = (request.version(), request.uri().path_and_query().map_or("", |it| it.as_str()));
         let header_bytes: usize = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
@@ -111,8 +107,8 @@ impl Exchange<'_> {
         *self.idle_since.lock() = Some(Instant::now());
         *reply.version_mut() = version;
         *self.last.lock() = Some(match reply.body_mut() {
-            Content::Whole(bytes) => {
-                let body = Full::from(std::mem::take(bytes));
+            Content::Whole(text) => {
+                let body = std::mem::take(text);
                 return reply.map(|_| body);
             }
             Content::Events(_) if version == Version::HTTP_11 => {
@@ -138,20 +134,15 @@ async fn send_events(
             events = subscription.next() => events.unwrap_or_default(),
             _ = stream.read_u8() => return None,
         };
-        let mut chunk = reply::event_text([CHUNK_HEAD, std::mem::take(&mut start)], &events).into_bytes();
-        let (length, is_last) = (chunk.len() - CHUNK_HEAD.len(), events.is_empty());
-        drop(events);
-        for (place, digit) in chunk[..8].iter_mut().rev().enumerate() {
-            *digit = b"0123456789abcdef"[length >> (4 * place) & 15];
+        let is_last = events.is_empty();
+        let mut text = reply::event_text(std::mem::take(&mut start), events);
+        if is_chunked {
+            text.prepend(format!("{:x}\r\n", text.len()));
+            text.write(&["\r\n"]);
         }
-        chunk.extend_from_slice(b"\r\n");
-        let zeros = chunk[..7].iter().take_while(|digit| **digit == b'0').count();
-        send(
-            server,
-            (&mut stream, origin),
-            if is_chunked { &chunk[zeros..] } else { &chunk[CHUNK_HEAD.len()..][..length] },
-        )
-        .await?;
+        while !text.is_empty() {
+            send(server, (&mut stream, origin), &text.take(CHUNK_BYTES_MAX)).await?;
+        }
         if is_last {
             return stream.shutdown().now_or_never()?.ok();
         }

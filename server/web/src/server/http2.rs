@@ -9,7 +9,7 @@ use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::poll_fn;
 use http::{Request, Response};
 use http_body::Frame;
-use http_body_util::{Full, StreamBody};
+use http_body_util::StreamBody;
 use tidelog_broker::access::gate::Gate;
 use tidelog_broker::connections::Caller;
 use tokio::sync::{mpsc, oneshot};
@@ -19,6 +19,7 @@ use super::Server;
 use crate::api::origins;
 use crate::api::reply::{self, Content};
 use crate::failure::{Failure, failure};
+use crate::text::CHUNK_BYTES_MAX;
 
 pub(super) fn serve(server: &Weak<Server>, gate: &Gate, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
     let (sender, response) = oneshot::channel();
@@ -52,15 +53,17 @@ async fn exchange(
     let frames = poll_fn(move |context| receiver.poll_recv(context).map(|chunk| chunk.map(frame)));
     sender.send(Response::from_parts(head, Body::new(StreamBody::new(frames)))).ok()?;
     loop {
-        let text = tokio::select! {
+        let mut text = tokio::select! {
             biased;
-            events = subscription.next() => reply::event_text(["", std::mem::take(&mut start)], &events?),
+            events = subscription.next() => reply::event_text(std::mem::take(&mut start), events?),
             () = chunks.closed() => return None,
         };
-        server.unless_stalled(&origin, chunks.send(text.into()).map(Result::ok)).await?;
+        while !text.is_empty() {
+            server.unless_stalled(&origin, chunks.send(text.take(CHUNK_BYTES_MAX)).map(Result::ok)).await?;
+        }
     }
 }
 
 fn whole(content: Content) -> Body {
-    if let Content::Whole(bytes) = content { Body::new(Full::<Bytes>::from(bytes)) } else { Body::empty() }
+    if let Content::Whole(text) = content { Body::new(text) } else { Body::empty() }
 }

@@ -14,11 +14,13 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::protocol::CloseFrame;
 use tokio_tungstenite::tungstenite::protocol::frame::Frame;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
 
 use super::Server;
 use crate::failure::Result;
+use crate::text::Text;
 
 /// A larger message is sent in fragments, because the socket's buffer keeps the size of its largest frame.
 pub(super) const FRAME_BYTES_MAX: usize = 8192;
@@ -60,14 +62,20 @@ impl Output {
     pub(super) async fn answer(&self, id: &str, result: Result<String>) {
         let (status, event, data) = result.map_or_else(|it| (it.status, "error", it.json()), |data| (200, "ok", data));
         self.server.count(status);
-        self.send(vec![message(id, event, "", &data)]).await;
+        self.send(vec![message(id, event, "", &data.into())]).await;
     }
 
     /// Sends messages in as few writes as possible. If the client stalls, closes the connection, which ends the session.
-    pub(super) async fn send(&self, messages: Vec<Message>) -> Option<()> {
+    pub(super) async fn send(&self, messages: Vec<Text>) -> Option<()> {
+        self.send_and_close(messages, None).await
+    }
+
+    /// Sends messages, and then the frame that closes the socket, if there is one.
+    pub(super) async fn send_and_close(&self, messages: Vec<Text>, close: Option<CloseFrame>) -> Option<()> {
         let Sending { sink, frames, bytes_since_ping } = &mut *self.sending.lock().await;
         frames.extend(self.ping_at.lock().take_if(|at| *at <= Instant::now()).map(|_| Message::Ping(Bytes::new())));
         messages.into_iter().for_each(|message| add_frames(message, frames));
+        frames.extend(close.map(|frame| Message::Close(Some(frame))));
         loop {
             let is_last = frames.is_empty();
             let step = poll_fn(
@@ -91,19 +99,20 @@ impl Output {
 }
 
 /// `id` and `data` are JSON. An empty cursor is left out.
-pub(super) fn message(id: &str, event: &str, cursor: &str, data: &str) -> Message {
+pub(super) fn message(id: &str, event: &str, cursor: &str, data: &Bytes) -> Text {
     let between = if cursor.is_empty() { "" } else { r#"","cursor":""# };
-    Message::text([r#"{"id":"#, id, r#","event":""#, event, between, cursor, r#"","data":"#, data, "}"].concat())
+    let mut text = Text::default();
+    text.write(&[r#"{"id":"#, id, r#","event":""#, event, between, cursor, r#"","data":"#]);
+    text.share(data);
+    text.write(&["}"]);
+    text
 }
 
-fn add_frames(message: Message, frames: &mut VecDeque<Message>) {
-    if message.len() <= FRAME_BYTES_MAX {
-        return frames.push_back(message);
-    }
-    let (mut rest, mut kind) = (message.into_data(), Data::Text);
-    while !rest.is_empty() {
-        let part = rest.split_to(rest.len().min(FRAME_BYTES_MAX));
-        frames.push_back(Message::Frame(Frame::message(part, OpCode::Data(kind), rest.is_empty())));
+fn add_frames(mut message: Text, frames: &mut VecDeque<Message>) {
+    let mut kind = Data::Text;
+    while !message.is_empty() {
+        let part = message.take(FRAME_BYTES_MAX);
+        frames.push_back(Message::Frame(Frame::message(part, OpCode::Data(kind), message.is_empty())));
         kind = Data::Continue;
     }
 }

@@ -145,11 +145,9 @@ impl Session<'_> {
             _ => CloseCode::Policy,
         };
         let reason = failure.message[..failure.message.floor_char_boundary(120)].into();
-        let last = vec![
-            message("null", last_event(failure), "", &failure.json()),
-            Message::Close(Some(CloseFrame { code, reason })),
-        ];
-        drop(timeout(Duration::from_secs(1), self.output.send(last)).await);
+        let last = message("null", last_event(failure), "", &failure.json().into());
+        let closed = self.output.send_and_close(vec![last], Some(CloseFrame { code, reason }));
+        drop(timeout(Duration::from_secs(1), closed).await);
         // To close a connection with unread bytes resets it, and the client would lose the reason.
         sleep(Duration::from_millis(200)).await;
     }
@@ -212,7 +210,7 @@ impl Session<'_> {
         };
         // The answer parts the events of a replaced subscription from the new ones.
         if self.unsubscribe(id).await {
-            self.output.send(vec![message(id, "ok", "", "{}")]).await;
+            self.output.send(vec![message(id, "ok", "", &"{}".into())]).await;
         }
         let (streams, rights, (opened, is_opening)) =
             (Arc::clone(&self.api.streams), self.rights.subscribe(), oneshot::channel());

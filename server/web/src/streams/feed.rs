@@ -14,6 +14,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
 
 use super::Streams;
 use super::inbox::{Event, Inbox, Interruption};
+use crate::cluster::encoded::EncodedRecords;
 use crate::cluster::locate::Range;
 use crate::cluster::page::{bytes_of, unreadable};
 use crate::cursor::Cursor;
@@ -112,7 +113,7 @@ impl Streams {
                     }
                 }
                 batch = reader.next_batch() => {
-                    feed.deliver(&batch.ok_or_else(|| unavailable("the reader has ended"))??).await?;
+                    feed.deliver(&cluster.encoded, &batch.ok_or_else(|| unavailable("the reader has ended"))??).await?;
                     if feed.state.lock().bytes_since_cursor > CURSOR_BYTES {
                         feed.send_cursor(&reader);
                     }
@@ -124,10 +125,11 @@ impl Streams {
 }
 
 impl Feed {
-    async fn deliver(&self, batch: &ConsumedBatch) -> Result<()> {
+    async fn deliver(&self, encoded: &EncodedRecords, batch: &ConsumedBatch) -> Result<()> {
         let (records, mut work) = (batch.records().map_err(unreadable)?, 0);
         for record in records.views() {
-            work += 1 + self.state.lock().deliver(&self.topic, batch.partition().get(), &record.map_err(unreadable)?);
+            let record = record.map_err(unreadable)?;
+            work += 1 + self.state.lock().deliver(encoded, &self.topic, batch.partition().get(), &record);
             if work >= TURN {
                 work = 0;
                 tokio::task::yield_now().await;
@@ -151,18 +153,20 @@ impl Feed {
 
 impl State {
     /// Sends a record to its subscribers. Returns how many it has looked at.
-    fn deliver(&mut self, topic: &Topic, partition: u32, record: &RecordView<'_>) -> usize {
+    fn deliver(&mut self, encoded: &EncodedRecords, topic: &Topic, partition: u32, record: &RecordView<'_>) -> usize {
         self.offsets[partition as usize] = record.offset.get() + 1;
         self.bytes_since_cursor += bytes_of(record);
         let prefixes = self.prefix_lengths.iter().map_while(|length| record.key.unwrap_or_default().get(..*length));
         let lists = prefixes.filter_map(|prefix| self.by_prefix.get(prefix));
         let (mut event, mut count) = (None, 0);
+        let encode = || Some(Event::record(topic, partition, encoded.json(topic, partition, record)?, &self.offsets));
         for list in lists.chain(record.key.and_then(|key| self.by_key.get(key))) {
             count += list.len();
             for subscriber in list.iter().filter(|it| it.selection.matches_beyond_key(partition, record)) {
-                subscriber
-                    .inbox
-                    .push(event.get_or_insert_with(|| Event::record(topic, partition, record, &self.offsets)));
+                match event.get_or_insert_with(encode) {
+                    Some(event) => subscriber.inbox.push(event),
+                    None => subscriber.inbox.reset(Some(Interruption::NoRoom)),
+                }
             }
         }
         count

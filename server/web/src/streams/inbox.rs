@@ -5,13 +5,11 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
-use tidelog_client::RecordView;
-use tidelog_proto::record_json;
 use tidelog_raft::metadata::Topic;
 use tokio::time::Instant;
 
-use crate::cluster::page::bytes_of;
 use crate::cursor::Cursor;
 use crate::failure::Failure;
 use crate::json::escape_breaks;
@@ -32,7 +30,7 @@ pub(crate) const MESSAGE: &str = "message";
 pub(crate) struct Event {
     pub(crate) name: &'static str,
     /// JSON without a line break.
-    pub(crate) data: String,
+    pub(crate) data: Bytes,
     /// The position of the reader after this event, unless it is no event of a reader.
     pub(super) cursor: Option<Arc<Cursor>>,
     /// Set for a record.
@@ -55,19 +53,19 @@ struct State {
 #[derive(Clone)]
 pub(super) enum Interruption {
     Overflow,
+    /// The broker has no memory for the next record.
+    NoRoom,
     FeedEnded,
     Closed(Failure),
 }
 
 impl Event {
     pub(super) fn new(name: &'static str, data: String, cursor: Option<Arc<Cursor>>) -> Arc<Self> {
-        Arc::new(Self { name, data: escape_breaks(data.into()), cursor, partition: None })
+        Arc::new(Self { name, data: escape_breaks(data.into()).into(), cursor, partition: None })
     }
 
-    pub(super) fn record(topic: &Topic, partition: u32, record: &RecordView<'_>, offsets: &[u64]) -> Arc<Self> {
-        let mut data = Vec::with_capacity(bytes_of(record) + 256);
-        record_json::write(&topic.name, partition, record, &mut data);
-        let (data, cursor) = (escape_breaks(data), Cursor::new(topic.id, offsets.to_vec()));
+    pub(super) fn record(topic: &Topic, partition: u32, data: Bytes, offsets: &[u64]) -> Arc<Self> {
+        let cursor = Cursor::new(topic.id, offsets.to_vec());
         Arc::new(Self { name: MESSAGE, data, cursor: Some(cursor), partition: Some(partition as usize) })
     }
 

@@ -16,7 +16,7 @@ use tidelog_broker::access::quota::{Rate, Wait};
 use tidelog_client::TopicName;
 use tidelog_link::Counted;
 use tokio::sync::{OwnedSemaphorePermit, watch};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::feed::{Attachment, Subscriber};
 use super::inbox::{Event, Inbox, Interruption};
@@ -30,7 +30,7 @@ use crate::failure::{Failure, Result, ensure, failure};
 use crate::rights::Rights;
 use crate::selection::Selection;
 
-/// How many seconds a stream waits for its quota before it sends a keep-alive.
+/// How many seconds a stream waits for its quota, or for memory, before it sends a keep-alive.
 const THROTTLED_SECONDS: u32 = 15;
 
 /// How much of other keys a page with a ticket may make the broker read, before its stream is live.
@@ -179,8 +179,8 @@ impl Subscription {
         while !self.range.is_empty() {
             self.subscriber.inbox.check_open()?;
             let (topic, ready, mut bytes) = (Arc::clone(&self.range.topic), &mut self.ready, 0);
-            let mut take = |partition, record: &tidelog_client::RecordView<'_>, offsets: &[u64]| {
-                let event = Event::record(&topic, partition, record, offsets);
+            let mut take = |partition, json, offsets: &[u64]| {
+                let event = Event::record(&topic, partition, json, offsets);
                 bytes += event.bytes();
                 ready.extend(event.cursor.clone().map(|cursor| (event, cursor)));
                 bytes < bytes_max && self.streams.cluster.pages.has_room(&mut self.room, bytes)
@@ -198,6 +198,10 @@ impl Subscription {
                     }
                     return Ok(());
                 }
+                Err(failure) if failure.status == 503 && !self.streams.cluster.encoded.has_room() => {
+                    self.wait_for_memory().await;
+                    return Ok(());
+                }
                 Err(failure) => retries.after(failure).await?,
             }
             self.resume().await?;
@@ -208,6 +212,19 @@ impl Subscription {
         (self.is_live, self.skipped_bytes) = (true, None);
         self.emit("live", "{}".into());
         Ok(())
+    }
+
+    /// Waits until other clients have read their records, or the stream is closed. Gives up when a keep-alive is due.
+    async fn wait_for_memory(&mut self) {
+        // The later events in the inbox may be what takes the memory. The log has them too.
+        self.subscriber.inbox.reset(Some(Interruption::NoRoom));
+        for _ in 0..THROTTLED_SECONDS {
+            sleep(Duration::from_secs(1)).await;
+            if self.streams.cluster.encoded.has_room() || self.subscriber.inbox.check_open().is_err() {
+                break;
+            }
+        }
+        self.emit("cursor", "{}".into());
     }
 
     async fn resume_after(&mut self, interruption: Interruption) -> Result<()> {

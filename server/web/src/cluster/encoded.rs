@@ -1,0 +1,109 @@
+//! Encodes records as JSON. A large record exists once however many readers wait for it, and counts in one budget.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use prometheus_client::metrics::gauge::Gauge;
+use tidelog_client::{Offset, RecordView, TopicId};
+use tidelog_proto::record_json;
+use tidelog_raft::metadata::Topic;
+
+use super::page::bytes_of;
+use crate::failure::{Failure, failure};
+use crate::json::escape_breaks;
+use crate::text::SHARED_BYTES_MIN;
+
+/// The large records that wait for the clients of a broker.
+pub(crate) struct EncodedRecords {
+    by_place: Mutex<HashMap<Place, Weak<Charged>>>,
+    bytes: Gauge,
+    /// With this many bytes, no further large record is encoded. So the last one may exceed it.
+    bytes_max: u64,
+}
+
+#[derive(PartialEq, Eq, Hash)]
+struct Place {
+    topic_id: TopicId,
+    partition: u32,
+    offset: Offset,
+    /// Tells records apart after a recovery that has lost offsets.
+    timestamp: i64,
+}
+
+/// JSON that counts in the budget until it is dropped.
+struct Charged {
+    json: Box<str>,
+    total: Gauge,
+}
+
+struct Owner(Arc<Charged>);
+
+impl EncodedRecords {
+    pub(super) fn new(bytes: Gauge, bytes_max: u64) -> Self {
+        Self { by_place: Mutex::default(), bytes, bytes_max }
+    }
+
+    pub(crate) fn has_room(&self) -> bool {
+        self.bytes.get().unsigned_abs() < self.bytes_max
+    }
+
+    /// Returns the JSON of a record, without a line break; `None` if it is large, and the budget is used up.
+    pub(crate) fn json(&self, topic: &Topic, partition: u32, record: &RecordView<'_>) -> Option<Bytes> {
+        let record_bytes = bytes_of(record);
+        let encode = || {
+            let mut json = Vec::with_capacity(record_bytes + 256);
+            record_json::write(&topic.name, partition, record, &mut json);
+            escape_breaks(json)
+        };
+        if record_bytes < SHARED_BYTES_MIN {
+            return Some(encode().into());
+        }
+        let place = Place { topic_id: topic.id, partition, offset: record.offset, timestamp: record.timestamp };
+        let known = self.by_place.lock().get(&place).and_then(Weak::upgrade);
+        let shared = known.or_else(|| self.has_room().then(|| self.insert(place, encode())))?;
+        Some(Bytes::from_owner(Owner(shared)))
+    }
+
+    /// Counts JSON that only one client gets.
+    pub(crate) fn count(&self, json: String) -> Bytes {
+        Bytes::from_owner(Owner(self.charge(json)))
+    }
+
+    fn insert(&self, place: Place, json: String) -> Arc<Charged> {
+        let mut by_place = self.by_place.lock();
+        if by_place.len() == by_place.capacity() {
+            by_place.retain(|_, json| json.strong_count() > 0);
+            let count = by_place.len();
+            by_place.reserve(count);
+        }
+        let entry = by_place.entry(place).or_default();
+        // Another thread may have encoded the record meanwhile.
+        let shared = entry.upgrade().unwrap_or_else(|| self.charge(json));
+        *entry = Arc::downgrade(&shared);
+        shared
+    }
+
+    fn charge(&self, json: String) -> Arc<Charged> {
+        self.bytes.inc_by((json.len() as u64).cast_signed());
+        Arc::new(Charged { json: json.into(), total: self.bytes.clone() })
+    }
+}
+
+impl Drop for Charged {
+    fn drop(&mut self) {
+        self.total.dec_by((self.json.len() as u64).cast_signed());
+    }
+}
+
+impl AsRef<[u8]> for Owner {
+    fn as_ref(&self) -> &[u8] {
+        self.0.json.as_bytes()
+    }
+}
+
+/// Returns the answer to a call that finds the budget used up.
+pub(crate) fn no_room() -> Failure {
+    failure!(503, Overloaded, "too many large records wait for slow clients")
+}
