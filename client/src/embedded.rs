@@ -53,6 +53,11 @@ pub const fn failing_when_full(builder: ProducerBuilder) -> ProducerBuilder {
     builder.failing_when_full()
 }
 
+/// Makes a producer keep its records for as long as a full disk refuses them, whatever its delivery timeout.
+pub const fn outlasting_full_disks(builder: ProducerBuilder) -> ProducerBuilder {
+    builder.outlasting_full_disks()
+}
+
 /// If the waiting records of a topic take more of the buffer than is free, returns the partitions that cause this.
 #[must_use]
 pub fn congested(producer: &Producer, topic: &TopicName) -> Vec<PartitionId> {

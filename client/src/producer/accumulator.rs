@@ -280,6 +280,11 @@ impl<T: Default> Accumulator<T> {
         self.queues[slot.0].batches.front().map(|batch| batch.created_at)
     }
 
+    /// Lets the batches of a partition count as created at `now`.
+    pub(super) fn restart_timeouts(&mut self, slot: Slot, now: Duration) {
+        self.queues[slot.0].batches.iter_mut().for_each(|batch| batch.created_at = now);
+    }
+
     /// Removes the batches that were created at or before `deadline`.
     pub(super) fn take_created_until(&mut self, deadline: Duration) -> Vec<GatheredBatch<T>> {
         let mut taken = Vec::new();

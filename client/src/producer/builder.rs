@@ -81,6 +81,7 @@ impl ProducerBuilder {
             ack_timeout: cluster.request_timeout + ACK_GRACE,
             backoff: cluster.backoff,
             waits_for_room: true,
+            outlasts_full_disks: false,
         };
         let (max_block, partitioning) = (Duration::from_secs(60), Partitioning::KeyHash);
         Self { cluster, batches, sending, max_block, partitioning }
@@ -135,6 +136,11 @@ impl ProducerBuilder {
     #[expect(clippy::unused_async, reason = "released, so its signature is fixed")]
     pub async fn build(self) -> Result<Producer, ProducerConfigError> {
         self.start()
+    }
+
+    pub(crate) const fn outlasting_full_disks(mut self) -> Self {
+        self.sending.outlasts_full_disks = true;
+        self
     }
 
     pub(crate) const fn failing_when_full(mut self) -> Self {

@@ -36,6 +36,8 @@ pub(super) struct SendSettings {
     pub(super) backoff: Backoff,
     /// Whether a batch is retried while its queue or the disk is full.
     pub(super) waits_for_room: bool,
+    /// Whether a refusal by a full disk restarts the delivery timeout for all records of its partition.
+    pub(super) outlasts_full_disks: bool,
 }
 
 /// The inputs and results of one round. A round is a pass over all partitions that builds at most one request per
@@ -327,6 +329,13 @@ impl<T: Default> Dispatcher<T> {
 
     /// Fails all batches that have exceeded the delivery timeout.
     pub(super) fn expire(&mut self, accumulator: &mut Accumulator<T>, now: Duration) -> Vec<Completion<T>> {
+        if self.settings.outlasts_full_disks {
+            for (slot, window) in &mut self.windows {
+                if window.restart_timeouts_after_full_disk(now) {
+                    accumulator.restart_timeouts(*slot, now);
+                }
+            }
+        }
         let after = self.settings.delivery_timeout;
         let Some(deadline) = now.checked_sub(after) else { return Vec::new() };
         let mut done: Vec<Completion<T>> =

@@ -209,6 +209,7 @@ impl World {
             ack_timeout: Duration::from_secs(8),
             backoff: Backoff::DEFAULT,
             waits_for_room: true,
+            outlasts_full_disks: false,
         };
         Self {
             accumulator: Accumulator::new(batches),

@@ -54,6 +54,8 @@ pub(super) struct Window<T> {
     is_draining: bool,
     reset: Reset,
     failures: u32,
+    /// Whether a full disk has refused a batch since the timeouts were last restarted.
+    has_met_full_disk: bool,
     /// The end of the retry backoff. Until then, the partition sends neither retries nor new batches.
     pub(super) retry_at: Duration,
     last_failure: Option<ProduceError>,
@@ -84,6 +86,7 @@ impl<T: Default> Window<T> {
             is_draining: false,
             reset: Reset::No,
             failures: 0,
+            has_met_full_disk: false,
             retry_at: Duration::ZERO,
             last_failure: None,
             retired: None,
@@ -216,6 +219,7 @@ impl<T: Default> Window<T> {
         let may_be_stored = batch.may_be_stored;
         let failure = ProduceError::Refused { topic, partition, error: error.clone(), may_be_stored };
         let is_full = matches!(error.code, Some(ErrorCode::QueueStateFull | ErrorCode::DiskFull));
+        self.has_met_full_disk |= error.code == Some(ErrorCode::DiskFull);
         match error.code {
             Some(ErrorCode::DuplicateSequence) if self.is_idempotent => {
                 // An earlier try has already stored the batch, but its offset is unknown.
@@ -290,6 +294,15 @@ impl<T: Default> Window<T> {
         }
         done.extend(self.settle());
         done
+    }
+
+    /// Lets all batches count as created at `now`, if a full disk has refused one since the last call. Returns whether
+    /// it has.
+    pub(super) fn restart_timeouts_after_full_disk(&mut self, now: Duration) -> bool {
+        if self.has_met_full_disk {
+            self.to_send.iter_mut().chain(&mut self.in_flight).for_each(|batch| batch.created_at = now);
+        }
+        std::mem::take(&mut self.has_met_full_disk)
     }
 
     /// Fails the deliveries of batches that were created at or before `deadline`.
