@@ -6,6 +6,9 @@ use std::time::Duration;
 pub const DELIVER_AT: &str = "tidelog-deliver-at";
 /// Header: the time at which the record expires, in milliseconds since 1970.
 pub const EXPIRES_AT: &str = "tidelog-expires-at";
+/// Header: the time to live from which [`EXPIRES_AT`] was calculated, in milliseconds. A queue then counts this time
+/// instead, and only while it could deliver the record. Has no effect without [`EXPIRES_AT`].
+pub const TTL: &str = "tidelog-ttl";
 /// Header: the priority, from 0 (the default) to [`PRIORITY_MAX`].
 pub const PRIORITY: &str = "tidelog-priority";
 /// Header: an ID by which queues detect duplicates within a partition.

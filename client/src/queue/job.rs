@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use context::JobContext;
-use outcome::{ACCEPT, Failure, RELEASE, RENEW};
+use outcome::{ACCEPT, Failure, RELEASE, RELEASE_UNSEEN, RENEW};
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::settlement::Outcome;
 use tokio::sync::{mpsc, oneshot};
@@ -167,6 +167,7 @@ impl Deref for Job {
 
 impl Drop for Job {
     fn drop(&mut self) {
-        self.send(RELEASE, Reply::None);
+        // A proxy member takes the content when it passes a record on.
+        self.send(if self.content.is_some() { RELEASE_UNSEEN } else { RELEASE }, Reply::None);
     }
 }

@@ -4120,6 +4120,10 @@ pub struct Release {
     /// never counts as a failed attempt.
     #[prost(uint32, tag = "1")]
     pub delay_ms: u32,
+    /// No application has seen the records, so this delivery does not count in `DeliveredRecord.delivery_count`. Has no
+    /// effect with a delay. Brokers before 0.4.0 ignore it.
+    #[prost(bool, tag = "2")]
+    pub is_unseen: bool,
 }
 /// The records cannot be processed.
 #[derive(Debug)]
@@ -4138,6 +4142,10 @@ pub struct Renew {
     /// The member has not started to process the records yet. See `ConsumeOpen.reports_starts`.
     #[prost(bool, tag = "1")]
     pub is_waiting: bool,
+    /// The member has passed the records on, and no longer keeps their content. They stay locked, but no longer count
+    /// towards `ConsumeOpen.bytes_max`. Brokers before 0.4.0 ignore it.
+    #[prost(bool, tag = "2")]
+    pub is_forwarded: bool,
 }
 /// Leaves the queue.
 #[derive(Debug)]

@@ -21,7 +21,7 @@ async fn a_topic_of_typed_values_is_created_once_and_replayed_in_one_call() -> R
     assert!(admin.create_topic_if_missing(NewTopic::new("bad").config("no", "such")).await.is_err());
 
     let (order, customer) = (BTreeMap::from([("total".to_owned(), 7)]), "ada".to_owned());
-    let message = v1::Release { delay_ms: 5 };
+    let message = v1::Release { delay_ms: 5, is_unseen: false };
     let producer = client.producer().build().await?;
     let record = Record::to("orders").key_from(&customer).header("content-type", "text/plain");
     let framed = Record::to("orders").value_from(b"\0\0\0\0\x09{\"total\":7}");

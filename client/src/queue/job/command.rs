@@ -18,6 +18,8 @@ pub(crate) enum Command {
     SettleAll(Vec<Settlement>),
     /// Asks for further records for a proxy member.
     Request(usize),
+    /// Says that a proxy member has passed these records on.
+    Forwarded(Vec<DeliveryId>),
     /// Cancels the requests of a proxy member, and answers once the brokers have given back their credit.
     Withdraw(oneshot::Sender<()>),
     /// Stops new deliveries by taking back the flow control credit from all brokers.

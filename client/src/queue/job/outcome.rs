@@ -14,10 +14,14 @@ use crate::queue::error::SettleError;
 const REASON_BYTES_MAX: usize = 256;
 
 pub(crate) const ACCEPT: Outcome = Outcome::Accept(v1::Accept { result: None });
-pub(crate) const RELEASE: Outcome = Outcome::Release(v1::Release { delay_ms: 0 });
-pub(crate) const RENEW: Outcome = Outcome::Renew(v1::Renew { is_waiting: false });
+pub(crate) const RELEASE: Outcome = Outcome::Release(v1::Release { delay_ms: 0, is_unseen: false });
+/// Releases a record that has not reached the application.
+pub(crate) const RELEASE_UNSEEN: Outcome = Outcome::Release(v1::Release { delay_ms: 0, is_unseen: true });
+pub(crate) const RENEW: Outcome = Outcome::Renew(v1::Renew { is_waiting: false, is_forwarded: false });
 /// Renews the lock of a record that the application has not started yet.
-pub(crate) const RENEW_WAITING: Outcome = Outcome::Renew(v1::Renew { is_waiting: true });
+pub(crate) const RENEW_WAITING: Outcome = Outcome::Renew(v1::Renew { is_waiting: true, is_forwarded: false });
+/// Renews the lock of a record whose content a proxy member has passed on.
+pub(crate) const RENEW_FORWARDED: Outcome = Outcome::Renew(v1::Renew { is_waiting: false, is_forwarded: true });
 
 /// Why processing a record failed.
 ///
@@ -68,7 +72,9 @@ impl Failure {
         match self.delay {
             _ if self.kind == Kind::Reject => Ok(reject(self.reason)),
             Some(delay) if delay > RETRY_DELAY_MAX => Err(SettleError::DelayTooLong { delay, max: RETRY_DELAY_MAX }),
-            Some(delay) if self.kind == Kind::Snooze => Ok(Outcome::Release(v1::Release { delay_ms: millis(delay) })),
+            Some(delay) if self.kind == Kind::Snooze => {
+                Ok(Outcome::Release(v1::Release { delay_ms: millis(delay), is_unseen: false }))
+            }
             delay => Ok(retry(self.reason, delay)),
         }
     }

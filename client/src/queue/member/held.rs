@@ -13,7 +13,7 @@ use crate::BrokerError;
 use crate::queue::error::SettleError;
 use crate::queue::job::command::{Reply, Settlement};
 use crate::queue::job::context::{DeliveryId, Interruption, JobContext};
-use crate::queue::job::outcome::{ACCEPT, RELEASE, RENEW, RENEW_WAITING};
+use crate::queue::job::outcome::{ACCEPT, RELEASE, RELEASE_UNSEEN, RENEW, RENEW_FORWARDED, RENEW_WAITING};
 
 /// The maximum number of records in one settlement message: half of what brokers accept.
 const MESSAGE_RECORDS_MAX: usize = 5_000;
@@ -89,7 +89,7 @@ impl Held {
         // delivers in order, so a lower ID from the same broker means that the queue was recreated. Such a record is
         // valid.
         if id.lock_id < newest.0 && broker != newest.1 {
-            self.unsent.push(Settlement::new(id, RELEASE, Reply::None));
+            self.unsent.push(Settlement::new(id, RELEASE_UNSEEN, Reply::None));
             return false;
         }
         *newest = (id.lock_id, broker);
@@ -112,6 +112,12 @@ impl Held {
             }
         }
         self.unsent.push(settlement);
+    }
+
+    /// Queues a notice for the leaders that these records, unless they are settled, no longer take memory here.
+    pub(super) fn note_forwarded(&mut self, ids: Vec<DeliveryId>) {
+        let unsettled = ids.into_iter().filter(|id| self.jobs.contains_key(id));
+        self.unsent.extend(unsettled.map(|id| Settlement::new(id, RENEW_FORWARDED, Reply::None)));
     }
 
     /// Interrupts a job, unless it is already settled.
@@ -252,7 +258,9 @@ impl Held {
 
     fn resend(&mut self, settlement: Settlement) {
         self.renew(settlement.id.partition);
-        if !matches!(settlement, Settlement { outcome: Outcome::Renew(_), reply: Reply::None, .. }) {
+        if settlement.outcome == RENEW_FORWARDED {
+            self.note_forwarded(vec![settlement.id]);
+        } else if !matches!(settlement, Settlement { outcome: Outcome::Renew(_), reply: Reply::None, .. }) {
             self.unsent.push(settlement);
         }
     }

@@ -183,6 +183,7 @@ impl MemberTask {
             Some(Command::Settle(settlement)) => self.held.settle(settlement),
             Some(Command::SettleAll(all)) => all.into_iter().for_each(|settlement| self.held.settle(settlement)),
             Some(Command::Request(records)) => *self.settings.requested.get_or_insert(0) += records,
+            Some(Command::Forwarded(ids)) => self.held.note_forwarded(ids),
             Some(Command::Withdraw(reply)) => (self.settings.requested, self.withdrawal) = (Some(0), Some(reply)),
             Some(Command::Stop) => {
                 self.is_stopped = true;

@@ -25,14 +25,11 @@ use crate::wire::table::{Table, Value};
 /// The consumers of a connection.
 const CONSUMERS_MAX: i64 = 4096;
 
-/// What a prefetch of 0 stands for: the default of `unsettled_max`.
+/// How many further messages a consumer without a prefetch may ask for at once.
 const UNLIMITED: usize = 50_000;
 
 /// The queues for which a channel stays a member between two calls of `basic.get`.
 const GETTERS_MAX: usize = 16;
-
-/// A member of a queue holds at most 32 MiB. With this much, `basic.get` continues with a new one.
-const GETTER_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// How long `basic.get` waits for a message that the queue counts as ready, and a cancel for those on their way.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -268,7 +265,6 @@ impl Channel {
         if no_ack {
             return source.settle(lock, Verdict::Ack);
         }
-        source.unacked_bytes = message.bytes() + if source.unacked == 0 { 0 } else { source.unacked_bytes };
         source.unacked += 1;
         self.unacked.insert(tag, Unacked { source: id, lock });
     }
@@ -305,8 +301,7 @@ impl Channel {
     /// Returns the source for `basic.get`.
     fn getter(&mut self, queue: &Arc<Declared>) -> Result<u64> {
         let getters = || self.sources.iter().filter(|(_, source)| matches!(source.role, Role::Get));
-        let is_usable = |it: &Source| !it.has_ended() && (it.unacked == 0 || it.unacked_bytes < GETTER_BYTES_MAX);
-        if let Some((id, _)) = getters().find(|(_, source)| source.queue.id == queue.id && is_usable(source)) {
+        if let Some((id, _)) = getters().find(|(_, source)| source.queue.id == queue.id && !source.has_ended()) {
             return Ok(*id);
         }
         let oldest = getters().next().filter(|_| getters().count() >= GETTERS_MAX).map(|(id, _)| *id);

@@ -40,8 +40,6 @@ pub(super) struct Source {
     pub(super) role: Role,
     /// The messages that the client has and has not settled.
     pub(super) unacked: usize,
-    /// The bytes that were delivered since no message was unacknowledged.
-    pub(super) unacked_bytes: usize,
     feed: Feed,
     /// The messages that were asked for and not taken yet.
     requested: usize,
@@ -101,17 +99,15 @@ pub(super) struct Delivery {
 
 impl Source {
     pub(super) fn new(queue: Arc<Declared>, feed: Feed, role: Role) -> Self {
-        let (unacked, unacked_bytes, requested, decided, settling) = Default::default();
         Self {
             queue,
             role,
-            unacked,
-            unacked_bytes,
+            unacked: 0,
             feed,
-            requested,
+            requested: 0,
             message_bytes: FIRST_BYTES,
-            decided,
-            settling,
+            decided: Default::default(),
+            settling: VecDeque::new(),
             parked: None,
         }
     }
@@ -260,7 +256,7 @@ impl Source {
             (_, Verdict::Requeue) if self.queue.options.delivery_limit.is_some() => {
                 Outcome::Retry(v1::Retry { delay_ms: Some(0), reason: String::new() })
             }
-            _ => Outcome::Release(v1::Release::default()),
+            _ => Outcome::Release(v1::Release { delay_ms: 0, is_unseen: verdict == Verdict::Unsent }),
         };
         let requeued = if verdict == Verdict::Requeue { jobs.len() } else { 0 };
         self.settling.push_back((embedded::settle(jobs, &outcome), requeued));

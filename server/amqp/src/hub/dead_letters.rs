@@ -181,7 +181,7 @@ impl Hub {
                 } else {
                     drop(embedded::settle(
                         vec![job],
-                        &settlement::Outcome::Release(v1::Release { delay_ms: RETRY_MS }),
+                        &settlement::Outcome::Release(v1::Release { delay_ms: RETRY_MS, ..Default::default() }),
                     ));
                 }
                 member.request(1);

@@ -156,7 +156,7 @@ async fn outcome(call: &mut Call<'_>) -> Result<Outcome> {
     Ok(match &*verb {
         "accept" => Outcome::Accept(v1::Accept { result: Some(body).filter(|body| !body.is_empty()) }),
         "retry" => Outcome::Retry(v1::Retry { delay_ms, reason: reason() }),
-        "release" => Outcome::Release(v1::Release { delay_ms: delay_ms.unwrap_or(0) }),
+        "release" => Outcome::Release(v1::Release { delay_ms: delay_ms.unwrap_or(0), is_unseen: false }),
         "reject" => Outcome::Reject(v1::Reject { reason: reason() }),
         "renew" => Outcome::Renew(v1::Renew::default()),
         _ => return Err(failure!(404, ResourceNotFound, "a receipt takes accept, retry, release, reject and renew")),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tidelog_proto::api::v1;
 use tidelog_proto::ids::Offset;
 use tidelog_raft::queues::{Ending, Failure, FailureCause, RecordPhase, UnsettledRecord};
 use tokio::time::Instant;
@@ -26,11 +27,22 @@ const COMMIT_OVERDUE: Duration = Duration::from_millis(500);
 /// The outcome of a delivery, as reported by the member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    Accept { result: Option<Bytes> },
-    Retry { delay: Option<Duration>, reason: Option<Arc<str>> },
+    Accept {
+        result: Option<Bytes>,
+    },
+    Retry {
+        delay: Option<Duration>,
+        reason: Option<Arc<str>>,
+    },
     Release,
-    Snooze { delay: Duration },
-    Reject { reason: Option<Arc<str>> },
+    /// A release of a record that no application has seen. The delivery does not count.
+    Unseen,
+    Snooze {
+        delay: Duration,
+    },
+    Reject {
+        reason: Option<Arc<str>>,
+    },
 }
 
 /// The dispatcher's answer when a member reports the outcome of a delivery.
@@ -103,6 +115,18 @@ impl Dispatcher {
         true
     }
 
+    /// Notes what a member says about a record when it renews the lock.
+    pub(crate) fn note_progress(&mut self, offset: Offset, renew: &v1::Renew) {
+        if !renew.is_waiting {
+            self.note_start(offset);
+        }
+        if renew.is_forwarded
+            && let Some(lease) = self.records.get_mut(&offset).and_then(|record| record.lease.as_mut())
+        {
+            lease.free_bytes();
+        }
+    }
+
     /// Applies the outcome that a member reports for a record.
     pub(crate) fn settle(
         &mut self,
@@ -140,7 +164,7 @@ impl Dispatcher {
             }
             _ => return Settled::Already,
         };
-        let has_survived = held_ms.is_some() && (record.losses > 0 || record.is_suspect);
+        let has_survived = held_ms.is_some() && outcome != Outcome::Unseen && (record.losses > 0 || record.is_suspect);
         let member = || Some(Arc::clone(&holder.member_id));
         match outcome {
             Outcome::Accept { result } => {
@@ -150,6 +174,11 @@ impl Dispatcher {
             Outcome::Release if record.state.releases < RELEASES_FREE => self.release(offset),
             Outcome::Release => {
                 self.fail(offset, FailureCause::Retry, (member(), Some("released too often".into())), None, now);
+            }
+            Outcome::Unseen => {
+                if self.unless_cancelled(offset).is_some() {
+                    self.move_to(offset, RecordPhase::Available);
+                }
             }
             Outcome::Snooze { delay } => {
                 self.release_to(offset, RecordPhase::Waiting { due_ms: now.ms.saturating_add(millis(delay)) });

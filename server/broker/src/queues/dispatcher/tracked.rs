@@ -60,7 +60,7 @@ impl Holder {
 }
 
 /// Links a locked record to the member that holds it. The record's size counts towards [`Holder::bytes`] until the
-/// lease is dropped.
+/// lease is dropped, or the member has forwarded the record.
 #[derive(Debug)]
 pub(super) struct Lease {
     pub(super) holder: Arc<Holder>,
@@ -76,11 +76,15 @@ impl Lease {
         holder.bytes.fetch_add(bytes, Ordering::Relaxed);
         Self { holder: Arc::clone(holder), bytes, renewable_until, is_started: !holder.reports_starts }
     }
+
+    pub(super) fn free_bytes(&mut self) {
+        self.holder.bytes.fetch_sub(std::mem::take(&mut self.bytes), Ordering::Relaxed);
+    }
 }
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        self.holder.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.free_bytes();
     }
 }
 

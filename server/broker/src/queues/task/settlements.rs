@@ -139,8 +139,8 @@ impl QueueTask {
                     None => led.dispatcher.settle(Offset::new(offset), lock_id, &unanswered.holder, outcome, now),
                 },
                 None if led.dispatcher.renew(Offset::new(offset), lock_id, &unanswered.holder, now) => {
-                    if !matches!(item.outcome, Some(v1::settlement::Outcome::Renew(v1::Renew { is_waiting: true }))) {
-                        led.dispatcher.note_start(Offset::new(offset));
+                    if let Some(v1::settlement::Outcome::Renew(renew)) = &item.outcome {
+                        led.dispatcher.note_progress(Offset::new(offset), renew);
                     }
                     Settled::Already
                 }
@@ -252,7 +252,8 @@ fn outcome(item: &v1::Settlement) -> Result<Option<Outcome>, v1::Error> {
             Ok(Some(Outcome::Accept { result: accept.result.as_deref().map(Bytes::copy_from_slice) }))
         }
         Some(Retry(retry)) => Ok(Some(Outcome::Retry { delay: delay(retry), reason: reason(&retry.reason) })),
-        Some(Release(v1::Release { delay_ms: 0 })) => Ok(Some(Outcome::Release)),
+        Some(Release(v1::Release { delay_ms: 0, is_unseen: true })) => Ok(Some(Outcome::Unseen)),
+        Some(Release(v1::Release { delay_ms: 0, .. })) => Ok(Some(Outcome::Release)),
         Some(Release(release)) => match Duration::from_millis(release.delay_ms.into()) {
             delay if delay > RETRY_DELAY_MAX => invalid("the delay is longer than 7 days"),
             delay => Ok(Some(Outcome::Snooze { delay })),

@@ -264,7 +264,7 @@ impl Model {
         match outcome {
             Outcome::Accept { .. } => self.expect(offset, Effect::Become(Fate::Accepted)),
             Outcome::Release => self.expect(offset, Effect::Release { lock_id }),
-            Outcome::Snooze { .. } => unreachable!("histories do not snooze"),
+            Outcome::Snooze { .. } | Outcome::Unseen => unreachable!("histories have only plain releases"),
             Outcome::Retry { delay, .. } => self.fail(delivery, FailureCause::Retry, delay),
             Outcome::Reject { .. } if held_ms.is_some() => self.fail(delivery, FailureCause::Rejected, None),
             Outcome::Reject { .. } => self.expect(offset, Effect::Become(Fate::Dying(FailureCause::Rejected))),
