@@ -20,8 +20,7 @@ use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 /// older batch returns an error instead of the original offset.
 pub const BATCHES_MAX: usize = 16;
 
-/// A sequence number at most this far behind the expected one counts as a duplicate. Any other mismatch counts as a
-/// gap. Sequence numbers wrap around, so half of their range is treated as behind.
+/// How far back sequence numbers can be compared. They wrap around, so half of their range is treated as behind.
 const OLD_MAX: u32 = Sequence::MAX.get() / 2;
 
 /// Limits of the producer state.
@@ -83,6 +82,9 @@ pub struct Producer {
     pub last_append_time_ms: i64,
     /// The producer's latest batches in this epoch, oldest first. Holds 1 to [`BATCHES_MAX`] batches.
     pub batches: VecDeque<ProducedBatch>,
+    /// How many sequence numbers right before `batches` are known to be stored. A producer may have begun at any
+    /// sequence number, so a low one alone proves nothing.
+    pub stored_before: u32,
 }
 
 /// A batch of an idempotent producer and its offset.
@@ -116,7 +118,7 @@ impl Producer {
     /// Creates a producer without batches.
     pub(crate) fn new(epoch: ProducerEpoch) -> Self {
         let batches = VecDeque::new();
-        Self { epoch, last_index: RaftIndex::new(0), last_append_time_ms: i64::MIN, batches }
+        Self { epoch, last_index: RaftIndex::new(0), last_append_time_ms: i64::MIN, batches, stored_before: 0 }
     }
 
     /// Checks the epoch and sequence number of a batch against this producer's earlier batches.
@@ -142,9 +144,8 @@ impl Producer {
         if base_sequence == expected {
             return Ok(Verdict::Next);
         }
-        let sequences = Sequence::MAX.get() + 1;
-        let behind = (expected.get() + sequences - base_sequence.get()) % sequences;
-        Err(if behind <= OLD_MAX {
+        let behind = self.batches.front().map_or(0, |oldest| distance(base_sequence, oldest.base_sequence));
+        Err(if (offset_count..=self.stored_before).contains(&behind) {
             SequenceError::Old { expected, found: base_sequence }
         } else {
             SequenceError::Gap { expected, found: base_sequence }
@@ -156,12 +157,27 @@ impl Producer {
         if self.epoch != epoch {
             self.epoch = epoch;
             self.batches.clear();
+            self.stored_before = 0;
         }
-        if self.batches.len() == BATCHES_MAX {
-            self.batches.pop_front();
+        if self.batches.len() == BATCHES_MAX
+            && let Some(oldest) = self.batches.pop_front()
+        {
+            let is_adjacent = self.batches.front().is_some_and(|next| next.base_sequence == oldest.next_sequence());
+            let stored = self.stored_before.saturating_add(oldest.offset_count).min(OLD_MAX);
+            self.stored_before = if is_adjacent { stored } else { 0 };
         }
         self.batches.push_back(batch);
     }
+}
+
+/// Returns how far `later` is ahead of `earlier`, with wraparound.
+fn distance(earlier: Sequence, later: Sequence) -> u32 {
+    later.get().wrapping_sub(earlier.get()) & Sequence::MAX.get()
+}
+
+/// Checks whether `sequence` comes after `other`.
+pub(crate) fn is_after(sequence: Sequence, other: Sequence) -> bool {
+    (1..=OLD_MAX).contains(&distance(other, sequence))
 }
 
 impl Producers {
@@ -222,6 +238,15 @@ impl Producers {
         }
     }
 
+    /// Drops what a snapshot below cluster version 4 has no field for.
+    pub(crate) fn forget_stored_before(&mut self) {
+        for id in self.by_last_index.values() {
+            if let Some(producer) = self.by_id.get_mut(id) {
+                producer.stored_before = 0;
+            }
+        }
+    }
+
     pub(crate) fn count(&self) -> usize {
         self.by_id.len()
     }
@@ -277,7 +302,7 @@ pub enum SequenceError {
         /// The newest epoch of the producer.
         current: ProducerEpoch,
     },
-    /// An earlier batch is missing.
+    /// The batch is neither the next one, nor known to be stored.
     #[error("sequence number {found} is out of order, expected {expected}")]
     Gap {
         /// The next sequence number.
@@ -285,7 +310,7 @@ pub enum SequenceError {
         /// The sequence number of the batch.
         found: Sequence,
     },
-    /// The batch was appended before, and its offset is no longer known.
+    /// The partition has stored all sequence numbers of the batch, but no longer knows its offset.
     #[error("sequence number {found} was appended long before the expected {expected}")]
     Old {
         /// The next sequence number.

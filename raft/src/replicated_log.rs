@@ -132,8 +132,8 @@ pub trait ReplicatedLog: fmt::Debug + Send + Sync {
 pub enum AppendCondition {
     /// It gets this base offset. A duplicate is recognized first.
     AtOffset(Offset),
-    /// If it is the first batch of its producer, it has sequence 0. Otherwise an earlier batch that has failed would
-    /// pass as a duplicate when it is repeated.
+    /// If it is the first batch of its producer, it has sequence 0. This is for producers that the partition cannot
+    /// have forgotten.
     StartsAtZero,
 }
 
@@ -209,8 +209,9 @@ pub enum ProduceError {
     /// The producer's epoch is fenced, or the sequence number is not the next one.
     #[error("{0}")]
     Sequence(SequenceError),
-    /// The batch was rejected because an earlier batch was rejected. The producer can resend its batches in order.
-    #[error("an earlier batch of this producer was rejected; resend both in order")]
+    /// The batch was rejected because an earlier batch was rejected, or may still be on its way. The producer can
+    /// resend its batches in order.
+    #[error("an earlier batch of this producer was rejected or may be missing; resend all in order")]
     Behind,
     /// The requested log start offset is outside the log.
     #[error("offset {offset} is not within {log_start_offset} to {high_watermark}")]

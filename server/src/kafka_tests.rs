@@ -10,6 +10,7 @@ mod hostile;
 mod listeners;
 mod quotas;
 mod records;
+mod sequences;
 mod subjects;
 mod transactions;
 mod users;

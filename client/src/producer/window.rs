@@ -221,11 +221,9 @@ impl<T: Default> Window<T> {
         let is_full = matches!(error.code, Some(ErrorCode::QueueStateFull | ErrorCode::DiskFull));
         self.has_met_full_disk |= error.code == Some(ErrorCode::DiskFull);
         match error.code {
-            Some(ErrorCode::DuplicateSequence) if self.is_idempotent => {
-                // An earlier try has already stored the batch, but its offset is unknown.
-                return Some(batch.finished(Ok(Appended::default())));
-            }
-            Some(ErrorCode::OutOfOrderSequence) if self.is_idempotent => {
+            // A broker remembers as many batches as a window has in flight, so a stored one gets its offset. Brokers up
+            // to 0.3.0 answer `DuplicateSequence` for any lower sequence, even if they have never stored it.
+            Some(ErrorCode::OutOfOrderSequence | ErrorCode::DuplicateSequence) if self.is_idempotent => {
                 // The broker lacks an earlier batch. That is expected if an earlier batch has just failed. But if this
                 // is the oldest unacknowledged batch, the broker has lost acknowledged records, and a new epoch is
                 // needed. `may_be_stored` stays as it is, because an earlier try may still be in flight.
@@ -370,5 +368,50 @@ impl<T: Default> Window<T> {
         let failed =
             |batch: Batch<T>| batch.finished(Err(ProduceError::OutcomeUnknown { topic: topic.clone(), partition }));
         unknown.into_iter().map(failed).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidelog_proto::batch::{BatchBuilder, Compression, NewRecord};
+
+    use super::super::batch::Slot;
+    use super::*;
+
+    fn batch(may_be_stored: bool) -> Batch<()> {
+        let mut builder = BatchBuilder::new(Compression::None);
+        builder.push(&NewRecord::default()).unwrap();
+        Batch {
+            slot: Slot(0),
+            number: BatchNumber(0),
+            records: builder.finish().unwrap(),
+            stamp: None,
+            trace: None,
+            expected_offset: None,
+            tokens: (),
+            buffered_bytes: 0,
+            created_at: Duration::ZERO,
+            sent_at: Duration::ZERO,
+            correlation: 0,
+            may_be_stored,
+            is_abandoned: false,
+        }
+    }
+
+    #[test]
+    fn batch_is_never_confirmed_without_its_offset() {
+        for may_be_stored in [false, true] {
+            let mut window = Window::new(TopicName::new("t").unwrap(), PartitionId::new(0), true, false, true);
+            window.start_epoch(ProducerId::new(1), ProducerEpoch::new(0));
+            window.push(batch(may_be_stored));
+            window.send(Duration::ZERO, StreamId(0), 1);
+            let error = BrokerError::of_code(ErrorCode::DuplicateSequence, String::new());
+            let done = window.acked(1, Err(error), Moment::random(Duration::ZERO), Backoff::DEFAULT);
+            if may_be_stored {
+                assert!(matches!(done[0].result, Err(ProduceError::OutcomeUnknown { .. })), "{done:?}");
+            } else {
+                assert!(done.is_empty() && window.has_to_send(), "{done:?}");
+            }
+        }
     }
 }

@@ -93,6 +93,7 @@ impl Group {
     /// See [`Replica::open`].
     pub(crate) async fn open(parts: ReplicaParts, kind: GroupKind) -> Result<Self, OpenGroupError> {
         let (mut partition, mut groups) = (None, None);
+        let metadata = parts.peers.metadata().map(|metadata| metadata.state());
         let machine = |content: Option<StateContent>, log: &Arc<ReplicaLog>| {
             let (records, known_groups) = match (kind, content) {
                 (_, None) => (DataContent::empty(), CoordinatorState::default()),
@@ -100,7 +101,7 @@ impl Group {
                 (GroupKind::ConsumerGroups, Some(StateContent::Coordinator(groups))) => (DataContent::empty(), groups),
                 _ => return Err(OpenGroupError::OtherKind),
             };
-            let machine = DataMachine::new(&records, Arc::clone(log));
+            let machine = DataMachine::new(&records, Arc::clone(log)).with_metadata(metadata.clone());
             partition = Some(Arc::clone(machine.partition()));
             Ok(match kind {
                 GroupKind::Records => Machine::Data(machine),

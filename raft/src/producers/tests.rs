@@ -70,7 +70,7 @@ fn rejects_a_gap_and_a_retry_with_another_record_count() {
     partition.produce(&stamp(1, 0, 0), 10).unwrap();
     let expected = Sequence::new(10);
     assert_eq!(partition.produce(&stamp(1, 0, 11), 1), Err(SequenceError::Gap { expected, found: Sequence::new(11) }));
-    assert_eq!(partition.produce(&stamp(1, 0, 0), 9), Err(SequenceError::Old { expected, found: Sequence::new(0) }));
+    assert_eq!(partition.produce(&stamp(1, 0, 0), 9), Err(SequenceError::Gap { expected, found: Sequence::new(0) }));
     assert_eq!(partition.produce(&stamp(1, 0, 10), 1), Ok((10, true)));
 }
 
@@ -82,7 +82,7 @@ fn sequence_numbers_wrap_around() {
     assert_eq!(partition.produce(&stamp(1, 0, 0), 3), Ok((2, true)));
     assert_eq!(partition.produce(&stamp(1, 0, last - 1), 2), Ok((0, false)));
     let (expected, found) = (Sequence::new(3), Sequence::new(last - 5));
-    assert_eq!(partition.produce(&stamp(1, 0, last - 5), 1), Err(SequenceError::Old { expected, found }));
+    assert_eq!(partition.produce(&stamp(1, 0, last - 5), 1), Err(SequenceError::Gap { expected, found }));
 }
 
 #[test]
@@ -109,6 +109,24 @@ fn inactive_producers_are_removed_by_count_and_by_append_time() {
     partition.produce(&stamp(9, 0, 55), 1).unwrap();
     let left: Vec<u64> = partition.producers.iter().map(|(id, _)| id.get()).collect();
     assert_eq!(left, [3, 1, 9]);
+}
+
+/// Every sequence number below the expected one passed as stored, even if the partition had never seen it.
+#[test]
+fn only_sequence_numbers_that_were_appended_count_as_stored() {
+    for first in [Sequence::new(50), Sequence::new(Sequence::MAX.get() - 3)] {
+        let mut partition = Partition::new();
+        for number in 0..40 {
+            partition.produce(&stamp(1, 0, first.advanced_by(number).get()), 1).unwrap();
+        }
+        let mut is_stored = |sequence, count| {
+            matches!(partition.produce(&stamp(1, 0, sequence), count).unwrap_err(), SequenceError::Old { .. })
+        };
+        assert!(is_stored(first.get(), 1));
+        assert!(!is_stored(first.get() - 1, 1));
+        assert!(!is_stored(first.get() - 1, 2));
+        assert!(!is_stored(first.get(), 41));
+    }
 }
 
 proptest! {

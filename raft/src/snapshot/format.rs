@@ -137,6 +137,7 @@ impl DataContent {
             last_index: producer.last_index.get(),
             last_append_time_ms: producer.last_append_time_ms,
             batches: producer.batches.iter().map(batch).collect(),
+            stored_before: producer.stored_before,
         });
         messages::Data {
             high_watermark: self.high_watermark.get(),
@@ -170,6 +171,7 @@ fn producer(stored: messages::Producer) -> Result<Producer, StateError> {
     let mut producer = Producer::new(epoch);
     producer.last_index = RaftIndex::new(stored.last_index);
     producer.last_append_time_ms = stored.last_append_time_ms;
+    producer.stored_before = stored.stored_before;
     for batch in stored.batches {
         let base_sequence = Sequence::new(batch.base_sequence);
         if base_sequence > Sequence::MAX || batch.offset_count == 0 {

@@ -6,8 +6,10 @@ use std::sync::Arc;
 
 use tidelog_proto::frame::{Frame, FrameType};
 use tidelog_proto::ids::{Offset, RaftIndex};
+use tidelog_state::metadata::{ClusterVersion, MetadataState};
 use tidelog_state::queues::QueueChange;
 use tidelog_state::transactions::{LedgerEntry, ProducerIdAndEpoch, TransactionError};
+use tokio::sync::watch;
 
 use crate::consensus::apply_result::{Outcome, foreign_entry};
 use crate::consensus::replica_log::{PublishedEnds, ReplicaLog, raise_high_watermark};
@@ -27,6 +29,9 @@ pub(crate) struct DataMachine {
     log_start_offset: Offset,
     /// A copy from the ledger, so that partitions without transactions never take its lock.
     first_unstable_offset: Option<Offset>,
+    /// Tells the cluster version; `None` without a metadata group. Replicas learn of an upgrade at different entries,
+    /// so the version decides only how the state is stored, never the outcome of an entry.
+    metadata: Option<watch::Receiver<MetadataState>>,
 }
 
 impl DataMachine {
@@ -35,7 +40,15 @@ impl DataMachine {
         let DataContent { high_watermark, log_start_offset, .. } = *content;
         let partition = Arc::new(Partition::new(content));
         let first_unstable_offset = content.ledger.first_unstable_offset();
-        Self { partition, log, next_offset: high_watermark, log_start_offset, first_unstable_offset }
+        Self { partition, log, next_offset: high_watermark, log_start_offset, first_unstable_offset, metadata: None }
+    }
+
+    pub(crate) fn with_metadata(self, metadata: Option<watch::Receiver<MetadataState>>) -> Self {
+        Self { metadata, ..self }
+    }
+
+    fn has_fourth_version(&self) -> bool {
+        self.metadata.as_ref().and_then(|metadata| metadata.borrow().cluster_version()) >= Some(ClusterVersion::FOURTH)
     }
 
     pub(crate) fn partition(&self) -> &Arc<Partition> {
@@ -132,10 +145,14 @@ impl DataMachine {
 
     pub(crate) fn content(&self) -> StateContent {
         let ledger = self.partition.ledger().clone();
+        let mut producers = self.partition.sequencer().committed().clone();
+        if !self.has_fourth_version() {
+            producers.forget_stored_before();
+        }
         StateContent::Data(DataContent {
             high_watermark: self.next_offset,
             log_start_offset: self.log_start_offset,
-            producers: self.partition.sequencer().committed().clone(),
+            producers,
             queues: self.partition.queues().clone(),
             ledger,
         })

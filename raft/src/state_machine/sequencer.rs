@@ -6,7 +6,7 @@ use tidelog_proto::batch::{ProducerStamp, RecordBatch};
 use tidelog_proto::ids::{Offset, ProducerEpoch, ProducerId, RaftIndex, Sequence};
 use tokio::sync::oneshot;
 
-use crate::producers::{ProducedBatch, Producer, Producers, Trim, Verdict};
+use crate::producers::{ProducedBatch, Producer, Producers, SequenceError, Trim, Verdict, is_after};
 use crate::replicated_log::{AppendedBatch, ProduceError};
 
 /// Receives the outcome of a batch.
@@ -24,14 +24,13 @@ pub(crate) struct Sequencer {
     /// Set when a batch is rejected while others are in flight. New idempotent batches are refused until none is in
     /// flight.
     is_draining: bool,
-    /// For each producer that has no committed batch yet, the first batch that was rejected. An unknown producer may
-    /// start at any sequence number, so without this map its next batch would be accepted and leave a gap.
+    /// For each unknown producer with a rejected batch, the last sequence number at which it may begin.
     refused: HashMap<ProducerId, (ProducerEpoch, Sequence)>,
 }
 
 /// The map of rejected first batches (`Sequencer::refused`) is cleared at this size. By then, most producers in it have
 /// long stopped retrying.
-const REFUSED_MAX: usize = 1024;
+const REFUSED_MAX: usize = 16 * 1024;
 
 #[derive(Debug)]
 struct InFlight {
@@ -43,6 +42,7 @@ struct InFlight {
 
 #[derive(Debug)]
 struct WaitedFor {
+    epoch: ProducerEpoch,
     base_sequence: Sequence,
     /// The callers that retried this batch while it was in flight. They get the same outcome as the original.
     repeats: Vec<Waiter>,
@@ -79,6 +79,12 @@ impl Sequenced {
     }
 }
 
+impl WaitedFor {
+    fn is(&self, batch: Sequenced) -> bool {
+        self.epoch == batch.stamp.epoch && self.base_sequence == batch.base_sequence
+    }
+}
+
 impl Sequencer {
     pub(crate) fn new(committed: Producers) -> Self {
         Self { committed, ..Self::default() }
@@ -95,22 +101,20 @@ impl Sequencer {
             return Decision::Refuse(ProduceError::Behind);
         }
         let Sequenced { stamp, base_sequence, offset_count } = batch;
-        if let Some((epoch, first)) = self.refused.get(&stamp.id).copied() {
-            if !self.knows(stamp.id) && epoch == stamp.epoch && first != base_sequence {
-                return Decision::Refuse(ProduceError::Behind);
-            }
-            self.refused.remove(&stamp.id);
+        if !self.knows(stamp.id) && !self.may_begin(batch) {
+            return Decision::Refuse(ProduceError::Behind);
         }
         let verdict = match self.in_flight.get(&stamp.id) {
             Some(in_flight) => in_flight.expected.check(&stamp, offset_count),
             None => self.committed.check(&stamp, offset_count),
         };
         match verdict {
-            Err(error) => Decision::Refuse(ProduceError::Sequence(error)),
-            Ok(Verdict::Repeat(_)) => {
-                let retried = self.in_flight.get_mut(&stamp.id).and_then(|in_flight| {
-                    in_flight.batches.iter_mut().find(|waited_for| waited_for.base_sequence == base_sequence)
-                });
+            // `expected` includes the batches in flight, so only the committed state can say that one is stored.
+            Ok(Verdict::Repeat(_)) | Err(SequenceError::Old { .. }) => {
+                let retried = self
+                    .in_flight
+                    .get_mut(&stamp.id)
+                    .and_then(|in_flight| in_flight.batches.iter_mut().find(|waited_for| waited_for.is(batch)));
                 match retried {
                     Some(waited_for) => {
                         waited_for.repeats.push(waiter);
@@ -119,10 +123,12 @@ impl Sequencer {
                     // The retried batch is not in flight, so look up its offset among the committed batches.
                     None => match self.committed.check(&stamp, offset_count) {
                         Ok(Verdict::Repeat(known)) => Decision::Repeat(known),
+                        Err(error @ SequenceError::Old { .. }) => Decision::Refuse(ProduceError::Sequence(error)),
                         _ => Decision::Refuse(ProduceError::Behind),
                     },
                 }
             }
+            Err(error) => Decision::Refuse(ProduceError::Sequence(error)),
             Ok(Verdict::Next) => {
                 let committed = self.committed.get(stamp.id);
                 let in_flight = self.in_flight.entry(stamp.id).or_insert_with(|| InFlight {
@@ -133,10 +139,33 @@ impl Sequencer {
                 in_flight
                     .expected
                     .note(stamp.epoch, ProducedBatch { base_sequence, offset_count, base_offset: Offset::ZERO });
-                in_flight.batches.push_back(WaitedFor { base_sequence, repeats: Vec::new() });
+                in_flight.batches.push_back(WaitedFor { epoch: stamp.epoch, base_sequence, repeats: Vec::new() });
                 Decision::Propose(waiter)
             }
         }
+    }
+
+    /// Decides whether an unknown producer may begin with this batch.
+    ///
+    /// A sequence number above 0 means either that the partition has forgotten the producer, or that the batch has
+    /// overtaken earlier ones, which wait at a former leader. So its first try is rejected. Producers retry in order,
+    /// and the batch that comes back is their oldest.
+    fn may_begin(&mut self, batch: Sequenced) -> bool {
+        let Sequenced { stamp, base_sequence, .. } = batch;
+        let is_retry =
+            |(epoch, last): (ProducerEpoch, Sequence)| epoch == stamp.epoch && !is_after(base_sequence, last);
+        if self.refused.remove(&stamp.id).is_some_and(is_retry) || base_sequence.get() == 0 {
+            return true;
+        }
+        self.note_refused(batch);
+        false
+    }
+
+    fn note_refused(&mut self, batch: Sequenced) {
+        if self.refused.len() >= REFUSED_MAX {
+            self.refused = HashMap::new();
+        }
+        self.refused.entry(batch.stamp.id).or_insert((batch.stamp.epoch, batch.base_sequence));
     }
 
     /// Records a committed batch. Must precede the answer to its proposer.
@@ -163,13 +192,10 @@ impl Sequencer {
     pub(crate) fn answered(&mut self, batch: Sequenced, is_committed: bool) -> Vec<Waiter> {
         let id = batch.stamp.id;
         if !is_committed && self.committed.get(id).is_none() {
-            if self.refused.len() >= REFUSED_MAX {
-                self.refused.clear();
-            }
-            self.refused.entry(id).or_insert((batch.stamp.epoch, batch.base_sequence));
+            self.note_refused(batch);
         }
         let Some(in_flight) = self.in_flight.get_mut(&id) else { return Vec::new() };
-        let place = in_flight.batches.iter().position(|waited_for| waited_for.base_sequence == batch.base_sequence);
+        let place = in_flight.batches.iter().position(|waited_for| waited_for.is(batch));
         let repeats = place.and_then(|place| in_flight.batches.remove(place)).map(|waited_for| waited_for.repeats);
         if in_flight.batches.is_empty() {
             self.in_flight.remove(&id);
@@ -208,8 +234,26 @@ mod tests {
         assert!(matches!(repeated, Decision::Repeat(known) if known == stored), "{repeated:?}");
     }
 
-    /// An unknown producer may normally start with any sequence number. If its first batch was rejected, however,
-    /// accepting its second batch would leave a gap.
+    #[test]
+    fn batch_in_flight_never_counts_as_stored() {
+        let mut sequencer = Sequencer::default();
+        assert!((0..40).all(|sequence| is_taken(&mut sequencer, sequence)));
+        let repeated = sequencer.judge(batch(0), oneshot::channel().0);
+        assert!(matches!(repeated, Decision::Wait), "{repeated:?}");
+    }
+
+    #[test]
+    fn retry_does_not_get_the_outcome_of_an_earlier_epoch() {
+        let mut sequencer = Sequencer::default();
+        let mut later = batch(0);
+        later.stamp.epoch = ProducerEpoch::new(1);
+        for batch in [batch(0), later, later] {
+            sequencer.judge(batch, oneshot::channel().0);
+        }
+        assert_eq!(sequencer.answered(batch(0), true).len(), 0);
+        assert_eq!(sequencer.answered(later, false).len(), 1);
+    }
+
     #[test]
     fn batch_after_a_rejected_first_one_does_not_count_as_the_first() {
         let mut sequencer = Sequencer::default();

@@ -51,7 +51,7 @@ pub(super) fn rows() -> Vec<Row> {
     let many = (0..).take(BATCHES_MAX + 1).map(|sequence| (0, sequence)).collect();
     vec![
         row("a gap after its last batch", gap(), vec![(0, 0)], &[(0, 2)]),
-        row("a sequence just before the first, after wraparound", repeated(), vec![(0, 0)], &[(0, BEFORE_FIRST)]),
+        row("a sequence just before the first, after wraparound", gap(), vec![(0, 0)], &[(0, BEFORE_FIRST)]),
         row("a batch that is sent twice and stored once", Seen::Answered, vec![(0, 0)], &[(0, 0)]),
         row("a batch that is too old for its offset to be known", repeated(), many, &[(0, 0)]),
         row("a batch of an older epoch", body(ErrorCode::InvalidProducerEpoch), vec![(1, 0)], &[(0, 0)]),

@@ -61,6 +61,9 @@ pub struct Producer {
     pub last_append_time_ms: i64,
     #[prost(message, repeated, tag = "5")]
     pub batches: ::prost::alloc::vec::Vec<Batch>,
+    /// stored sequence numbers right before `batches`, since cluster version 4
+    #[prost(uint32, tag = "6")]
+    pub stored_before: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Batch {

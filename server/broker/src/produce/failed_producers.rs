@@ -1,8 +1,8 @@
 //! Tracks idempotent producers that must resend failed batches.
 //!
-//! A partition accepts any sequence number from a producer that it has not seen before. If a producer's first batch
-//! failed, the partition would thus accept the second batch without noticing the gap. So the stream fails all later
-//! batches too, until the producer resends a failed one.
+//! A producer that a partition does not know may begin at any sequence number, and the partition does not see the
+//! batches that fail before they reach it. So the stream fails all later batches too, until the producer resends a
+//! failed one.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -65,7 +65,7 @@ impl FailedProducers {
         let Entry::Occupied(failed) = self.failed.entry((topic.clone(), partition, stamp.id)) else { return false };
         let first = *failed.get();
         if first.epoch == stamp.epoch && ahead_by(first.base_sequence, base_sequence) > AHEAD_MAX {
-            // The batch precedes the failed ones, so it is a duplicate. Let it pass: the log detects duplicates itself.
+            // The batch precedes the failed ones, so it overtakes none. The log detects duplicates itself.
             return false;
         }
         let is_new = (1..=AHEAD_MAX).contains(&ahead_by(first.last, base_sequence));

@@ -24,31 +24,56 @@ pub fn write<'a>(
     stored: &'a mut u64,
 ) -> BoxFuture<'a, Result<(), v1::Error>> {
     Box::pin(async move {
-        let (topology, selector) = (node.plane.table.snapshot(), TopicSelector::Id(topic_id));
-        let hosted =
-            match topology.topic(&selector).and_then(|topic| topic.placement(partition)).map_err(unavailable)? {
-                Placement::Here(hosted) => hosted,
-                Placement::Elsewhere(leadership) => {
-                    return send(node, *leadership, &selector, partition, batches, stored).await;
-                }
-            };
-        let leadership = *hosted.log().leadership().borrow();
-        if !leadership.is_serving {
-            return send(node, leadership, &selector, partition, batches, stored).await;
-        }
-        let mut appends = Vec::new();
-        for batch in batches {
-            appends.push(admission::append(&node.plane, hosted, batch, None, Encoder::Own, None).await);
-        }
-        for append in appends {
-            match async { append?.await.map_err(Refusal::Log) }.await {
-                // `Old`: an earlier attempt has already appended the batch.
-                Ok(_) | Err(Refusal::Log(ProduceError::Sequence(SequenceError::Old { .. }))) => *stored += 1,
-                Err(refusal) => return Err(refusal.to_error(&node.plane, hosted, None)),
+        match attempt(node, topic_id, partition, batches.clone(), stored).await {
+            // A partition that does not know the producer takes its first batch only when that is repeated.
+            Err(error) if batches.len() == 1 && error.known_code() == Some(ErrorCode::NotLeader) => {
+                attempt(node, topic_id, partition, batches, stored).await
             }
+            written => written,
         }
-        Ok(())
     })
+}
+
+async fn attempt(
+    node: &Node,
+    topic_id: TopicId,
+    partition: PartitionId,
+    batches: Vec<RecordBatch>,
+    stored: &mut u64,
+) -> Result<(), v1::Error> {
+    let topology = node.plane.table.snapshot();
+    let selector = TopicSelector::Id(topic_id);
+    let hosted = match topology.topic(&selector).and_then(|topic| topic.placement(partition)).map_err(unavailable)? {
+        Placement::Here(hosted) => hosted,
+        Placement::Elsewhere(leadership) => {
+            return send(node, *leadership, &selector, partition, batches, stored).await;
+        }
+    };
+    let leadership = *hosted.log().leadership().borrow();
+    if !leadership.is_serving {
+        return send(node, leadership, &selector, partition, batches, stored).await;
+    }
+    let mut appends = Vec::new();
+    for batch in batches {
+        let append = admission::append(&node.plane, hosted, batch, None, Encoder::Own, None).await;
+        let has_failed = append.as_ref().is_err_and(|refusal| !is_stored(refusal));
+        appends.push(append);
+        if has_failed {
+            break;
+        }
+    }
+    for append in appends {
+        match async { append?.await.map_err(Refusal::Log) }.await {
+            Err(refusal) if !is_stored(&refusal) => return Err(refusal.to_error(&node.plane, hosted, None)),
+            _ => *stored += 1,
+        }
+    }
+    Ok(())
+}
+
+/// Checks whether the partition knows that an earlier attempt has appended the batch.
+const fn is_stored(refusal: &Refusal) -> bool {
+    matches!(refusal, Refusal::Log(ProduceError::Sequence(SequenceError::Old { .. })))
 }
 
 /// Sends batches to the leader of their partition, as a producer does.

@@ -93,8 +93,14 @@ fn the_limits_of_all_parts_of_a_state_fit_into_a_snapshot() {
 
     // The limits of producers and queues belong to the crates above this one.
     let batches = vec![snapshot::Batch { base_sequence: u32::MAX, offset_count: u32::MAX, base_offset: HIGHEST }; 16];
-    let sequences =
-        snapshot::Producer { id: HIGHEST, epoch: 65_535, last_index: HIGHEST, last_append_time_ms: i64::MAX, batches };
+    let sequences = snapshot::Producer {
+        stored_before: u32::MAX,
+        id: HIGHEST,
+        epoch: 65_535,
+        last_index: HIGHEST,
+        last_append_time_ms: i64::MAX,
+        batches,
+    };
     let (producers, queues) = (10_000 * (3 + sequences.encoded_len()), 20 * 1024 * 1024);
     for bytes in [GroupLimit::StateBytes.max() + ids_bytes_max + ledger, producers + queues + ledger + ranges] {
         assert!(bytes + 1024 * 1024 < PAYLOAD_BYTES_MAX, "{bytes} bytes");
