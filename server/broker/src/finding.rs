@@ -21,6 +21,7 @@ pub enum AlertRule {
     QueueStalled,
     QueueSuspended,
     SlowSync,
+    TransactionBlocking,
     TransactionFenced,
     TransactionLimit,
     TransactionStuck,
@@ -38,7 +39,15 @@ impl AlertRule {
     /// Returns whether the cluster is not healthy while the alert fires and its cause lasts. The health check finds
     /// problems of replication and of disks by itself.
     pub const fn affects_health(self) -> bool {
-        matches!(self, Self::CleanUpPaused | Self::ClockSkew | Self::ConfigMismatch | Self::QueueSchedule)
+        matches!(
+            self,
+            Self::CleanUpPaused
+                | Self::ClockSkew
+                | Self::ConfigMismatch
+                | Self::QueueSchedule
+                | Self::TransactionBlocking
+                | Self::TransactionStuck
+        )
     }
 
     /// Returns the rule's name as used in metrics, logs and the API.
@@ -62,6 +71,7 @@ impl AlertRule {
             Self::QueueStalled => "queue-stalled",
             Self::QueueSuspended => "queue-suspended",
             Self::SlowSync => "slow-sync",
+            Self::TransactionBlocking => "transaction-blocking",
             Self::TransactionFenced => "transaction-fenced",
             Self::TransactionLimit => "transaction-limit",
             Self::TransactionStuck => "transaction-stuck",
