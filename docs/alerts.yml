@@ -77,6 +77,13 @@ groups:
         annotations:
           summary: "a transaction that its coordinator has lost holds back committed readers"
           action: "tidelog transaction list prints the commands that end it"
+      - alert: TidelogLongTransaction
+        expr: max(tidelog_transaction_oldest_seconds) > 300
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "a transaction has been open for {{ $value | humanizeDuration }}, and holds back committed readers"
+          action: "tidelog transaction list names it; abort it if its producer is gone"
       - alert: TidelogSlowDisk
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(tidelog_storage_sync_seconds_bucket[5m]))) > 0.5
         for: 5m

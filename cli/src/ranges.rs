@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal};
 use std::str::FromStr;
 
 use tidelog_client::{
-    Admin, AdminError, Client, ErrorCode, IsolationLevel, NewTopic, Offset, Position, TopicDescription,
+    Admin, AdminError, Client, ErrorCode, IsolationLevel, NewTopic, Offset, OutOfRange, Position, TopicDescription,
 };
 use tidelog_console::views::error::RequestError;
 use tidelog_console::views::offsets::{OffsetRange, Place};
@@ -138,6 +138,40 @@ pub(crate) async fn topic_in_use(
         Err(error) => return Err(error.into()),
     }
     Ok(admin.describe_topic(topic).await?)
+}
+
+/// Makes a range that starts at `-N` count from the last readable record, if aborted ones follow it.
+pub(crate) async fn from_last_record(
+    client: &Client,
+    (topic, partition): (&str, u32),
+    range: OffsetRange,
+    isolation: IsolationLevel,
+) -> Result<OffsetRange, CommandError> {
+    if isolation != IsolationLevel::ReadCommitted || !matches!(range.from, Place::BeforeEnd(1..)) {
+        return Ok(range);
+    }
+    let admin = client.admin();
+    let start = offset_at(&admin, (topic, partition), Place::Start, isolation).await?.get();
+    let end = offset_at(&admin, (topic, partition), Place::End, isolation).await?.get();
+    let mut searched = end;
+    let mut found = None;
+    while found.is_none() && searched > start {
+        let from = searched.saturating_sub(1 + end - searched).max(start);
+        let builder = client.consumer().out_of_range(OutOfRange::Earliest);
+        let builder =
+            builder.assign_until(topic, partition, Position::Offset(Offset::new(from)), Offset::new(searched));
+        let mut reader = builder.build().await?;
+        while let Some(batch) = reader.next_batch().await.transpose()? {
+            found = Some(batch.next_offset().get());
+        }
+        searched = from;
+    }
+    let gap = found.map_or(0, |found| end.saturating_sub(found));
+    let moved = |place| match place {
+        Place::BeforeEnd(count) => Place::BeforeEnd(count.saturating_add(gap)),
+        place => place,
+    };
+    Ok(OffsetRange { from: moved(range.from), to: range.to.map(moved) })
 }
 
 /// Resolves a range to offsets of a partition; `None` if the range is empty. A bounded range is cut at the current log

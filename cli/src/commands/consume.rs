@@ -17,7 +17,7 @@ use tidelog_records::output::RecordOutput;
 use crate::error::{CommandError, Interrupted, UsageError};
 use crate::flags::values;
 use crate::options::{Options, Outcome};
-use crate::ranges::{LeftOut, PartitionSpan, numbers, resolve, tell_times};
+use crate::ranges::{LeftOut, PartitionSpan, from_last_record, numbers, resolve, tell_times};
 use crate::session::{Connection, Interrupt, running};
 use crate::terminal::{Counted, output_record};
 
@@ -227,7 +227,8 @@ impl Consume {
         let topics = self.topics.iter().enumerate().filter(|(place, topic)| !self.topics[..*place].contains(topic));
         for (_, topic) in topics {
             for partition in chosen(&admin.describe_topic(topic).await?, &numbers(&self.partitions))? {
-                let range = resolve(&admin, (topic, partition), self.offsets, isolation, &mut left_out).await?;
+                let offsets = from_last_record(client, (topic, partition), self.offsets, isolation).await?;
+                let range = resolve(&admin, (topic, partition), offsets, isolation, &mut left_out).await?;
                 let Some(range) = range else { continue };
                 is_empty = false;
                 builder = match range.end {

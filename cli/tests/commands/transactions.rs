@@ -103,6 +103,23 @@ fn an_operator_finds_and_aborts_the_transaction_that_holds_back_a_topic() {
 }
 
 #[test]
+fn positions_and_lag_pass_an_open_transaction_and_an_alert_names_it() {
+    let broker = Broker::with("alert_after_ms=1000 alert_group_lag_seconds=1");
+    broker.done("topic create t");
+    let _first = open(&broker, "undecided");
+    broker.produce("t", "one\ntwo\n");
+    for (to, offset, lag) in [("1", 1, 2), ("@2200-01-01T00:00:00Z", 3, 0)] {
+        broker.done(&format!("group seek g --topics t --to {to}"));
+        let found = &broker.json("group describe g", "partition")[0];
+        assert_eq!([&found["offset"], &found["lag"]], [offset, lag], "{to}");
+    }
+    poll("the alert fires", || broker.run("alert list").stdout.contains("transaction-blocking").then_some(()));
+    let _second = open(&broker, "aborted");
+    broker.done("transaction abort import");
+    assert_eq!(broker.done("consume t -o -2:end"), "one\ntwo\n");
+}
+
+#[test]
 fn no_command_or_page_returns_open_or_aborted_records() {
     let broker = Broker::start();
     broker.done("topic create t");

@@ -31,8 +31,8 @@ pub struct OffsetCommit {
 pub struct Lag {
     /// The last stable offset: the first offset of an open transaction, or else the high watermark.
     pub end: Offset,
-    /// How many offsets in the log the consumer has not read yet. In a compacted topic, the number of unread records
-    /// may be lower.
+    /// How many offsets in the log the consumer has not read yet, up to the high watermark. In a compacted topic, the
+    /// number of unread records may be lower.
     pub records: u64,
     /// The time when the first unread record was appended, in milliseconds since the Unix epoch, by the leader's clock;
     /// `None` if the consumer has read everything.
@@ -71,17 +71,17 @@ impl Admin {
         Ok(self.place_of(topic, partition, IsolationLevel::ReadUncommitted, None).await?.0)
     }
 
-    /// Compares a consumer's offset with the log of the partition's leader. The lag ends at the last stable offset.
+    /// Compares a consumer's offset with the log of the partition's leader. The lag includes the records that an open
+    /// transaction holds back.
     ///
     /// # Errors
     /// If the partition does not exist, or its leader does not answer.
     pub async fn reader_place(&self, topic: &str, partition: u32, offset: Offset) -> Result<ReaderPlace, AdminError> {
-        // In this order, only an open transaction makes the lag end before the log.
-        let mut log = self.offset_range(topic, partition).await?;
-        let (stable, since_ms) = self.place_of(topic, partition, IsolationLevel::ReadCommitted, Some(offset)).await?;
-        log.high_watermark = log.high_watermark.max(stable.high_watermark);
-        let (end, records) = (stable.high_watermark, stable.lag(offset).unwrap_or(0));
-        let lag = log.lag(offset).map(|_| Lag { end, records, since_ms: since_ms.filter(|_| records > 0) });
+        // In this order, only an open transaction puts the last stable offset before the end of the log.
+        let (log, since_ms) = self.place_of(topic, partition, IsolationLevel::ReadUncommitted, Some(offset)).await?;
+        let (stable, _) = self.place_of(topic, partition, IsolationLevel::ReadCommitted, None).await?;
+        let end = stable.high_watermark.min(log.high_watermark);
+        let lag = log.lag(offset).map(|records| Lag { end, records, since_ms: since_ms.filter(|_| records > 0) });
         Ok(ReaderPlace { log, check: log.check(offset), lag })
     }
 

@@ -10,6 +10,7 @@ use tidelog_broker::partitions::hosted::HostedPartition;
 use tidelog_log::TimestampOffset;
 use tidelog_proto::api::{IsolationLevel, v1};
 use tidelog_proto::error_code::ErrorCode;
+use tidelog_proto::ids::Offset;
 
 use super::call::{Call, isolation, partition_id, selector, signed};
 use super::codec::list_offsets::{self, ListOffsetsPartition, ListOffsetsPartitionResponse};
@@ -82,8 +83,8 @@ async fn list(
         match asked.timestamp {
             LATEST => Ok(without_time(end)),
             EARLIEST => Ok(without_time(partition.log().reader().log_start_offset())),
-            LARGEST_TIMESTAMP => largest_timestamp(plane, &partition, isolation).await,
-            timestamp @ 0.. => find_timestamp(plane, &partition, timestamp, isolation).await,
+            LARGEST_TIMESTAMP => largest_timestamp(plane, &partition, end).await,
+            timestamp @ 0.. => find_timestamp(plane, &partition, timestamp).await,
             _ => Err(Box::new(v1::Error::new(ErrorCode::UnsupportedVersion, "the timestamp is negative"))),
         }
     };
@@ -93,16 +94,16 @@ async fn list(
     Ok(ListOffsetsPartitionResponse { offset: signed(offset.get()), timestamp, ..Default::default() })
 }
 
-/// Finds the first record with the largest timestamp, by a binary search over lookups by time.
+/// Finds the first record with the largest timestamp below `end`, by a binary search over lookups by time.
 async fn largest_timestamp(
     plane: &DataPlane,
     partition: &Arc<HostedPartition>,
-    isolation: IsolationLevel,
+    end: Offset,
 ) -> Result<Option<TimestampOffset>, Box<v1::Error>> {
     let (mut largest, mut low, mut high) = (None, 0, i64::MAX - 1);
     while low <= high {
         let middle = low.midpoint(high);
-        match find_timestamp(plane, partition, middle, isolation).await? {
+        match find_timestamp(plane, partition, middle).await?.filter(|found| found.offset < end) {
             Some(found) => (largest, low) = (Some(found), found.timestamp.max(middle).saturating_add(1)),
             None => high = middle - 1,
         }

@@ -22,6 +22,27 @@ async fn a_write_stores_its_body_and_parameters_over_both_versions_of_http() {
 }
 
 #[tokio::test]
+async fn positions_exist_behind_an_open_transaction_and_count_back_from_the_last_record() {
+    let (cluster, http) = Cluster::start(1, &[]).await;
+    let mut producer = cluster.native.producer().transactional("p").build().await.unwrap();
+    let transaction = producer.begin().await.unwrap();
+    transaction.send_with_delivery(Record::to("t").value("open")).await.unwrap().await.unwrap();
+    http.write("skipped wanted").await;
+    let page = http.read("from=2").await;
+    let later = http.read("from=@2200-01-01T00:00").await;
+    assert_eq!(http.read(&page.onward()).await.text, "");
+    let mut events = http.follow("from=2", "cursor live").await;
+    for _ in 0..5 {
+        transaction.send_with_delivery(Record::to("t").value("last")).await.unwrap().await.unwrap();
+    }
+    transaction.abort().await.unwrap();
+    events.expect("wanted").await;
+    assert_eq!(http.read(&page.onward()).await.all("value"), "wanted");
+    assert_eq!(http.read(&later.onward()).await.text, "");
+    assert_eq!(http.read("from=-1").await.all("value"), "wanted");
+}
+
+#[tokio::test]
 async fn lines_are_stored_together_or_not_at_all() {
     let (_cluster, http) = Cluster::start(1, &[]).await;
     let (one, two) = (r#"{"value":1.10}"#, r#"{"key":"own","value":"two"}"#);

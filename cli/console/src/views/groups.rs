@@ -46,7 +46,7 @@ pub async fn places(
         let at = |place, isolation| offset_at(admin, (&partition.0, partition.1), place, isolation);
         let start = at(Place::Start, IsolationLevel::ReadUncommitted).await?;
         let end = at(Place::End, IsolationLevel::ReadUncommitted).await?;
-        // The end and times stop before an open transaction, so that the group misses none of its records.
+        // The end stops before an open transaction, so that the group misses none of its records.
         let offset = at(place, IsolationLevel::ReadCommitted).await?.clamp(start, end);
         targets.insert(partition, offset);
     }

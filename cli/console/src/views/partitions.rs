@@ -52,18 +52,17 @@ impl LookUp<'_> {
             Place::End => self.latest().await?,
             Place::AfterStart(count) => {
                 let offset = self.earliest().await?.get().saturating_add(count);
-                Offset::new(offset).min(self.latest().await?)
+                Offset::new(offset).min(self.high_watermark().await?)
             }
             Place::BeforeEnd(count) => {
                 let offset = self.latest().await?.get().saturating_sub(count);
                 Offset::new(offset).max(self.earliest().await?)
             }
-            Place::Time(time) => match self.look_up(OffsetSpec::Timestamp(time.ms)).await? {
-                // The record may lie behind an open transaction.
-                Some(offset) if self.isolation == IsolationLevel::ReadCommitted => offset.min(self.latest().await?),
-                Some(offset) => offset,
-                None => self.latest().await?,
-            },
+            Place::Time(time) => {
+                // In this order, a record that arrives between the lookups is not skipped.
+                let end = self.high_watermark().await?;
+                self.look_up(OffsetSpec::Timestamp(time.ms)).await?.unwrap_or(end)
+            }
         })
     }
 
@@ -73,6 +72,10 @@ impl LookUp<'_> {
 
     async fn latest(&self) -> Result<Offset, RequestError> {
         Ok(self.look_up(OffsetSpec::Latest(self.isolation)).await?.unwrap_or(Offset::ZERO))
+    }
+
+    async fn high_watermark(&self) -> Result<Offset, RequestError> {
+        Ok(self.look_up(OffsetSpec::Latest(IsolationLevel::ReadUncommitted)).await?.unwrap_or(Offset::ZERO))
     }
 
     async fn look_up(&self, spec: OffsetSpec) -> Result<Option<Offset>, RequestError> {

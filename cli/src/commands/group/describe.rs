@@ -45,13 +45,13 @@ fn problem(group: &str, (partition, behind): (&GroupPartition, &Option<Behind>))
     behind.as_ref()?.problem(group, place, partition.committed.as_ref()?.offset)
 }
 
-/// Explains a lag that does not reach the end of its partition.
+/// Explains a lag that an open transaction may cause.
 fn held((partition, behind): (&GroupPartition, &Option<Behind>)) -> Option<String> {
     let (topic, place) = (partition.topic.as_ref()?, behind.as_ref()?.place);
     let offset = place.lag.map(|lag| lag.end).filter(|end| *end < place.log.high_watermark)?;
     Some(format!(
-        "{topic}/{}: the lag ends at offset {offset}, where a transaction is open; to see it, run: tidelog transaction \
-         list --topic {topic}",
+        "{topic}/{}: committed reads stop at offset {offset}, where a transaction is open; to see it, run: tidelog \
+         transaction list --topic {topic}",
         partition.partition
     ))
 }

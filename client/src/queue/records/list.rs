@@ -177,14 +177,13 @@ pub(crate) async fn resolve_position(
         Position::End => vec![end],
         // Fall back to the end offset if no record has this timestamp or a later one. The end is looked up first, so
         // that a record that arrives between the two lookups is not skipped.
-        Position::Timestamp(ms) => vec![end, OffsetSpec::Timestamp(ms)],
+        Position::Timestamp(ms) => vec![OffsetSpec::Latest(IsolationLevel::ReadUncommitted), OffsetSpec::Timestamp(ms)],
     };
     let mut offsets = vec![u64::MAX; partitions.len()];
     for spec in specs {
         let queries: Vec<_> = partitions.clone().map(|partition| (topic.to_owned(), partition, spec)).collect();
         let listed = admin.list_offsets(queries).await;
         for (offset, listed) in offsets.iter_mut().zip(listed) {
-            // A record that is found by its time may be behind an open transaction.
             *offset = listed?.offset.map_or(*offset, Offset::get).min(*offset);
         }
     }

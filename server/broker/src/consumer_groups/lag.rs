@@ -200,7 +200,7 @@ fn lag_between(committed: u64, start: u64, end: u64) -> Option<u64> {
 async fn list(node: &Node, leader: BrokerId, queries: Vec<v1::ListOffsetsQuery>) -> Vec<Option<v1::ListedOffset>> {
     let mut answers = Vec::with_capacity(queries.len());
     for queries in queries.chunks(QUERIES_MAX) {
-        let isolation_level = v1::IsolationLevel::ReadCommitted.into();
+        let isolation_level = v1::IsolationLevel::ReadUncommitted.into();
         let request = v1::ListOffsetsRequest { queries: queries.to_vec(), isolation_level };
         let Ok(Ok(response)) = timeout(ANSWER_TIMEOUT, node.list_offsets(leader, request)).await else { break };
         answers.extend(response.results.into_iter().map(|result| match result.result? {

@@ -107,7 +107,7 @@ async fn list(
                 v1::ListedOffset { offset: Some(earliest.get()), ..Default::default() }
             }
             Position::Timestamp(timestamp_ms) => {
-                let found = find_timestamp(plane, partition, timestamp_ms, isolation).await?;
+                let found = find_timestamp(plane, partition, timestamp_ms).await?;
                 v1::ListedOffset {
                     offset: found.map(|found| found.offset.get()),
                     timestamp_ms: found.map(|found| found.timestamp),

@@ -44,13 +44,12 @@ pub async fn locate(
             Position::Offset(offset) => check_offset(plane, partition, offset).await?,
             Position::Earliest => partition.log().reader().log_start_offset(),
             Position::Latest => latest_readable(plane, partition, isolation).await?,
-            Position::Timestamp(timestamp_ms) => match find_timestamp(plane, partition, timestamp_ms, isolation).await?
-            {
+            Position::Timestamp(timestamp_ms) => match find_timestamp(plane, partition, timestamp_ms).await? {
                 Some(found) => found.offset,
                 None => {
                     // A matching record may be committed between the search and the barrier.
-                    let end = latest_readable(plane, partition, isolation).await?;
-                    find_timestamp(plane, partition, timestamp_ms, isolation).await?.map_or(end, |found| found.offset)
+                    let end = latest(plane, partition).await?;
+                    find_timestamp(plane, partition, timestamp_ms).await?.map_or(end, |found| found.offset)
                 }
             },
         };
@@ -77,14 +76,15 @@ pub async fn latest_readable(
     Ok(latest(plane, partition).await?.min(*partition.readable_end(isolation).borrow()))
 }
 
-/// Finds the first record below the readable end with this timestamp or a later one. It may be aborted.
+/// Finds the first record with this timestamp or a later one. It may be aborted, or lie behind an open transaction: the
+/// last stable offset limits what is delivered, not which positions exist.
 pub async fn find_timestamp(
     plane: &DataPlane,
     partition: &Arc<HostedPartition>,
     timestamp_ms: i64,
-    isolation: IsolationLevel,
 ) -> Result<Option<TimestampOffset>, Box<v1::Error>> {
-    let (searched, limit) = (Arc::clone(partition), *partition.readable_end(isolation).borrow());
+    let searched = Arc::clone(partition);
+    let limit = high_watermark(partition);
     let search = move || searched.log().reader().offset_for_timestamp(timestamp_ms, limit, searched.decode_limits());
     let found = plane.blocking.run(search).await.ok_or_else(ending)?;
     found.map_err(|error| read_error(plane, partition, limit, &error))

@@ -9,7 +9,7 @@ use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use tidelog_log::LogIdentity;
 use tidelog_proto::group::TransactionalId;
-use tidelog_proto::ids::ProducerId;
+use tidelog_proto::ids::{Offset, ProducerId};
 use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::ReplicatedLog as _;
 use tidelog_raft::transactions::{AbortedRanges, End, Outcome, Progress, TransactionNumber};
@@ -49,6 +49,9 @@ struct Seen {
     since: Instant,
     ask_at: Instant,
     is_orphan: bool,
+    /// Its first record in the partition, at which committed reads stop.
+    first_offset: Option<Offset>,
+    began_ms: i64,
 }
 
 /// The values of the gauges.
@@ -106,8 +109,11 @@ fn look(node: &Node) -> Vec<(Key, TransactionalId)> {
                     since: now,
                     ask_at: now + FIRST_QUESTION,
                     is_orphan: false,
+                    first_offset: None,
+                    began_ms: open.began_ms,
                 };
-                next.open.insert(key, monitor.open.get(&key).cloned().unwrap_or_else(new));
+                let seen = monitor.open.get(&key).cloned().unwrap_or_else(new);
+                next.open.insert(key, Seen { first_offset: open.first_offset, ..seen });
             }
         });
     }
@@ -154,9 +160,29 @@ pub fn findings(node: &Node) -> Vec<Finding> {
         format!("{partition} stores {count} aborted transactions, and begins none at {max}: shorten its retention")
     });
     let found = [
+        (AlertRule::TransactionBlocking, blocking(node)),
         (AlertRule::TransactionStuck, orphan.or(overdue)),
         (AlertRule::TransactionFenced, contested),
         (AlertRule::TransactionLimit, full),
     ];
     found.into_iter().filter_map(|(rule, message)| Some(Finding { rule, group: None, message: message? })).collect()
+}
+
+/// Describes the oldest transaction that holds back readers for longer than a group may lag.
+fn blocking(node: &Node) -> Option<String> {
+    let monitor = monitor(node).lock();
+    let with_records = monitor.open.iter().filter(|(_, seen)| seen.first_offset.is_some());
+    let ((partition, ..), seen) = with_records.min_by_key(|(_, seen)| seen.began_ms)?;
+    let seconds = u64::try_from(node.clock().now_ms().saturating_sub(seen.began_ms) / 1000).ok()?;
+    if !(1..=seconds).contains(&node.config.alert_group_lag_seconds) {
+        return None;
+    }
+    Some(format!(
+        "the transaction of {id} has held back the committed readers of {topic}/{number} at offset {offset} for \
+         {seconds} s; if its producer is gone, run: tidelog transaction abort {id}",
+        id = seen.id,
+        topic = topic_name(node, *partition)?,
+        number = partition.partition,
+        offset = seen.first_offset?,
+    ))
 }

@@ -26,6 +26,18 @@ pub(crate) struct Range {
     pub(crate) end: Arc<Cursor>,
 }
 
+/// The offsets of a partition that a start is resolved with.
+#[derive(Clone, Copy)]
+struct Bounds {
+    first: u64,
+    /// The last stable offset, up to which records are delivered.
+    stable: u64,
+    /// The high watermark, up to which positions exist. It is `stable` if the start is not beyond that.
+    end: u64,
+    /// The offset of the start's time, or the one from which the start counts back.
+    anchor: u64,
+}
+
 impl Range {
     pub(crate) fn is_empty(&self) -> bool {
         self.cursor.has_reached(&self.end)
@@ -56,7 +68,10 @@ impl Cluster {
                 );
                 // A leader that was just replaced reports an old end. It steps down long before this time is over.
                 let trusts_end = retries.0.elapsed() > PATIENCE * 2 / 3;
-                match self.offsets(&topic, start).await.and_then(|it| resolve(topic, start, partition, &it, trusts_end))
+                match self
+                    .bounds(&topic, start, partition)
+                    .await
+                    .and_then(|it| resolve(topic, start, partition, &it, trusts_end))
                 {
                     Ok(located) => return Ok(located),
                     Err(failure) => retries.after(failure).await?,
@@ -65,15 +80,43 @@ impl Cluster {
         })
     }
 
+    async fn bounds(&self, topic: &Topic, start: &Start, only: Option<u32>) -> Result<Vec<Bounds>> {
+        let listed = self.offsets(topic, start, v1::IsolationLevel::ReadCommitted).await?;
+        let of = |[first, end, anchor]: [u64; 3]| Bounds { first, stable: end.max(first), end: end.max(first), anchor };
+        let mut all: Vec<_> = listed.into_iter().map(of).collect();
+        let may_be_unstable = |(partition, bounds): (usize, &Bounds)| match start {
+            Start::Cursor(cursor) => cursor.offsets.get(partition) > Some(&bounds.stable),
+            Start::Offset(offset) => *offset > bounds.stable,
+            Start::AfterFirst(count) => *count > bounds.stable - bounds.first,
+            Start::Time(_) => bounds.anchor >= bounds.stable,
+            Start::BeforeEnd(_) => false,
+        };
+        if all.iter().enumerate().any(may_be_unstable) {
+            let listed = self.offsets(topic, start, v1::IsolationLevel::ReadUncommitted).await?;
+            for (bounds, [_, end, anchor]) in all.iter_mut().zip(listed) {
+                *bounds = Bounds { end: end.max(bounds.stable), anchor, ..*bounds };
+            }
+        } else if let Start::BeforeEnd(1..) = start {
+            let is_read = |partition| only.is_none_or(|only| only == partition);
+            let first: Vec<_> =
+                (0..).zip(&all).map(|(number, it)| if is_read(number) { it.first } else { it.stable }).collect();
+            let ends: Vec<_> = all.iter().map(|bounds| bounds.stable).collect();
+            for (bounds, anchor) in all.iter_mut().zip(self.record_ends(topic, &first, &ends).await?) {
+                bounds.anchor = anchor;
+            }
+        }
+        Ok(all)
+    }
+
     /// Returns for each partition its start, its end, and the offset for the time in `start` or else the end.
-    async fn offsets(&self, topic: &Topic, start: &Start) -> Result<Vec<[u64; 3]>> {
+    async fn offsets(&self, topic: &Topic, start: &Start, isolation: v1::IsolationLevel) -> Result<Vec<[u64; 3]>> {
         let mut places =
             [v1::NamedOffset::Earliest, v1::NamedOffset::Latest].map(|it| Place::Named(it.into())).to_vec();
         places.extend(if let Start::Time(ms) = start { Some(Place::TimestampMs(*ms.max(&0))) } else { None });
         let (mut offsets, selector) = (vec![[u64::MAX; 3]; topic.partitions.len()], TopicSelector::Id(topic.id));
         for leader in self.leaders(topic) {
             let (mut request, mut slots) = (v1::ListOffsetsRequest::default(), Vec::new());
-            request.set_isolation_level(v1::IsolationLevel::ReadCommitted);
+            request.set_isolation_level(isolation);
             for partition in partitions(topic).filter(|partition| self.leader(topic, *partition).ok() == Some(leader)) {
                 for (slot, place) in places.iter().enumerate() {
                     let (topic, place) = (Some((&selector).into()), Some(*place));
@@ -101,14 +144,13 @@ fn resolve(
     topic: Arc<Topic>,
     start: &Start,
     only: Option<u32>,
-    offsets: &[[u64; 3]],
+    offsets: &[Bounds],
     trusts_end: bool,
 ) -> Result<(Range, Option<Failure>)> {
     let (name, mut positions, mut ends, mut gap) = (&topic.name, Vec::new(), Vec::new(), None);
-    for (partition, &[first, end, of_time]) in (0..).zip(offsets) {
-        let end = end.max(first);
+    for (partition, &Bounds { first, stable, end, anchor }) in (0..).zip(offsets) {
         let position = match start {
-            _ if only.is_some_and(|only| only != partition) => end,
+            _ if only.is_some_and(|only| only != partition) => stable,
             Start::Cursor(cursor) if !cursor.is_of(topic.id) => {
                 gap = Some(failure!(
                     410,
@@ -125,13 +167,13 @@ fn resolve(
                 return Err(failure!(
                     400,
                     OffsetOutOfRange,
-                    "{name}/{partition} ends at offset {end}, before {offset}, or has an open transaction there"
+                    "{name}/{partition} ends at offset {end}, before {offset}"
                 ));
             }
             Start::Offset(offset) => *offset,
             Start::AfterFirst(count) => first.saturating_add(*count).min(end),
-            Start::BeforeEnd(count) => end.saturating_sub(*count).max(first),
-            Start::Time(_) => of_time.clamp(first, end),
+            Start::BeforeEnd(count) => anchor.saturating_sub(*count).max(first),
+            Start::Time(_) => anchor.clamp(first, end),
         };
         if position < first {
             gap = Some(failure!(
@@ -149,7 +191,7 @@ fn resolve(
             ));
         }
         positions.push(position.clamp(first, end));
-        ends.push(end);
+        ends.push(stable);
     }
     Ok((Range { cursor: Cursor::new(topic.id, positions), end: Cursor::new(topic.id, ends), topic }, gap))
 }

@@ -113,6 +113,28 @@ impl Cluster {
         })
     }
 
+    /// Returns the offset after the last record of each partition in `first..ends`. Aborted records may follow it.
+    pub(super) async fn record_ends(&self, topic: &Topic, first: &[u64], ends: &[u64]) -> Result<Vec<u64>> {
+        let _turn = timeout(PATIENCE, self.pages.reads.acquire()).await?;
+        let deadline = Instant::now() + CALL_TIMEOUT;
+        let mut found = ends.to_vec();
+        let mut unsearched = ends.to_vec();
+        let mut piece = 1_u64;
+        while unsearched.iter().zip(first).any(|(end, first)| end > first) {
+            let from: Vec<_> =
+                unsearched.iter().zip(first).map(|(end, first)| end.saturating_sub(piece).max(*first)).collect();
+            let mut reader = self.reader(topic, &from, Some(&unsearched)).await?;
+            unsearched = from;
+            while let Some(batch) = timeout_at(deadline, reader.next_batch()).await?.transpose()? {
+                let partition = batch.partition().get() as usize;
+                found[partition] = batch.next_offset().get();
+                unsearched[partition] = 0;
+            }
+            piece = piece.saturating_mul(2);
+        }
+        Ok(found)
+    }
+
     /// Reads up to `ends`. Returns whether the page has room for more.
     async fn scan(
         &self,

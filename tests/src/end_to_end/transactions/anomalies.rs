@@ -40,7 +40,7 @@ async fn a_committed_read_ends_right_before_the_first_open_record() {
     let mut reader = client.consumer().assign_topic("t", Position::Start).build().await.unwrap();
     let first = next(&mut reader).await.offset;
     assert_eq!((first.get(), stable(&client, "t").await), (0, 1));
-    assert_eq!(client.admin().lag("t", 0, first.next()).await.unwrap().records, 0);
+    assert_eq!(client.admin().lag("t", 0, first.next()).await.unwrap().records, 2);
     transaction.abort().await.unwrap();
     assert_eq!(next(&mut reader).await.value.unwrap(), "behind");
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::{self, TopicSelector, v1};
-use tidelog_proto::error_code::ErrorCode;
+use tidelog_proto::error_code::{ErrorCode, ExtendedErrorCode};
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{BrokerId, Offset, PartitionId, TopicId, TopicName};
 use tidelog_proto::queue::{DLQ_QUEUE, DLQ_SUFFIX};
@@ -140,7 +140,9 @@ pub async fn put_queue(
         command.dead_letter_topic = Some(topic_id);
         // An existing topic may contain the dead letters of a deleted queue with the same name.
         let starts = match state.topic(topic_id) {
-            Some(existing) => offsets(node, existing, v1::NamedOffset::Latest).await?,
+            Some(existing) => {
+                offsets(node, existing, v1::NamedOffset::Latest, v1::IsolationLevel::ReadCommitted).await?
+            }
             None => Vec::new(),
         };
         // Create the dead-letter queue first, so that the main queue never exists without it.
@@ -343,13 +345,22 @@ async fn starts(node: &Node, topic: &Topic, request: &v1::PutQueueRequest) -> Re
     }
     let start = v1::QueueStart::try_from(request.start.unwrap_or_default());
     let start = start.map_err(|_| invalid("start", "start is unknown to this broker"))?;
-    let earliest = offsets(node, topic, v1::NamedOffset::Earliest).await?;
-    let latest = offsets(node, topic, v1::NamedOffset::Latest).await?;
+    let earliest = offsets(node, topic, v1::NamedOffset::Earliest, v1::IsolationLevel::ReadCommitted).await?;
+    let latest = offsets(node, topic, v1::NamedOffset::Latest, v1::IsolationLevel::ReadCommitted).await?;
     let (mut starts, mut skipped) = (Vec::new(), 0);
     for (partition, (first, end)) in earliest.into_iter().zip(latest).enumerate() {
         let named = if start == v1::QueueStart::Earliest { first } else { end };
         let offset = request.start_offsets.get(partition).map_or(named, |offset| Offset::new(*offset)).max(first);
         if offset > end {
+            let ends = offsets(node, topic, v1::NamedOffset::Latest, v1::IsolationLevel::ReadUncommitted).await?;
+            let end = ends.get(partition).copied().unwrap_or(end);
+            if offset <= end {
+                let message = format!(
+                    "an open transaction holds back records of partition {partition} before the start offset {offset}; \
+                     to see it, run: tidelog transaction list"
+                );
+                return Err(v1::Error::extended(ExtendedErrorCode::ConcurrentTransactions, message));
+            }
             let message = format!("start offset {offset} is beyond the end of partition {partition}, which is {end}");
             return Err(v1::Error::new(ErrorCode::OffsetOutOfRange, message));
         }
@@ -360,7 +371,12 @@ async fn starts(node: &Node, topic: &Topic, request: &v1::PutQueueRequest) -> Re
 }
 
 /// Asks each partition's leader to resolve `place`, a named offset such as earliest or latest.
-async fn offsets(node: &Node, topic: &Topic, place: v1::NamedOffset) -> Result<Vec<Offset>, v1::Error> {
+async fn offsets(
+    node: &Node,
+    topic: &Topic,
+    place: v1::NamedOffset,
+    isolation: v1::IsolationLevel,
+) -> Result<Vec<Offset>, v1::Error> {
     let mut by_leader: SortedMap<BrokerId, Vec<PartitionId>> = SortedMap::new();
     for (identity, _) in topic.partitions() {
         let leader = leader_of(node, identity).ok_or_else(|| {
@@ -377,7 +393,7 @@ async fn offsets(node: &Node, topic: &Topic, place: v1::NamedOffset) -> Result<V
             place: Some(v1::list_offsets_query::Place::Named(place.into())),
             reader_offset: None,
         };
-        let isolation_level = v1::IsolationLevel::ReadCommitted.into();
+        let isolation_level = isolation.into();
         let request = v1::ListOffsetsRequest { queries: partitions.iter().map(query).collect(), isolation_level };
         let answer = node.list_offsets(leader, request).await;
         let unavailable = |message: String| v1::Error::new(ErrorCode::LeaderNotAvailable, message);
