@@ -8,6 +8,7 @@ mod group_heartbeats;
 mod groups;
 mod hostile;
 mod listeners;
+mod migration;
 mod quotas;
 mod records;
 mod sequences;

@@ -107,9 +107,14 @@ impl DataMachine {
     }
 
     fn apply_to_ledger(&mut self, entry: &LedgerEntry, time_ms: i64) -> Result<(), TransactionError> {
+        let joins_aborts = self.has_fourth_version();
         let mut ledger = self.partition.ledger();
         let producer_id = match entry {
             LedgerEntry::Begin(begin) => ledger.begin(begin, self.next_offset, time_ms).map(|()| begin.producer.id)?,
+            LedgerEntry::End(end) if joins_aborts => {
+                ledger.end_joining_aborts(*end, self.next_offset, time_ms);
+                end.producer_id
+            }
             LedgerEntry::End(end) => {
                 ledger.end(*end, self.next_offset, time_ms);
                 end.producer_id

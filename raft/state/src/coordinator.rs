@@ -40,6 +40,7 @@
 mod apply;
 mod classic;
 mod command;
+mod convert;
 mod error;
 mod group;
 mod staged;
@@ -49,7 +50,7 @@ mod stored;
 #[cfg(test)]
 mod tests;
 
-pub use classic::{ClassicMember, EndedGeneration, Generation};
+pub use classic::{ClassicMember, ClassicRole, EndedGeneration, Generation};
 pub use command::{Committer, CoordinatorCommand, GroupChange, GroupOutcome, StagedBy, Transfer};
 pub use error::{GroupError, GroupLimit};
 pub use group::{CommittedOffset, ConsumerGroup, GroupEpoch, Member, Owner};

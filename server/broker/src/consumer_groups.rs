@@ -11,6 +11,9 @@
 //! - `member`: the stream of one member
 //! - `heartbeats`, `handover`: Kafka clients that are members without a stream (KIP-848)
 //! - `classic`: groups of Kafka clients that compute their own assignment
+//! - `mixed`: classic members in a group that also has others
+//! - `commits`: which offsets a member may commit
+//! - `pattern`: subscriptions by a regular expression
 //! - `expiry`: deletes groups that have been empty for too long
 //! - `lag`: computes the lag of groups, kept in `group_lags`
 //! - `coordinator_topic`: creates `__coordinator` and adds its replicas
@@ -20,6 +23,7 @@
 mod assignor;
 pub mod calls;
 pub mod classic;
+pub mod commits;
 mod consumer_protocol;
 pub(crate) mod coordinator_topic;
 mod expiry;
@@ -28,7 +32,9 @@ mod handover;
 pub mod heartbeats;
 pub mod lag;
 mod member;
+mod mixed;
 pub mod offsets;
+mod pattern;
 mod rebalance;
 mod sessions;
 #[cfg(test)]

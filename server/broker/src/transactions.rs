@@ -33,7 +33,6 @@ use tokio::time::sleep;
 
 pub use self::coordinator::Transactions;
 use self::outcome::Delivery;
-use crate::clock::now_ms;
 use crate::consumer_groups::{Groups, coordinate_error};
 use crate::participation::{self, Joining, Transaction};
 use crate::replicas::Node;
@@ -89,7 +88,8 @@ pub async fn stage_offsets(
     let participant = node.coordinator_log(group_id).ok_or_else(missing)?;
     let number = participation::number(&node.plane, transaction, participant, joining).await?;
     let begin = Begin { transactional_id: transaction.id.clone(), producer: transaction.producer, number };
-    let staged = groups.change(group_id, GroupChange::StageOffsets { begin, by, offsets, time_ms: now_ms() }).await;
+    let staged =
+        groups.change(group_id, GroupChange::StageOffsets { begin, by, offsets, time_ms: node.clock().now_ms() }).await;
     staged.map(drop).map_err(|error| coordinate_error(&error))
 }
 

@@ -1,7 +1,8 @@
 //! Keeps a delayed `EndTxn` from ending the next transaction of its producer (KAFKA-17754).
 //!
 //! In version 1 of Kafka's transactions, no field tells two transactions apart. But a client that gives up on a request
-//! also gives up its connection, and adds the partitions of its next transaction on another one.
+//! also gives up its connection, and adds the partitions of its next transaction on another one. So a connection
+//! that has not added to the open transaction must prove that it stays open.
 
 use parking_lot::Mutex;
 use tidelog_broker::connections::origin::Origin;
@@ -10,7 +11,7 @@ use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::transactions::TransactionNumber;
 use tokio::time::Instant;
 
-/// The number of ids that a connection remembers. The producer of a forgotten one only has to connect again.
+/// The number of ids that a connection remembers. The producer of a forgotten one only waits for that proof.
 const IDS_MAX: usize = 1024;
 
 /// The transactions to which one connection has added partitions.

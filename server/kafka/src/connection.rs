@@ -234,7 +234,7 @@ impl Client {
                 return Ok(header.response::<fetch_messages::Request>(&response));
             }
             if header.key == end_txn::Request::KEY {
-                let response = transactions::end(call, header.request(rest)?).boxed().await?;
+                let response = transactions::end(call, header.request(rest)?).boxed().await;
                 return Ok(header.response::<end_txn::Request>(&response));
             }
             // A request that has to wait has taken nothing, and other connections of the user may be faster.

@@ -89,7 +89,7 @@ error_codes! {
     delete_topics: retry 41, [3, 7, 17, 29, 42, 56, 89, 100];
     create_partitions: retry 41, [3, 7, 17, 29, 37, 38, 39, 42, 56, 60, 89], 100 => 3;
     delete_records: retry 6, [1, 3, 7, 17, 29, 42, 44, 56], 100 => 3;
-    describe_configs: retry 7, [3, 17, 29, 31, 42];
+    describe_configs: retry 7, [3, 17, 24, 29, 30, 31, 42];
     alter_configs: retry 41, [3, 7, 17, 29, 31, 35, 40, 42, 56], 100 => 3;
     incremental_alter_configs: retry 41, [3, 7, 17, 29, 31, 35, 40, 42, 56], 100 => 3;
     alter_partition_reassignments: retry 41, [3, 7, 17, 31, 38, 39, 42, 56, 60], 100 => 3;

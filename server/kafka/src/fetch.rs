@@ -195,7 +195,7 @@ async fn open(
 
 /// Returns an abort marker that moves a consumer to `next_offset`, unless the `last` batch of a read does. A client can
 /// pass aborted records only by a batch, and librdkafka ignores an empty one.
-fn stand_in(last: Option<&Bytes>, next_offset: Offset) -> Option<Bytes> {
+fn stand_in(last: Option<&Bytes>, next_offset: Offset, timestamp: i64) -> Option<Bytes> {
     let offset = next_offset.get().checked_sub(1)?;
     if last.is_some_and(|last| BatchHeader::parse(last).is_ok_and(|header| header.last_offset().get() >= offset)) {
         return None;
@@ -203,7 +203,7 @@ fn stand_in(last: Option<&Bytes>, next_offset: Offset) -> Option<Bytes> {
     let producer = ProducerStamp { id: ProducerId::new(0), epoch: ProducerEpoch::new(0), base_sequence: None };
     let mut marker = BatchBuilder::new(Compression::None).producer(producer).transactional().control();
     // The key is `version u16 | type u16`, and the value `version u16 | coordinator epoch u32`.
-    marker.push(&NewRecord { key: Some(&[0; 4]), value: Some(&[0; 6]), ..NewRecord::default() }).ok()?;
+    marker.push(&NewRecord { timestamp, key: Some(&[0; 4]), value: Some(&[0; 6]), ..NewRecord::default() }).ok()?;
     // A batch starts with its base offset, which its checksum does not cover. The leader epoch stays unknown.
     Some([&offset.to_be_bytes(), &marker.finish().ok()?.bytes()[size_of::<u64>()..]].concat().into())
 }
@@ -262,7 +262,7 @@ impl Reading {
                 break;
             }
             if found.is_filtered
-                && let Some(marker) = stand_in(found.batches.last(), found.next_offset)
+                && let Some(marker) = stand_in(found.batches.last(), found.next_offset, call.node.plane.now_ms())
             {
                 bytes += marker.len();
                 found.batches.push(marker);

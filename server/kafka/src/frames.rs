@@ -70,8 +70,6 @@ pub enum Closing {
     Unauthenticated(String),
     #[error("a batch with acks=0 was refused: {0}")]
     Unacknowledged(String),
-    #[error("its EndTxn may be meant for an earlier transaction; a running producer repeats it on a new connection")]
-    DoubtfulEnd,
 }
 
 impl From<io::Error> for Closing {

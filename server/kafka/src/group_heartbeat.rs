@@ -78,7 +78,8 @@ async fn served(call: &Call, request: Request) -> Result<Option<Alive>, Failure>
             HeartbeatError::FencedInstance => code(ErrorCode::FencedInstanceId),
             HeartbeatError::UnreleasedInstance(_) => UNRELEASED_INSTANCE_ID,
             // As in Kafka, if it may not convert the group.
-            HeartbeatError::Classic => code(ErrorCode::GroupIdNotFound),
+            HeartbeatError::Classic(_) => code(ErrorCode::GroupIdNotFound),
+            HeartbeatError::Changing => code(ErrorCode::CoordinatorLoadInProgress),
             HeartbeatError::Pattern(_) => INVALID_REGULAR_EXPRESSION,
             HeartbeatError::Failed(error) => Failure::from(error).code,
         };

@@ -135,10 +135,6 @@ async fn joined(call: &Call, request: join_group::Request, is_new: bool) -> Resu
         return Err(Failure::new(ErrorCode::UnsupportedVersion, ""));
     }
     call.node.check_not_queue(&groups, &group_id)?;
-    let stored = groups.stored(&group_id);
-    if stored.as_ref().is_some_and(|group| group.members().len() > 0) {
-        return Err(Refusal::InconsistentProtocol.into());
-    }
     let session_timeout_ms =
         u32::try_from(request.session_timeout_ms).ok().filter(|ms| SESSION_TIMEOUTS_MS.contains(ms));
     let session_timeout_ms = session_timeout_ms.ok_or_else(|| Failure::new(ErrorCode::InvalidSessionTimeout, ""))?;
@@ -159,6 +155,10 @@ async fn joined(call: &Call, request: join_group::Request, is_new: bool) -> Resu
         protocol_type: request.protocol_type,
         protocols: request.protocols.into_iter().map(|protocol| (protocol.name, protocol.metadata)).collect(),
     };
+    if let Some(group) = groups.assigned_group(&group_id) {
+        return Ok(groups.join_mixed(&group_id, &group, &call.access, join).await?);
+    }
+    let stored = groups.stored(&group_id);
     let (stored, now) = (stored.as_deref(), Instant::now());
     answered(groups.with_classic(true, |classic| classic.joinable(&group_id, stored, &join)?.join(join, now))).await
 }
@@ -172,6 +172,9 @@ pub(crate) async fn sync(call: &Call, request: sync_group::Request) -> sync_grou
     let synced = async {
         let (groups, group_id) = coordinator::<ReadGroup>(call, &request.group_id).await?;
         let claim = claim(&request.member_id, request.group_instance_id.as_deref(), request.generation_id);
+        if let Some(group) = groups.assigned_group(&group_id) {
+            return Ok(groups.sync_mixed(&group_id, &group, &claim).await?);
+        }
         let protocol = (request.protocol_type.as_deref(), request.protocol_name.as_deref());
         let assignments = request.assignments.into_iter().map(|it| (it.member_id, it.assignment)).collect();
         let now = Instant::now();
@@ -192,10 +195,17 @@ pub(crate) async fn sync(call: &Call, request: sync_group::Request) -> sync_grou
 
 pub(crate) async fn heartbeat(call: &Call, request: heartbeat::Request) -> heartbeat::Response {
     let claim = claim(&request.member_id, request.group_instance_id.as_deref(), request.generation_id);
-    let heard = coordinator::<ReadGroup>(call, &request.group_id).await.and_then(|(groups, group_id)| {
-        Ok(groups.with_classic(false, |classic| classic.existing(&group_id)?.heartbeat(&claim, Instant::now()))?)
-    });
-    heartbeat::Response { error_code: Failure::of(heard).code, throttle_time_ms: 0 }
+    let heard = async {
+        let (groups, group_id) = coordinator::<ReadGroup>(call, &request.group_id).await?;
+        let heard = match groups.assigned_group(&group_id) {
+            Some(group) => groups.heartbeat_mixed(&group_id, &group, &claim).await,
+            None => {
+                groups.with_classic(false, |classic| classic.existing(&group_id)?.heartbeat(&claim, Instant::now()))
+            }
+        };
+        heard.map_err(Failure::from)
+    };
+    heartbeat::Response { error_code: Failure::of(heard.await).code, throttle_time_ms: 0 }
 }
 
 pub(crate) async fn leave(call: &Call, request: leave_group::Request) -> leave_group::Response {

@@ -3,17 +3,15 @@
 use tidelog_broker::access::permission::{
     DeleteGroup, DescribeGroup, DescribeTopic, NamedTopic, Permission, ReadGroup, ReadTopic, SeekGroup,
 };
-use tidelog_broker::clock::now_ms;
 use tidelog_broker::cluster::describe;
-use tidelog_broker::consumer_groups::Groups;
-use tidelog_broker::consumer_groups::classic::{Claim, Refusal};
+use tidelog_broker::consumer_groups::classic::Refusal;
+use tidelog_broker::consumer_groups::commits::Author;
 use tidelog_log::LogIdentity;
 use tidelog_proto::error_code::ErrorCode;
-use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{LeaderEpoch, Offset};
 use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 use tidelog_raft::CoordinateError;
-use tidelog_raft::coordinator::{CommittedOffset, GroupChange, GroupError, GroupLimit, GroupOutcome};
+use tidelog_raft::coordinator::{CommittedOffset, GroupChange, GroupError, GroupLimit, GroupOutcome, StagedBy};
 use tokio::time::Instant;
 
 use super::call::{Call, partition_id, selector, signed};
@@ -51,7 +49,7 @@ pub(crate) fn checked(
     if metadata.len() > GroupLimit::OffsetMetadataBytes.max() {
         return Err(Failure::new(ErrorCode::OffsetMetadataTooLarge, ""));
     }
-    let (leader_epoch, time_ms) = (u32::try_from(leader_epoch).ok().map(LeaderEpoch::new), now_ms());
+    let (leader_epoch, time_ms) = (u32::try_from(leader_epoch).ok().map(LeaderEpoch::new), call.node.plane.now_ms());
     let committed = |offset| CommittedOffset { offset: Offset::new(offset), leader_epoch, metadata, time_ms };
     Ok((partition, u64::try_from(offset).ok().map(committed)))
 }
@@ -72,16 +70,13 @@ pub(crate) async fn commit(call: &Call, mut request: offset_commit::Request) -> 
     for (answer, partition) in topics.iter_mut().flat_map(|topic| &mut topic.partitions).zip(named) {
         match &refused {
             Err(failure) => answer.error_code = failure.code,
-            Ok(refused) if partition.is_some_and(|it| refused.contains(&it)) => {
-                answer.error_code = code(ErrorCode::StaleMemberEpoch);
-            }
-            Ok(_) => {}
+            Ok(refused) => answer.error_code = *partition.and_then(|it| refused.get(&it)).unwrap_or(&answer.error_code),
         }
     }
     offset_commit::Response { topics, throttle_time_ms: 0 }
 }
 
-/// Commits offsets, and returns the partitions that the member has not owned since its epoch.
+/// Commits offsets, and returns the error codes of the partitions that the member may not commit.
 ///
 /// `None` stands for a negative offset, by which a client asks to start at its default position again. It removes the
 /// partition's offset, once the commit of the others has shown that the client may commit.
@@ -89,12 +84,12 @@ async fn store(
     call: &Call,
     request: &offset_commit::Request,
     offsets: SortedMap<LogIdentity, Option<CommittedOffset>>,
-) -> Result<SortedSet<LogIdentity>, Failure> {
+) -> Result<SortedMap<LogIdentity, i16>, Failure> {
     let removed =
         Vec::from_iter(offsets.iter().filter(|(_, offset)| offset.is_none()).map(|(partition, _)| *partition));
     let offsets = offsets.into_iter().filter_map(|(partition, offset)| Some((partition, offset?))).collect();
     let claim = claim(&request.member_id, request.group_instance_id.as_deref(), request.generation_id_or_member_epoch);
-    let (groups, group_id, change) = if claim.generation < 0 {
+    let (groups, group_id, Author { by, is_stale }) = if claim.generation < 0 {
         let (groups, group_id) = coordinator::<SeekGroup>(call, &request.group_id).await?;
         call.node.check_not_queue(&groups, &group_id)?;
         // Without a generation, any client may commit to an empty group. A group with members says why it refuses.
@@ -102,15 +97,14 @@ async fn store(
             Some(_) => classic.existing(&group_id)?.commit(&claim, Instant::now()).map(drop),
             None => Ok(()),
         })?;
-        (groups, group_id, GroupChange::Commit { by: None, offsets })
+        (groups, group_id, Author { by: StagedBy::Outsider, is_stale: false })
     } else {
         let (groups, group_id) = coordinator::<ReadGroup>(call, &request.group_id).await?;
-        let change = match claim.member_id.as_ref().and_then(|id| groups.committer(&group_id, id, claim.generation)) {
-            Some(by) => GroupChange::Commit { by: Some(by), offsets },
-            None => GroupChange::CommitInGeneration { generation: generation(&groups, &group_id, &claim)?, offsets },
-        };
-        (groups, group_id, change)
+        let author = groups.author(&group_id, &claim)?;
+        (groups, group_id, author)
     };
+    let offsets = groups.without_deleted(&group_id, &by, offsets);
+    let change = groups.commit_of_kafka(by, offsets);
     let outcome = groups.change(&group_id, change).await.map_err(|error| match error {
         CoordinateError::Refused(GroupError::HasMembers { .. } | GroupError::UnknownGroup { .. }) => {
             Refusal::UnknownMember.into()
@@ -126,12 +120,11 @@ async fn store(
             Err(error) => return Err(failure(&error)),
         }
     }
-    Ok(if let GroupOutcome::Committed { refused } = outcome { SortedSet::from_iter(refused) } else { SortedSet::new() })
-}
-
-/// Checks that a member of a classic group may commit, and returns its generation.
-pub(crate) fn generation(groups: &Groups, group_id: &GroupId, claim: &Claim) -> Result<u32, Refusal> {
-    groups.with_classic(false, |classic| classic.existing(group_id)?.commit(claim, Instant::now()))
+    // After STALE_MEMBER_EPOCH, Java's consumer repeats the commit until it gets another epoch.
+    let error_code =
+        if is_stale { code(ErrorCode::StaleMemberEpoch) } else { Failure::from(Refusal::IllegalGeneration).code };
+    let GroupOutcome::Committed { refused } = outcome else { return Ok(SortedMap::new()) };
+    Ok(refused.into_iter().map(|partition| (partition, error_code)).collect())
 }
 
 /// Builds the topics of a response. Version 8 has its own types with the same fields.

@@ -16,14 +16,13 @@ use tidelog_log::LogIdentity;
 use tidelog_proto::api::v1;
 use tidelog_proto::error_code::{ErrorCode, ExtendedErrorCode};
 use tidelog_proto::ids::{ProducerEpoch, ProducerId};
-use tidelog_raft::coordinator::StagedBy;
+use tidelog_raft::coordinator::{CommittedOffset, StagedBy};
 use tidelog_raft::transactions::{Outcome, ProducerIdAndEpoch, TransactionError};
 use tokio::time::sleep;
 
 use super::call::{Call, signed};
 use super::codec::{add_offsets_to_txn, add_partitions_to_txn, end_txn, init_producer_id, txn_offset_commit};
 use super::failure::{Failure, OPERATION_NOT_ATTEMPTED, PRODUCER_FENCED, code};
-use super::frames::Closing;
 use super::{groups, offsets};
 
 /// The first version of `EndTxn` and `TxnOffsetCommit` that belongs to version 2 of transactions.
@@ -45,7 +44,7 @@ pub(crate) async fn init_producer_id(call: &Call, request: init_producer_id::Req
 }
 
 async fn init(call: &Call, request: init_producer_id::Request) -> Result<(i64, i16), Failure> {
-    let Some(id) = request.transactional_id.filter(|id| !id.is_empty()) else {
+    let Some(id) = request.transactional_id else {
         return match metadata_calls::init_producer_id(&call.node).await.result {
             Some(v1::init_producer_id_response::Result::Producer(producer)) => Ok((signed(producer.producer_id), 0)),
             // All clients retry this error.
@@ -119,56 +118,66 @@ async fn add(call: &Call, transaction: Transaction, participants: BTreeSet<LogId
     }
 }
 
-/// Stages all offsets or none, so every partition gets the same error.
+/// Stages the valid offsets, all of them or none. As in Kafka, an invalid one gets its own error.
 pub(crate) async fn commit_offsets(call: &Call, request: txn_offset_commit::Request) -> txn_offset_commit::Response {
-    let error_code = Failure::of(stage(call, &request).await).code;
-    let topics = request.topics.into_iter().map(|topic| {
-        let partitions = topic.partitions.iter().map(|asked| txn_offset_commit::TxnOffsetCommitResponsePartition {
-            partition_index: asked.partition_index,
-            error_code,
+    let mut valid = BTreeMap::new();
+    let mut topics = Vec::new();
+    for topic in &request.topics {
+        let partitions = topic.partitions.iter().map(|asked| {
+            let offset = (asked.committed_offset, asked.committed_leader_epoch, asked.committed_metadata.clone());
+            let checked =
+                offsets::checked(call, (&topic.name, asked.partition_index), offset).and_then(|(partition, offset)| {
+                    Ok(valid.insert(partition, offset.ok_or_else(|| Failure::new(ErrorCode::InvalidRequest, ""))?))
+                });
+            let error_code = Failure::of(checked).code;
+            txn_offset_commit::TxnOffsetCommitResponsePartition { partition_index: asked.partition_index, error_code }
         });
-        txn_offset_commit::TxnOffsetCommitResponseTopic { partitions: partitions.collect(), name: topic.name }
-    });
-    txn_offset_commit::Response { topics: topics.collect(), throttle_time_ms: 0 }
+        topics.push(txn_offset_commit::TxnOffsetCommitResponseTopic {
+            partitions: partitions.collect(),
+            name: topic.name.clone(),
+        });
+    }
+    if let Err(failure) = stage(call, &request, valid).await {
+        for answer in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
+            answer.error_code = failure.code;
+        }
+    }
+    txn_offset_commit::Response { topics, throttle_time_ms: 0 }
 }
 
-async fn stage(call: &Call, request: &txn_offset_commit::Request) -> Result<(), Failure> {
+async fn stage(
+    call: &Call,
+    request: &txn_offset_commit::Request,
+    offsets: BTreeMap<LogIdentity, CommittedOffset>,
+) -> Result<(), Failure> {
     let transaction = authorized(call, &request.transactional_id, request.producer_id, request.producer_epoch)?;
     let (groups, group_id) = groups::coordinator::<ReadGroup>(call, &request.group_id).await?;
     call.node.check_not_queue(&groups, &group_id)?;
-    let mut staged = BTreeMap::new();
-    for topic in &request.topics {
-        for asked in &topic.partitions {
-            let offset = (asked.committed_offset, asked.committed_leader_epoch, asked.committed_metadata.clone());
-            let (partition, offset) = offsets::checked(call, (&topic.name, asked.partition_index), offset)?;
-            staged.insert(partition, offset.ok_or_else(|| Failure::new(ErrorCode::InvalidRequest, ""))?);
-        }
+    if offsets.is_empty() && !request.topics.is_empty() {
+        return Ok(());
     }
     let claim = groups::claim(&request.member_id, request.group_instance_id.as_deref(), request.generation_id);
-    let by = match claim.member_id.as_ref().and_then(|id| groups.committer(&group_id, id, claim.generation)) {
-        Some(member) => StagedBy::Member(member),
-        // As in Kafka: before version 3, a producer could not name its consumer.
-        None if claim.generation < 0 && request.member_id.is_empty() => StagedBy::Unchecked,
-        None => StagedBy::Generation(offsets::generation(&groups, &group_id, &claim)?),
-    };
+    // As in Kafka: before version 3, a producer could not name its consumer.
+    let is_unnamed = claim.generation < 0 && request.member_id.is_empty();
+    let by = if is_unnamed { StagedBy::Unchecked } else { groups.author(&group_id, &claim)?.by };
+    let staged = groups.without_deleted(&group_id, &by, offsets);
     let joining = if call.version >= SECOND_FROM { Joining::Add } else { Joining::Verify };
     Ok(stage_offsets(&call.node, &groups, &group_id, &transaction, joining, by, staged).await?)
 }
 
-/// Closes the connection if the request may be meant for an earlier transaction. A live client then repeats it.
-pub(crate) async fn end(call: &Call, request: end_txn::Request) -> Result<end_txn::Response, Closing> {
+pub(crate) async fn end(call: &Call, request: end_txn::Request) -> end_txn::Response {
     match decide(call, &request).await {
-        Ok(Some(next)) => {
-            let (producer_id, producer_epoch) = (signed(next.id.get()), signed(next.epoch.get()));
-            Ok(end_txn::Response { producer_id, producer_epoch, ..Default::default() })
-        }
-        Ok(None) => Err(Closing::DoubtfulEnd),
-        Err(failure) => Ok(end_txn::Response { error_code: sent(&failure, call.version >= 2), ..Default::default() }),
+        Ok(next) => end_txn::Response {
+            producer_id: signed(next.id.get()),
+            producer_epoch: signed(next.epoch.get()),
+            ..Default::default()
+        },
+        Err(failure) => end_txn::Response { error_code: sent(&failure, call.version >= 2), ..Default::default() },
     }
 }
 
-/// Returns the identity for the next transaction; `None` if the connection may not end the open one.
-async fn decide(call: &Call, request: &end_txn::Request) -> Result<Option<ProducerIdAndEpoch>, Failure> {
+/// Returns the identity for the next transaction.
+async fn decide(call: &Call, request: &end_txn::Request) -> Result<ProducerIdAndEpoch, Failure> {
     let transaction = authorized(call, &request.transactional_id, request.producer_id, request.producer_epoch)?;
     let (id, coordinator) = (&transaction.id, coordinator(&call.node, &transaction.id).await?);
     let mut number = None;
@@ -177,16 +186,13 @@ async fn decide(call: &Call, request: &end_txn::Request) -> Result<Option<Produc
         if let Some((stored, seen)) = stored.as_ref().zip(coordinator.seen(id))
             && !call.added.may_end(id, stored.number, seen.since)
         {
-            if !seen.is_inherited {
-                return Ok(None);
-            }
-            // No connection has added to it here, and kafkajs would not repeat the request. If the client has given
-            // it up, the end of the connection follows, and cancels this call.
+            // The request is delayed, or the client has a pool of connections, or the coordinator has changed. If the
+            // client has given it up, the end of the connection follows, and cancels this call.
             sleep(CLOSE_FOLLOWS_WITHIN).await;
         }
         number = Some(stored.map(|stored| stored.number).unwrap_or_default());
     }
-    Ok(Some(coordinator.end(&call.node, &transaction, Outcome::of(request.committed), number).await?))
+    Ok(coordinator.end(&call.node, &transaction, Outcome::of(request.committed), number).await?)
 }
 
 /// Returns the transaction that a request names, if the caller may write with its id.

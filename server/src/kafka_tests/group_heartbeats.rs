@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use tidelog_kafka::codec::consumer_group_heartbeat::{Request, TopicPartitions};
-use tidelog_kafka::codec::{Uuid, api_versions, consumer_group_describe, leave_group, list_groups};
+use tidelog_kafka::codec::{Uuid, api_versions, consumer_group_describe, delete_topics, leave_group, list_groups};
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::groups_client::GroupsClient;
 use tokio::sync::mpsc;
@@ -38,12 +38,12 @@ impl Member {
         Self { id: response.member_id.unwrap(), epoch: response.member_epoch, topic_id: [0; 16], assigned: Vec::new() }
     }
 
-    fn request(&self, member_epoch: i32) -> Request {
+    pub(super) fn request(&self, member_epoch: i32) -> Request {
         Request { group_id: "g".to_owned(), member_id: self.id.clone(), member_epoch, ..Default::default() }
     }
 
     /// Sends a heartbeat, with a report of the last assignment if `reports` is set. Returns the error code.
-    async fn beat(&mut self, client: &mut Client, reports: bool) -> i16 {
+    pub(super) async fn beat(&mut self, client: &mut Client, reports: bool) -> i16 {
         let owned = vec![TopicPartitions { topic_id: self.topic_id, partitions: self.assigned.clone() }];
         let response =
             client.call(Request { topic_partitions: reports.then_some(owned), ..self.request(self.epoch) }).await;
@@ -71,7 +71,7 @@ impl Member {
 }
 
 /// Returns the state of the group `g`, and how many partitions each member owns and keeps.
-async fn described(client: &mut Client) -> (String, Vec<[usize; 2]>) {
+pub(super) async fn described(client: &mut Client) -> (String, Vec<[usize; 2]>) {
     let request = consumer_group_describe::Request { group_ids: vec!["g".to_owned()], ..Default::default() };
     let group = client.call(request).await.groups.remove(0);
     let count =
@@ -108,7 +108,7 @@ async fn a_partition_moves_after_its_owner_has_reported_the_revocation_even_to_a
     assert_eq!(described(&mut client).await, ("Stable".to_owned(), vec![[1, 1], [1, 1]]));
     for (member, epoch, partition, expected) in [
         (&a, first_epoch, kept, &[][..]),
-        (&a, a.epoch, moved, &[113]),
+        (&a, a.epoch, moved, &[22]),
         (&b, early_epoch, moved, &[113]),
         (&b, i32::MAX, moved, &[113]),
         (&b, b.epoch, moved, &[]),
@@ -127,7 +127,7 @@ async fn a_partition_moves_after_its_owner_has_reported_the_revocation_even_to_a
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_of_grpc_and_kafka_share_a_group_but_classic_ones_do_not() {
+async fn members_of_grpc_and_kafka_share_a_group() {
     let (broker, _dir) = start(&[]).await;
     let mut client = Client::of(&broker).await;
     client.call(create("t", 2)).await;
@@ -136,7 +136,7 @@ async fn members_of_grpc_and_kafka_share_a_group_but_classic_ones_do_not() {
         Request { subscribed_topic_names: None, subscribed_topic_regex: Some("t.*".into()), ..joining("a") };
     let mut a = Member::join(&mut client, by_pattern).await;
     a.receive(&mut client, 2).await;
-    assert_eq!(client.call(join("")).await.error_code, 23);
+    assert_eq!(client.call(join("")).await.error_code, 23, "the subscription is malformed");
 
     let (requests, mut sent) = mpsc::unbounded_channel();
     let send = |step| requests.send(v1::JoinRequest { step: Some(step) }).unwrap();
@@ -167,7 +167,7 @@ async fn members_of_grpc_and_kafka_share_a_group_but_classic_ones_do_not() {
 
     client.call(a.request(-1)).await;
     assert_eq!(client.call_in(3, join("")).await.error_code, 0);
-    assert_eq!(client.call(joining("a")).await.error_code, 69);
+    assert_eq!(client.call(joining("a")).await.error_code, 14, "the classic group is rebalancing");
     assert_eq!(described(&mut client).await.0, "");
     drop((requests, events));
     broker.stop().await.unwrap();
@@ -220,5 +220,67 @@ async fn static_late_and_invalid_members_get_the_errors_of_kafka() {
     let removed = client.call(leave_group::Request { group_id: "g".to_owned(), members, ..Default::default() }).await;
     assert_eq!(errors(&removed), [0; 0]);
     c.receive(&mut client, 2).await;
+    broker.stop().await.unwrap();
+}
+
+pub(super) fn delete_topic() -> delete_topics::Request {
+    delete_topics::Request { topic_names: vec!["t".to_owned()], timeout_ms: 30_000, ..Default::default() }
+}
+
+/// Java commits before it releases partitions, and repeated that for five minutes after STALE_MEMBER_EPOCH.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_with_its_latest_epoch_commits_for_a_recreated_or_unassigned_topic() {
+    let (broker, _dir) = start(&[]).await;
+    let mut client = Client::of(&broker).await;
+    client.call(create("t", 1)).await;
+    client.call(create("other", 1)).await;
+    find(&mut client).await;
+    let mut a = Member::join(&mut client, joining("a")).await;
+    a.receive(&mut client, 1).await;
+    client.call_in(5, delete_topic()).await;
+    a.receive(&mut client, 0).await;
+    client.call(create("t", 1)).await;
+    assert_eq!(a.commit(&mut client, a.epoch, 0).await, [0; 0]);
+    assert_eq!(committed(&mut client).await, [0; 0], "the offset of the old topic would skip records of the new one");
+    let mut request = commit("a", a.epoch, "");
+    request.topics[0].name = "other".to_owned();
+    assert_eq!(errors(&client.call(request).await), [0; 0]);
+    a.receive(&mut client, 1).await;
+    a.beat(&mut client, true).await;
+    assert_eq!(a.commit(&mut client, a.epoch, 0).await, [0; 0]);
+    assert_eq!(committed(&mut client).await, [5, 5]);
+    broker.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_live_static_member_keeps_its_instance_id_at_a_new_coordinator() {
+    let (broker, dir) = start(&[]).await;
+    let mut client = Client::of(&broker).await;
+    find(&mut client).await;
+    let fixed = |member_id| Request { instance_id: Some("one".to_owned()), ..joining(member_id) };
+    let mut a = Member::join(&mut client, fixed("a")).await;
+    broker.stop().await.unwrap();
+    let (broker, _unused) = start(&[("data_dir", dir.path().to_str().unwrap())]).await;
+    let mut client = Client::of(&broker).await;
+    find(&mut client).await;
+    assert_eq!(client.call(fixed("b")).await.error_code, 14);
+    assert_eq!(a.beat(&mut client, true).await, 0);
+    assert_eq!(client.call(fixed("b")).await.error_code, 111);
+    broker.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_large_subscription_is_accepted_and_an_outdated_epoch_is_not() {
+    let (broker, _dir) = start(&[]).await;
+    let mut client = Client::of(&broker).await;
+    find(&mut client).await;
+    let names = (0..1500).map(|number| format!("{number:049}")).chain(["t".to_owned()]);
+    let mut a =
+        Member::join(&mut client, Request { subscribed_topic_names: Some(names.collect()), ..joining("a") }).await;
+    let first = a.request(a.epoch);
+    client.call(create("t", 1)).await;
+    a.receive(&mut client, 1).await;
+    assert_eq!(client.call(first.clone()).await.error_code, 0, "the response may have been lost");
+    assert_eq!([a.beat(&mut client, true).await, client.call(first).await.error_code], [0, 110]);
     broker.stop().await.unwrap();
 }

@@ -11,7 +11,9 @@ use tokio::io::AsyncWriteExt as _;
 
 use super::client::{Client, PATIENCE, batch, create, encoded, errors, fetch, framed, produce, start};
 use super::configs::alter;
-use super::groups::{find, join};
+use super::group_heartbeats::delete_topic;
+use super::groups::{commit, find, join};
+use super::sequences;
 use crate::Broker;
 
 const NONE: [i16; 0] = [];
@@ -100,6 +102,7 @@ async fn read(client: &mut Client, max_bytes: i32) -> (Vec<u64>, i64) {
             let batch = RecordBatch::parse(bytes.split_to(12 + (&bytes[8..]).get_u32() as usize)).unwrap();
             let offset = batch.header().base_offset().get();
             offsets.extend((!batch.header().is_control()).then_some(offset));
+            assert!(!batch.header().is_control() || batch.header().max_timestamp() > 0);
             position = offset.cast_signed() + 1;
         }
     }
@@ -169,6 +172,7 @@ async fn a_delayed_end_leaves_the_next_transaction_open() {
     client.call(producer.add(&[0])).await;
     client.call_in(11, producer.send(1)).await;
     abandoned.0.write_all(&framed(&encoded(4, &producer.end(true)))).await.unwrap();
+    abandoned.0.shutdown().await.unwrap();
     assert_eq!(abandoned.frame().await, None);
     assert_eq!(client.call_in(4, producer.end(false)).await.error_code, 0);
     assert_eq!(read(&mut client, 1000).await, (vec![0], 2));
@@ -259,6 +263,7 @@ async fn a_delayed_end_has_no_effect_even_as_the_first_request_of_its_connection
     let (mut delayed, mut live) = (Client::of(&broker).await, Client::of(&broker).await);
     assert_eq!(errors(&live.call(producer.add(&[0])).await), NONE);
     delayed.0.write_all(&framed(&encoded(4, &producer.end(false)))).await.unwrap();
+    delayed.0.shutdown().await.unwrap();
     assert_eq!(delayed.frame().await, None);
     assert_eq!(live.call_in(4, producer.end(true)).await.error_code, 0);
     broker.stop().await.unwrap();
@@ -324,5 +329,93 @@ async fn an_open_transaction_is_listed_and_described() {
     }
     let found = client.call(producers()).await.topics.remove(0).partitions.remove(0).active_producers.remove(0);
     assert_eq!((found.producer_id, found.last_sequence, found.current_txn_start_offset), (producer.0, 1, 0));
+    broker.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn any_live_connection_of_a_pool_ends_a_transaction() {
+    let (broker, _dir, mut older, producer) = started(60_000).await;
+    assert_eq!(errors(&Client::of(&broker).await.call(producer.add(&[0])).await), NONE);
+    assert_eq!(older.call_in(4, producer.end(true)).await.error_code, 0);
+    broker.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_transaction_does_not_undo_a_later_commit_of_offsets() {
+    let (broker, _dir, mut client, producer) = started(60_000).await;
+    assert_eq!(errors(&client.call(producer.offset(2)).await), NONE);
+    assert_eq!(errors(&client.call(commit("", -1, "")).await), NONE);
+    producer.next(&mut client, true).await;
+    assert_eq!(committed(&mut client, true).await, (0, 5));
+    broker.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lookup_by_time_passes_an_open_transaction() {
+    let (broker, _dir, mut client, producer) = started(600_000).await;
+    client.call(producer.send(0)).await;
+    for timestamp in 1..8 {
+        client.call(produce("t", 0, batch("plain", timestamp))).await;
+    }
+    let partitions = vec![list_offsets::ListOffsetsPartition { timestamp: 6, ..Default::default() }];
+    let topics = vec![list_offsets::ListOffsetsTopic { name: "t".to_owned(), partitions }];
+    let listed = client.call(list_offsets::Request { topics, isolation_level: 1, ..Default::default() }).await;
+    assert_eq!(listed.topics[0].partitions[0].offset, 6);
+    broker.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_plain_batch_escapes_neither_a_transaction_nor_its_fence() {
+    let (broker, _dir, mut client, producer) = started(60_000).await;
+    client.call(producer.send(0)).await;
+    assert_eq!(sequences::send(&mut client, producer.0.cast_unsigned(), 1).await, Err(48));
+    client.call(init(60_000)).await;
+    assert_eq!(sequences::send(&mut client, producer.0.cast_unsigned(), 1).await, Err(47));
+    broker.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_transaction_of_version_1_goes_on_in_a_topic_that_was_created_again() {
+    let (broker, _dir, mut client, producer) = started(60_000).await;
+    client.call(producer.add(&[0])).await;
+    client.call_in(11, producer.send(0)).await;
+    client.call_in(5, delete_topic()).await;
+    client.call(create("t", 1)).await;
+    assert_eq!(errors(&client.call_in(11, producer.send(1)).await), [6]);
+    assert_eq!(errors(&client.call_in(11, producer.send(1)).await), NONE);
+    assert_eq!(client.call_in(4, producer.end(true)).await.error_code, 0);
+    assert_eq!(read(&mut client, 1000).await, (vec![0], 1));
+    broker.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_empty_id_is_refused_and_a_missing_topic_gets_its_own_error() {
+    let (broker, _dir, mut client, producer) = started(60_000).await;
+    let empty = init_producer_id::Request { transactional_id: Some(String::new()), ..init(1000) };
+    assert_eq!(client.call(empty).await.error_code, 42);
+    let mut request = producer.offset(1);
+    request.topics.push(request.topics[0].clone());
+    request.topics[1].name = "missing".to_owned();
+    let topics = client.call(request).await.topics;
+    assert_eq!([errors(&topics[0]), errors(&topics[1])], [vec![], vec![3]]);
+    broker.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_timeouts_of_transactions_and_groups_have_the_names_of_kafka() {
+    let (broker, _dir) = start(&[("node_id", "1")]).await;
+    let mut client = Client::of(&broker).await;
+    for (resource_type, key, value) in
+        [(4, "transaction.max.timeout.ms", "3600000"), (32, "consumer.session.timeout.ms", "45000")]
+    {
+        let configuration_keys = Some(vec![key.to_owned()]);
+        let resource = describe_configs::DescribeConfigsResource {
+            resource_type,
+            resource_name: "1".to_owned(),
+            configuration_keys,
+        };
+        let found = client.call(describe_configs::Request { resources: vec![resource], ..Default::default() }).await;
+        assert_eq!(found.results[0].configs[0].value.as_deref(), Some(value));
+    }
     broker.stop().await.unwrap();
 }

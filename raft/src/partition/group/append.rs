@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use openraft::raft::ClientWriteResult;
-use tidelog_proto::batch::RecordBatch;
-use tidelog_proto::ids::{Offset, RaftTerm, Sequence};
+use tidelog_proto::batch::{ProducerStamp, RecordBatch};
+use tidelog_proto::ids::{Offset, ProducerEpoch, RaftTerm, Sequence};
+use tidelog_state::transactions::{self, TransactionError};
 use tokio::sync::oneshot;
 
 use super::{Group, Proposed};
@@ -35,6 +36,9 @@ impl Group {
             permit.send(Proposed { proposal, answer: self.answer(None, expected, waiter) });
             return Ok(Pending(pending));
         };
+        if !batch.header().is_transactional() {
+            self.check_outside_transaction(sequenced.stamp)?;
+        }
         // Hold the lock until the batch is queued, so that batches are queued in the order of their checks.
         let mut sequencer = self.partition.sequencer();
         if let Some(condition) = condition {
@@ -52,6 +56,23 @@ impl Group {
                 Ok(Pending::done(Ok(AppendedBatch { base_offset: known.base_offset, is_duplicate: true })))
             }
             Decision::Refuse(error) => Err(error),
+        }
+    }
+
+    /// Rejects a batch that would escape the open or aborted transaction of its producer.
+    fn check_outside_transaction(&self, stamp: ProducerStamp) -> Result<(), ProduceError> {
+        let ledger = self.partition.ledger();
+        let fenced = |current| Err(ProduceError::Sequence(SequenceError::Fenced { found: stamp.epoch, current }));
+        match ledger.open(stamp.id) {
+            Some(open) if stamp.epoch < open.epoch => fenced(open.epoch),
+            Some(_) => Err(ProduceError::Transaction(TransactionError::NotTransactional)),
+            // An abort is all that a partition learns when a new producer takes the transactional id.
+            None if ledger.latest_outcome(stamp.id) == Some(transactions::Outcome::Abort)
+                && self.partition.sequencer().committed().get(stamp.id).is_some_and(|it| it.epoch == stamp.epoch) =>
+            {
+                fenced(ProducerEpoch::new(stamp.epoch.get().saturating_add(1)))
+            }
+            None => Ok(()),
         }
     }
 

@@ -9,7 +9,7 @@ use tidelog_proto::ids::{RaftIndex, TopicId};
 
 use super::{
     CommittedOffset, Committer, ConsumerGroup, CoordinatorCommand, CoordinatorState, EndedGeneration, Generation,
-    GroupChange, GroupEpoch, GroupError, GroupLimit, GroupOutcome, Member, Owner, Transfer,
+    GroupChange, GroupEpoch, GroupError, GroupLimit, GroupOutcome, Member, Owner, StagedBy, Transfer,
 };
 
 /// The outcome of a change, or its rejection.
@@ -35,6 +35,8 @@ impl CoordinatorState {
             command.change,
             GroupChange::Join { .. }
                 | GroupChange::Commit { by: None, .. }
+                | GroupChange::JoinLarge { .. }
+                | GroupChange::CommitLatest { by: StagedBy::Outsider | StagedBy::Unchecked, .. }
                 | GroupChange::SetGeneration { generation: Some(_), .. }
                 | GroupChange::EndGeneration { .. }
         );
@@ -52,6 +54,14 @@ impl CoordinatorState {
             None if is_over => drop(self.groups.remove(group_id)),
             None => {}
         }
+        if let GroupChange::CommitLatest { offsets, keeps_higher, .. } = &command.change
+            && let GroupOutcome::Committed { refused } = &outcome
+        {
+            self.drop_staged(group_id, |partition, staged| {
+                let latest = offsets.get(partition).filter(|_| refused.binary_search(partition).is_err());
+                latest.is_some_and(|latest| !keeps_higher || latest.offset >= staged.offset)
+            });
+        }
         Ok(outcome)
     }
 }
@@ -62,9 +72,34 @@ impl ConsumerGroup {
         self.member_count() == 0 && self.offsets().len() == 0 && self.ended().is_none()
     }
 
-    /// Checks whether a member has owned a partition since it read the records that it commits.
-    pub(super) fn may_commit(&self, by: &Committer, partition: LogIdentity) -> bool {
-        self.owner(partition).is_some_and(|owner| owner.member_id == by.member_id && owner.since <= by.epoch)
+    /// Checks that a consumer may commit to this group at all.
+    pub(super) fn check_consumer(&self, by: &StagedBy) -> Result<(), GroupError> {
+        match by {
+            StagedBy::Outsider if self.member_count() > 0 => {
+                Err(GroupError::HasMembers { members: self.member_count() })
+            }
+            StagedBy::Generation(number) if self.generation().is_none_or(|current| current.number != *number) => {
+                Err(GroupError::OtherGeneration)
+            }
+            StagedBy::Member(Committer { member_id, .. }) | StagedBy::CurrentMember(member_id)
+                if self.member(member_id).is_none() =>
+            {
+                Err(GroupError::UnknownMember { member_id: member_id.clone() })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks whether a consumer may commit the offset of a partition.
+    pub(super) fn may_commit(&self, by: &StagedBy, partition: LogIdentity) -> bool {
+        let owner = self.owner(partition);
+        match by {
+            StagedBy::Member(by) => {
+                owner.is_some_and(|owner| owner.member_id == by.member_id && owner.since <= by.epoch)
+            }
+            StagedBy::CurrentMember(member_id) => owner.is_none_or(|owner| owner.member_id == *member_id),
+            StagedBy::Outsider | StagedBy::Generation(_) | StagedBy::Unchecked => true,
+        }
     }
 
     /// Checks that adding `more` bytes and removing `less` keeps the coordinator's state within its size limit.
@@ -76,15 +111,19 @@ impl ConsumerGroup {
 
     fn change(&mut self, epoch: GroupEpoch, change: &GroupChange, others_bytes: usize) -> Applied {
         match change {
-            GroupChange::Join { member_id, member } => self.join(epoch, member_id, member, others_bytes),
+            GroupChange::Join { member_id, member } => {
+                GroupLimit::MemberBytes.check(member.bytes())?;
+                self.join(epoch, member_id, member, others_bytes)
+            }
+            GroupChange::JoinLarge { member_id, member } => self.join(epoch, member_id, member, others_bytes),
             GroupChange::Leave { member_ids, time_ms } => Ok(self.leave(epoch, member_ids, *time_ms)),
             GroupChange::Assign { transfers, partition_counts } => {
                 self.assign(epoch, transfers, partition_counts, others_bytes)
             }
-            GroupChange::Commit { by: None, .. } if self.member_count() > 0 => {
-                Err(GroupError::HasMembers { members: self.member_count() })
+            GroupChange::Commit { by, offsets } => {
+                self.commit(&by.clone().map_or(StagedBy::Outsider, StagedBy::Member), offsets, others_bytes)
             }
-            GroupChange::Commit { by, offsets } => self.commit(by.as_ref(), offsets, others_bytes),
+            GroupChange::CommitLatest { by, offsets, .. } => self.commit(by, offsets, others_bytes),
             GroupChange::SetGeneration { generation, time_ms } => {
                 self.replace_generation(epoch, generation.as_ref(), *time_ms, others_bytes)
             }
@@ -92,18 +131,28 @@ impl ConsumerGroup {
                 let ended = EndedGeneration { number: *number, protocol_type: protocol_type.clone() };
                 Ok(self.end_generation(epoch, ended, *time_ms, others_bytes))
             }
-            GroupChange::CommitInGeneration { generation, offsets } => match self.generation() {
-                Some(current) if current.number == *generation => self.commit(None, offsets, others_bytes),
-                _ => Err(GroupError::OtherGeneration),
-            },
+            GroupChange::CommitInGeneration { generation, offsets } => {
+                self.commit(&StagedBy::Generation(*generation), offsets, others_bytes)
+            }
+            GroupChange::Upgrade { generation, members, transfers, partition_counts } => {
+                self.check_consumer(&StagedBy::Generation(*generation))?;
+                self.upgrade(epoch, members, transfers, partition_counts, others_bytes)
+            }
+            GroupChange::Downgrade { epoch: seen, .. } if *seen != self.epoch => Err(GroupError::OtherGeneration),
+            GroupChange::Downgrade { generation, .. } => self.downgrade(epoch, generation, others_bytes),
             GroupChange::DeleteOffsets { partitions } => Ok(self.delete_offsets(partitions)),
             GroupChange::Delete { inactive_since_ms } => self.delete(epoch, *inactive_since_ms),
             GroupChange::StageOffsets { .. } | GroupChange::Transaction(_) => Ok(GroupOutcome::Unchanged),
         }
     }
 
-    fn join(&mut self, epoch: GroupEpoch, member_id: &MemberId, member: &Member, others_bytes: usize) -> Applied {
-        GroupLimit::MemberBytes.check(member.bytes())?;
+    pub(super) fn join(
+        &mut self,
+        epoch: GroupEpoch,
+        member_id: &MemberId,
+        member: &Member,
+        others_bytes: usize,
+    ) -> Applied {
         if self.generation().is_some() {
             return Err(GroupError::HasMembers { members: self.member_count() });
         }
@@ -124,7 +173,7 @@ impl ConsumerGroup {
         Ok(GroupOutcome::Changed(epoch))
     }
 
-    fn replace_generation(
+    pub(super) fn replace_generation(
         &mut self,
         epoch: GroupEpoch,
         generation: Option<&Generation>,
@@ -176,7 +225,7 @@ impl ConsumerGroup {
         outcome
     }
 
-    fn assign(
+    pub(super) fn assign(
         &mut self,
         epoch: GroupEpoch,
         transfers: &[Transfer],
@@ -212,14 +261,12 @@ impl ConsumerGroup {
 
     fn commit(
         &mut self,
-        by: Option<&Committer>,
+        by: &StagedBy,
         offsets: &BTreeMap<LogIdentity, CommittedOffset>,
         others_bytes: usize,
     ) -> Applied {
-        if let Some(by) = by.filter(|by| self.member(&by.member_id).is_none()) {
-            return Err(GroupError::UnknownMember { member_id: by.member_id.clone() });
-        }
-        let is_taken = |partition: LogIdentity| by.is_none_or(|by| self.may_commit(by, partition));
+        self.check_consumer(by)?;
+        let is_taken = |partition: LogIdentity| self.may_commit(by, partition);
         let (taken, refused): (Vec<_>, Vec<_>) = offsets.iter().partition(|(partition, _)| is_taken(**partition));
         let (mut more, mut less) = (0, 0);
         for (partition, offset) in &taken {

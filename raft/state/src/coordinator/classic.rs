@@ -17,7 +17,7 @@ pub struct Generation {
     pub protocol_type: String,
     /// The assignment strategy, such as `range`.
     pub protocol: String,
-    /// The member that has computed the assignment.
+    /// The member that has computed the assignment. If it is not among `members`, the group must rebalance.
     pub leader: MemberId,
     /// The members. Never empty.
     pub members: BTreeMap<MemberId, ClassicMember>,
@@ -30,6 +30,16 @@ pub struct EndedGeneration {
     pub number: u32,
     /// The kind of its members.
     pub protocol_type: String,
+}
+
+/// Marks a client of the classic protocol in a group whose partitions the coordinator assigns. Needs cluster version 4.
+/// All such members of a group have the same values, so that they can form a [`Generation`] again.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClassicRole {
+    /// The generation in its requests.
+    pub generation: u32,
+    /// The assignment strategy that it was told.
+    pub protocol: String,
 }
 
 /// A member of a [`Generation`].

@@ -102,9 +102,44 @@ pub enum GroupChange {
     },
     /// Changes a transactional id instead of a group. Needs cluster version 3.
     Transaction(TransactionCommand),
+    /// Commits offsets, and drops those that open transactions have staged for the same partitions, so that the later
+    /// write wins. Needs cluster version 4.
+    CommitLatest {
+        /// The consumer. Partitions that it may not commit are skipped.
+        by: StagedBy,
+        /// Offsets by partition.
+        offsets: BTreeMap<LogIdentity, CommittedOffset>,
+        /// Whether a staged offset stays if it is above the committed one.
+        keeps_higher: bool,
+    },
+    /// Like [`GroupChange::Join`], but only the size of a command limits the subscription. Needs cluster version 4.
+    JoinLarge {
+        /// Member ID.
+        member_id: MemberId,
+        /// Subscription and settings.
+        member: Member,
+    },
+    /// Replaces a generation by members whose partitions the coordinator assigns. Needs cluster version 4.
+    Upgrade {
+        /// The number of the generation, which must be the current one.
+        generation: u32,
+        /// Its members, and the one that joins.
+        members: BTreeMap<MemberId, Member>,
+        /// The partitions that they read.
+        transfers: Vec<Transfer>,
+        /// As for [`GroupChange::Assign`].
+        partition_counts: BTreeMap<TopicId, u32>,
+    },
+    /// Replaces all members by a generation. Needs cluster version 4.
+    Downgrade {
+        /// The epoch of the group, which must be the current one.
+        epoch: GroupEpoch,
+        /// The same members.
+        generation: Generation,
+    },
 }
 
-/// The consumer whose offsets a transaction commits.
+/// The consumer whose offsets are staged or committed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StagedBy {
     /// A client that is no member. The group must have no members.
@@ -115,6 +150,9 @@ pub enum StagedBy {
     Generation(u32),
     /// A Kafka client that names no member. Kafka does not check it either.
     Unchecked,
+    /// A Kafka client that has its latest epoch. It may name all partitions that no other member owns. Needs cluster
+    /// version 4.
+    CurrentMember(MemberId),
 }
 
 /// Reassignment of a partition.

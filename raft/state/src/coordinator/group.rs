@@ -11,7 +11,7 @@ use tidelog_proto::group::{InstanceId, MemberId};
 use tidelog_proto::ids::{LeaderEpoch, Offset, RaftIndex, TopicId, TopicName};
 use tidelog_proto::sorted_map::{SortedMap, filled};
 
-use super::classic::{EndedGeneration, Generation};
+use super::classic::{ClassicRole, EndedGeneration, Generation};
 use crate::metadata::Rack;
 
 /// The version of a group's membership and assignment: the index of the last entry that changed either. It never
@@ -85,6 +85,8 @@ pub struct Member {
     pub session_timeout_ms: u32,
     /// How long the member may take to release a revoked partition, in milliseconds.
     pub rebalance_timeout_ms: u32,
+    /// Set if the member uses the classic protocol of Kafka.
+    pub classic: Option<ClassicRole>,
 }
 
 impl Member {
@@ -106,6 +108,7 @@ impl Member {
             assignor: Assignor::default(),
             session_timeout_ms: Self::SESSION_TIMEOUT_MS,
             rebalance_timeout_ms: Self::REBALANCE_TIMEOUT_MS,
+            classic: None,
         }
     }
 }
@@ -237,7 +240,8 @@ impl Member {
     pub(super) fn bytes(&self) -> usize {
         let texts = self.topics.iter().map(|topic| topic.as_str().len() + 2).sum::<usize>() + self.client_id.len();
         let instance = self.instance_id.as_ref().map_or(0, |instance_id| instance_id.as_str().len());
-        ENTRY_BYTES + texts + instance + self.pattern.as_ref().map_or(0, String::len)
+        let protocol = self.classic.as_ref().map_or(0, |role| role.protocol.len());
+        ENTRY_BYTES + texts + instance + protocol + self.pattern.as_ref().map_or(0, String::len)
     }
 }
 

@@ -79,7 +79,7 @@ impl CoordinatorState {
     ) -> Result<GroupOutcome, GroupError> {
         let producer_id = begin.producer.id;
         self.ledger.check_begin(begin).map_err(GroupError::Transaction)?;
-        check_consumer(self.group(group_id), by, offsets)?;
+        check_consumer(self.group(group_id).unwrap_or(&ConsumerGroup::new(epoch, i64::MIN)), by, offsets)?;
         offsets.values().try_for_each(|offset| GroupLimit::OffsetMetadataBytes.check(offset.metadata.len()))?;
         GroupLimit::StateBytes.check(self.bytes + staged_bytes(group_id, offsets))?;
         if self.ledger.open(producer_id).is_some_and(|open| open.number != begin.number) {
@@ -93,6 +93,22 @@ impl CoordinatorState {
         staged.offsets.extend(offsets.clone());
         self.bytes += staged_bytes(group_id, &staged.offsets);
         Ok(GroupOutcome::Committed { refused: Vec::new() })
+    }
+
+    /// Drops the staged offsets that a later commit has superseded.
+    pub(super) fn drop_staged(
+        &mut self,
+        group_id: &GroupId,
+        is_superseded: impl Fn(&LogIdentity, &CommittedOffset) -> bool,
+    ) {
+        for StagedOffsets { offsets, epochs } in
+            self.staged.get_mut(group_id).into_iter().flat_map(SortedMap::values_mut)
+        {
+            self.bytes -= staged_bytes(group_id, offsets);
+            offsets.retain(|partition, offset| !is_superseded(partition, offset));
+            epochs.retain(|partition, _| offsets.contains_key(partition));
+            self.bytes += staged_bytes(group_id, offsets);
+        }
     }
 
     pub(super) fn apply_transaction(
@@ -137,24 +153,10 @@ impl CoordinatorState {
 }
 
 /// Makes the checks of a plain commit, but rejects all offsets for one: output must not be committed without its offset.
-fn check_consumer(group: Option<&ConsumerGroup>, by: &StagedBy, offsets: &Offsets) -> Result<(), GroupError> {
-    match by {
-        StagedBy::Unchecked => Ok(()),
-        StagedBy::Outsider => match group.map_or(0, ConsumerGroup::member_count) {
-            0 => Ok(()),
-            members => Err(GroupError::HasMembers { members }),
-        },
-        StagedBy::Generation(number) => match group.and_then(ConsumerGroup::generation) {
-            Some(current) if current.number == *number => Ok(()),
-            _ => Err(GroupError::OtherGeneration),
-        },
-        StagedBy::Member(by) => {
-            let group = group.filter(|group| group.member(&by.member_id).is_some());
-            let group = group.ok_or_else(|| GroupError::UnknownMember { member_id: by.member_id.clone() })?;
-            offsets.keys().find(|partition| !group.may_commit(by, **partition)).map_or(Ok(()), |partition| {
-                let owner = group.owner(*partition).map(|owner| owner.member_id.clone());
-                Err(GroupError::NotOwner { partition: *partition, owner })
-            })
-        }
-    }
+fn check_consumer(group: &ConsumerGroup, by: &StagedBy, offsets: &Offsets) -> Result<(), GroupError> {
+    group.check_consumer(by)?;
+    offsets.keys().find(|partition| !group.may_commit(by, **partition)).map_or(Ok(()), |partition| {
+        let owner = group.owner(*partition).map(|owner| owner.member_id.clone());
+        Err(GroupError::NotOwner { partition: *partition, owner })
+    })
 }

@@ -17,8 +17,8 @@ use tidelog_proto::sorted_map::SortedMap;
 
 use self::messages::command::Change;
 use super::{
-    ClassicMember, CommittedOffset, Committer, ConsumerGroup, CoordinatorCommand, CoordinatorState, EndedGeneration,
-    Generation, GroupChange, GroupEpoch, Member, Owner, Transfer,
+    ClassicMember, ClassicRole, CommittedOffset, Committer, ConsumerGroup, CoordinatorCommand, CoordinatorState,
+    EndedGeneration, Generation, GroupChange, GroupEpoch, Member, Owner, Transfer,
 };
 use crate::stored::{Stored, StoredEntry, StoredError, stored_entries, stored_field, stored_structs, stored_variants};
 
@@ -171,7 +171,21 @@ stored_variants! {
         EndGeneration { number, protocol_type, time_ms }
         CommitInGeneration { generation, offsets }
         StageOffsets { begin, by, offsets, time_ms }
+        CommitLatest { by, offsets, keeps_higher }
+        Upgrade { generation, members, transfers, partition_counts }
     }
+    Self::Downgrade { epoch, generation } => {
+        Change::Downgrade(messages::Downgrade { epoch: epoch.stored(), generation: Some(generation.stored()) })
+    },
+    Change::Downgrade(stored) => Self::Downgrade {
+        epoch: Stored::restored(stored.epoch, "epoch")?,
+        generation: Stored::restored(stored.generation.ok_or(StoredError::NotOurs)?, "generation")?,
+    };
+    Self::JoinLarge { member_id, member } => Change::JoinLarge(member.stored_entry(member_id)),
+    Change::JoinLarge(stored) => {
+        let (member_id, member) = Member::restored_entry(stored)?;
+        Self::JoinLarge { member_id, member }
+    };
     Self::Transaction(command) => Change::Transaction(command.stored()),
     Change::Transaction(stored) => Self::Transaction(Stored::restored(stored, "transaction")?);
     Self::Join { member_id, member } => Change::Join(member.stored_entry(member_id)),
@@ -196,13 +210,14 @@ stored_structs! {
     CoordinatorCommand = Command { group_id, change }
     Generation = Generation { number, protocol_type, protocol, leader, members }
     EndedGeneration = EndedGeneration { number, protocol_type }
+    ClassicRole = ClassicRole { generation, protocol }
     Transfer = Transfer { partition, from, to }
     LogIdentity = Partition { topic_id, partition }
 }
 
 stored_entries! {
     member_id: MemberId => Member = Member {
-        instance_id, client_id, rack, topics, pattern, session_timeout_ms, rebalance_timeout_ms, assignor
+        instance_id, client_id, rack, topics, pattern, session_timeout_ms, rebalance_timeout_ms, assignor, classic
     }
     member_id: MemberId => ClassicMember = ClassicMember {
         instance_id, client_id, host, session_timeout_ms, rebalance_timeout_ms, subscription, assignment

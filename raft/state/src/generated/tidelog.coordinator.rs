@@ -10,7 +10,10 @@ pub struct Command {
     /// with `transaction`: the transactional id
     #[prost(string, tag = "1")]
     pub group_id: ::prost::alloc::string::String,
-    #[prost(oneof = "command::Change", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
+    #[prost(
+        oneof = "command::Change",
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16"
+    )]
     pub change: ::core::option::Option<command::Change>,
 }
 /// Nested message and enum types in `Command`.
@@ -42,6 +45,16 @@ pub mod command {
         StageOffsets(super::StageOffsets),
         #[prost(message, tag = "12")]
         Transaction(super::Transaction),
+        /// cluster version 4, like all that follow
+        #[prost(message, tag = "13")]
+        CommitLatest(super::CommitLatest),
+        /// like `join`, without the limit of 64 KiB
+        #[prost(message, tag = "14")]
+        JoinLarge(super::Member),
+        #[prost(message, tag = "15")]
+        Upgrade(super::Upgrade),
+        #[prost(message, tag = "16")]
+        Downgrade(super::Downgrade),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -65,6 +78,61 @@ pub struct Member {
     /// as in groups.proto
     #[prost(int32, tag = "9")]
     pub assignor: i32,
+    /// cluster version 4
+    #[prost(message, optional, tag = "10")]
+    pub classic: ::core::option::Option<ClassicRole>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClassicRole {
+    #[prost(uint32, tag = "1")]
+    pub generation: u32,
+    #[prost(string, tag = "2")]
+    pub protocol: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Upgrade {
+    #[prost(uint32, tag = "1")]
+    pub generation: u32,
+    #[prost(message, repeated, tag = "2")]
+    pub members: ::prost::alloc::vec::Vec<Member>,
+    #[prost(message, repeated, tag = "3")]
+    pub transfers: ::prost::alloc::vec::Vec<Transfer>,
+    #[prost(message, repeated, tag = "4")]
+    pub partition_counts: ::prost::alloc::vec::Vec<PartitionCount>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Downgrade {
+    #[prost(uint64, tag = "1")]
+    pub epoch: u64,
+    #[prost(message, optional, tag = "2")]
+    pub generation: ::core::option::Option<Generation>,
+}
+/// also drops the staged offsets of its partitions
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CommitLatest {
+    #[prost(message, repeated, tag = "5")]
+    pub offsets: ::prost::alloc::vec::Vec<Offset>,
+    /// staged offsets above the committed ones stay
+    #[prost(bool, tag = "6")]
+    pub keeps_higher: bool,
+    /// as in StageOffsets
+    #[prost(oneof = "commit_latest::By", tags = "1, 2, 3, 4")]
+    pub by: ::core::option::Option<commit_latest::By>,
+}
+/// Nested message and enum types in `CommitLatest`.
+pub mod commit_latest {
+    /// as in StageOffsets
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum By {
+        #[prost(message, tag = "1")]
+        Member(super::Committer),
+        #[prost(uint32, tag = "2")]
+        Generation(u32),
+        #[prost(bool, tag = "3")]
+        Unchecked(bool),
+        #[prost(string, tag = "4")]
+        CurrentMember(::prost::alloc::string::String),
+    }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Leave {
@@ -208,7 +276,7 @@ pub struct StageOffsets {
     #[prost(int64, tag = "6")]
     pub time_ms: i64,
     /// absent: a client that is no member, in a group without members
-    #[prost(oneof = "stage_offsets::By", tags = "2, 3, 4")]
+    #[prost(oneof = "stage_offsets::By", tags = "2, 3, 4, 7")]
     pub by: ::core::option::Option<stage_offsets::By>,
 }
 /// Nested message and enum types in `StageOffsets`.
@@ -223,6 +291,9 @@ pub mod stage_offsets {
         /// always true
         #[prost(bool, tag = "4")]
         Unchecked(bool),
+        /// cluster version 4; may name all partitions that no other member owns
+        #[prost(string, tag = "7")]
+        CurrentMember(::prost::alloc::string::String),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

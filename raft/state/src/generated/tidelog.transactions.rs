@@ -48,6 +48,9 @@ pub struct Ledger {
     /// ranges up to this offset were dropped, because compaction had removed their batches
     #[prost(uint64, tag = "4")]
     pub compacted_to: u64,
+    /// cluster version 4
+    #[prost(message, repeated, tag = "5")]
+    pub runs: ::prost::alloc::vec::Vec<AbortedRun>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Open {
@@ -74,6 +77,9 @@ pub struct Ended {
     pub commit: bool,
     #[prost(int64, tag = "4")]
     pub time_ms: i64,
+    /// cluster version 4; the producer has committed nothing from this offset on
+    #[prost(uint64, optional, tag = "5")]
+    pub aborted_since: ::core::option::Option<u64>,
 }
 /// The batches of this producer and epoch that start in the range are aborted.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -85,5 +91,15 @@ pub struct Aborted {
     #[prost(uint64, tag = "3")]
     pub first_offset: u64,
     #[prost(uint64, tag = "4")]
+    pub length: u64,
+}
+/// Like Aborted, for all epochs of the producer.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AbortedRun {
+    #[prost(uint64, tag = "1")]
+    pub producer_id: u64,
+    #[prost(uint64, tag = "2")]
+    pub first_offset: u64,
+    #[prost(uint64, tag = "3")]
     pub length: u64,
 }

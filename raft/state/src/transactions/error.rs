@@ -29,6 +29,9 @@ pub enum TransactionError {
     /// The command needs a spare producer id.
     #[error("the coordinator needs a new producer id")]
     NeedsProducerId,
+    /// A batch lacks the attribute "transactional".
+    #[error("the producer has an open transaction, but the batch is not transactional")]
+    NotTransactional,
     /// A limit is exceeded.
     #[error("the transaction exceeds the limit {name} of {max}")]
     Limit {
@@ -48,7 +51,9 @@ impl TransactionError {
             Self::UnknownId => extended(ExtendedErrorCode::InvalidProducerIdMapping),
             Self::Fenced => extended(ExtendedErrorCode::ProducerFenced),
             Self::Aborted(_) => extended(ExtendedErrorCode::TransactionAbortable),
-            Self::NotOpen | Self::OtherOutcome => v1::Error::new(ErrorCode::InvalidTxnState, self.to_string()),
+            Self::NotOpen | Self::OtherOutcome | Self::NotTransactional => {
+                v1::Error::new(ErrorCode::InvalidTxnState, self.to_string())
+            }
             Self::Busy | Self::NeedsProducerId => extended(ExtendedErrorCode::ConcurrentTransactions),
             Self::Limit { name, max } => {
                 let limit = v1::ExceededLimit { name: name.to_owned(), allowed: max as u64, ..Default::default() };

@@ -89,6 +89,8 @@ pub struct TransactionReply {
     pub number: TransactionNumber,
     /// Set if this command has decided an open transaction.
     pub decided: Option<Decision>,
+    /// How many idle ids were deleted to make room.
+    pub evicted: usize,
 }
 
 /// The transactional ids of one coordinator. Clones share them.
@@ -138,7 +140,7 @@ impl TransactionalIds {
         let raise = Raise { epoch_max: self.limits.epoch_max, spare_producer_id: command.spare_producer_id };
         let Some(known) = self.by_id.get(id).cloned() else { return self.create(index, id, command, raise) };
         let mut state = TransactionalProducer::clone(&known);
-        let mut reply = TransactionReply { producer: state.producer, number: state.number, decided: None };
+        let mut reply = TransactionReply { producer: state.producer, number: state.number, decided: None, evicted: 0 };
         let mut next = None;
         match &command.step {
             TransactionStep::Init { nonce, .. } if *nonce != 0 && *nonce == state.nonce => return Ok(reply),
@@ -175,7 +177,7 @@ impl TransactionalIds {
         (reply.producer, reply.number) = (next.unwrap_or(state.producer), state.number);
         reply.decided = state.last.filter(|_| known.open().is_some() && state.open().is_none());
         state.updated_ms = state.updated_ms.max(command.time_ms);
-        self.make_room(id, bytes(id, &state).saturating_sub(bytes(id, &known)))?;
+        reply.evicted = self.make_room(id, bytes(id, &state).saturating_sub(bytes(id, &known)))?;
         self.put(id.clone(), state);
         Ok(reply)
     }
@@ -202,9 +204,9 @@ impl TransactionalIds {
             last: None,
             updated_ms: command.time_ms,
         };
-        self.make_room(id, bytes(id, &state))?;
+        let evicted = self.make_room(id, bytes(id, &state))?;
         self.put(id.clone(), state);
-        Ok(TransactionReply { producer, number, decided: None })
+        Ok(TransactionReply { producer, number, decided: None, evicted })
     }
 
     /// Returns the open transaction, and begins one if there is none.
@@ -224,10 +226,11 @@ impl TransactionalIds {
     }
 
     /// Evicts the ids that were idle longest, until `more` bytes fit. Evicts a sixteenth more, so that it rarely sorts.
-    fn make_room(&mut self, growing: &TransactionalId, more: usize) -> Result<(), TransactionError> {
+    /// Returns their number.
+    fn make_room(&mut self, growing: &TransactionalId, more: usize) -> Result<usize, TransactionError> {
         let max = self.limits.ids_bytes_max;
         if more == 0 || self.bytes + more <= max {
-            return Ok(());
+            return Ok(0);
         }
         let idle = self.by_id.iter().filter(|(id, state)| state.active.is_none() && *id != growing);
         let mut idle: Vec<_> = idle.map(|(id, state)| (state.updated_ms, id.clone(), bytes(id, state))).collect();
@@ -235,13 +238,14 @@ impl TransactionalIds {
             return Err(TransactionError::Limit { name: "transactional_ids_bytes_max", max });
         }
         idle.sort_unstable();
+        let before = self.by_id.len();
         for (_, id, _) in idle {
             if self.bytes + more <= max - max / 16 {
                 break;
             }
             self.remove(&id);
         }
-        Ok(())
+        Ok(before - self.by_id.len())
     }
 
     pub(crate) fn put(&mut self, id: TransactionalId, state: TransactionalProducer) {

@@ -63,6 +63,8 @@ pub(super) struct Ended {
     pub(super) number: TransactionNumber,
     pub(super) outcome: Outcome,
     pub(super) time_ms: i64,
+    /// An offset from which on the producer has committed nothing. Like the aborted ranges, it may differ between replicas.
+    pub(super) aborted_since: Option<Offset>,
 }
 
 /// The open and aborted transactions of a participant, as of its last applied entry.
@@ -138,22 +140,44 @@ impl Ledger {
 
     /// Notes that a transaction has ended. Returns whether it was open.
     pub fn end(&mut self, end: End, next_offset: Offset, time_ms: i64) -> bool {
+        let Some(open) = self.close(end, time_ms) else { return false };
+        if let Some(first) = open.first_offset.filter(|_| end.outcome == Outcome::Abort) {
+            self.aborted.insert(ProducerIdAndEpoch { id: end.producer_id, epoch: open.epoch }, first..next_offset);
+        }
+        true
+    }
+
+    /// Like [`Ledger::end`], but all aborts of a producer between two commits share one range. Needs cluster version 4.
+    pub fn end_joining_aborts(&mut self, end: End, next_offset: Offset, time_ms: i64) -> bool {
+        let Some(open) = self.close(end, time_ms) else { return false };
+        if let Some(first) = open.first_offset.filter(|_| end.outcome == Outcome::Abort) {
+            let ended = self.ended.get_mut(&end.producer_id);
+            let since = ended.map_or(first, |ended| *ended.aborted_since.get_or_insert(first));
+            self.aborted.insert_run(end.producer_id, since..next_offset);
+        }
+        true
+    }
+
+    /// Notes that a transaction has ended, and returns it if it was open.
+    fn close(&mut self, end: End, time_ms: i64) -> Option<OpenTransaction> {
         let End { producer_id, number, outcome } = end;
+        if let Some(ended) = self.ended.get_mut(&producer_id).filter(|_| outcome == Outcome::Commit) {
+            ended.aborted_since = None;
+        }
+        let aborted_since = self.ended.get(&producer_id).and_then(|ended| ended.aborted_since);
         if !self.has_ended(producer_id, number)
-            && self.ended.insert(producer_id, Ended { number, outcome, time_ms }).is_none()
+            && self.ended.insert(producer_id, Ended { number, outcome, time_ms, aborted_since }).is_none()
         {
             self.forget_ended(producer_id, time_ms);
         }
         if self.open.get(&producer_id).is_none_or(|open| open.number != number) {
-            return false;
+            return None;
         }
-        if let Some(OpenTransaction { epoch, first_offset: Some(first), .. }) = self.open.remove(&producer_id) {
+        let open = self.open.remove(&producer_id)?;
+        if let Some(first) = open.first_offset {
             self.unstable.remove(&first);
-            if outcome == Outcome::Abort {
-                self.aborted.insert(ProducerIdAndEpoch { id: producer_id, epoch }, first..next_offset);
-            }
         }
-        true
+        Some(open)
     }
 
     /// Drops expired producers but `latest`. Above the limit, also drops the older half, so that this rarely sorts.

@@ -74,11 +74,23 @@ impl Ledger {
             number: ended.number.0,
             commit: ended.outcome.stored(),
             time_ms: ended.time_ms,
+            aborted_since: ended.aborted_since.stored(),
+        });
+        let runs = self.aborted.runs().map(|(producer_id, range)| messages::AbortedRun {
+            producer_id: producer_id.stored(),
+            first_offset: range.start.get(),
+            length: range.end.get() - range.start.get(),
         });
         let (open, compacted_to) = (self.open.stored(), self.aborted.compacted_to.get());
-        messages::Ledger { open, ended: ended.collect(), aborted: aborted.collect(), compacted_to }
-            .encode_to_vec()
-            .into()
+        messages::Ledger {
+            open,
+            ended: ended.collect(),
+            aborted: aborted.collect(),
+            compacted_to,
+            runs: runs.collect(),
+        }
+        .encode_to_vec()
+        .into()
     }
 
     /// Decodes a ledger. Safe for arbitrary bytes.
@@ -89,14 +101,22 @@ impl Ledger {
         let stored = messages::Ledger::decode(bytes).map_err(|_| StoredLedgerError)?;
         let mut ledger = Self { open: Stored::restored(stored.open, "open")?, ..Self::default() };
         ledger.unstable = ledger.open.values().filter_map(|open| open.first_offset).collect();
-        for messages::Ended { producer_id, number, commit, time_ms } in stored.ended {
-            let ended = Ended { number: TransactionNumber(number), outcome: Outcome::of(commit), time_ms };
+        for messages::Ended { producer_id, number, commit, time_ms, aborted_since } in stored.ended {
+            let aborted_since = aborted_since.map(Offset::new);
+            let ended =
+                Ended { number: TransactionNumber(number), outcome: Outcome::of(commit), time_ms, aborted_since };
             ledger.ended.insert(ProducerId::new(producer_id), ended);
         }
         for range in stored.aborted {
             let end = range.first_offset.checked_add(range.length).ok_or(StoredLedgerError)?;
             let offsets = Offset::new(range.first_offset)..Offset::new(end);
             ledger.aborted.insert(producer(range.producer_id, range.epoch)?, offsets);
+        }
+        for run in stored.runs {
+            let end = run.first_offset.checked_add(run.length).ok_or(StoredLedgerError)?;
+            ledger
+                .aborted
+                .insert_run(ProducerId::new(run.producer_id), Offset::new(run.first_offset)..Offset::new(end));
         }
         ledger.aborted.compacted_to = Offset::new(stored.compacted_to);
         if ledger.encode() == bytes { Ok(ledger) } else { Err(StoredLedgerError) }

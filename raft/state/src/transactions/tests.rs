@@ -1,6 +1,7 @@
 //! The answers, limits and stored forms of transactions. [`model`] checks their invariants.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+mod aborts;
 mod model;
 mod stored;
 
@@ -231,5 +232,21 @@ fn staged_offsets_hold_back_operators_and_a_new_owner_until_their_outcome() {
         let end = End { producer_id: epoch(0).id, number: FIRST, outcome };
         coordinator.propose(&id(0), TransactionStep::Apply(end), None).unwrap();
         assert_eq!((coordinator.state.withheld(&group_id()), coordinator.offset(0)), (vec![], expected));
+    }
+}
+
+#[test]
+fn the_later_of_a_staged_and_a_plain_offset_wins() {
+    for (plain, keeps_higher, expected) in [(9, false, 9), (9, true, 9), (3, false, 3), (3, true, 5)] {
+        let mut coordinator = Coordinator::with_open(TransactionLimits::DEFAULT);
+        coordinator.change(stage(begin(), StagedBy::Outsider, [(0, 5), (1, 5)])).unwrap();
+        let offsets = offsets([(0, plain)]);
+        coordinator.change(GroupChange::CommitLatest { by: StagedBy::Outsider, offsets, keeps_higher }).unwrap();
+        assert_eq!(CoordinatorState::decode(&coordinator.state.encode()).unwrap(), coordinator.state);
+        let step = TransactionStep::Apply(End { producer_id: epoch(0).id, number: FIRST, outcome: Commit });
+        let command = TransactionCommand { time_ms: 0, spare_producer_id: None, step };
+        coordinator.change(GroupChange::Transaction(command)).unwrap();
+        let group = coordinator.state.group(&group_id()).unwrap();
+        assert_eq!(Vec::from_iter(group.offsets().map(|(_, it)| it.offset.get())), [expected, 5]);
     }
 }

@@ -2,11 +2,13 @@
 //! coordinator hands it out.
 //!
 //! Only the result of a rebalance is replicated, before any member receives it. Waiting requests and timers are in the
-//! leader's memory. A group has either such members or members of gRPC; its committed offsets belong to both.
+//! leader's memory. A group that also has other members is served by `mixed` instead.
 //!
+//! - `convert`: changes the protocol of a running group
 //! - `group`: the rules of one group, without I/O
 //! - `messages`: its requests and answers
 
+mod convert;
 mod group;
 mod messages;
 #[cfg(test)]
@@ -23,9 +25,11 @@ use tidelog_raft::coordinator::{ConsumerGroup, CoordinatorState, EndedGeneration
 use tidelog_raft::metadata::ClusterVersion;
 use tokio::time::{Instant, sleep};
 
+use self::convert::Conversion;
+pub(super) use self::convert::converted;
 pub(crate) use self::group::ClassicGroup;
 use self::group::Write;
-pub use self::messages::{Claim, Join, Joined, Phase, Refusal};
+pub use self::messages::{Claim, Join, Joined, Phase, Refusal, Synced};
 use super::{Groups, TICK};
 
 /// The interval of the timers while a group rebalances.
@@ -38,6 +42,8 @@ const BYTES_MAX: usize = 64 * 1024 * 1024;
 #[derive(Debug)]
 pub struct ClassicGroups {
     groups: SortedMap<GroupId, ClassicGroup>,
+    /// The groups that change their protocol, each with its conversion until that has begun. Their timers pause.
+    converting: SortedMap<GroupId, Option<Conversion>>,
     /// The size of all groups at the last tick, and of the joins since then.
     bytes: usize,
 }
@@ -47,7 +53,7 @@ impl ClassicGroups {
     pub(super) fn restored(state: &CoordinatorState, now: Instant) -> Self {
         let stored = state.groups().filter_map(|(group_id, group)| Some((group_id, group.generation()?)));
         let groups = stored.map(|(group_id, generation)| (group_id.clone(), ClassicGroup::restored(generation, now)));
-        Self { groups: groups.collect(), bytes: 0 }
+        Self { groups: groups.collect(), converting: SortedMap::new(), bytes: 0 }
     }
 
     pub fn get(&self, group_id: &GroupId) -> Option<&ClassicGroup> {
@@ -59,7 +65,12 @@ impl ClassicGroups {
     }
 
     pub fn existing(&mut self, group_id: &GroupId) -> Result<&mut ClassicGroup, Refusal> {
+        self.check_not_converting(group_id)?;
         self.groups.get_mut(group_id).ok_or(Refusal::UnknownMember)
+    }
+
+    fn check_not_converting(&self, group_id: &GroupId) -> Result<(), Refusal> {
+        if self.converting.contains_key(group_id) { Err(Refusal::NotCoordinator) } else { Ok(()) }
     }
 
     /// Returns the group for a join, which may be new. Its generations continue those of `stored`.
@@ -69,6 +80,7 @@ impl ClassicGroups {
         stored: Option<&ConsumerGroup>,
         join: &Join,
     ) -> Result<&mut ClassicGroup, Refusal> {
+        self.check_not_converting(group_id)?;
         if self.bytes + join.bytes() > BYTES_MAX {
             return Err(Refusal::Full);
         }
@@ -107,10 +119,14 @@ impl Groups {
     /// Runs the timers of the classic groups, and stores their generations.
     pub(super) async fn run_classic(&self) {
         let mut writes = FuturesUnordered::new();
+        let mut conversions = FuturesUnordered::new();
         loop {
             let (now, mut tick) = (Instant::now(), None);
-            if let Some(ClassicGroups { groups, bytes }) = self.classic.lock().as_mut() {
-                for (group_id, group) in groups.iter_mut() {
+            if let Some(ClassicGroups { groups, converting, bytes }) = self.classic.lock().as_mut() {
+                for (group_id, conversion) in converting.iter_mut() {
+                    conversions.extend(conversion.take().map(|it| self.commit_conversion(group_id.clone(), it)));
+                }
+                for (group_id, group) in groups.iter_mut().filter(|(group_id, _)| !converting.contains_key(*group_id)) {
                     group.advance(now);
                     writes.extend(group.take_write().map(|write| self.write_generation(group_id.clone(), write)));
                 }
@@ -123,6 +139,7 @@ impl Groups {
             tokio::select! {
                 () = self.wake_classic.notified() => {}
                 Some(()) = writes.next() => {}
+                Some(()) = conversions.next() => {}
                 () = sleep(tick.unwrap_or_default()), if tick.is_some() => {}
             }
         }
@@ -143,7 +160,13 @@ impl Groups {
                 self.rebalances.inc();
                 Ok(())
             }
-            Err(CoordinateError::Refused(GroupError::HasMembers { .. })) => Err(Refusal::InconsistentProtocol),
+            Err(CoordinateError::Refused(GroupError::HasMembers { .. })) => {
+                // A member of another protocol came first. The waiting members join again, as those of a mixed group.
+                if let Some(classic) = self.classic.lock().as_mut() {
+                    classic.groups.remove(&group_id);
+                }
+                return;
+            }
             Err(CoordinateError::Log(_)) => {
                 sleep(super::RETRY).await;
                 Err(Refusal::NotCoordinator)

@@ -15,6 +15,10 @@ use super::sessions::SentAssignment;
 pub(crate) struct Handover {
     /// The epoch with which the member commits the partitions in `offered`.
     epoch: GroupEpoch,
+    /// The highest epoch that the member is known to have received.
+    received: GroupEpoch,
+    /// The partitions of the last report.
+    reported: BTreeSet<LogIdentity>,
     /// The assignment in the responses; `None` while a new coordinator has none for the member.
     offered: Option<BTreeSet<LogIdentity>>,
     /// Whether the member has reported exactly `offered`.
@@ -42,8 +46,31 @@ impl Handover {
     }
 
     /// Continues with a member of an earlier coordinator, which may have offered it all that it owns.
-    pub(crate) const fn resumed(epoch: GroupEpoch, owned: BTreeSet<LogIdentity>) -> Self {
-        Self { epoch, offered: None, is_applied: false, may_read: owned, has_stopped: false }
+    pub(crate) fn resumed(epoch: GroupEpoch, owned: BTreeSet<LogIdentity>) -> Self {
+        Self {
+            epoch,
+            received: epoch,
+            reported: owned.clone(),
+            offered: None,
+            is_applied: false,
+            may_read: owned,
+            has_stopped: false,
+        }
+    }
+
+    /// Returns the epoch of the latest answer.
+    pub(crate) const fn epoch(&self) -> GroupEpoch {
+        self.epoch
+    }
+
+    pub(crate) fn has_reported(&self, partition: LogIdentity) -> bool {
+        self.reported.contains(&partition)
+    }
+
+    /// Takes the epoch of a heartbeat. Returns `false` if the member has already sent a later one.
+    pub(crate) fn accept(&mut self, epoch: GroupEpoch) -> bool {
+        self.received = self.received.max(epoch).min(self.epoch);
+        epoch >= self.received
     }
 
     pub(crate) const fn may_read(&self) -> &BTreeSet<LogIdentity> {
@@ -54,6 +81,7 @@ impl Handover {
     pub(crate) fn exchange(&mut self, owned: Option<BTreeSet<LogIdentity>>, newest: Option<&SentAssignment>) -> Answer {
         let has_reported = owned.is_some();
         if let Some(owned) = &owned {
+            self.reported.clone_from(owned);
             self.is_applied = self.offered.as_ref() == Some(owned);
             self.may_read = self.offered.iter().flatten().chain(owned).copied().collect();
         }

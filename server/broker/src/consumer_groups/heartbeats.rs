@@ -10,30 +10,34 @@ use tidelog_proto::group::{GroupId, InstanceId, MemberId};
 use tidelog_proto::ids::{RaftIndex, TopicName};
 use tidelog_proto::sorted_map::filled;
 use tidelog_raft::CoordinateError;
-use tidelog_raft::coordinator::{Committer, ConsumerGroup, GroupChange, GroupEpoch, GroupError, Member};
+use tidelog_raft::coordinator::{ConsumerGroup, GroupChange, GroupEpoch, GroupError, Member};
 use tidelog_raft::metadata::Rack;
 use tokio::time::Instant;
 
 use super::Groups;
 use super::handover::Handover;
 use super::member::coordinate_error;
+use super::pattern::pattern;
 pub use super::rebalance::assignor;
-use super::rebalance::pattern;
 use super::sessions::Sessions;
 use crate::access::Access;
 use crate::access::permission::DescribeTopic;
 
 /// The session timeout, which the broker sets in this protocol. It is Kafka's default.
-const SESSION_TIMEOUT_MS: u32 = 45_000;
+pub const SESSION_TIMEOUT_MS: u32 = 45_000;
 
 /// The interval between heartbeats. A member learns of a revocation at most this late.
-const INTERVAL: Duration = Duration::from_secs(3);
+pub const INTERVAL: Duration = Duration::from_secs(3);
 
 /// The interval while a member may get another assignment soon.
 const SHORT_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long after a revocation the whole group uses the short interval. A stuck member must not keep it busy.
 const SHORT_INTERVAL_FOR: Duration = Duration::from_secs(10);
+
+/// How long a new coordinator keeps the instance ID of a member that has not called it yet. Clients wait up to 10 s
+/// before they connect again.
+const RECONNECT_WITHIN: Duration = Duration::from_secs(15);
 
 /// The number of positive epochs in Kafka's protocol.
 const EPOCHS: u64 = i32::MAX as u64;
@@ -84,14 +88,16 @@ pub enum HeartbeatError {
     NotCoordinator,
     #[error("the member is not in the group: its session has expired, or it has left")]
     UnknownMember,
-    #[error("the member has not released a revoked partition in time, or its epoch is unknown")]
+    #[error("the member has not released a revoked partition in time, or its epoch is unknown or outdated")]
     FencedEpoch,
     #[error("another member has joined with the same instance ID")]
     FencedInstance,
     #[error("member {0} has the same instance ID; stop it, or wait until its session has expired")]
     UnreleasedInstance(MemberId),
-    #[error("the group has members with the classic protocol; stop them all before you change group.protocol")]
-    Classic,
+    #[error("the group has members with the classic protocol, and {0}")]
+    Classic(&'static str),
+    #[error("the group is changing; try again")]
+    Changing,
     #[error("{0}")]
     Pattern(regex::Error),
     #[error("{}", .0.message)]
@@ -104,7 +110,7 @@ pub fn short_epoch(epoch: GroupEpoch) -> i32 {
 }
 
 /// Returns the last epoch up to `current` that has this short form.
-fn full_epoch(short: i32, current: GroupEpoch) -> Option<GroupEpoch> {
+pub(super) fn full_epoch(short: i32, current: GroupEpoch) -> Option<GroupEpoch> {
     let (rest, current) = (u64::try_from(short).ok()?.checked_sub(1)?, current.get().get());
     Some(GroupEpoch::new(RaftIndex::new(current - current.checked_sub(rest)? % EPOCHS)))
 }
@@ -118,8 +124,14 @@ impl Groups {
         access: &Access,
         heartbeat: Heartbeat,
     ) -> Result<Option<Alive>, HeartbeatError> {
-        let (group, member_id) = (self.stored(group_id), &heartbeat.member_id);
-        let known = group.as_ref().and_then(|group| group.member(member_id));
+        let member_id = &heartbeat.member_id;
+        if heartbeat.step == Step::Join && self.is_classic(group_id) {
+            let member = heartbeat.applied_to(None)?;
+            check_topics(access, &member)?;
+            self.upgrade(group_id, member_id, member).await?;
+        }
+        let group = self.stored(group_id);
+        let known = group.as_ref().and_then(|group| group.member(member_id)).filter(|it| it.classic.is_none());
         let holder = group.as_ref().zip(heartbeat.instance_id.as_ref()).and_then(|(group, it)| group.instance(it));
         let rival = holder.filter(|holder| *holder != member_id);
         match (heartbeat.step, group.as_deref().filter(|_| known.is_some())) {
@@ -127,9 +139,10 @@ impl Groups {
             _ if rival.is_some() => return Err(HeartbeatError::FencedInstance),
             (_, None) => return Err(HeartbeatError::UnknownMember),
             (Step::Stay(epoch), Some(group)) => self.resume(group_id, group, &heartbeat, epoch)?,
-            (Step::Stop, _) if known.is_some_and(|member| member.instance_id.is_some()) => {
-                let stop = |handover: &mut Handover| handover.has_stopped = true;
-                self.led(|sessions| sessions.handover(group_id, member_id).and_then(Option::as_mut).map(stop))?;
+            (Step::Stop, Some(group)) if known.is_some_and(|member| member.instance_id.is_some()) => {
+                let resumed = || Handover::resumed(group.epoch(), group.owned_by(member_id).collect());
+                let stop = |handover: &mut Option<Handover>| handover.get_or_insert_with(resumed).has_stopped = true;
+                self.led(|sessions| sessions.handover(group_id, member_id).map(stop))?;
                 return Ok(None);
             }
             (Step::Leave | Step::Stop, _) => {
@@ -138,13 +151,10 @@ impl Groups {
             }
         }
         let member = heartbeat.applied_to(known.filter(|_| heartbeat.step != Step::Join))?;
-        for topic in &member.topics {
-            let permit = access.topic::<DescribeTopic>(&TopicSelector::Name(topic.clone()), None);
-            permit.map_err(|denied| HeartbeatError::Failed(Box::new(denied.into())))?;
-        }
+        check_topics(access, &member)?;
         let is_changed = known != Some(&member);
         if is_changed {
-            self.change(group_id, GroupChange::Join { member_id: member_id.clone(), member: member.clone() }).await?;
+            self.change(group_id, self.join_of_kafka(member_id.clone(), member.clone())).await?;
         }
         let (epoch, now) = (self.stored(group_id).ok_or(HeartbeatError::UnknownMember)?.epoch(), Instant::now());
         let (answer, last_asked) = self.led(|sessions| {
@@ -169,12 +179,12 @@ impl Groups {
         self.led(|sessions| sessions.schedule_rebalance(filled([group_id.clone()])))
     }
 
-    /// Returns a member as the author of a commit; `None` if the group has no such member, or a classic one.
-    pub fn committer(&self, group_id: &GroupId, member_id: &MemberId, epoch: i32) -> Option<Committer> {
-        let group = self.stored(group_id).filter(|group| group.member(member_id).is_some())?;
-        // No member has owned a partition since the first epoch, so an unknown one commits nothing.
-        let epoch = full_epoch(epoch, group.epoch()).unwrap_or(GroupEpoch::new(RaftIndex::new(0)));
-        Some(Committer { member_id: member_id.clone(), epoch })
+    fn join_of_kafka(&self, member_id: MemberId, member: Member) -> GroupChange {
+        if self.has_fourth_version() {
+            GroupChange::JoinLarge { member_id, member }
+        } else {
+            GroupChange::Join { member_id, member }
+        }
     }
 
     /// Returns the partitions that a member owns and keeps, and the epoch in which it got them.
@@ -191,13 +201,18 @@ impl Groups {
         self.with_sessions(work).ok_or(HeartbeatError::NotCoordinator)
     }
 
-    /// Checks that the group has no classic members, and that `rival`, which has the same instance ID, has stopped.
+    /// Checks that `rival`, which has the same instance ID, has stopped.
     fn check_joinable(&self, group_id: &GroupId, rival: Option<&MemberId>) -> Result<(), HeartbeatError> {
-        if self.with_classic(false, |classic| Ok(classic.get(group_id).is_some())) == Ok(true) {
-            return Err(HeartbeatError::Classic);
-        }
         // A client without a stream might not learn why it was replaced, and would take the instance ID back.
         let Some(rival) = rival else { return Ok(()) };
+        // A static member of the classic protocol stops without a request.
+        if self.stored(group_id).is_some_and(|group| group.member(rival).is_some_and(|it| it.classic.is_some())) {
+            return Ok(());
+        }
+        let awaited_since = self.led(|sessions| sessions.awaited_since(group_id, rival))?;
+        if awaited_since.is_some_and(|since| since.elapsed() < RECONNECT_WITHIN) {
+            return Err(HeartbeatError::Changing);
+        }
         let is_running = self.led(|sessions| Some(!sessions.handover(group_id, rival)?.as_ref()?.has_stopped))?;
         if is_running == Some(true) { Err(HeartbeatError::UnreleasedInstance(rival.clone())) } else { Ok(()) }
     }
@@ -217,11 +232,23 @@ impl Groups {
             }
             let handover = sessions.handover(group_id, member_id).ok_or(HeartbeatError::NotCoordinator)?;
             let is_new = handover.is_none();
-            handover.get_or_insert_with(|| Handover::resumed(epoch, group.owned_by(member_id).collect()));
+            let handover =
+                handover.get_or_insert_with(|| Handover::resumed(epoch, group.owned_by(member_id).collect()));
+            if !handover.accept(epoch) {
+                return Err(HeartbeatError::FencedEpoch);
+            }
             // The earlier coordinator may have got the last report. After this error, clients repeat it.
             if is_new && owned.is_none() { Err(HeartbeatError::NotCoordinator) } else { Ok(()) }
         })?
     }
+}
+
+fn check_topics(access: &Access, member: &Member) -> Result<(), HeartbeatError> {
+    for topic in &member.topics {
+        let permit = access.topic::<DescribeTopic>(&TopicSelector::Name(topic.clone()), None);
+        permit.map_err(|denied| HeartbeatError::Failed(Box::new(denied.into())))?;
+    }
+    Ok(())
 }
 
 impl Heartbeat {
@@ -250,7 +277,7 @@ impl Heartbeat {
 impl From<CoordinateError> for HeartbeatError {
     fn from(error: CoordinateError) -> Self {
         match error {
-            CoordinateError::Refused(GroupError::HasMembers { .. }) => Self::Classic,
+            CoordinateError::Refused(GroupError::HasMembers { .. }) => Self::Changing,
             CoordinateError::Refused(GroupError::UnknownGroup { .. }) => Self::UnknownMember,
             error => Self::Failed(Box::new(coordinate_error(&error))),
         }

@@ -22,7 +22,7 @@ use super::sessions::{AssignmentReceiver, SentAssignment};
 use crate::access::Access;
 use crate::access::permission::{ReadGroup, ReadTopic};
 use crate::access::permit::{Denied, Permit};
-use crate::consumer_groups::rebalance::pattern;
+use crate::consumer_groups::pattern::pattern;
 use crate::data_plane::ended;
 use crate::reply_error::{self, CallError, CallStream};
 
@@ -95,6 +95,7 @@ impl Subscription {
             assignor: Assignor::from_field(wanted.assignor).map_err(field)?,
             session_timeout_ms: wanted.session_timeout_ms,
             rebalance_timeout_ms: wanted.rebalance_timeout_ms,
+            classic: None,
         };
         let group_id = group_id(&wanted.group_id)?;
         let readable = |topic: &TopicName| access.topic(&TopicSelector::Name(topic.clone()), None);
@@ -294,7 +295,7 @@ impl Membership {
         };
         let epoch = GroupEpoch::new(RaftIndex::new(commit.epoch));
         let by = Some(Committer { member_id: self.subscription.member_id.clone(), epoch });
-        match self.change(GroupChange::Commit { by, offsets }).await {
+        match self.change(self.groups.commit_of_stream(by, offsets)).await {
             Ok(GroupOutcome::Committed { refused }) => Ok(answer(topic_partitions(refused), None)),
             Ok(_) => Ok(answer(Vec::new(), None)),
             Err(error @ (CoordinateError::TooLarge(_) | CoordinateError::Refused(GroupError::Limit { .. }))) => {

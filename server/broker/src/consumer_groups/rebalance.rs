@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use regex::{Regex, RegexBuilder};
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::Assignor;
 use tidelog_proto::group::MemberId;
@@ -13,6 +12,7 @@ use tidelog_raft::coordinator::{ConsumerGroup, Member, Transfer};
 use tidelog_raft::metadata::{MetadataState, Rack};
 
 use super::assignor::{AssignmentInput, Reader, Shared};
+use super::pattern::{Pattern, pattern};
 
 /// Maximum number of partitions moved by one replicated command. With this many, the command stays within its size
 /// limit even with the longest member IDs.
@@ -20,9 +20,6 @@ const TRANSFERS_MAX: usize = 1024;
 
 /// Maximum number of topics whose partition counts are recorded in one command.
 const COUNTS_MAX: usize = 10_000;
-
-/// Memory limit of a compiled pattern, in bytes.
-const PATTERN_BYTES_MAX: usize = 256 * 1024;
 
 /// Maximum number of compiled topic patterns in the cache. A full cache is cleared.
 const PATTERNS_MAX: usize = 64;
@@ -42,20 +39,12 @@ pub(crate) struct Plan {
     pub(crate) is_withholding: bool,
 }
 
-/// Compiles a topic pattern, which must match whole names.
-///
-/// # Errors
-/// The pattern is not a regular expression, or needs too much memory.
-pub(crate) fn pattern(pattern: &str) -> Result<Regex, regex::Error> {
-    RegexBuilder::new(&format!("^(?:{pattern})$")).size_limit(PATTERN_BYTES_MAX).build()
-}
-
 /// A cache of compiled patterns, keyed by their source text.
 #[derive(Debug, Default)]
-pub(crate) struct Patterns(SortedMap<String, Option<Regex>>);
+pub(crate) struct Patterns(SortedMap<String, Option<Pattern>>);
 
 impl Patterns {
-    fn get(&mut self, text: &str) -> Option<&Regex> {
+    fn get(&mut self, text: &str) -> Option<&Pattern> {
         if !self.0.contains_key(text) {
             if self.0.len() >= PATTERNS_MAX {
                 self.0.clear();
@@ -140,7 +129,7 @@ pub(crate) fn subscribes(group: &ConsumerGroup, topics: &BTreeSet<TopicName>, pa
     group.members().any(|(_, member)| {
         let pattern = member.pattern.as_deref().and_then(|text| patterns.get(text));
         !member.topics.is_disjoint(topics)
-            || pattern.is_some_and(|pattern| topics.iter().any(|topic| pattern.is_match(topic.as_str())))
+            || pattern.is_some_and(|pattern| topics.iter().any(|topic| pattern.matches(topic)))
     })
 }
 
@@ -195,7 +184,7 @@ fn topics_of(
     let named = member.topics.iter().filter_map(|name| metadata.topic_by_name(name));
     let mut topics: SortedSet<TopicId> = named.map(|topic| topic.id).collect();
     if let Some(pattern) = member.pattern.as_deref().and_then(|text| patterns.get(text)) {
-        let matching = metadata.topics().filter(|topic| !topic.internal && pattern.is_match(topic.name.as_str()));
+        let matching = metadata.topics().filter(|topic| !topic.internal && pattern.matches(&topic.name));
         topics.extend(matching.filter(|topic| may_read(topic.name.as_str())).map(|topic| topic.id));
     }
     topics

@@ -1,5 +1,7 @@
 //! The sessions of group members: heartbeats received, and assignments sent. Pure: the caller passes the current time.
 
+mod classic;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -10,6 +12,7 @@ use tidelog_raft::coordinator::{GroupEpoch, Member};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use self::classic::ClassicShare;
 use super::handover::{Answer, Handover};
 use crate::access::Access;
 
@@ -60,6 +63,8 @@ struct Session {
     access: Option<Access>,
     /// What a Kafka client has received and reported; `None` until it calls this coordinator, and for a stream.
     handover: Option<Handover>,
+    /// The same for a client of the classic protocol; `None` until it joins at this coordinator.
+    classic: Option<ClassicShare>,
 }
 
 impl Sessions {
@@ -176,6 +181,12 @@ impl Sessions {
         Some(answer)
     }
 
+    /// Returns since when this coordinator has waited for the first call of a member; `None` after that call.
+    pub(crate) fn awaited_since(&self, group_id: &GroupId, member_id: &MemberId) -> Option<Instant> {
+        let session = self.groups.get(group_id)?.get(member_id)?;
+        (session.access.is_none() && session.handover.is_none()).then_some(session.last_heard)
+    }
+
     /// Returns when a member of a group was last asked to release a partition, if any has yet to release one.
     pub(crate) fn last_asked(&self, group_id: &GroupId) -> Option<Instant> {
         self.groups.get(group_id)?.values().filter_map(|session| session.asked).max()
@@ -191,6 +202,7 @@ impl Sessions {
     pub(crate) fn needs_offset(&self, group_id: &GroupId, member_id: &MemberId, partition: LogIdentity) -> bool {
         self.groups.get(group_id).and_then(|members| members.get(member_id)).is_some_and(|session| {
             session.handover.is_none()
+                && session.classic.is_none()
                 && session.assignment.borrow().as_ref().is_none_or(|sent| !sent.partitions.contains(&partition))
         })
     }
@@ -335,6 +347,7 @@ impl Session {
             is_late: false,
             access: None,
             handover: None,
+            classic: None,
         }
     }
 

@@ -17,7 +17,6 @@ use tidelog_raft::transactions::{
 use super::{Transactions, coordinator, led, monitor, outcome, participants, stage_offsets, topic_name};
 use crate::access::Access;
 use crate::access::permission::{AlterCluster, DescribeTopic, DescribeTransaction, EndTransaction, ReadGroup};
-use crate::clock::now_ms;
 use crate::consumer_groups::offsets::{committed, group_id, refused_name};
 use crate::fetch::locate::{find, in_time, latest};
 use crate::participation::{Joining, Transaction, transactional_id, writable_id};
@@ -53,7 +52,7 @@ pub async fn send_offsets(
     let permit = access.permit::<ReadGroup>(group_id(&request.group_id)?)?;
     let groups = node.groups_of(&permit)?;
     node.check_not_queue(&groups, permit.target())?;
-    let offsets = committed(&request.offsets, &node.metadata.state().borrow().clone(), &access, now_ms())?;
+    let offsets = committed(&request.offsets, &node.metadata.state().borrow().clone(), &access, node.clock().now_ms())?;
     if offsets.is_empty() {
         return Err(invalid_request("the request has no offsets", Some("offsets".to_owned())));
     }

@@ -17,17 +17,17 @@ use tidelog_raft::transactions::{
     End, EndCause, Outcome, ProducerIdAndEpoch, TransactionCommand, TransactionError, TransactionNumber,
     TransactionReply, TransactionStep, TransactionalProducer,
 };
-use tidelog_raft::{CoordinateError, Coordinator, ProduceError};
+use tidelog_raft::{ConfirmedTime, CoordinateError, Coordinator, ProduceError};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::Deliveries;
 use super::outcome::Delivery;
-use crate::clock::now_ms;
 use crate::cluster::change::propose_error;
 use crate::consumer_groups::coordinate_error;
 use crate::metrics::Label;
 use crate::participation::Transaction;
+use crate::removal::Removal;
 use crate::replicas::Node;
 use crate::reply_error;
 
@@ -40,10 +40,13 @@ const PREVIOUS_WAIT: Duration = Duration::from_secs(2);
 /// How long the metadata group has to allocate producer ids.
 const ALLOCATION_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long a new leader waits for the producer of a transaction whose timeout has passed.
+const TAKEOVER_GRACE: Duration = Duration::from_secs(3);
+
 /// How long an id without a transaction is kept.
 const ID_KEPT_MS: i64 = 7 * 24 * 60 * 60 * 1000;
 
-/// How often idle ids are removed. A broker with a wrong clock loses its leadership long before that.
+/// How often idle ids are removed. A new leader waits as long, so that producers can return after an outage.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// An id is contested if new producers have aborted this many of its transactions, each soon after the one before.
@@ -60,7 +63,7 @@ pub struct Transactions {
     pub(super) delivering: Mutex<SortedMap<(TransactionalId, TransactionNumber), watch::Receiver<()>>>,
 }
 
-/// What this broker has seen in one leadership. Times are monotonic, so a wrong wall clock aborts nothing.
+/// What this broker has seen in one leadership.
 #[derive(Debug)]
 struct Led {
     epoch: LeaderEpoch,
@@ -77,8 +80,6 @@ pub struct Seen {
     number: TransactionNumber,
     /// A time at which both the leadership and the transaction had begun.
     pub since: Instant,
-    /// Whether earlier leaders have added all its partitions.
-    pub is_inherited: bool,
 }
 
 impl Transactions {
@@ -145,7 +146,7 @@ impl Transactions {
         let add =
             TransactionStep::Add { producer: *producer, participants, metadata_version: metadata.metadata_version() };
         let number = self.change(node, id, add).await?.number;
-        self.led().see(id, number).is_inherited = false;
+        self.led().see(id, number);
         Ok(number)
     }
 
@@ -192,10 +193,11 @@ impl Transactions {
             } else {
                 None
             };
-            let command = TransactionCommand { time_ms: now_ms(), spare_producer_id, step: step.clone() };
+            let command = TransactionCommand { time_ms: node.clock().now_ms(), spare_producer_id, step: step.clone() };
             let command = CoordinatorCommand { group_id: id.as_group(), change: GroupChange::Transaction(command) };
             match self.replicated.change(&command).await {
                 Ok(GroupOutcome::Transaction(reply)) => {
+                    count_removals(node, &step, &reply);
                     self.count(node, id, &reply);
                     return Ok(reply);
                 }
@@ -260,6 +262,7 @@ impl Transactions {
     /// Aborts the transactions that have timed out, resumes deliveries, and removes expired ids.
     pub(super) async fn keep_up(self: &Arc<Self>, node: &Node) {
         let mut steps = Vec::new();
+        let now = node.clock().confirmed();
         let is_expiry_due = {
             // Locked first, so that a transaction that begins meanwhile is not forgotten.
             let mut led = self.led();
@@ -271,8 +274,11 @@ impl Transactions {
             let kept = |count| FENCING_INTERVAL + node.config.alert_after * u32::from(count >= FENCINGS_MIN);
             led.fencings.retain(|_, (count, at)| at.elapsed() < kept(*count));
             for (id, stored) in &active {
-                let is_late =
-                    led.see(id, stored.number).since.elapsed() >= Duration::from_millis(stored.timeout_ms.into());
+                let watched = led.see(id, stored.number).since.elapsed();
+                let is_late = stored
+                    .open()
+                    .zip(now)
+                    .is_some_and(|(open, now)| has_timed_out(open.began_ms, stored.timeout_ms, watched, now));
                 if self.deliver(node, id, stored).is_none() && is_late {
                     steps
                         .push((id.clone(), TransactionStep::Abort { number: stored.number, cause: EndCause::Timeout }));
@@ -282,8 +288,8 @@ impl Transactions {
             led.expired_at = if is_due { Instant::now() } else { led.expired_at };
             is_due
         };
-        if is_expiry_due {
-            let since_ms = now_ms().saturating_sub(ID_KEPT_MS);
+        if let Some(now) = now.filter(|_| is_expiry_due) {
+            let since_ms = now.ms().saturating_sub(ID_KEPT_MS);
             self.replicated.look(|state| {
                 let idle =
                     state.transactions().all().filter(|(_, it)| it.active.is_none() && it.updated_ms <= since_ms);
@@ -332,11 +338,48 @@ impl Led {
 
     /// Notes a transaction, unless this leader has seen it, or a later one of its id.
     fn see(&mut self, id: &TransactionalId, number: TransactionNumber) -> &mut Seen {
-        let new = || Seen { number, since: Instant::now(), is_inherited: true };
+        let new = || Seen { number, since: Instant::now() };
         let seen = self.active.get_or_insert_with(id.clone(), new);
         if seen.number < number {
             *seen = new();
         }
         seen
+    }
+}
+
+/// Checks whether a transaction that this leader has `watched` for some time has outlasted its timeout. That time alone
+/// is enough, because `began_ms` may be too late if clocks were in doubt.
+fn has_timed_out(began_ms: i64, timeout_ms: u32, watched: Duration, now: ConfirmedTime) -> bool {
+    let is_due = now.ms().saturating_sub(began_ms) >= timeout_ms.into();
+    watched >= Duration::from_millis(timeout_ms.into()) || is_due && watched >= TAKEOVER_GRACE
+}
+
+fn count_removals(node: &Node, step: &TransactionStep, reply: &TransactionReply) {
+    let metrics = &node.plane.metrics;
+    if reply.evicted > 0 {
+        metrics.removed(Removal::TransactionalIdEvicted, reply.evicted as u64);
+    }
+    let removal = match (step, reply.decided.map(|decision| decision.cause)) {
+        (TransactionStep::Remove { idle_since_ms: Some(_) }, _) => Removal::TransactionalIdExpired,
+        (TransactionStep::Remove { idle_since_ms: None }, _) => Removal::TransactionalIdDeleted,
+        (_, Some(EndCause::Timeout)) => Removal::TransactionTimedOut,
+        (_, Some(EndCause::Operator)) => Removal::TransactionAborted,
+        (_, Some(EndCause::Fenced)) => Removal::TransactionFenced,
+        (_, Some(EndCause::Producer) | None) => return,
+    };
+    metrics.removed(removal, 1);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each new leader started the timeout again, so a transaction could outlast it indefinitely.
+    #[test]
+    fn timeout_counts_from_the_beginning_under_any_leader() {
+        for (watched_s, now_s, expected) in [(5, 59, false), (5, 60, true), (1, 600, false), (60, -600, true)] {
+            let now = ConfirmedTime::assumed(now_s * 1000);
+            assert_eq!(has_timed_out(0, 60_000, Duration::from_secs(watched_s), now), expected, "{watched_s} {now_s}");
+        }
     }
 }

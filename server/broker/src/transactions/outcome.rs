@@ -18,7 +18,6 @@ use tokio::time::{Instant, sleep};
 
 use super::Transactions;
 use super::participants::{participant, participant_field};
-use crate::clock::now_ms;
 use crate::participation::transactional_id;
 use crate::queues;
 use crate::replicas::Node;
@@ -143,8 +142,11 @@ pub(super) async fn apply(node: &Node, id: &TransactionalId, end: End, partition
             && ledger.open(end.producer_id).is_none_or(|it| it.number != end.number)
     });
     if let Some(coordinator) = open.group.coordinator() {
-        let command =
-            TransactionCommand { time_ms: now_ms(), spare_producer_id: None, step: TransactionStep::Apply(end) };
+        let command = TransactionCommand {
+            time_ms: node.clock().now_ms(),
+            spare_producer_id: None,
+            step: TransactionStep::Apply(end),
+        };
         let command = CoordinatorCommand { group_id: id.as_group(), change: GroupChange::Transaction(command) };
         return has_ended || coordinator.change(&command).await.is_ok();
     }

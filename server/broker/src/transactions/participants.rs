@@ -11,7 +11,7 @@ use tidelog_proto::group::TransactionalId;
 use tidelog_proto::ids::{BrokerId, PartitionId};
 use tidelog_raft::transactions::{Progress, TransactionError, TransactionNumber};
 
-use super::coordinator;
+use super::{coordinator, topic_name};
 use crate::consumer_groups::offsets::id_bytes;
 use crate::participation::{Joining, Transaction, transactional_id};
 use crate::remote::{Coordinators, OtherBrokers};
@@ -103,8 +103,18 @@ async fn join_here(
         return coordinator.add(node, transaction, BTreeSet::from([participant])).await;
     }
     coordinator.confirm(node).await?;
-    let stored = coordinator.stored(&transaction.id).ok_or(TransactionError::UnknownId);
-    stored.and_then(|stored| stored.verify(transaction.producer, participant)).map_err(TransactionError::to_error)
+    let stored = coordinator.stored(&transaction.id).ok_or_else(|| TransactionError::UnknownId.to_error())?;
+    let verified = stored.verify(transaction.producer, participant);
+    // A producer of version 1 adds a partition once, by its name, even if the topic is then created again.
+    let is_predecessor =
+        |added: &LogIdentity| added.partition == participant.partition && topic_name(node, *added).is_none();
+    if verified == Err(TransactionError::NotOpen)
+        && stored.open().is_some_and(|open| open.participants.iter().any(is_predecessor))
+        && coordinator.add(node, transaction, BTreeSet::from([participant])).await? == stored.number
+    {
+        return Ok(stored.number);
+    }
+    verified.map_err(TransactionError::to_error)
 }
 
 /// Returns the broker that coordinates an id; `None` for this one.

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tidelog_broker::access::permission::AlterTopicConfigs;
+use tidelog_broker::access::permission::{AlterTopicConfigs, DescribeGroup};
 use tidelog_broker::cluster::describe;
+use tidelog_broker::consumer_groups::offsets::group_id;
 use tidelog_kafka::call::{Call, selector, topic_ref};
 use tidelog_kafka::codec::describe_configs::{self, DescribeConfigsResourceResult, DescribeConfigsSynonym};
 use tidelog_kafka::codec::{alter_configs, create_topics, incremental_alter_configs};
@@ -21,6 +22,7 @@ use crate::admin;
 
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
+const GROUP: i8 = 32;
 
 /// The changes of one resource.
 type Changes = Result<Vec<v1::ConfigChange>, Failure>;
@@ -76,11 +78,15 @@ pub(super) async fn describe(call: &Call, mut request: describe_configs::Request
     };
     let found = serve_each(resources, describe).await;
     let results = request.resources.into_iter().zip(found).map(|(asked, found)| {
-        let failure = found.map_or_else(Failure::from, |found| found.error.into());
+        let failure = match asked.resource_type {
+            GROUP => Failure::of(check_group(call, &asked.resource_name)),
+            _ => found.map_or_else(Failure::from, |found| found.error.into()),
+        };
         let mut configs = match asked.resource_type {
             // An empty name asks for the dynamic defaults of all brokers, and there are none.
             _ if failure.code != 0 || asked.resource_name.is_empty() => Vec::new(),
             TOPIC => of_topic(call, &asked.resource_name),
+            GROUP => described_configs::of_group(),
             _ => described_configs::of_broker(&call.node),
         };
         let wanted = asked.configuration_keys.unwrap_or_default();
@@ -97,6 +103,10 @@ pub(super) async fn describe(call: &Call, mut request: describe_configs::Request
         describe_configs::DescribeConfigsResult { error_code, error_message, resource_type, resource_name, configs }
     });
     describe_configs::Response { results: results.collect(), throttle_time_ms: 0 }
+}
+
+fn check_group(call: &Call, name: &str) -> Result<(), Failure> {
+    Ok(call.access.permit::<DescribeGroup>(group_id(name)?).map(drop)?)
 }
 
 /// Replaces all configs of each topic.

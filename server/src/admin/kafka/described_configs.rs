@@ -1,6 +1,7 @@
 //! The configs of topics and brokers, with Kafka's names, values and types.
 
 use tidelog_broker::config::{BrokerConfigKey, Kind, TlsMode};
+use tidelog_broker::consumer_groups::heartbeats;
 use tidelog_broker::replicas::Node;
 use tidelog_kafka::codec::describe_configs::DescribeConfigsResourceResult as Described;
 use tidelog_proto::api::v1;
@@ -88,6 +89,7 @@ pub(super) fn of_broker(node: &Node) -> Vec<Described> {
             "node_id" => &["broker.id", "node.id"],
             "data_dir" => &["data.dir", "log.dirs"],
             "rack" => &["rack", "broker.rack"],
+            "transaction_timeout_max_ms" => &["transaction.timeout.max.ms", "transaction.max.timeout.ms"],
             own => &[&own.replace('_', ".")],
         };
         let described = converted(config.clone(), config_type, key.description());
@@ -117,6 +119,14 @@ pub(super) fn of_broker(node: &Node) -> Vec<Described> {
     }
     all.extend([fixed("advertised.listeners", advertised, STRING), fixed("listeners", bound, STRING)]);
     all
+}
+
+/// Describes a consumer group. All groups have the same values.
+pub(super) fn of_group() -> Vec<Described> {
+    vec![
+        fixed("consumer.heartbeat.interval.ms", heartbeats::INTERVAL.as_millis().to_string(), INT),
+        fixed("consumer.session.timeout.ms", heartbeats::SESSION_TIMEOUT_MS.to_string(), INT),
+    ]
 }
 
 fn converted(config: v1::Config, config_type: i8, description: &str) -> Described {

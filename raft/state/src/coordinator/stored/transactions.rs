@@ -5,7 +5,8 @@ use tidelog_proto::group::{GroupId, TransactionalId};
 use tidelog_proto::ids::ProducerId;
 
 use super::messages;
-use super::messages::stage_offsets::By;
+use super::messages::commit_latest::By as CommitBy;
+use super::messages::stage_offsets::By as StageBy;
 use super::messages::transaction::Step;
 use crate::coordinator::staged::{StagedOffsets, staged_bytes};
 use crate::coordinator::{Committer, CoordinatorState, StagedBy};
@@ -94,14 +95,24 @@ stored_field!(Begin = Bytes: |begin| LedgerEntry::Begin(begin.clone()).encode(),
     Ok(LedgerEntry::Begin(begin)) => Some(begin),
     _ => None,
 });
-stored_field!(StagedBy = Option<By>: |by| match by {
-    Self::Outsider => None,
-    Self::Member(committer) => Some(By::Member(committer.stored())),
-    Self::Generation(number) => Some(By::Generation(*number)),
-    Self::Unchecked => Some(By::Unchecked(true)),
-}, |stored| match stored {
-    None => Some(Self::Outsider),
-    Some(By::Member(committer)) => Committer::restored(committer, "member").ok().map(Self::Member),
-    Some(By::Generation(number)) => Some(Self::Generation(number)),
-    Some(By::Unchecked(_)) => Some(Self::Unchecked),
-});
+
+/// Two messages have the same `oneof`, for which two types are generated.
+macro_rules! stored_consumer {
+    ($by:ident) => {
+        stored_field!(StagedBy = Option<$by>: |by| match by {
+            Self::Outsider => None,
+            Self::Member(committer) => Some($by::Member(committer.stored())),
+            Self::Generation(number) => Some($by::Generation(*number)),
+            Self::Unchecked => Some($by::Unchecked(true)),
+            Self::CurrentMember(member_id) => Some($by::CurrentMember(member_id.stored())),
+        }, |stored| match stored {
+            None => Some(Self::Outsider),
+            Some($by::Member(committer)) => Committer::restored(committer, "member").ok().map(Self::Member),
+            Some($by::Generation(number)) => Some(Self::Generation(number)),
+            Some($by::Unchecked(_)) => Some(Self::Unchecked),
+            Some($by::CurrentMember(id)) => Stored::restored(id, "current_member").ok().map(Self::CurrentMember),
+        });
+    };
+}
+stored_consumer!(StageBy);
+stored_consumer!(CommitBy);

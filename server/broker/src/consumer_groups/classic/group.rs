@@ -265,7 +265,7 @@ impl ClassicGroup {
             let protocols = vec![(stored.protocol.clone(), member.subscription.clone())];
             (member_id.clone(), Member { stored: member.clone(), protocols, heard_at: now, join: None, sync: None })
         };
-        Self {
+        let mut group = Self {
             phase: Phase::Stable,
             generation: stored.number,
             protocol_type: stored.protocol_type.clone(),
@@ -274,7 +274,15 @@ impl ClassicGroup {
             members: stored.members.iter().map(member).collect(),
             stored: Some(stored.number),
             ..Self::default()
+        };
+        if group.leader.take_if(|leader| !stored.members.contains_key(leader)).is_some() {
+            group.prepare(now);
         }
+        group
+    }
+
+    pub(super) fn is_generation(&self, stored: &Generation) -> bool {
+        self.generation == stored.number && self.members.keys().eq(stored.members.keys())
     }
 
     /// Creates a group without members, whose generations continue after `generation`.
