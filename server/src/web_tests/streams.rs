@@ -1,10 +1,11 @@
 //! Event streams and WebSocket on one broker.
 
+use futures_util::future::join_all;
 use serde_json::json;
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::client::plain;
+use super::client::{plain, soon};
 use super::cluster::Cluster;
 use crate::testing::users::until;
 
@@ -52,6 +53,47 @@ async fn a_reader_that_stalls_delays_no_other_and_loses_nothing() {
     assert_eq!(found, (0..29).collect::<Vec<_>>());
     stalled.expect("live").await;
     cluster.expect_metrics("lagged_total 1, stalled_total 0").await;
+}
+
+fn unsent_bytes(cluster: &Cluster) -> u64 {
+    let metrics = cluster.broker(1).metrics()();
+    metrics.lines().find_map(|line| line.strip_prefix("tidelog_web_unsent_record_bytes ")).unwrap().parse().unwrap()
+}
+
+/// Opens a stream, and stops reading it once a record has begun.
+async fn stall(cluster: &Cluster, query: &str) -> TcpStream {
+    let mut stream = TcpStream::connect(cluster.broker(1).address()).await.unwrap();
+    let request = format!("GET /v1/topics/t/events?{query} HTTP/1.1\r\nhost: localhost\r\n\r\n");
+    stream.write_all(request.as_bytes()).await.unwrap();
+    soon("a record", stream.read_exact(&mut [0; 4096])).await.unwrap();
+    stream
+}
+
+/// Each stream had a copy of the record, so a few hundred slow pages exhausted the memory.
+#[tokio::test]
+async fn slow_readers_share_a_large_record_within_one_budget() {
+    let (cluster, http) = Cluster::start(1, &[("in_flight_bytes_max", "16777216")]).await;
+    // JSON takes six bytes for this character.
+    let large = format!("POST topics/t/records {} => 200\n", "\u{1}".repeat(1_000_000));
+    let (mut stalled, ()) = tokio::join!(join_all((0..3).map(|_| stall(&cluster, "from=end"))), async {
+        cluster.expect_metrics("events_total 6").await;
+        http.check(&large).await;
+    });
+    stalled.push(stall(&cluster, "from=start").await);
+    assert_eq!(unsent_bytes(&cluster) / 1_000_000, 6);
+
+    for offset in 1..12 {
+        http.check(&large).await;
+        stalled.push(stall(&cluster, &format!("from={offset}")).await);
+    }
+    let mut waiting = http.follow("", "live").await;
+    http.check(&large).await;
+    http.write("small").await;
+    http.check("GET topics/t/records?from=12 => 503 slow clients\nGET topics/t/records?from=13 => 200 small").await;
+    assert_eq!(unsent_bytes(&cluster) / 1_000_000, 72);
+    drop(stalled);
+    assert_eq!(waiting.next().await["data"]["offset"], 12);
+    until("the memory is free", async || unsent_bytes(&cluster) == 0).await;
 }
 
 /// The kernel took megabytes for a slow reader. It then took none for a minute, which counted as a stall.
