@@ -19,6 +19,7 @@ use tidelog_broker::data_plane::DataPlane;
 use tidelog_broker::lifecycle::start_error::StartError;
 use tidelog_broker::partitions::table::ClusterSnapshot;
 use tidelog_broker::replicas::Node;
+use tidelog_broker::replicas::reach;
 use tidelog_grpc::dial::start_error::SecurityStartError;
 use tidelog_grpc::other_brokers::Forwarder;
 use tidelog_grpc::platform::Platform;
@@ -146,6 +147,7 @@ impl Broker {
                 tracing::warn!("{warning}");
             }
             broker.process.set_ready().await;
+broker.node.spawn(Box::pin(reach::run(Arc::clone(&broker.node), broker.process.cut_off_reporter())));
             Ok(broker)
         }
         .boxed()

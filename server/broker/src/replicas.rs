@@ -14,6 +14,7 @@
 //! - `clock_skew`, `defaults`: the time and the configs by which the cluster deletes
 //! - `scrub`: verifies sealed segments
 //! - `disk_check`: checks on request that the disk works
+//! - `disks`, `reach`: whether a partition has room, and whether this broker can reach it
 //! - `status`: the health and the size of each replica, kept current while it is in use
 //! - `health`: under-replicated and offline partitions, for metrics and alerts
 
@@ -22,6 +23,7 @@ mod clean_up;
 pub mod clock_skew;
 pub mod defaults;
 pub mod disk_check;
+pub mod disks;
 pub(crate) mod feature;
 pub mod health;
 pub mod maintenance;
@@ -31,6 +33,7 @@ pub(crate) mod node;
 pub(crate) mod open_partition;
 pub(crate) mod preferred_leaders;
 pub(crate) mod producer_ids;
+pub mod reach;
 mod rebuild;
 pub(crate) mod reconcile;
 pub(crate) mod routing;

@@ -125,6 +125,18 @@ impl Process {
         self.readiness.send_replace(Readiness::Ready);
     }
 
+    /// Returns a function that reports whether the broker is cut off. It has no effect once the shutdown has begun.
+    pub(crate) fn cut_off_reporter(&self) -> Box<dyn Fn(bool) + Send> {
+        let readiness = self.readiness.clone();
+        Box::new(move |is_cut_off| {
+            readiness.send_modify(|state| {
+                if *state != Readiness::Ending {
+                    *state = if is_cut_off { Readiness::CutOff } else { Readiness::Ready };
+                }
+            });
+        })
+    }
+
     /// Shuts down: reports the process as not ready, rejects new requests, and completes accepted ones. Streams still
     /// open at the shutdown timeout are aborted. Metrics and health are served until gRPC has stopped.
     pub async fn shutdown(mut self) -> Ended {

@@ -24,6 +24,8 @@ pub enum Readiness {
     Ready,
     /// The broker is shutting down.
     Ending,
+    /// The broker reaches no majority of its cluster.
+    CutOff,
 }
 
 impl Readiness {
@@ -33,6 +35,7 @@ impl Readiness {
         match self {
             Self::Starting => Some("the broker is starting"),
             Self::Ready => None,
+            Self::CutOff => Some("the broker reaches no majority of its cluster"),
             Self::Ending => Some("the broker is shutting down"),
         }
     }
@@ -40,7 +43,7 @@ impl Readiness {
     const fn status(self) -> ServingStatus {
         match self {
             Self::Ready => ServingStatus::Serving,
-            Self::Starting | Self::Ending => ServingStatus::NotServing,
+            Self::Starting | Self::Ending | Self::CutOff => ServingStatus::NotServing,
         }
     }
 }

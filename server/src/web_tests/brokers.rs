@@ -121,7 +121,7 @@ async fn a_broker_with_old_metadata_reports_nothing_as_missing() {
 }
 
 #[tokio::test]
-async fn a_leader_that_is_cut_off_closes_its_streams() {
+async fn a_leader_that_is_cut_off_closes_its_streams_refuses_writes_and_is_not_ready() {
     let ((cluster, http), first) = (Cluster::start(3, &[]).await, Some(BrokerId::new(1)));
     let admin = cluster.native.admin();
     for partition in 0..3 {
@@ -130,6 +130,17 @@ async fn a_leader_that_is_cut_off_closes_its_streams() {
     let mut events = http.follow("", "live").await;
     cluster.brokers.cut_off(1);
     events.expect("closed:LEADER_NOT_AVAILABLE end").await;
+    let is_ready = async || {
+        let mut stream = TcpStream::connect(cluster.broker(1).http_address()).await.unwrap();
+        stream.write_all(b"GET /health/ready HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").await.unwrap();
+        let mut reply = String::new();
+        stream.read_to_string(&mut reply).await.unwrap();
+        reply.starts_with("HTTP/1.1 200")
+    };
+    until("the broker is not ready", async || !is_ready().await).await;
+    http.check("POST topics/t/records v => 503 no leader").await;
+    cluster.brokers.heal();
+    until("the broker is ready again", is_ready).await;
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@ use serde_json::value::RawValue;
 use tidelog_broker::access::permission::WriteTopic;
 use tidelog_broker::access::permit::Permit;
 use tidelog_broker::access::quota::Rate;
-use tidelog_broker::clock::{after, now_ms};
+use tidelog_broker::clock::after;
 use tidelog_broker::metadata_calls::metadata;
 use tidelog_client::{Delivery, RecordMetadata};
 use tidelog_proto::api::{TopicSelector, v1};
@@ -36,7 +36,7 @@ type Numbered = (JsonRecord, Option<usize>);
 
 pub(super) async fn records(mut call: Call<'_>) -> Result<Reply> {
     let permit = call.rights.write(&topic_name(&call.names[0])?)?;
-    let common = parameters(&mut call.query)?;
+    let common = parameters(&mut call.query, call.api.cluster.node().clock().now_ms())?;
     let body = call.body(if call.rights.ticket.is_some() { WRITE_BYTES_MAX } else { body::BYTES_MAX }).await?;
     if !has_lines(&call) {
         let delivery = call.api.send_one(&call.rights, &permit, JsonRecord { value: Some(body), ..common }).await?;
@@ -111,7 +111,7 @@ impl Api {
 }
 
 /// Returns the record that the parameters describe, without a value.
-pub(super) fn parameters(query: &mut Query) -> Result<JsonRecord> {
+pub(super) fn parameters(query: &mut Query, now_ms: i64) -> Result<JsonRecord> {
     let (key, partition) = (query.text("key")?.map(Bytes::from), query.number("partition", 0..=u32::MAX)?);
     let mut headers = Vec::new();
     for header in query.all("header") {
@@ -119,7 +119,7 @@ pub(super) fn parameters(query: &mut Query) -> Result<JsonRecord> {
         headers.push((name.to_owned(), Some(value.to_owned().into())));
     }
     let delay = query.duration("delay", DELAY_MAX)?;
-    let due_ms = after(now_ms(), delay.unwrap_or_default());
+    let due_ms = after(now_ms, delay.unwrap_or_default());
     for (name, value) in [
         (DELIVER_AT, delay.map(|_| due_ms.to_string())),
         (EXPIRES_AT, query.duration("ttl", DELAY_MAX)?.map(|ttl| after(due_ms, ttl).to_string())),

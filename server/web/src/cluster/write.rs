@@ -1,7 +1,8 @@
 //! Writes records. All callers share batches, and a leader refuses a batch as a whole, so each record is checked first.
 
-use tidelog_broker::clock::now_ms;
+use tidelog_broker::replicas::Node;
 use tidelog_client::{Delivery, PartitionId, Producer, RecordHeader, RecordRef, embedded};
+use tidelog_log::LogIdentity;
 use tidelog_proto::api::v1;
 use tidelog_proto::batch::{BatchBuilder, Compression, NewRecord, ProduceError, ProduceLimits, validate_produced};
 use tidelog_proto::key_hash::partition_for_key;
@@ -9,7 +10,7 @@ use tidelog_proto::queue::MESSAGE_ID;
 use tidelog_proto::record_json::JsonRecord;
 use tidelog_raft::metadata::Topic;
 
-use super::{Cluster, PATIENCE, check_partition};
+use super::{Cluster, PATIENCE, check_partition, no_leader};
 use crate::failure::{Result, ensure, failure, invalid, unavailable};
 
 const BATCH_BYTES: u32 = 256 * 1024;
@@ -26,6 +27,7 @@ const SECONDS: std::ops::Range<i64> = 1_000_000_000..10_000_000_000;
 
 /// Writes to one topic.
 pub(crate) struct Writer<'a> {
+    node: &'a Node,
     topic: &'a Topic,
     limits: ProduceLimits,
     producer: Producer,
@@ -35,14 +37,14 @@ pub(crate) struct Writer<'a> {
 
 impl Cluster {
     /// Returns a writer. At a full queue or disk, a single record fails, and several wait, to keep their order.
-    pub(crate) async fn writer<'a>(&self, topic: &'a Topic, is_single: bool) -> Result<Writer<'a>> {
+    pub(crate) async fn writer<'a>(&'a self, topic: &'a Topic, is_single: bool) -> Result<Writer<'a>> {
         let config = &self.node().config;
         let limits = self.node().defaults().settings(&topic.configs).produce_limits(self.node().clock().now_ms());
         let (max, buffer_bytes) = (limits.batch_bytes_max, BUFFER_BYTES_MIN.max(config.in_flight_bytes_max as usize));
         loop {
             if let Some((_, producer)) = self.producers.lock().iter().find(|(of, _)| *of == (max, is_single)) {
                 let congested = embedded::congested(producer, &topic.name);
-                return Ok(Writer { topic, limits, producer: producer.clone(), congested });
+                return Ok(Writer { node: self.node(), topic, limits, producer: producer.clone(), congested });
             }
             let builder = self.client.producer();
             let builder = if is_single { embedded::failing_when_full(builder) } else { builder };
@@ -67,6 +69,11 @@ impl Writer<'_> {
         let is_in_seconds = record.timestamp_ms.is_some_and(|ms| SECONDS.contains(&ms));
         ensure!(!is_in_seconds, 400, InvalidTimestamp, "timestamp_ms is in 1970; for seconds, use the field timestamp");
         check_partition(self.topic, record.partition)?;
+        // The caller has chosen a partition for a record without a key, unless none has a leader.
+        let partition = self.partition(record).unwrap_or(PartitionId::new(0));
+        if self.node.is_out_of_reach(LogIdentity { topic_id: self.topic.id, partition }) {
+            return Err(no_leader(self.topic, partition.get()));
+        }
         let has_room =
             self.congested.is_empty() || self.partition(record).is_some_and(|it| !self.congested.contains(&it));
         ensure!(has_room, 503, Overloaded, "too many records of topic {name} wait for this partition");
@@ -78,7 +85,7 @@ impl Writer<'_> {
         }
         let (key, value, headers) = (record.key.as_deref(), record.value.as_deref(), &headers_of(record));
         let (timestamp, mut batch) = (
-            record.timestamp_ms.unwrap_or_else(now_ms),
+            record.timestamp_ms.unwrap_or_else(|| self.node.clock().now_ms()),
             BatchBuilder::new(Compression::None).batch_bytes_max(u32::MAX / 2),
         );
         batch.push(&NewRecord { timestamp, key, value, headers }).map_err(invalid)?;
@@ -107,7 +114,7 @@ impl Writer<'_> {
         sent = record.key.as_ref().map_or(sent, |key| sent.key(key));
         sent = record.value.as_ref().map_or(sent, |value| sent.value(value));
         sent = record.partition.map_or(sent, |partition| sent.partition(partition));
-        sent = record.timestamp_ms.map_or(sent, |ms| sent.timestamp(ms));
+        sent = sent.timestamp(record.timestamp_ms.unwrap_or_else(|| self.node.clock().now_ms()));
         let sent = embedded::try_send(&self.producer, self.topic.name.as_str(), &sent);
         sent.ok_or_else(|| failure!(503, Overloaded, "too many records wait to be stored"))?.map_err(invalid)
     }

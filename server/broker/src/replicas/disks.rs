@@ -1,0 +1,43 @@
+//! Judges the disk space of a partition. Of other brokers, this one knows only whether they are full.
+
+use tidelog_log::LogIdentity;
+use tidelog_proto::ids::BrokerId;
+
+use super::Node;
+use super::reach::brokers_of;
+
+/// Checks whether a partition takes no records, because its leader is full, or no majority has room.
+pub fn refuses_records(node: &Node, partition: LogIdentity) -> bool {
+    let leader = node.leadership(partition).and_then(|it| it.leader);
+    leader.is_some_and(|leader| is_full(node, leader)) || is_full_for_majority(node, partition)
+}
+
+/// Checks whether so many replicas are full that the others are no majority.
+pub(crate) fn is_full_for_majority(node: &Node, partition: LogIdentity) -> bool {
+    leaves_no_majority(node, partition, is_full)
+}
+
+/// Like [`is_full_for_majority`], but this broker already counts when it is nearly full.
+pub(crate) fn is_low_for_majority(node: &Node, partition: LogIdentity) -> bool {
+    leaves_no_majority(node, partition, is_low)
+}
+
+/// Checks whether this broker is nearly full, or any other replica is full.
+pub(crate) fn is_low_for_any(node: &Node, partition: LogIdentity) -> bool {
+    brokers_of(node, partition).into_iter().any(|broker| is_low(node, broker))
+}
+
+fn leaves_no_majority(node: &Node, partition: LogIdentity, lacks_room: fn(&Node, BrokerId) -> bool) -> bool {
+    let brokers = brokers_of(node, partition);
+    let lacking = brokers.iter().filter(|broker| lacks_room(node, **broker)).count();
+    lacking > 0 && 2 * lacking >= brokers.len()
+}
+
+fn is_full(node: &Node, broker: BrokerId) -> bool {
+    if broker == node.config.node_id { node.plane.disk_shortage().is_some() } else { node.peers().is_full(broker) }
+}
+
+fn is_low(node: &Node, broker: BrokerId) -> bool {
+    let is_nearly_full = |(free_bytes, _): (u64, u64)| free_bytes / 2 < node.config.disk_reserve_bytes;
+    is_full(node, broker) || broker == node.config.node_id && node.plane.metrics.disk().is_some_and(is_nearly_full)
+}
