@@ -31,5 +31,6 @@ mod task;
 mod transactions;
 
 pub(crate) use commands::Report;
+pub use commands::SpareHistory;
 pub(crate) use task::supervisor;
 pub(crate) use transactions::end_transaction;

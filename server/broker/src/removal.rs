@@ -39,6 +39,18 @@ removals! {
     // Replicas
 
     // Queues
+    JobExpired = "job", "expired", "Past its deadline or time to live; dropped, or a dead letter";
+    JobOverflow = "job", "overflow", "Beyond `length_max`; a dead letter";
+    JobRejected = "job", "rejected", "Rejected by a member or an operator; a dead letter";
+    JobFailed = "job", "attempts", "Failed `attempts_max` times; a dead letter";
+    JobInvalid = "job", "invalid", "Undecodable, or with an invalid header; a dead letter";
+    JobEvicted = "job", "retention", "Held or delayed beyond retention, or evicted from a low disk; a dead letter";
+    JobCancelled = "job", "cancelled", "Cancelled on request";
+    JobDuplicate = "job", "duplicate", "Has the message ID of an earlier record";
+    JobMissed = "job", "missed", "Deleted from the topic before it was settled";
+    JobCompacted = "job", "compacted", "Removed by compaction before it was settled";
+    JobDiscarded = "job", "discarded", "Purged, skipped by a seek, or settled by an operator";
+    DeadLetterDropped = "dead-letter", "no-topic", "Its queue has no dead-letter topic";
 
     // AMQP
 

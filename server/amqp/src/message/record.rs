@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tidelog_client::{RecordHeader, RecordRef};
 use tidelog_link::headers::{SENDER, is_interpreted, is_reserved};
 use tidelog_proto::api::v1;
-use tidelog_proto::queue::{DELIVER_AT, EXPIRES_AT, ONLY_FOR_QUEUE, PRIORITY, PRIORITY_MAX};
+use tidelog_proto::queue::{DELIVER_AT, EXPIRES_AT, ONLY_FOR_QUEUE, PRIORITY, PRIORITY_MAX, TTL};
 
 use super::Message;
 use super::json::json;
@@ -73,7 +73,9 @@ impl Message {
         add(DEATHS, (self.deaths > 0).then(|| number(self.deaths.into())));
         add(ONLY_FOR_QUEUE, terms.only_for.map(|queue| queue.as_bytes().into()));
         add(DELIVER_AT, (self.delay_ms > 0).then(|| number(due_ms)));
-        add(EXPIRES_AT, Self::expires_ms(&properties, terms.ttl_ms, due_ms).map(number));
+        let expires_ms = Self::expires_ms(&properties, terms.ttl_ms, due_ms);
+        add(EXPIRES_AT, expires_ms.map(number));
+        add(TTL, expires_ms.map(|ms| number(ms - due_ms)));
         // Rounding up keeps every priority above none.
         let priority = u32::from(Self::priority(&properties, terms.priority_max)) * u32::from(PRIORITY_MAX);
         let priority = priority.div_ceil(terms.priority_max.max(PRIORITY_MAX).into());

@@ -10,7 +10,6 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use tidelog_proto::api::v1::QueuePartition;
 
-use crate::clock::now_ms;
 use crate::queues::Report;
 use crate::replicas::Node;
 
@@ -28,7 +27,7 @@ const METRICS: [(&str, MetricType, Option<&str>, &str, Values); 7] = [
     ("queue_oldest_seconds", Gauge, None, "Age of the oldest unsettled record that is not delayed.", |report| {
         let ages_ms = report.described.partitions.iter().filter_map(|counts| counts.oldest_age_ms);
         // The report of an unchanged queue can be old.
-        let since_ms = u64::try_from(now_ms().saturating_sub(report.taken_ms)).unwrap_or(0);
+        let since_ms = report.taken.map_or(0, |taken| u64::try_from(taken.elapsed().as_millis()).unwrap_or(u64::MAX));
         vec![("", ages_ms.max().map_or(0, |age_ms| age_ms + since_ms) / 1000)]
     }),
     ("queue_members", Gauge, None, "Members connected to this broker.", |report| {

@@ -1,6 +1,6 @@
 //! The interface of a queue's task: its commands and reports.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use tidelog_proto::api::v1;
@@ -49,12 +49,14 @@ pub enum Command {
 #[derive(Debug, Default)]
 pub struct Report {
     pub(crate) described: v1::DescribeQueueResponse,
-    /// When the ages in `described` were measured, in milliseconds since the Unix epoch.
-    pub(crate) taken_ms: i64,
+    /// When the ages in `described` were measured.
+    pub(crate) taken: Option<Instant>,
     pub(crate) counters: Counters,
     pub findings: Vec<Finding>,
     /// Whether the queue's configs allow at least two deliveries a minute. Only then does a stall raise an alert.
     pub(super) should_deliver: bool,
+    /// Whether the members that ask for records are at their limit of bytes.
+    pub(super) are_members_laden: bool,
     /// For each partition in `described`: a reader of its log, and the offset of its oldest unsettled record. The
     /// function `report` consumes this list to look up how old these records are.
     pub(super) oldest: Vec<(RecordReader, Offset)>,
@@ -78,6 +80,9 @@ pub struct QueueTasks {
     pub running: watch::Sender<SortedMap<GroupId, mpsc::Sender<Command>>>,
     pub(super) budget: Budget,
     pub(super) overdue: Overdue,
+    /// Set by the protocol that has such topics.
+    pub spare_history: OnceLock<Box<dyn SpareHistory>>,
+    started: OnceLock<Instant>,
     /// The latest report of each queue. The monitor refreshes outdated reports every few seconds; metrics and alerts
     /// read them.
     pub reports: Mutex<SortedMap<GroupId, Report>>,
@@ -87,6 +92,11 @@ pub struct QueueTasks {
     pub(super) has_changed: Notify,
     /// The queues of each topic, and the metadata version of that index.
     by_topic: Mutex<(RaftIndex, QueuesByTopic)>,
+}
+
+/// The topics that keep settled records only while their disks have room.
+pub trait SpareHistory: std::fmt::Debug + Send + Sync {
+    fn list(&self) -> Vec<TopicId>;
 }
 
 type QueuesByTopic = SortedMap<TopicId, Vec<Arc<Queue>>>;
@@ -99,6 +109,11 @@ impl Node {
 }
 
 impl QueueTasks {
+    /// Returns when the broker has started its queues, which is the time of the first call.
+    pub(super) fn started(&self) -> Instant {
+        *self.started.get_or_init(Instant::now)
+    }
+
     /// Asks the monitor to refresh the report of a queue.
     pub(super) fn mark_changed(&self, name: &GroupId) {
         self.changed.lock().insert(name.clone());
@@ -121,15 +136,15 @@ pub(super) async fn report(task: &mpsc::Sender<Command>, pool: &BlockingPool) ->
     let (reply, report) = oneshot::channel();
     task.send(Command::Report(reply)).await.ok()?;
     let mut report: Report = report.await.ok()?;
-    let (oldest, now_ms) = (std::mem::take(&mut report.oldest), crate::clock::now_ms());
-    report.taken_ms = now_ms;
+    let oldest = std::mem::take(&mut report.oldest);
+    report.taken = Some(Instant::now());
     if report.described.partitions.iter().all(|partition| partition.first_unsettled_offset >= partition.end_offset) {
         return Some(report);
     }
     let add_ages = move || {
         for (partition, (reader, offset)) in report.described.partitions.iter_mut().zip(oldest) {
             let appended = reader.hosted.log().reader().append_time_ms(offset, Offset::new(partition.end_offset));
-            let age_ms = |append_ms: i64| u64::try_from(now_ms.saturating_sub(append_ms)).unwrap_or(0);
+            let age_ms = |append_ms: i64| u64::try_from(reader.clock.now_ms().saturating_sub(append_ms)).unwrap_or(0);
             partition.oldest_age_ms = appended.ok().flatten().map(age_ms);
         }
         report

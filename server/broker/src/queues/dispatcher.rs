@@ -26,13 +26,16 @@ use tokio::time::Instant;
 mod admission;
 mod changes;
 mod duplicates;
+mod expiry;
 mod keys;
 mod lanes;
 mod length;
 mod loaded;
 mod locks;
+mod lost_time;
 mod message_ids;
 mod operations;
+mod removals;
 mod saved;
 mod status;
 mod suspects;
@@ -41,11 +44,13 @@ mod tests;
 mod tracked;
 mod transactions;
 
+use expiry::Waits;
 use keys::Keys;
 use lanes::Lanes;
 use length::is_waiting;
 use loaded::Loaded;
 pub(crate) use locks::{Outcome, Settled};
+pub(crate) use lost_time::LostTime;
 use message_ids::MessageIds;
 pub(crate) use operations::{Changed, CleanUp, DeadRecord};
 use suspects::Suspects;
@@ -111,6 +116,9 @@ pub(crate) struct Dispatcher {
     /// memory.
     has_overdue: bool,
     paused_until: Option<Instant>,
+    waits: Waits,
+    /// The records that an operator has settled, until that is committed.
+    discarded: BTreeSet<Offset>,
     notices: Vec<Notice>,
     /// The records that wait for the outcome of a producer's transaction. Reflects uncommitted decisions.
     in_transactions: SortedMap<ProducerId, Vec<Offset>>,
@@ -178,6 +186,8 @@ impl Dispatcher {
             woken: Ticket::default(),
             has_overdue: false,
             paused_until: (may_be_held && !earlier_locks.is_empty()).then(|| now.instant + ADOPTION_PAUSE),
+            waits: Waits::default(),
+            discarded: BTreeSet::new(),
             notices: Vec::new(),
             in_transactions: SortedMap::new(),
             earlier_locks,
@@ -242,20 +252,17 @@ impl Dispatcher {
     pub(crate) fn next_due(&self, now: Now) -> Option<Instant> {
         let timer = self.timers.first().map(|(due, _)| *due);
         let volatile = self.volatile.front().map(|(since, ..)| *since + LOCK_VOLATILE_FOR);
-        let next = self.available.next().and_then(|offset| self.loaded.get(offset));
-        let by_clock = [self.next_delayed_ms, next.and_then(|record| record.terms.expires_ms)];
-        // These deadlines follow the wall clock, which may jump forward. So sleep at most a minute before checking them
-        // again.
-        let by_clock =
-            by_clock.into_iter().flatten().filter(|ms| *ms > now.ms).map(|ms| now.at(ms.min(now.ms + 60_000)));
-        [timer, volatile, self.paused_until].into_iter().flatten().chain(by_clock).min()
+        let delayed = self.next_delayed_ms.filter(|ms| *ms > now.ms).map(|ms| now.wake_at(ms));
+        [timer, volatile, self.paused_until, delayed, self.next_expiry(now)].into_iter().flatten().min()
     }
 
     /// Starts to track a record. The caller must then call [`Dispatcher::enter`] or [`Dispatcher::decide`].
     fn track(&mut self, offset: Offset, state: UnsettledRecord) {
         self.keys.activate(state.order);
-        self.length += usize::from(!self.is_parked(offset));
-        self.records.insert(offset, Tracked::new(state));
+        let is_new = !self.is_parked(offset);
+        let arrived = self.waits.arrived.filter(|_| is_new);
+        self.length += usize::from(is_new);
+        self.records.insert(offset, Tracked { arrived, ..Tracked::new(state) });
     }
 
     /// Creates an entry in `records` for a parked (delayed or blocked) record. Returns `false` if there is no such

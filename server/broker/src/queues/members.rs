@@ -205,6 +205,16 @@ impl Members {
         self.turns.extend(self.laden.drain(..));
     }
 
+    /// Checks whether any member can take a record.
+    pub(super) fn has_room(&self) -> bool {
+        self.turns.iter().chain(&self.laden).any(|stream| self.by_stream.get(stream).is_some_and(Member::can_take))
+    }
+
+    /// Checks whether members have asked for records, but are all at their limit of bytes.
+    pub(super) fn are_laden(&self) -> bool {
+        !self.laden.is_empty() && !self.has_room()
+    }
+
     /// Calls `deliver` with the next member that can take a record, and with the number of members waiting for records.
     /// Returns `false` if no member can take one.
     pub(super) fn take_turn(&mut self, deliver: impl FnOnce(&mut Member, usize)) -> bool {
@@ -229,8 +239,10 @@ impl Members {
     }
 
     /// Answers the members' `drain_records` requests by cancelling their unused credit. If a read is in progress
-    /// (`is_reading`), members that can still take a record wait for that read first.
-    pub(super) fn end_drains(&mut self, is_reading: bool, served_partitions: impl Fn() -> usize) {
+    /// (`is_reading`), members that can still take a record wait for that read first. Returns whether it has
+    /// answered a request.
+    pub(super) fn end_drains(&mut self, is_reading: bool, served_partitions: impl Fn() -> usize) -> bool {
+        let requests = self.draining.len();
         self.draining.retain(|stream| {
             let Some(member) = self.by_stream.get_mut(stream) else { return false };
             let waits = is_reading && member.can_take();
@@ -244,6 +256,7 @@ impl Members {
             }
             waits
         });
+        self.draining.len() < requests
     }
 
     /// Informs the members without credit that records are available.

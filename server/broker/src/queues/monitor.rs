@@ -58,7 +58,8 @@ fn add_findings(name: &GroupId, report: &mut Report, delivered_before: Option<u6
     let waiting = waiting(report);
     let is_idle = delivered_before == Some(report.counters.delivered);
     if is_idle && may_stall(report) {
-        let message = format!("queue {name} has members and {waiting} waiting records, but delivers none");
+        let cause = if report.are_members_laden { ": the members hold their limit of unsettled bytes" } else { "" };
+        let message = format!("queue {name} has members and {waiting} waiting records, but delivers none{cause}");
         report.findings.push(Finding { rule: AlertRule::QueueStalled, group: Some(name.to_string()), message });
     }
     if report.counters.last_missed.is_some_and(|last| last.elapsed() < MISSED_ALERT) {

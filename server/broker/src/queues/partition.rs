@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tidelog_log::ReadPlace;
 use tidelog_proto::api::v1;
 use tidelog_proto::ids::{LeaderEpoch, Offset};
-use tidelog_raft::{Group, ReplicatedLog as _, TransferDelay};
+use tidelog_raft::{ClusterClock, Group, ReplicatedLog as _, TransferDelay};
 use tokio::sync::{oneshot, watch};
 
 use super::budget::Share;
@@ -20,8 +20,8 @@ use crate::partitions::hosted::EndLimit;
 const LATER_EPOCHS_MAX: u64 = 1024;
 
 /// Returns the current time.
-pub(super) fn now() -> Now {
-    Now { instant: tokio::time::Instant::now(), ms: crate::clock::now_ms() }
+pub(super) fn now(clock: &ClusterClock) -> Now {
+    Now { instant: tokio::time::Instant::now(), ms: clock.now_ms(), confirmed: clock.confirmed() }
 }
 
 /// The state of one queue in a partition that this broker leads.
@@ -117,8 +117,8 @@ impl LedPartition {
     }
 
     /// Applies `length_max`: drops the oldest records, or tells the partition from where on to refuse new ones.
-    pub(super) fn limit_length(&mut self) {
-        self.dispatcher.drop_overflow();
+    pub(super) fn limit_length(&mut self, now: Now) {
+        self.dispatcher.drop_overflow(now);
         match self.dispatcher.full_at() {
             Some(end) => {
                 self.end_limit.get_or_insert_with(|| self.reader.hosted.limit_end(&self.reader.queue)).set(end);

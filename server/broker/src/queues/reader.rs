@@ -11,11 +11,11 @@ use tidelog_proto::batch::{Compression, Record, RecordBatch, Records};
 use tidelog_proto::filter::Filter;
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::Offset;
+use tidelog_raft::ClusterClock;
 use tidelog_raft::metadata::QueuePolicy;
 use tidelog_raft::queues::FailureCause;
 
 use super::record::{QueuedRecord, Terms};
-use crate::clock::now_ms;
 use crate::limits::MESSAGE_BYTES_MAX;
 use crate::partitions::hosted::HostedPartition;
 
@@ -33,6 +33,7 @@ pub(super) const RECORD_BYTES_MAX: usize = MESSAGE_BYTES_MAX - 16 * 1024;
 #[derive(Clone, Debug)]
 pub(crate) struct RecordReader {
     pub(super) hosted: Arc<HostedPartition>,
+    pub(super) clock: ClusterClock,
     pub(super) queue: GroupId,
     pub(super) policy: Arc<QueuePolicy>,
 }
@@ -201,7 +202,7 @@ impl RecordReader {
             let appended = self.hosted.log().reader().append_time_ms(record.offset, open.end);
             // The lookup of the append time fails only if the batch was deleted or damaged after it was read. Use the
             // current time then.
-            appended.ok().flatten().unwrap_or_else(now_ms)
+            appended.ok().flatten().unwrap_or_else(|| self.clock.now_ms())
         };
         let mut terms =
             Terms::of(&record, self.queue.as_str(), &self.policy, || *open.append_ms.get_or_insert_with(look_up));

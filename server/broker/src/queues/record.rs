@@ -7,7 +7,7 @@ use siphasher::{sip, sip128};
 use tidelog_proto::api::v1;
 use tidelog_proto::batch::Record;
 use tidelog_proto::queue::{
-    DELAY_MAX, DELIVER_AT, DLQ_SOURCE, EXPIRES_AT, MESSAGE_ID, ONLY_FOR_QUEUE, PRIORITY, PRIORITY_MAX, TIME_MS_MIN,
+    DELAY_MAX, DELIVER_AT, DLQ_SOURCE, EXPIRES_AT, MESSAGE_ID, ONLY_FOR_QUEUE, PRIORITY, PRIORITY_MAX, TIME_MS_MIN, TTL,
 };
 use tidelog_raft::metadata::{QueuePolicy, TopicSettings};
 use tidelog_raft::queues::{FailureCause, RecordOrder};
@@ -29,11 +29,21 @@ pub(crate) struct Terms {
     pub(crate) is_excluded: bool,
     pub(crate) order: RecordOrder,
     pub(crate) deliver_ms: Option<i64>,
-    pub(crate) expires_ms: Option<i64>,
+    /// The time from which the record is not delivered, whatever has kept it waiting.
+    pub(crate) deadline_ms: Option<i64>,
+    pub(crate) lifetime: Option<Lifetime>,
     /// The hash of the message ID, and the append time of the record.
     pub(crate) message_id: Option<(u128, i64)>,
     /// Why the record cannot be delivered.
     pub(crate) defect: Option<(FailureCause, Arc<str>)>,
+}
+
+/// How long a record may wait for a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Lifetime {
+    /// The earliest start of that time.
+    pub(crate) from_ms: i64,
+    pub(crate) ttl: Duration,
 }
 
 impl Terms {
@@ -44,11 +54,13 @@ impl Terms {
         // Ignore the delivery headers of a dead letter, such as its expiry. They were meant for the queue in which the
         // record failed.
         let is_dead_letter = record.headers.iter().any(|header| header.key == DLQ_SOURCE);
+        let mut own_ttl = None;
         for header in record.headers.iter().filter(|_| !is_dead_letter) {
             let Some(value) = header.value.filter(|value| !value.is_empty()) else { continue };
             match header.key {
                 DELIVER_AT => terms.deliver_ms = terms.time(DELIVER_AT, value, &mut append_ms),
-                EXPIRES_AT => terms.expires_ms = terms.time(EXPIRES_AT, value, &mut append_ms),
+                TTL => own_ttl = number(value).map(Duration::from_millis),
+                EXPIRES_AT => terms.deadline_ms = terms.time(EXPIRES_AT, value, &mut append_ms),
                 PRIORITY if policy.has_priority => match number(value).filter(|number| *number <= PRIORITY_MAX) {
                     Some(number) => priority = number,
                     None => terms.invalid(PRIORITY, "a number from 0 to 9"),
@@ -60,9 +72,13 @@ impl Terms {
                 _ => {}
             }
         }
+        if let Some(ttl) = own_ttl.filter(|_| terms.deadline_ms.is_some()) {
+            terms.deadline_ms = None;
+            terms.lifetime = Some(Lifetime { from_ms: append_ms().max(terms.deliver_ms.unwrap_or(0)), ttl });
+        }
         if let Some(ttl) = policy.ttl {
-            let expires_ms = append_ms().saturating_add(millis(ttl));
-            terms.expires_ms = Some(terms.expires_ms.map_or(expires_ms, |own_ms| own_ms.min(expires_ms)));
+            let both = terms.lifetime.into_iter().chain([Lifetime { from_ms: append_ms(), ttl }]);
+            terms.lifetime = both.min_by_key(|it| it.from_ms.saturating_add(millis(it.ttl)));
         }
         let key = record.key.as_deref().filter(|_| policy.orders_by_key);
         terms.order = RecordOrder::new(key.map(|key| sip::SipHasher13::new().hash(key)), priority);

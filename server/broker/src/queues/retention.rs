@@ -1,7 +1,7 @@
 //! Keeps retention from deleting what queues still need: unsettled records, their failures, and the results of tasks.
 //!
 //! A queue holds its unsettled records for `retention_hold_ms` beyond the topic's `retention_ms`. After that, or when
-//! the disk is nearly full, the leader copies them to the dead-letter topic, so that retention can delete them. If
+//! the disks of a majority are nearly full, the leader copies them to the dead-letter topic, so that retention can delete them. If
 //! they cannot be copied, the hold still ends, at the limit that `holds` sets.
 
 use std::ops::Range;
@@ -14,7 +14,7 @@ use tidelog_proto::ids::{Offset, RaftIndex};
 use tidelog_proto::sorted_map::SortedSet;
 use tidelog_raft::metadata::{Queue, QueuePolicy};
 use tidelog_raft::queues::{QueueChange, QueueNumber, QueueState};
-use tidelog_raft::{Group, Hold, ReplicatedLog as _};
+use tidelog_raft::{ConfirmedTime, Group, Hold, ReplicatedLog as _};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -24,8 +24,8 @@ use super::history::first_entry_since;
 use super::holds;
 use super::partition::{LedPartition, Waiter};
 use super::record::millis;
-use crate::replicas::Node;
 use crate::replicas::feature::Feature;
+use crate::replicas::{Node, disks};
 
 /// How long retention waits for the queues of a partition. After that, it deletes nothing until its next run.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
@@ -76,27 +76,57 @@ impl Feature for QueueHolds {
         node: &'a Node,
         group: &'a Group,
         config: &'a LogConfig,
-        now: Option<tidelog_raft::ConfirmedTime>,
+        now: Option<ConfirmedTime>,
     ) -> Option<BoxFuture<'a, Hold>> {
-        Some(Box::pin(hold(node, group, config, now.map_or(0, tidelog_raft::ConfirmedTime::ms))))
+        Some(Box::pin(hold(node, group, config, now)))
+    }
+
+    fn maintain<'a>(&self, node: &'a Node) -> Option<BoxFuture<'a, ()>> {
+        Some(Box::pin(drop_spare_history(node)))
     }
 }
 
 /// Returns the oldest offset and log entry that a partition's queues still need. Retention must keep both. Also asks
 /// each queue to evict records held for too long.
-pub async fn hold(node: &Node, group: &Group, config: &LogConfig, now_ms: i64) -> Hold {
+pub async fn hold(node: &Node, group: &Group, config: &LogConfig, now: Option<ConfirmedTime>) -> Hold {
     let (identity, metadata) = (group.identity(), node.metadata.state().borrow().clone());
     let queues = node.queues().of_topic(&metadata, identity.topic_id);
     remove_deleted(group, &queues, metadata.last_queue()).await;
     // Dead letters cannot be written to a full disk. Holding records would then never end, and would block every topic
     // on the broker. Only a queue with `on_disk_low=hold` prefers that to a loss.
-    let is_full = node.plane.disk_shortage().is_some();
+    let is_full = disks::is_full_for_majority(node, identity);
     let queues: Vec<_> = queues.iter().filter(|queue| !is_full || queue.configs.hold_on_low_disk()).cloned().collect();
     if queues.is_empty() {
         return Hold::default();
     }
-    let held = timeout(ANSWERED_WITHIN, ask_queues(node, group, &queues, config, now_ms)).await;
+    let held = timeout(ANSWERED_WITHIN, ask_queues(node, group, &queues, config, now)).await;
     held.ok().flatten().unwrap_or(Hold { offset: Some(Offset::ZERO), index: Some(RaftIndex::ZERO) })
+}
+
+/// Deletes the settled records of topics that keep them only while there is room, if a disk of theirs is low.
+async fn drop_spare_history(node: &Node) {
+    let Some(topics) = node.queues().spare_history.get() else { return };
+    let Some(now) = node.clock().confirmed() else { return };
+    let metadata = node.metadata.state().borrow().clone();
+    for topic in topics.list().into_iter().filter_map(|id| metadata.topic(id)) {
+        // Any other queue would give up its unsettled records too.
+        let queues = node.queues().of_topic(&metadata, topic.id);
+        let holds_all =
+            |queue: &Arc<Queue>| queue.configs.hold_on_low_disk() && queue.configs.retention_hold() == holds::LONGEST;
+        if queues.is_empty() || !queues.iter().all(holds_all) || holds::limit(node, topic) != Some(holds::LONGEST) {
+            continue;
+        }
+        for (identity, _) in topic.partitions().filter(|(identity, _)| disks::is_low_for_any(node, *identity)) {
+            let open = node.partitions().get(&identity).cloned();
+            let Some(open) = open.filter(|open| open.group.leadership().borrow().is_serving) else { continue };
+            let config =
+                LogConfig { retention_bytes: Some(0), ..open.hosted.settings().log_config(&LogConfig::default()) };
+            let held = hold(node, &open.group, &config, Some(now)).await;
+            if let Err(error) = open.group.apply_retention(&config, now.ms(), held).await {
+                tracing::warn!(partition = %identity, %error, "failed to delete settled records, will retry");
+            }
+        }
+    }
 }
 
 /// Asks each queue what it needs. Returns `None` if a queue's task does not answer, as during a leader change.
@@ -105,10 +135,12 @@ async fn ask_queues(
     group: &Group,
     queues: &[Arc<Queue>],
     config: &LogConfig,
-    now_ms: i64,
+    now: Option<ConfirmedTime>,
 ) -> Option<Hold> {
+    // Without a confirmed time, nothing has aged.
+    let now_ms = now.map_or(0, ConfirmedTime::ms);
     let (partition, log, config) = (group.identity().partition, group.reader().clone(), config.clone());
-    let is_disk_low = node.plane.metrics.disk().is_some_and(|(free, _)| free / 2 < node.config.disk_reserve_bytes);
+    let is_disk_low = disks::is_low_for_majority(node, group.identity());
     let hold_max = holds::limit(node, node.metadata.state().borrow().topic(group.identity().topic_id)?);
     let needs = |queue: &Queue| {
         let kept = group.reader().log_start_offset()..*group.last_stable_offset().borrow();

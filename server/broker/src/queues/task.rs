@@ -19,7 +19,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
 use super::commands::{Command, Counters};
-use super::dispatcher::{CleanUp, Holder, Now};
+use super::dispatcher::{CleanUp, Holder, LostTime, Now};
 use super::members::{Members, StreamId};
 use super::partition::{LedPartition, MessageNumber, now};
 use super::reader::{FoundRecords, NewRecords};
@@ -100,8 +100,6 @@ struct QueueTask {
     watched: SortedSet<PartitionId>,
     /// Whether a replica that is assigned to this broker may be missing from `watched`, because it is not open yet.
     lacks_replica: bool,
-    /// The topic's `retention_ms`, if retention deletes its records.
-    retention: Option<Duration>,
     members: Members,
     /// When the task last had a member. Taking over a partition also resets it, as the earlier members are unknown.
     last_member: Instant,
@@ -113,6 +111,8 @@ struct QueueTask {
     /// For each partition, the leader epoch of its last leadership transfer, and the end of the resulting delivery
     /// pause. Kept here so that the pause survives a replacement of the dispatcher.
     handed_over: SortedMap<PartitionId, (LeaderEpoch, Instant)>,
+    /// The time that each partition has lost, while it has a replica here but no dispatcher.
+    lost: SortedMap<PartitionId, LostTime>,
     /// The partition at which the next round-robin pass of deliveries starts.
     turn: PartitionId,
     rate: RateLimit,
@@ -133,7 +133,6 @@ impl QueueTask {
             last_generation: 0,
             watched: SortedSet::new(),
             lacks_replica: false,
-            retention: None,
             members: Members::default(),
             last_member: Instant::now(),
             unanswered: SortedMap::new(),
@@ -141,6 +140,7 @@ impl QueueTask {
             events: FuturesUnordered::new(),
             last_locks: SortedMap::new(),
             handed_over: SortedMap::new(),
+            lost: SortedMap::new(),
             turn: PartitionId::new(0),
             rate: RateLimit::new(Instant::now()),
             counters: Counters::default(),
@@ -156,7 +156,7 @@ impl QueueTask {
         loop {
             // Move an armed timer only to an earlier time. Waking up too early is harmless, and cheaper than resetting
             // the timer in every iteration.
-            if let Some(due) = self.step(now()).filter(|due| !is_armed || *due < timer.deadline()) {
+            if let Some(due) = self.step(now(self.node.clock())).filter(|due| !is_armed || *due < timer.deadline()) {
                 timer.as_mut().reset(due);
                 is_armed = true;
             }
@@ -201,7 +201,7 @@ impl QueueTask {
                 self.led.values_mut().for_each(|led| led.dispatcher.release_all(&holder, &BTreeSet::new()));
             }
             Command::Lost(stream) => self.members.lose(stream, Instant::now() + self.policy.reconnect_timeout),
-            Command::Report(reply) => drop(reply.send(self.report(now()))),
+            Command::Report(reply) => drop(reply.send(self.report(now(self.node.clock())))),
             Command::CleanUp { partition, demands, is_holding_long } => {
                 let Some(led) = self.led.get_mut(&partition) else { return };
                 let is_abandoned = self.members.is_empty() && self.last_member.elapsed() >= ABANDONED_AFTER;
@@ -209,7 +209,8 @@ impl QueueTask {
                 let is_abandoned = is_abandoned && super::owner::may_write(&self.node, &self.queue.name);
                 let (is_full, high_watermark) = (led.share.records_free() == 0, led.high_watermark());
                 led.follow_log_start();
-                led.dispatcher.clean_up(CleanUp { is_abandoned, is_full, high_watermark, ..demands }, now());
+                led.dispatcher
+                    .clean_up(CleanUp { is_abandoned, is_full, high_watermark, ..demands }, now(self.node.clock()));
                 led.waiters.prune();
                 // Any other effect needs a commit, whose result is an event.
                 let was_holding_long = std::mem::replace(&mut led.activity.is_holding_long, is_holding_long);
@@ -268,15 +269,19 @@ impl QueueTask {
             led.follow_log_start();
         }
         let (has_available, rate_due) = self.deliver(now);
+        self.note_demand(now);
         for number in numbers {
-            self.led.get_mut(&number).into_iter().for_each(LedPartition::limit_length);
+            self.led.get_mut(&number).into_iter().for_each(|led| led.limit_length(now));
             self.read_more(number, now);
             self.copy_dead(number);
             self.commit(number, now);
             self.send_notices(number);
         }
         let served = || self.led.values().filter(|led| !led.dispatcher.is_interrupted(now)).count();
-        self.members.end_drains(rate_due.is_none() && self.led.values().any(|led| led.activity.is_reading), served);
+        if self.members.end_drains(rate_due.is_none() && self.led.values().any(|led| led.activity.is_reading), served) {
+            let is_wanted = self.is_wanted();
+            self.led.values_mut().for_each(|led| led.dispatcher.note_demand(is_wanted, now));
+        }
         if has_available {
             self.members.announce_available();
         }

@@ -50,7 +50,7 @@ async fn end_in(node: &Node, queue: &Queue, partition: PartitionId, producer_id:
             }
             // A repeated end may arrive during the next transaction, which began after all accepts were settled.
             let has_next = led.group.look_at_ledger(|ledger| ledger.open(producer_id).is_some());
-            led.end_transactions(now());
+            led.end_transactions(now(&led.reader.clock));
             let version = led.group.look_at_queues(|queues| queues.get(number).map(|state| state.summary.version));
             led.dispatcher.fence(version.unwrap_or(0));
             drop(reply.send((has_next || !led.dispatcher.awaits(producer_id), led.commit())));

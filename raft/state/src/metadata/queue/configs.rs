@@ -82,8 +82,8 @@ pub const QUEUE_CONFIGS: [QueueConfigKey; 21] = [
     key("filter", QueueConfigKind::Filter, "none",
         "The queue skips records that do not match. A change applies to the records that it has not read yet."),
     key("length_max", limit(1, 100_000), "none",
-        "Maximum number of records that wait in each partition: ready, delayed, blocked or in backoff. Records that \
-         members hold do not count. See `on_overflow`. Needs cluster version 3."),
+        "Maximum number of records that wait in each partition: ready, blocked or in backoff; with \
+         `on_overflow=refuse` also delayed. Records that members hold do not count. Needs cluster version 3."),
     key("lock_max_ms", number(SECOND_MS, 7 * DAY_MS), "3600000",
         "How long a member can keep a record by renewing its lock."),
     key("lock_ms", number(SECOND_MS, DAY_MS / 2), "30000",
@@ -117,7 +117,8 @@ pub const QUEUE_CONFIGS: [QueueConfigKey; 21] = [
         "How long unsettled records are kept beyond the topic's `retention_ms`; 0 lets retention delete them. The \
          topic's `queue_hold_max_ms` limits it."),
     key("ttl_ms", limit(SECOND_MS, 3_650 * DAY_MS), "none",
-        "Time from the append of a record until it expires. It includes the delay of the record."),
+        "How long a record may wait for a member until it expires. It includes the delay of the record, but no time \
+         in which the cluster could not deliver it."),
     key("unsettled_max", number(10, 100_000), "50000",
         "The queue stops reading a partition when this many of its records are in progress: available, acquired, \
          waiting for a retry, or being copied to the dead-letter topic. Delayed records do not count, and dead letters \

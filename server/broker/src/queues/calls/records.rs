@@ -71,7 +71,7 @@ pub async fn list(
     };
     let (next_offset, found) = queue.read(read).await?;
     let select = move |led: &mut LedPartition| {
-        let now = now();
+        let now = now(&led.reader.clock);
         let selected = found.into_iter().filter_map(|(offset, record)| {
             let (status, failure) = led.dispatcher.status(offset, Some(&record.as_ref()?.terms), now);
             let is_open = status.state() < RecordState::Done || led.dispatcher.is_blocking(offset);
@@ -214,7 +214,7 @@ pub async fn wait(
         readable::<DescribeTopic>(node, access, &found)?;
         let terms = queue.terms(vec![offset]).await?.pop().and_then(|(_, terms)| terms);
         let look = move |led: &mut LedPartition| {
-            let (status, failure) = led.dispatcher.status(offset, terms.as_ref(), now());
+            let (status, failure) = led.dispatcher.status(offset, terms.as_ref(), now(&led.reader.clock));
             let changed = (status.state() < RecordState::Done && Instant::now() < deadline).then(|| led.watch(offset));
             (status, failure, led.dispatcher.result_entry(offset), led.dispatcher.original(offset), changed)
         };
@@ -228,7 +228,7 @@ pub async fn wait(
                         status.cause = Some("aborted".to_owned());
                     }
                     let (log, since_ms) =
-                        (reader.hosted.log().reader(), now().ms - millis(reader.policy.result_retention));
+                        (reader.hosted.log().reader(), reader.clock.now_ms() - millis(reader.policy.result_retention));
                     let entry = entry.filter(|_| status.state() == RecordState::Done);
                     let result = entry.map_or(Ok(None), |index| history::result(log, offset, index, since_ms))?;
                     Ok(v1::AwaitRecordResponse {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use tidelog_proto::ids::Offset;
 use tidelog_proto::queue::PRIORITY_MAX;
+use tidelog_raft::ConfirmedTime;
 use tidelog_raft::queues::{Delay, Ending, FailureCause, MessageId, RecordPhase, UnsettledRecord};
 
 use super::{Decision, Dispatcher, Now, Step};
@@ -33,7 +34,9 @@ const RELOAD_MAX: usize = 256;
 /// Why a record cannot be delivered now.
 pub(super) enum Obstacle {
     Dead(FailureCause, Option<Arc<str>>),
-    Dropped(Ending),
+    Expired(ConfirmedTime),
+    /// The record seems to be too late or too far ahead, but no majority confirms the time.
+    Unconfirmed,
     NotDue(i64),
 }
 
@@ -79,6 +82,9 @@ impl Dispatcher {
     pub(crate) fn admit(&mut self, records: Vec<QueuedRecord>, next_offset: Offset, now: Now) -> u64 {
         let (from, mut skipped) = (self.position, 0);
         self.position = from.max(next_offset);
+        if self.waits.is_following {
+            self.waits.arrived = Some(now.instant);
+        }
         let blocking = self
             .records
             .range(from..self.position)
@@ -117,7 +123,7 @@ impl Dispatcher {
         } else if is_blocked {
             self.decide(offset, Decision::Block);
         } else if let Some(obstacle) = self.obstacle(offset, &state, &record.terms, now) {
-            self.hold_back(offset, obstacle);
+            self.hold_back(offset, obstacle, now);
         } else {
             self.enter(offset, now);
             self.loaded.offer(record);
@@ -183,7 +189,7 @@ impl Dispatcher {
         loop {
             let offset = self.available.next()?;
             match self.obstacle(offset, &self.records.get(&offset)?.state, &self.loaded.get(offset)?.terms, now) {
-                Some(obstacle) => self.hold_back(offset, obstacle),
+                Some(obstacle) => self.hold_back(offset, obstacle, now),
                 None => return Some(offset),
             }
         }
@@ -235,28 +241,31 @@ impl Dispatcher {
         if is_reset {
             return None;
         }
-        if terms.expires_ms.is_some_and(|expires_ms| expires_ms <= now.ms) {
-            let dead = Obstacle::Dead(FailureCause::Expired, None);
-            return Some(if self.policy.drops_expired { Obstacle::Dropped(Ending::Expired) } else { dead });
+        if let Some(obstacle) = self.expiry(offset, state, terms, now) {
+            return Some(obstacle);
         }
         if offset < self.evict_below {
             return Some(Obstacle::Dead(FailureCause::Retention, None));
         }
         let due_ms = terms.deliver_ms.filter(|due_ms| *due_ms > now.ms)?;
         if due_ms - now.ms > millis(delay_max(self.retention, &self.policy)) {
+            if now.confirmed.is_none() {
+                return Some(Obstacle::Unconfirmed);
+            }
             let reason = "the delay is longer than retention_ms plus retention_hold_ms, or than 10 years";
             return Some(Obstacle::Dead(FailureCause::Retention, Some(reason.into())));
         }
-        Some(Obstacle::NotDue(due_ms.min(terms.expires_ms.unwrap_or(due_ms))))
+        Some(Obstacle::NotDue(due_ms.min(self.expires_ms(offset, state, terms, now).unwrap_or(due_ms))))
     }
 
-    pub(super) fn hold_back(&mut self, offset: Offset, obstacle: Obstacle) {
+    pub(super) fn hold_back(&mut self, offset: Offset, obstacle: Obstacle, now: Now) {
         // The compact map of delayed records stores no key, lock ID or failures. So a record can be parked there only
         // if it has none of these.
         let can_park = |state: &UnsettledRecord| state.order.key().is_none() && state.lock_id == 0;
         match obstacle {
             Obstacle::Dead(cause, reason) => self.kill(offset, cause, reason),
-            Obstacle::Dropped(ending) => self.end(offset, ending),
+            Obstacle::Expired(time) => self.expire(offset, time),
+            Obstacle::Unconfirmed => self.set_aside(offset, now),
             Obstacle::NotDue(due_ms) if self.records.get(&offset).is_some_and(|record| can_park(&record.state)) => {
                 self.decide(offset, Decision::Delay(due_ms));
             }

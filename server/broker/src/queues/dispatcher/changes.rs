@@ -85,6 +85,7 @@ impl Dispatcher {
         for _ in 0..taken {
             let Some(Step::Record { offset, decision: Some(decision), .. }) = self.steps.pop_front() else { continue };
             decided(offset);
+            self.discarded.remove(&offset);
             if let Decision::Keep(state, failure) = decision {
                 let last_failure = failure.map(|_| index).or(state.last_failure);
                 if let Some(record) = self.records.get_mut(&offset) {

@@ -218,7 +218,9 @@ impl Dispatcher {
             let Some(record) = self.records.get_mut(&offset) else { continue };
             record.timer = None;
             self.scheduled -= usize::from(std::mem::take(&mut record.is_scheduled));
-            if let RecordPhase::Waiting { .. } = record.state.phase {
+            if record.state.phase == RecordPhase::Available && now.confirmed.is_none() {
+                self.set_aside(offset, now);
+            } else if let RecordPhase::Waiting { .. } | RecordPhase::Available = record.state.phase {
                 record.state.phase = RecordPhase::Available;
                 self.enter(offset, now);
             } else if record.lease.is_some() {

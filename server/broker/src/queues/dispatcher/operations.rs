@@ -106,6 +106,7 @@ impl Dispatcher {
             }
             _ => {
                 self.notify(offset, false);
+                self.discarded.insert(offset);
                 self.end(offset, Ending::Accepted);
             }
         }
@@ -238,8 +239,8 @@ impl Dispatcher {
         }
         // Expire message IDs by the clock only if the queue has read the whole log, or needs the space. Otherwise an
         // old ID may still be needed to detect a duplicate among the unread records.
-        if self.position >= demands.high_watermark || demands.is_full {
-            self.message_ids.forget_before(now.ms.saturating_sub(millis(self.policy.dedup_window)));
+        if let Some(time) = now.confirmed.filter(|_| self.position >= demands.high_watermark || demands.is_full) {
+            self.message_ids.forget_before(time.ms().saturating_sub(millis(self.policy.dedup_window)));
         }
         let (endings, results) = (&self.committed.endings, &self.committed.results);
         let endings_below = if demands.is_full { self.committed.frontier } else { self.log_start };

@@ -4,6 +4,7 @@ use tidelog_proto::api::v1::{self, RecordAction};
 use tidelog_proto::ids::Offset;
 use tidelog_raft::queues::{RecordOrder, RecordPhase, UnsettledRecord};
 
+use super::admission::Obstacle;
 use super::{Changed, Decision, Dispatcher, Now};
 use crate::queues::record::Terms;
 
@@ -71,8 +72,10 @@ impl Dispatcher {
         self.track(offset, state);
         if is_blocked {
             self.decide(offset, Decision::Block);
-        } else if let Some(obstacle) = self.obstacle(offset, &state, terms, now) {
-            self.hold_back(offset, obstacle);
+        } else if let Some(obstacle) = self.obstacle(offset, &state, terms, now)
+            && !matches!(obstacle, Obstacle::Unconfirmed)
+        {
+            self.hold_back(offset, obstacle, now);
         } else {
             self.move_to(offset, saved.due_ms.map_or(RecordPhase::Available, |due_ms| RecordPhase::Waiting { due_ms }));
         }

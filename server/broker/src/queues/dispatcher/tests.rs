@@ -1,5 +1,6 @@
 //! Tests of the dispatcher, together with the replicated state.
 
+mod expiry;
 mod failover;
 mod headers;
 mod history;

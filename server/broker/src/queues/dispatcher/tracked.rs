@@ -6,21 +6,36 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_proto::ids::Offset;
+use tidelog_raft::ConfirmedTime;
 use tidelog_raft::queues::{Ending, Failure, UnsettledRecord};
 use tokio::time::Instant;
+
+use crate::queues::record::millis;
 
 /// The current time. Locks use the monotonic clock; schedules use the wall clock.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Now {
     pub(crate) instant: Instant,
-    /// The wall clock time, in milliseconds since the Unix epoch.
+    /// The cluster's time, in milliseconds since the Unix epoch.
     pub(crate) ms: i64,
+    /// The only time by which anything expires. `None` while no majority confirms it.
+    pub(crate) confirmed: Option<ConfirmedTime>,
 }
 
 impl Now {
     /// Converts a wall clock time to a monotonic `Instant`. Returns the current instant for a time in the past.
     pub(crate) fn at(self, ms: i64) -> Instant {
         self.instant + Duration::from_millis(u64::try_from(ms.saturating_sub(self.ms)).unwrap_or(0))
+    }
+
+    /// Like [`Now::at`], but at most a minute ahead, because the wall clock may jump forward.
+    pub(super) fn wake_at(self, ms: i64) -> Instant {
+        self.at(ms.min(self.ms + 60_000))
+    }
+
+    /// Converts a past instant to a wall clock time.
+    pub(super) fn ms_at(self, instant: Instant) -> i64 {
+        self.ms.saturating_sub(millis(self.instant.saturating_duration_since(instant)))
     }
 
     /// Returns the milliseconds elapsed since the wall clock time `ms`, or 0 if `ms` is in the future.
@@ -115,6 +130,8 @@ pub(super) struct Tracked {
     /// The sort key for delivery, lowest first. For a delayed record it is the due time. All other records have the
     /// maximum value, so a delayed record goes first once it is due.
     pub(super) rank: i64,
+    /// The record was not readable before this time, if the leader knows one.
+    pub(super) arrived: Option<Instant>,
     /// The record's deadline in `Dispatcher::timers`; `None` if it is not listed there.
     pub(super) timer: Option<Instant>,
     /// The member that holds the record. `None` if the record is not locked, or if an earlier leader issued the lock
@@ -132,6 +149,7 @@ impl Tracked {
             is_scheduled: false,
             is_waiting: true,
             rank: i64::MAX,
+            arrived: None,
             timer: None,
             lease: None,
         }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidelog_proto::ids::{PartitionId, RaftIndex};
+use tidelog_proto::ids::{PartitionId, RaftIndex, TopicId};
 use tidelog_raft::ProduceError;
 use tidelog_raft::queues::{Ending, QueueChange};
 use tokio::time::sleep;
@@ -35,6 +35,7 @@ impl QueueTask {
         change: &QueueChange,
         outcome: Result<RaftIndex, ProduceError>,
     ) {
+        let has_dead_letter_topic = self.dead_letter_topic().is_some();
         let Some(led) = self.led.get_mut(&number) else { return };
         let summary = led.group.look_at_queues(|queues| queues.get(change.queue).map(|state| state.summary.clone()));
         // The state's version must be exactly one higher than before the change. Any other version means that the
@@ -45,6 +46,8 @@ impl QueueTask {
             self.give_up(number);
             return self.resume_later(number);
         };
+        led.dispatcher
+            .count_removals(has_dead_letter_topic, |removal, count| self.node.plane.metrics.removed(removal, count));
         if led.dispatcher.is_seeking() {
             led.dispatcher.revoke_all();
             for caller in led.waiters.seeks.drain(..) {
@@ -54,7 +57,7 @@ impl QueueTask {
             self.update(number);
             return;
         }
-        let now = now();
+        let now = now(self.node.clock());
         led.dispatcher.committed(*index, summary, now, |offset| led.waiters.decided(offset));
         led.end_transactions(now);
         self.resume_waiters(number, now);
@@ -74,6 +77,11 @@ impl QueueTask {
             self.counters.last_missed = Some(tokio::time::Instant::now());
             tracing::warn!(queue = %self.queue.name, partition = %number, missed, "records deleted before the queue settled them");
         }
+    }
+
+    /// Returns the topic for dead letters, if the queue has one and it still exists.
+    pub(super) fn dead_letter_topic(&self) -> Option<TopicId> {
+        self.queue.dead_letter_topic.filter(|id| self.metadata.borrow().topic(*id).is_some())
     }
 
     /// Starts to copy the next dead records to the dead-letter topic.

@@ -15,7 +15,6 @@ use tidelog_proto::queue;
 use tidelog_raft::queues::DeadLetterWriter;
 use tokio::time::timeout;
 
-use crate::clock::now_ms;
 use crate::queues::dispatcher::DeadRecord;
 use crate::queues::history::History;
 use crate::queues::partition::LedPartition;
@@ -122,8 +121,8 @@ fn letters(reader: &RecordReader, topic: &str, dead: &[DeadRecord]) -> Result<Ve
         let letter = Letter { number: dead.number, record: v1::Record::default(), added };
         Ok(match record {
             Some(record) if record.bytes <= RECORD_BYTES_MAX => Letter { record: record.content, ..letter },
-            Some(_) => letter.without_content("too_large"),
-            None => letter.without_content("deleted"),
+            Some(_) => letter.without_content("too_large", reader.clock.now_ms()),
+            None => letter.without_content("deleted", reader.clock.now_ms()),
         })
     });
     letters.collect()
@@ -143,12 +142,12 @@ async fn write_letters(
     // together, it could reject the first, accept the second, and mistake a retry of the first for a duplicate.
     let mut written = write(node, topic_id, writer.partition, vec![first.batch(writer.producer)?], &mut end).await;
     if written.as_ref().is_err_and(|error| error.known_code() == Some(ErrorCode::InvalidTimestamp)) {
-        first.record.timestamp_ms = now_ms();
+        first.record.timestamp_ms = node.clock().now_ms();
         written = write(node, topic_id, writer.partition, vec![first.batch(writer.producer)?], &mut end).await;
     }
     match written {
         Err(error) if matches!(error.known_code(), Some(ErrorCode::BatchTooLarge | ErrorCode::InvalidRecord)) => {
-            let batch = first.without_content("too_large").batch(writer.producer)?;
+            let batch = first.without_content("too_large", node.clock().now_ms()).batch(writer.producer)?;
             write(node, topic_id, writer.partition, vec![batch], &mut end).await?;
         }
         written => written?,
@@ -165,14 +164,11 @@ async fn write_letters(
 impl Letter {
     /// Replaces the dead letter's record with an empty one. Because a compacted topic requires a key, the original's
     /// topic, partition and offset serve as the key.
-    fn without_content(mut self, why: &str) -> Self {
+    fn without_content(mut self, why: &str, timestamp_ms: i64) -> Self {
         let key =
             self.added.iter().find(|(name, _)| *name == queue::DLQ_SOURCE).map(|(_, source)| source.clone().into());
         self.added.push((queue::DLQ_INCOMPLETE, why.to_owned()));
-        Self {
-            record: v1::Record { key, value: Some(Bytes::new()), timestamp_ms: now_ms(), ..v1::Record::default() },
-            ..self
-        }
+        Self { record: v1::Record { key, value: Some(Bytes::new()), timestamp_ms, ..v1::Record::default() }, ..self }
     }
 
     fn batch(&self, id: ProducerId) -> Result<RecordBatch, v1::Error> {

@@ -23,6 +23,7 @@ impl QueueTask {
         let share = self.led.len() as f64 / f64::from(self.partition_count.max(1));
         self.rate.fill(self.policy.rate.map(|rate| rate * share), now.instant);
         self.members.recheck_laden();
+        self.note_demand(now);
         let ready =
             self.led.iter_mut().filter_map(|(number, led)| (led.dispatcher.deliverable(now) > 0).then_some(*number));
         let mut ready: VecDeque<PartitionId> = ready.collect();
@@ -70,6 +71,20 @@ impl QueueTask {
             ready.extend((led.dispatcher.deliverable(now) > 0).then_some(number));
         }
         (false, None)
+    }
+
+    /// Checks whether a member could receive a record now.
+    pub(super) fn is_wanted(&self) -> bool {
+        self.members.has_room() && self.rate.allows()
+    }
+
+    /// Tells the dispatchers whether members wait, and lets them expire the records that none waits for.
+    pub(super) fn note_demand(&mut self, now: Now) {
+        let is_wanted = self.is_wanted();
+        for led in self.led.values_mut() {
+            led.dispatcher.note_demand(is_wanted, now);
+            led.dispatcher.deliverable(now);
+        }
     }
 
     /// Passes the revocations and cancellations of a partition to the members.

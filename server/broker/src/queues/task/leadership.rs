@@ -34,10 +34,10 @@ impl QueueTask {
             self.policy = Arc::new(queue.configs.policy());
         }
         let topic = metadata.topic(self.queue.topic_id);
-        self.retention = topic.and_then(|topic| retention_of(&self.node.defaults().settings(&topic.configs)));
+        let retention = self.retention();
         for led in self.led.values_mut() {
             led.reader.policy = Arc::clone(&self.policy);
-            led.dispatcher.configure(Arc::clone(&self.policy), self.retention);
+            led.dispatcher.configure(Arc::clone(&self.policy), retention);
         }
         let count = topic.map_or(0, |topic| topic.partition_count());
         if std::mem::replace(&mut self.partition_count, count) != count {
@@ -55,6 +55,12 @@ impl QueueTask {
         }
     }
 
+    /// Returns the topic's `retention_ms`, if retention deletes its records, and a majority confirms the defaults.
+    pub(super) fn retention(&self) -> Option<Duration> {
+        let defaults = Some(self.node.defaults()).filter(|defaults| defaults.is_confirmed)?;
+        retention_of(&defaults.settings(&self.metadata.borrow().topic(self.queue.topic_id)?.configs))
+    }
+
     pub(super) fn identity(&self, partition: PartitionId) -> LogIdentity {
         LogIdentity { topic_id: self.queue.topic_id, partition }
     }
@@ -69,7 +75,7 @@ impl QueueTask {
             return;
         };
         let mut leadership = open.group.leadership();
-        let changed = move |later: &Leadership| later.is_serving != now.is_serving || later.epoch != now.epoch;
+        let changed = move |later: &Leadership| *later != now;
         let watch = async move {
             if leadership.wait_for(changed).await.is_err() {
                 // The replica has stopped and will be closed soon. Sleep, to avoid a busy loop until then.
@@ -85,6 +91,7 @@ impl QueueTask {
     pub(super) fn update(&mut self, number: PartitionId) -> Option<Leadership> {
         let Some(open) = self.node.partitions().get(&self.identity(number)).cloned() else {
             self.give_up(number);
+            self.lost.remove(&number);
             return None;
         };
         let now = *open.group.leadership().borrow();
@@ -94,6 +101,8 @@ impl QueueTask {
             self.give_up(number);
             if now.is_serving {
                 self.take_over(number, &open, now.epoch);
+            } else {
+                self.lost.get_or_default(number).note(!now.is_settled(self.node.config.node_id), Instant::now());
             }
         }
         Some(now)
@@ -109,8 +118,15 @@ impl QueueTask {
         let last_lock = self.last_locks.get(&number).copied().unwrap_or(0);
         let takeover =
             Takeover { queue, epoch, last_lock, delivered_end, jitter_seed: self.node.host.environment().random_u64() };
-        let mut dispatcher = Dispatcher::new(takeover, &state, Arc::clone(&self.policy), now());
-        dispatcher.configure(Arc::clone(&self.policy), self.retention);
+        let mut dispatcher = Dispatcher::new(takeover, &state, Arc::clone(&self.policy), now(self.node.clock()));
+        dispatcher.configure(Arc::clone(&self.policy), self.retention());
+        dispatcher.inherit(self.lost.remove(&number).unwrap_or_default());
+        dispatcher.allow_for_downtime(self.node.queues().started(), self.dead_letter_topic().is_some());
+        // The first leader has no predecessor, and a dispatcher that replaces one of the same epoch has its members.
+        let is_successor = epoch.get() > 1 && (last_lock == 0 || dispatcher.last_lock() > last_lock);
+        if is_successor && (delivered_end > self.queue.start(number) || !self.members.is_empty()) {
+            dispatcher.await_members(now(self.node.clock()));
+        }
         if let Some((_, until)) =
             self.handed_over.get(&number).filter(|(of, until)| *of == epoch && *until > Instant::now())
         {
@@ -128,6 +144,7 @@ impl QueueTask {
             share: self.node.queues().budget.share(self.identity(number), memory_bytes_max),
             reader: RecordReader {
                 hosted: Arc::clone(&open.hosted),
+                clock: self.node.clock().clone(),
                 queue: self.queue.name.clone(),
                 policy: Arc::clone(&self.policy),
             },
@@ -138,7 +155,7 @@ impl QueueTask {
             waiters: Waiters::default(),
             alive: watch::Sender::new(()),
         };
-        led.end_transactions(now());
+        led.end_transactions(now(self.node.clock()));
         self.led.insert(number, led);
         self.await_transfer(number);
         self.members.announce_leadership();
@@ -163,6 +180,9 @@ impl QueueTask {
         self.send_notices(number);
         let Some(led) = self.led.remove(&number) else { return };
         self.last_locks.insert(number, led.dispatcher.last_lock());
+        let mut lost = led.dispatcher.lost_time();
+        lost.note(true, Instant::now());
+        self.lost.insert(number, lost);
         led.waiters.by_ticket.into_iter().for_each(|(_, waiter)| self.abandon(number, waiter));
         self.members.announce_leadership();
     }

@@ -1,6 +1,7 @@
 //! Reads the records that the dispatchers need.
 
 use std::future::ready;
+use std::sync::Arc;
 
 use tidelog_log::{ReadError, ReadPlace};
 use tidelog_proto::ids::{Offset, PartitionId};
@@ -29,6 +30,7 @@ impl QueueTask {
         let (position, end, wanted) =
             (led.dispatcher.position(), led.end(), led.dispatcher.wanted(!self.members.is_empty()));
         let count = wanted.min(free);
+        led.dispatcher.note_reading(count > 0, position < end);
         if free == 0 && position < end {
             led.dispatcher.make_room();
         }
@@ -56,14 +58,20 @@ impl QueueTask {
 
     /// Passes new records to the dispatcher.
     pub(super) fn admit(&mut self, number: PartitionId, (mut records, place): NewRecords) {
+        // Retention limits delays, and its default can change without a change of the topic.
+        let retention = records.iter().any(|record| record.terms.deliver_ms.is_some()).then(|| self.retention());
         let Some(led) = self.led.get_mut(&number) else { return };
+        if let Some(retention) = retention {
+            led.dispatcher.configure(Arc::clone(&self.policy), retention);
+        }
         led.activity.is_reading = false;
         // Other queues may have used up the shared size limit during the read. Keep only the records that still fit;
         // the rest are read again later.
         let free = led.share.records_free();
         led.place = records.get(free).map_or(place, |excess| ReadPlace::at(Offset::new(excess.content.offset)));
         records.truncate(free);
-        *self.counters.settled.get_or_default("skipped") += led.dispatcher.admit(records, led.place.offset(), now());
+        *self.counters.settled.get_or_default("skipped") +=
+            led.dispatcher.admit(records, led.place.offset(), now(self.node.clock()));
         if self.members.is_empty() {
             led.dispatcher.unload();
         }

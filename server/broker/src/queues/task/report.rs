@@ -23,6 +23,7 @@ impl QueueTask {
         let is_slow = self.policy.rate.is_some_and(|rate| rate * 30.0 < f64::from(self.partition_count));
         let should_deliver = !self.policy.is_paused && !is_slow;
         let mut report = Report { counters: self.counters.clone(), should_deliver, ..Report::default() };
+        report.are_members_laden = self.members.are_laden();
         let members = self.members.holders().map(|holder| {
             let (member_id, client_id) = (holder.member_id.to_string(), holder.client_id.clone());
             (holder.member_id.clone(), v1::QueueMember { member_id, client_id, ..v1::QueueMember::default() })

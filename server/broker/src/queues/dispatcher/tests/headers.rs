@@ -13,8 +13,8 @@ fn terms(configs: &str, headers: &[(&str, &str)]) -> Terms {
 #[test]
 fn times_and_priorities_are_decimal_text() {
     let headers = [(DELIVER_AT, " 1800000000001 "), (EXPIRES_AT, "1800000000002"), (PRIORITY, "1"), (PRIORITY, "9")];
-    let Terms { deliver_ms, expires_ms, order, defect, .. } = terms("priority=true", &headers);
-    assert_eq!((deliver_ms, expires_ms, order.priority(), defect), (Some(START_MS + 1), Some(START_MS + 2), 9, None));
+    let Terms { deliver_ms, deadline_ms, order, defect, .. } = terms("priority=true", &headers);
+    assert_eq!((deliver_ms, deadline_ms, order.priority(), defect), (Some(START_MS + 1), Some(START_MS + 2), 9, None));
 }
 
 #[test]
@@ -35,13 +35,6 @@ fn headers_are_ignored_if_they_are_empty_disabled_or_in_a_dead_letter() {
         terms("", &[(DELIVER_AT, "soon"), (MESSAGE_ID, "7"), (ONLY_FOR_QUEUE, "other"), (DLQ_SOURCE, "t/0@1")]),
     ] {
         assert_eq!((terms.defect, terms.message_id, terms.is_excluded), (None, None, false));
-    }
-}
-
-#[test]
-fn the_earlier_of_header_and_ttl_decides_the_expiry() {
-    for (value, ms) in [("", 1000), ("1800000000999", 999), ("1800000001001", 1000)] {
-        assert_eq!(terms("ttl_ms=1s", &[(EXPIRES_AT, value)]).expires_ms, Some(START_MS + ms));
     }
 }
 

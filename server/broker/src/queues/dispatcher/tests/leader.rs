@@ -8,6 +8,7 @@ use bytes::Bytes;
 use tidelog_proto::api::v1::{self, RecordAction, RecordState};
 use tidelog_proto::batch::{Record, RecordHeader};
 use tidelog_proto::ids::{LeaderEpoch, Offset, RaftIndex};
+use tidelog_raft::ConfirmedTime;
 use tidelog_raft::metadata::{QueueConfigs, QueuePolicy, canonical_queue_config};
 use tidelog_raft::queues::{FailureCause, PartitionQueues, QueueChange, QueueNumber, QueueState};
 use tokio::time::Instant;
@@ -55,6 +56,11 @@ pub(super) const fn at(offset: u64) -> Offset {
     Offset::new(offset)
 }
 
+/// Returns a time that a majority confirms.
+pub(super) const fn certain(instant: Instant, ms: i64) -> Now {
+    Now { instant, ms, confirmed: Some(ConfirmedTime::assumed(ms)) }
+}
+
 /// Parses configs such as `order=key lock_ms=1s`.
 pub(super) fn policy(configs: &str) -> Arc<QueuePolicy> {
     let pairs = configs.split_whitespace().map(|pair| pair.split_once('=').unwrap());
@@ -79,7 +85,8 @@ impl Leader {
     }
 
     pub(super) fn of(queue: QueueNumber, policy: Arc<QueuePolicy>) -> Self {
-        let (now, epoch) = (Now { instant: Instant::now(), ms: START_MS }, LeaderEpoch::new(1));
+        let now = certain(Instant::now(), START_MS);
+        let epoch = LeaderEpoch::new(1);
         let takeover = Takeover { queue, epoch, last_lock: 0, delivered_end: Offset::ZERO, jitter_seed: 1 };
         Self {
             dispatcher: Dispatcher::new(takeover, &QueueState::default(), policy, now),
@@ -127,7 +134,7 @@ impl Leader {
         self.dispatcher.evict(at(self.log_start));
         self.dispatcher.wake(self.now, true);
         self.dispatcher.deliverable(self.now);
-        self.dispatcher.drop_overflow();
+        self.dispatcher.drop_overflow(self.now);
     }
 
     /// Reads some of the records that the dispatcher wants. Returns `false` if there are none.
@@ -191,7 +198,7 @@ impl Leader {
     }
 
     pub(super) fn advance(&mut self, ms: u64) {
-        self.now = Now { instant: self.now.instant + Duration::from_millis(ms), ms: self.now.ms + ms.cast_signed() };
+        self.now = certain(self.now.instant + Duration::from_millis(ms), self.now.ms + ms.cast_signed());
     }
 
     pub(super) fn pass(&mut self, ms: u64) {

@@ -6,7 +6,7 @@ use tidelog_raft::queues::FailureCause::Overflow;
 use super::leader::{ACCEPT, Leader, RETRY, START_MS, at};
 
 #[test]
-fn the_oldest_waiting_records_overflow_whatever_they_wait_for() {
+fn the_oldest_waiting_records_overflow_unless_they_are_not_due() {
     let mut leader = Leader::new("length_max=3 order=key", &["held", "failed"]);
     let held = leader.deliver(1).unwrap();
     leader.process(RETRY);
@@ -14,9 +14,11 @@ fn the_oldest_waiting_records_overflow_whatever_they_wait_for() {
     leader.produce("held", &[]);
     assert_eq!(leader.copy_dead(), []);
     ["a", "b", "c"].into_iter().for_each(|key| leader.produce(key, &[]));
-    assert_eq!(leader.copy_dead(), [(1, Overflow), (2, Overflow), (3, Overflow)]);
+    assert_eq!(leader.copy_dead(), [(1, Overflow), (3, Overflow)]);
     leader.finish(held, ACCEPT);
     assert_eq!(leader.drain(), [4, 5, 6]);
+    leader.pass(60_000);
+    assert_eq!(leader.drain(), [2]);
 }
 
 #[test]
@@ -38,4 +40,28 @@ fn a_refusing_queue_drops_nothing_and_makes_room_by_delivering() {
         leader.deliver(member).unwrap();
         assert_eq!(leader.dispatcher.full_at(), Some(at(full_at)));
     }
+}
+
+#[test]
+fn delayed_records_beyond_the_length_reach_a_waiting_member() {
+    let mut leader = Leader::new("length_max=2", &[""]);
+    (0..5).for_each(|_| leader.produce("", &[(DELIVER_AT, START_MS + 1000)]));
+    assert_eq!(leader.copy_dead(), []);
+    leader.dispatcher.note_demand(true, leader.now);
+    leader.pass(1000);
+    assert_eq!(leader.drain(), [1, 2, 3, 4, 5, 0]);
+}
+
+#[test]
+fn a_new_leader_drops_nothing_until_its_members_have_had_time_to_arrive_and_catch_up() {
+    let mut leader = Leader::new("length_max=2", &[""; 3]);
+    leader.fail_over();
+    leader.dispatcher.await_members(leader.now);
+    for is_wanted in [false, true, false] {
+        leader.pass(1000);
+        leader.dispatcher.note_demand(is_wanted, leader.now);
+        assert_eq!(leader.copy_dead(), []);
+    }
+    leader.pass(4000);
+    assert_eq!(leader.copy_dead(), [(0, Overflow)]);
 }

@@ -1,0 +1,157 @@
+//! Decides when a record expires. Only a time that a majority confirms can make it do so.
+//!
+//! A *deadline* is a point in time that the producer has chosen, and nothing extends it. A *time to live* counts only
+//! while the record waits for a member, not while it waits for the cluster: for its commit, for its transaction, for a
+//! leader, or for the queue to read it.
+
+use std::time::Duration;
+
+use tidelog_proto::ids::Offset;
+use tidelog_raft::ConfirmedTime;
+use tidelog_raft::queues::{Ending, FailureCause, UnsettledRecord};
+use tokio::time::Instant;
+
+use super::admission::Obstacle;
+use super::{Dispatcher, LostTime, Now};
+use crate::queues::record::{Lifetime, Terms};
+
+/// How long a new leader waits for a member to ask for records, before it applies times to live and `length_max`.
+const MEMBERS_AWAITED: Duration = Duration::from_secs(5);
+
+/// How long the failure of a leader may go unnoticed. A new leader gives each record up to this much time again.
+const FAILURE_UNNOTICED: Duration = Duration::from_secs(3);
+
+/// A broker does not know how long the cluster was down before its start. It gives each record that would be dropped up
+/// to this much time again. Without a limit, regular restarts would keep such records forever.
+const DOWNTIME_ASSUMED: Duration = Duration::from_secs(60 * 60);
+
+/// How long members may take to work off what has piled up during an interruption, before `length_max` applies.
+const CATCH_UP: Duration = Duration::from_secs(5);
+
+/// How often a decision that needs a confirmed time is tried again.
+pub(super) const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(250);
+
+/// What a dispatcher knows about the reasons for which its records have waited.
+#[derive(Debug, Default)]
+pub(super) struct Waits {
+    pub(super) lost: LostTime,
+    /// Since when some member has had room for a record, without a break.
+    pub(super) wanted_since: Option<Instant>,
+    /// The end of [`CATCH_UP`]. It stays until the queue is within its length again, so it is granted only once.
+    pub(super) catch_up_until: Option<Instant>,
+    /// When the newest records have become readable. Later records have not done so any earlier.
+    pub(super) arrived: Option<Instant>,
+    /// Whether the dispatcher reads records as soon as they are readable.
+    pub(super) is_following: bool,
+    /// When this leader has succeeded another one.
+    succeeded: Option<Instant>,
+    members_awaited_until: Option<Instant>,
+    /// When the broker has started, if the queue keeps no dead letters of expired records.
+    started: Option<Instant>,
+}
+
+impl Dispatcher {
+    /// Continues with the time that the partition has lost before this dispatcher.
+    pub(crate) fn inherit(&mut self, lost: LostTime) {
+        self.waits.lost = lost;
+    }
+
+    /// Returns the lost time for the next dispatcher.
+    pub(crate) fn lost_time(&self) -> LostTime {
+        self.waits.lost.clone()
+    }
+
+    /// Gives the members of the previous leader time to reach this one.
+    pub(crate) fn await_members(&mut self, now: Now) {
+        self.waits.succeeded = Some(now.instant);
+        self.waits.members_awaited_until = Some(now.instant + MEMBERS_AWAITED);
+        self.waits.lost.note(true, now.instant);
+    }
+
+    /// Allows for an outage of the cluster before `started`, unless expired records are kept as dead letters.
+    pub(crate) fn allow_for_downtime(&mut self, started: Instant, has_dead_letter_topic: bool) {
+        self.waits.started = (self.policy.drops_expired || !has_dead_letter_topic).then_some(started);
+    }
+
+    /// Notes whether a member has room for a record. Call it before and after deliveries.
+    pub(crate) fn note_demand(&mut self, is_wanted: bool, now: Now) {
+        let is_wanted = is_wanted && !self.policy.is_paused;
+        let is_interrupted = self.paused_until.is_some() || is_wanted && self.is_interrupted(now);
+        let waits = &mut self.waits;
+        waits.wanted_since = is_wanted.then(|| waits.wanted_since.unwrap_or(now.instant));
+        waits.members_awaited_until.take_if(|until| is_wanted || *until <= now.instant);
+        let is_lost = is_interrupted || waits.members_awaited_until.is_some();
+        if is_wanted && !is_lost && waits.lost.is_ongoing() && self.policy.length_max.is_some() {
+            waits.catch_up_until.get_or_insert(now.instant + CATCH_UP);
+        }
+        waits.lost.note(is_lost, now.instant);
+    }
+
+    /// Notes whether the dispatcher is ready to read, and whether the log has records that it has not read.
+    pub(crate) fn note_reading(&mut self, is_ready: bool, has_unread: bool) {
+        self.waits.is_following = is_ready && (self.waits.is_following || !has_unread);
+    }
+
+    /// Returns the obstacle for a record whose time is over, or seems so.
+    pub(super) fn expiry(&self, offset: Offset, state: &UnsettledRecord, terms: &Terms, now: Now) -> Option<Obstacle> {
+        let is_over = |ms| self.expires_ms(offset, state, terms, Now { ms, ..now }).is_some_and(|end_ms| end_ms <= ms);
+        if let Some(time) = now.confirmed.filter(|time| is_over(time.ms())) {
+            return Some(Obstacle::Expired(time));
+        }
+        let may_be_late = now.confirmed.is_none() && terms.deadline_ms.is_some_and(|ms| ms <= now.ms);
+        (may_be_late || terms.deliver_ms > Some(now.ms) && is_over(now.ms)).then_some(Obstacle::Unconfirmed)
+    }
+
+    /// Returns when a record expires, unless it never does, or its time to live stands still.
+    pub(super) fn expires_ms(&self, offset: Offset, state: &UnsettledRecord, terms: &Terms, now: Now) -> Option<i64> {
+        let Some(lifetime) = terms.lifetime.filter(|_| !self.waits.lost.is_ongoing()) else { return terms.deadline_ms };
+        let end_ms = self.end_of(lifetime, self.records.get(&offset).and_then(|record| record.arrived), now);
+        // If a member has been waiting since before that end, only the queue has kept the record from it.
+        let is_owed = self.waits.wanted_since.is_some_and(|since| now.ms_at(since) < end_ms)
+            && state.attempts == 0
+            && state.releases == 0
+            && terms.deliver_ms < Some(end_ms)
+            && self.committed.blocked.get(offset).is_none();
+        terms.deadline_ms.into_iter().chain((!is_owed).then_some(end_ms)).min()
+    }
+
+    /// Drops or dead-letters a record that has expired by the given time.
+    pub(super) fn expire(&mut self, offset: Offset, _: ConfirmedTime) {
+        if self.policy.drops_expired {
+            self.end(offset, Ending::Expired);
+        } else {
+            self.kill(offset, FailureCause::Expired, None);
+        }
+    }
+
+    /// Keeps an available record out of the deliveries until the time is confirmed. Commits nothing.
+    pub(super) fn set_aside(&mut self, offset: Offset, now: Now) {
+        let due = now.instant + CONFIRMATION_INTERVAL;
+        let Some(record) = self.leave(offset) else { return };
+        record.timer = Some(due);
+        self.timers.insert((due, offset));
+    }
+
+    /// Returns when the next record expires, or a wait for members ends.
+    pub(super) fn next_expiry(&self, now: Now) -> Option<Instant> {
+        let expires_ms = self.available.next().and_then(|offset| {
+            let state = self.records.get(&offset).map(|record| &record.state).filter(|it| !it.order.is_reset())?;
+            self.expires_ms(offset, state, &self.loaded.get(offset)?.terms, now)
+        });
+        let expiry =
+            expires_ms.map(|ms| if ms > now.ms { now.wake_at(ms) } else { now.instant + CONFIRMATION_INTERVAL });
+        let ends = [expiry, self.waits.members_awaited_until, self.waits.catch_up_until];
+        ends.into_iter().flatten().filter(|end| *end > now.instant).min()
+    }
+
+    fn end_of(&self, Lifetime { from_ms, ttl }: Lifetime, arrived: Option<Instant>, now: Now) -> i64 {
+        let Waits { lost, succeeded, started, .. } = &self.waits;
+        let since = |start: Option<Instant>, span| start.map(|start| lost.after(now.ms_at(start), span, now));
+        let ends = [
+            since(arrived, ttl),
+            since(*succeeded, ttl.min(FAILURE_UNNOTICED)),
+            since(*started, ttl.min(DOWNTIME_ASSUMED)),
+        ];
+        ends.into_iter().flatten().fold(lost.after(from_ms, ttl, now), i64::max)
+    }
+}

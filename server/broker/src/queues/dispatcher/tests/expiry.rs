@@ -1,0 +1,119 @@
+//! Which time counts against a record, and by whose clock.
+
+use tidelog_proto::queue::{DELIVER_AT, EXPIRES_AT, MESSAGE_ID, TTL};
+
+use super::leader::{ACCEPT, Leader, START_MS};
+use crate::queues::dispatcher::{CleanUp, LostTime, Now, Outcome};
+
+const DROPPING: &str = "ttl_ms=10s on_expiry=drop";
+
+/// Checks that the only record expires after exactly this time.
+#[track_caller]
+fn assert_expires_in(leader: &mut Leader, ms: u64) {
+    leader.run();
+    leader.pass(ms - 1);
+    assert_eq!(leader.counts().expired, 0, "too early");
+    leader.pass(1);
+    assert_eq!(leader.counts().expired, 1, "too late");
+}
+
+#[test]
+fn the_earliest_of_deadline_and_times_to_live_decides_the_expiry() {
+    for (headers, ms) in [
+        (&[][..], 10_000),
+        (&[(EXPIRES_AT, START_MS + 9999)], 9999),
+        (&[(EXPIRES_AT, START_MS + 10_001)], 10_000),
+        (&[(TTL, 500)], 10_000),
+        (&[(EXPIRES_AT, START_MS - 1), (TTL, 500)], 500),
+        (&[(EXPIRES_AT, START_MS), (TTL, 500), (DELIVER_AT, START_MS + 200)], 700),
+        (&[(EXPIRES_AT, START_MS), (TTL, i64::MAX)], 10_000),
+    ] {
+        let mut leader = Leader::new(DROPPING, &[]);
+        leader.produce("", headers);
+        assert_expires_in(&mut leader, ms);
+    }
+}
+
+/// A leader whose clock was a day ahead for three seconds dropped all new records.
+#[test]
+fn nothing_expires_by_a_time_that_no_majority_confirms() {
+    let mut leader = Leader::new(DROPPING, &[]);
+    leader.produce("", &[(EXPIRES_AT, START_MS + 5000)]);
+    leader.produce("", &[(MESSAGE_ID, 7)]);
+    let right = leader.now;
+    leader.now = Now { ms: START_MS + 86_400_000, confirmed: None, ..right };
+    // The first record may be past its deadline, so it waits, but holds up no other.
+    assert_eq!(leader.drain(), [1]);
+    leader.clean_up(CleanUp::default());
+    leader.now = right;
+    leader.produce("", &[(MESSAGE_ID, 7)]);
+    leader.pass(1000);
+    assert_eq!(leader.drain(), [0]);
+}
+
+#[test]
+fn a_time_to_live_starts_when_the_record_becomes_readable() {
+    let mut leader = Leader::new(DROPPING, &[]);
+    leader.dispatcher.note_reading(true, false);
+    leader.produce("", &[]);
+    leader.advance(60_000);
+    assert_expires_in(&mut leader, 10_000);
+}
+
+#[test]
+fn a_waiting_member_gets_a_record_once_however_slow_the_queue_is_but_not_after_a_deadline() {
+    let mut leader = Leader::new(DROPPING, &[""]);
+    leader.produce("", &[(EXPIRES_AT, START_MS + 5000)]);
+    leader.dispatcher.note_demand(true, leader.now);
+    leader.pass(60_000);
+    assert_eq!(leader.process(Outcome::Release).offset, 0);
+    assert_eq!(leader.counts().expired, 2);
+}
+
+#[test]
+fn a_member_that_comes_too_late_gets_no_expired_record() {
+    let mut leader = Leader::new(DROPPING, &[""]);
+    leader.advance(10_000);
+    leader.dispatcher.note_demand(true, leader.now);
+    assert_eq!(leader.deliver(0), None);
+}
+
+#[test]
+fn time_without_a_leader_counts_against_no_record() {
+    let mut leader = Leader::new(DROPPING, &[""]);
+    let mut lost = LostTime::default();
+    for _ in 0..20 {
+        leader.advance(100);
+        lost.note(true, leader.now.instant);
+        leader.advance(60_000);
+        lost.note(false, leader.now.instant);
+    }
+    leader.fail_over();
+    leader.dispatcher.inherit(lost);
+    leader.dispatcher.await_members(leader.now);
+    leader.pass(5000);
+    leader.dispatcher.note_demand(false, leader.now);
+    assert_expires_in(&mut leader, 8000);
+}
+
+#[test]
+fn a_commit_that_holds_up_deliveries_counts_against_no_record() {
+    let mut leader = Leader::new(DROPPING, &[""; 2]);
+    let delivery = leader.deliver(0).unwrap();
+    leader.settle(delivery, ACCEPT);
+    leader.propose();
+    leader.advance(1000);
+    leader.dispatcher.note_demand(true, leader.now);
+    leader.pass(60_000);
+    leader.dispatcher.note_demand(false, leader.now);
+    assert_expires_in(&mut leader, 9000);
+}
+
+#[test]
+fn no_record_is_dropped_for_the_time_that_the_cluster_was_down() {
+    let mut leader = Leader::new(DROPPING, &[""]);
+    leader.advance(86_400_000);
+    leader.fail_over();
+    leader.dispatcher.allow_for_downtime(leader.now.instant, true);
+    assert_expires_in(&mut leader, 10_000);
+}
