@@ -1,7 +1,7 @@
 //! A channel: a task that runs its methods in order, and between them confirms publishes and delivers messages.
 //!
 //! - `declare`: exchanges, queues and bindings
-//! - `publish`, `confirms`: messages from the client
+//! - `publish`, `confirms`, `stall`: messages from the client
 //! - `consume`, `source`, `settle`: messages to the client, and their outcomes
 //! - `tx`: transactions
 
@@ -11,6 +11,7 @@ mod declare;
 mod publish;
 mod settle;
 mod source;
+mod stall;
 mod tx;
 
 use std::collections::BTreeMap;

@@ -78,6 +78,7 @@ pub(crate) async fn serve(
                     biased;
                     fault = session.failure.wait() => fault.clone().into(),
                     Err(end) = reader.run() => end,
+                    fault = cut_off(&hub, &session) => fault.into(),
                     fault = session.rights.ended() => fault.into(),
                     () = ended(&mut stopping) => fault!(ConnectionForced, "broker shutdown").into(),
                 };
@@ -94,6 +95,13 @@ pub(crate) async fn serve(
         Err(End::Closed) => drop(handshake::send(&mut output, &Method::CloseOk).await),
         Err(End::Lost) => {}
     }
+}
+
+/// Waits until the broker is cut off while the connection has consumers, which would otherwise wait here in vain.
+async fn cut_off(hub: &Hub, session: &Session) -> Fault {
+    // The wait cannot fail, because the node holds the sender.
+    drop(hub.node().reach().subscribe().wait_for(|reach| reach.is_cut_off && session.consumers.get() > 0).await);
+    fault!(ConnectionForced, "this broker reaches no majority of its cluster; try another one")
 }
 
 /// Lets the channels finish, then says goodbye.

@@ -3,10 +3,11 @@
 //! - `log`: reads and writes the topology
 //! - `exchanges`, `queues`: find and change its entries; `storage`: the native queues behind them
 //! - `send`, `length`, `relay`, `transactions`: take messages to their queues
-//! - `dead_letters`, `sweep`: work without a connection
+//! - `dead_letters`, `sweep`, `history`: work without a connection
 
 pub(crate) mod dead_letters;
 mod exchanges;
+mod history;
 mod length;
 pub(crate) mod log;
 mod queues;
@@ -92,7 +93,7 @@ impl Hub {
             home,
             metrics,
             topology: RwLock::default(),
-            producer: producer(&client).build().await.map_err(unavailable)?,
+            producer: embedded::outlasting_full_disks(producer(&client)).build().await.map_err(unavailable)?,
             log: log::Log::new(&client).await?,
             client,
             relay: relay::Relay::default(),
@@ -106,6 +107,7 @@ impl Hub {
         hub.home.spawn(Box::pin(Arc::clone(&hub).sweep()));
         hub.home.spawn(Box::pin(Arc::clone(&hub).supervise_dead_letters()));
         hub.home.spawn(Box::pin(Arc::clone(&hub).forward_exclusive(of_exclusive_queues)));
+        hub.offer_history();
         hub.home.watch_brokers();
         Ok(hub)
     }

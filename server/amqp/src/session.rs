@@ -21,6 +21,7 @@ use tokio::sync::SetOnce;
 
 use crate::topology::entry::{Entry, Id, Kind};
 use crate::wire::fault::Fault;
+use crate::wire::method::Method;
 use crate::wire::table::{Table, Value};
 
 #[derive(Debug)]
@@ -36,6 +37,8 @@ pub(crate) struct Session {
     pub(crate) held: Arc<Meter>,
     pub(crate) exclusive_queues: Mutex<HashSet<Id>>,
     pub(crate) consumers: Gauge,
+    /// The number of [`Blocked`] guards. Locked while the client is told, so that the notices stay in order.
+    pub(crate) blocks: Mutex<usize>,
     /// Why the broker closes the connection.
     pub(crate) failure: SetOnce<Fault>,
     /// Set once frames are no longer read, or no longer sent. Channels then finish their methods, and deliver nothing.
@@ -63,5 +66,43 @@ impl Session {
     /// Returns an entry with a name in the connection's virtual host.
     pub(crate) fn named(&self, kind: Kind, name: String) -> Entry {
         Entry { virtual_host: self.virtual_host.clone(), name, ..kind.entry() }
+    }
+}
+
+/// A reason for which the publishes of a connection wait. The client gets `connection.blocked` with the first one, and
+/// `connection.unblocked` once all are dropped.
+pub(crate) struct Blocked {
+    session: Arc<Session>,
+    connections: Gauge,
+}
+
+impl Blocked {
+    /// `connections` counts the blocked connections of the broker.
+    pub(crate) fn new(session: &Arc<Session>, connections: &Gauge, reason: &str) -> Self {
+        let blocked = Self { session: Arc::clone(session), connections: connections.clone() };
+        let mut blocks = session.blocks.lock();
+        *blocks += 1;
+        if *blocks == 1 {
+            connections.inc();
+            blocked.tell(&Method::Blocked { reason: reason.to_owned() });
+        }
+        blocked
+    }
+
+    fn tell(&self, method: &Method) {
+        if self.session.has_capability("connection.blocked") {
+            self.session.outbox.send(0, method, None);
+        }
+    }
+}
+
+impl Drop for Blocked {
+    fn drop(&mut self) {
+        let mut blocks = self.session.blocks.lock();
+        *blocks -= 1;
+        if *blocks == 0 {
+            self.connections.dec();
+            self.tell(&Method::Unblocked);
+        }
     }
 }

@@ -1,5 +1,7 @@
 //! Transactions, dead letters and priorities on one broker.
 
+mod waiting;
+
 use tidelog_amqp::wire::method::Method;
 use tidelog_amqp::wire::properties::{Properties, Property};
 use tidelog_amqp::wire::table::Value;

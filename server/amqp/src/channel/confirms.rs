@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use tokio::time::{Sleep, sleep};
 
+use super::stall::Stall;
 use super::{Channel, PUBLISH};
 use crate::errors::unavailable;
 use crate::hub::send::{Outcome, Sending};
@@ -15,7 +16,7 @@ use crate::session::meter::Charge;
 use crate::wire::fault::{Fault, Result};
 use crate::wire::method::Method;
 
-/// How often a channel with copies in flight looks whether their queues still exist.
+/// How often a channel with copies in flight looks whether their queues still exist, and can store them.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Default)]
@@ -27,6 +28,7 @@ pub(super) struct Confirms {
     steps: VecDeque<Step>,
     /// The worst outcome among the copies of the first message.
     outcome: Outcome,
+    stall: Stall,
     check: Option<Pin<Box<Sleep>>>,
 }
 
@@ -55,6 +57,9 @@ impl Channel {
     pub(super) fn poll_confirms(&mut self, context: &mut Context<'_>) -> Poll<Result<()>> {
         let Self { confirms, hub, session, number, .. } = self;
         if confirms.check.take_if(|check| check.poll_unpin(context).is_ready()).is_some() {
+            if let Some(Step::Copy(oldest)) = confirms.steps.front() {
+                confirms.stall.check(hub, session, oldest, confirms.last_tag.is_some());
+            }
             for step in &mut confirms.steps {
                 let Step::Copy(copy) = step else { continue };
                 copy.end_if_deleted(hub);
@@ -86,6 +91,7 @@ impl Channel {
         }
         send(ack);
         if confirms.steps.is_empty() {
+            confirms.stall = Stall::default();
             confirms.steps.shrink_to(1024);
             return Poll::Ready(Ok(()));
         }

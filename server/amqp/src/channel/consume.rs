@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use tidelog_broker::access::Access;
 use tidelog_broker::access::permission::{ReadGroup, ReadTopic};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::Channel;
 use super::settle::Verdict;
-use super::source::{Consumer, Delivery, Feed, Role, Source, Unacked, no_wait};
+use super::source::{AckTimeout, Consumer, Delivery, Feed, Role, Source, Unacked, no_wait};
 use crate::metrics::Counted;
 use crate::session::outbox::DELIVERIES_BYTES;
 use crate::session::rights::{on_queue, on_topic};
@@ -71,7 +71,9 @@ impl Channel {
             (self.feed(&queue, &tag)?, Some(self.hub.attach(&queue, entry, &self.signal).await?))
         };
         let _counted = [&self.session.consumers, &self.hub.metrics.consumers].map(Counted::new);
-        let consumer = Consumer { tag: tag.clone(), no_ack, prefetch: self.prefetch, lease, is_active: true, _counted };
+        let timeout = self.ack_timeout(&queue, exclusive);
+        let consumer =
+            Consumer { tag: tag.clone(), no_ack, prefetch: self.prefetch, lease, is_active: true, timeout, _counted };
         self.add_source(Source::new(queue, feed, Role::Consumer(consumer)));
         self.signal.raise();
         Ok(tag)
@@ -165,6 +167,7 @@ impl Channel {
         if self.signal.take(context) {
             self.follow_topology()?;
         }
+        self.check_timeouts(context)?;
         let mut turns: Vec<u64> = self.sources.keys().copied().collect();
         // Consumers share the socket, and perhaps a prefetch. The one after the last served comes first.
         let served = turns.partition_point(|id| *id <= self.last_served);
@@ -266,7 +269,36 @@ impl Channel {
             return source.settle(lock, Verdict::Ack);
         }
         source.unacked += 1;
-        self.unacked.insert(tag, Unacked { source: id, lock });
+        self.unacked.insert(tag, Unacked { source: id, since: Instant::now(), lock });
+    }
+
+    /// Returns the timeout of a new consumer, if its queue has asked for one, or if it keeps other consumers out.
+    fn ack_timeout(&self, queue: &Declared, is_exclusive: bool) -> Option<AckTimeout> {
+        let applies = queue.options.consumer_timeout_ms.is_some() || queue.options.has_single_consumer || is_exclusive;
+        let limit =
+            self.hub.native_queue(&queue.native).filter(|_| applies && !queue.exclusive)?.configs.policy().lock_max;
+        Some(AckTimeout { limit, check: Box::pin(sleep(limit)) })
+    }
+
+    /// Fails if a consumer has left a message unacknowledged for too long, so that another consumer can take over.
+    fn check_timeouts(&mut self, context: &mut Context<'_>) -> Result<()> {
+        for (id, source) in &mut self.sources {
+            let Role::Consumer(Consumer { timeout: Some(timeout), tag, .. }) = &mut source.role else { continue };
+            while timeout.check.as_mut().poll(context).is_ready() {
+                let now = Instant::now();
+                let uncommitted = self.transaction.iter().flat_map(|it| &it.settlements).map(|(_, unacked, _)| unacked);
+                let held = self.unacked.values().chain(uncommitted).filter(|unacked| unacked.source == *id);
+                let due = held.map(|unacked| unacked.since).min().unwrap_or(now) + timeout.limit;
+                let ms = timeout.limit.as_millis();
+                ensure!(
+                    now < due,
+                    PreconditionFailed,
+                    "consumer '{tag}' has not acknowledged a message within {ms} ms"
+                );
+                timeout.check.as_mut().reset(due);
+            }
+        }
+        Ok(())
     }
 
     fn follow_topology(&mut self) -> Result<()> {

@@ -57,7 +57,7 @@ impl Channel {
         }
     }
 
-    pub(super) fn apply(&mut self, Unacked { source, lock }: Unacked, verdict: Verdict) {
+    pub(super) fn apply(&mut self, Unacked { source, lock, .. }: Unacked, verdict: Verdict) {
         if let Some(source) = self.sources.get_mut(&source) {
             source.unacked -= 1;
             source.settle(lock, verdict);

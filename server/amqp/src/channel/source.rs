@@ -11,7 +11,7 @@ use tidelog_client::embedded::{self, ProxyMember, Settled};
 use tidelog_client::{ErrorCode, Job, QueueError};
 use tidelog_proto::api::v1::{self, settlement::Outcome};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Sleep, sleep};
+use tokio::time::{Instant, Sleep, sleep};
 
 use super::settle::Verdict;
 use crate::errors::unavailable;
@@ -69,7 +69,16 @@ pub(super) struct Consumer {
     pub(super) lease: Option<Lease>,
     /// False while another is the single active consumer.
     pub(super) is_active: bool,
+    /// `None` if the consumer stays when its messages time out.
+    pub(super) timeout: Option<AckTimeout>,
     pub(super) _counted: [Counted; 2],
+}
+
+/// How long a consumer may leave a message unacknowledged.
+pub(super) struct AckTimeout {
+    pub(super) limit: Duration,
+    /// No message times out before this.
+    pub(super) check: Pin<Box<Sleep>>,
 }
 
 pub(super) enum Feed {
@@ -88,6 +97,8 @@ pub(super) enum Lock {
 
 pub(super) struct Unacked {
     pub(super) source: u64,
+    /// When the client got the message.
+    pub(super) since: Instant,
     pub(super) lock: Lock,
 }
 

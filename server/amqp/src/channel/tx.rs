@@ -45,7 +45,7 @@ impl Channel {
         self.barrier().await?;
         let Transaction { mut messages, settlements, charge: _charge, .. } = self.take_transaction()?;
         let (mut jobs, mut later) = (SortedMap::<u64, Vec<Job>>::new(), Vec::new());
-        for (tag, Unacked { source, lock }, verdict) in settlements {
+        for (tag, Unacked { source, lock, since }, verdict) in settlements {
             match (lock, self.sources.get_mut(&source)) {
                 (Lock::Stored(job), Some(from)) if verdict == Verdict::Ack && !from.has_ended() => {
                     from.unacked -= 1;
@@ -53,7 +53,7 @@ impl Channel {
                 }
                 // If the commit fails, the channel closes and requeues them.
                 (lock, _) => {
-                    self.unacked.insert(tag, Unacked { source, lock });
+                    self.unacked.insert(tag, Unacked { source, lock, since });
                     later.push((tag, verdict));
                 }
             }

@@ -88,6 +88,7 @@ pub(super) async fn open(
         held,
         exclusive_queues,
         consumers,
+        blocks: Default::default(),
         failure,
         is_closing,
     };

@@ -16,10 +16,9 @@ use super::{End, login};
 use crate::channel::{self, Channel, Command, PUBLISH};
 use crate::hub::Hub;
 use crate::message::{BODY_BYTES_MAX, Message, OVERHEAD_BYTES};
-use crate::metrics::Counted;
-use crate::session::Session;
 use crate::session::meter::Charge;
 use crate::session::outbox::ANSWERS_BYTES;
+use crate::session::{Blocked, Session};
 use crate::wire::fault::{Fault, Result, ensure, fault};
 use crate::wire::frame::Frame;
 use crate::wire::method::Method;
@@ -215,7 +214,7 @@ fn is_full(session: &Session) -> bool {
     session.pending.exceeds(SPARED_BYTES, own_max, total_max)
 }
 
-async fn wait_for_room(hub: &Hub, session: &Session) {
+async fn wait_for_room(hub: &Hub, session: &Arc<Session>) {
     let mut room = poll_fn(|context| {
         session.pending.freed.register(context.waker());
         if is_full(session) { Poll::Pending } else { Poll::Ready(()) }
@@ -223,10 +222,7 @@ async fn wait_for_room(hub: &Hub, session: &Session) {
     if timeout(BLOCKED_AFTER, &mut room).await.is_ok() {
         return;
     }
-    let _counted = Counted::new(&hub.metrics.blocked_connections);
-    let tell = |method| session.has_capability("connection.blocked").then(|| session.outbox.send(0, &method, None));
-    tell(Method::Blocked { reason: "earlier messages are not stored yet".to_owned() });
+    let _blocked = Blocked::new(session, &hub.metrics.blocked_connections, "earlier messages are not stored yet");
     // Room that other connections free wakes only them.
     while timeout(BLOCKED_AFTER, &mut room).await.is_err() {}
-    tell(Method::Unblocked);
 }

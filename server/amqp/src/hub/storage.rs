@@ -28,20 +28,21 @@ use crate::wire::fault::{Code, Result, ensure, fault};
 /// After this time, a call is repeated, perhaps at a new leader.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Acknowledged messages stay for a day, so that they can be replayed.
-const TOPIC_CONFIGS: [(&str, &str); 8] = [
+/// Acknowledged messages stay for a day, up to `amqp_history_bytes`, so that they can be replayed.
+const TOPIC_CONFIGS: [(&str, &str); 7] = [
     ("batch_bytes_max", "8323072"),
     ("cleanup_policy", "delete"),
     ("flush_mode", "commit"),
     ("headers_max", "4096"),
     ("queue_hold_max_ms", "315360000000"),
-    ("retention_bytes", "1073741824"),
     ("retention_ms", "86400000"),
     ("segment_bytes", "67108864"),
 ];
 
-/// As in RabbitMQ, a message stays until a consumer settles it, and returns at once when it is requeued.
-const QUEUE_CONFIGS: [(&str, &str); 3] = [("attempts_max", "none"), ("backoff_ms", "0"), ("lock_max_ms", "604800000")];
+/// As in RabbitMQ, a message stays until a consumer settles it, and returns at once when it is requeued. The
+/// queue has room for the largest prefetch.
+const QUEUE_CONFIGS: [(&str, &str); 4] =
+    [("attempts_max", "none"), ("backoff_ms", "0"), ("lock_max_ms", "604800000"), ("unsettled_max", "100000")];
 
 /// Keeps unsettled messages of a queue's own topic, whatever its retention.
 const HOLD: [(&str, &str); 2] = [("on_disk_low", "hold"), ("retention_hold_ms", "315360000000")];
@@ -234,11 +235,12 @@ impl Hub {
     }
 
     async fn create_topics(&self, access: &Access, names: &[&TopicName]) -> Result<()> {
+        let history_bytes = self.node().config.amqp_history_bytes.to_string();
         let new = |name: &&TopicName| v1::NewTopic {
             name: name.to_string(),
             partition_count: Some(1),
             replication_factor: None,
-            configs: new_configs(&TOPIC_CONFIGS),
+            configs: new_configs(&[&TOPIC_CONFIGS[..], &[("retention_bytes", &history_bytes)]].concat()),
         };
         let request = v1::CreateTopicsRequest {
             topics: names.iter().filter(|name| !self.has_topic(name)).map(new).collect(),

@@ -108,6 +108,9 @@ broker_configs! {
         "Also serve Kafka clients, on the port of gRPC.";
     Amqp amqp: bool = "amqp", (Kind::Flag, None), Some("true"),
         "Also serve AMQP 0-9-1 clients, on the port of gRPC.";
+    AmqpHistoryBytes amqp_history_bytes: u64 = "amqp_history_bytes", bytes(MIB, 1024 * GIB), Some("1073741824"),
+        "The acknowledged messages that a new AMQP queue keeps for replays: the `retention_bytes` of its topic. A low \
+         disk deletes them earlier.";
     HttpApi http_api: bool = "http_api", (Kind::Flag, None), Some("true"),
         "Also serve the HTTP API, on the port of gRPC.";
     WebOrigins web_origins: Vec<String> = "web_origins", (Kind::WebOrigins, None), None,

@@ -1,0 +1,44 @@
+//! Tells a publisher why its oldest message is not stored: a disk is full, or this broker cannot reach the queue.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidelog_broker::replicas::disks;
+use tokio::time::Instant;
+
+use crate::hub::Hub;
+use crate::hub::send::Sending;
+use crate::session::{Blocked, Session};
+use crate::wire::fault::fault;
+
+/// How long a queue must be out of reach before its publishers are sent away. An election takes less.
+const UNREACHABLE_FOR: Duration = Duration::from_secs(5);
+
+/// Why the publishes of a channel wait.
+#[derive(Default)]
+pub(super) struct Stall {
+    blocked: Option<Blocked>,
+    unreachable_since: Option<Instant>,
+}
+
+impl Stall {
+    /// Looks at the oldest copy in flight. Only a publisher with confirms is sent to another broker, because only it
+    /// knows what to publish again.
+    pub(super) fn check(&mut self, hub: &Hub, session: &Arc<Session>, oldest: &Sending, has_confirms: bool) {
+        let Sending::Stored { queue, .. } = oldest else { return };
+        let node = hub.node();
+        let Some(topic) = node.metadata.state().borrow().topic_by_name(queue.topic()).cloned() else { return };
+        let is_full = topic.partitions().any(|(partition, _)| disks::refuses_records(node, partition));
+        let is_unreachable = topic.partitions().any(|(partition, _)| node.is_out_of_reach(partition));
+        if is_full || is_unreachable {
+            let reason = if is_full { "low on disk" } else { "the leader of a queue is out of reach" };
+            self.blocked.get_or_insert_with(|| Blocked::new(session, &hub.metrics.blocked_connections, reason));
+        } else {
+            self.blocked = None;
+        }
+        self.unreachable_since = is_unreachable.then(|| self.unreachable_since.unwrap_or_else(Instant::now));
+        if has_confirms && self.unreachable_since.is_some_and(|since| since.elapsed() >= UNREACHABLE_FOR) {
+            session.fail(fault!(ConnectionForced, "this broker cannot reach {queue}; try another one"));
+        }
+    }
+}
