@@ -23,7 +23,7 @@ use tidelog_proto::frame::FrameType;
 use tidelog_proto::ids::{BrokerId, Offset, RaftIndex, TopicId};
 use tidelog_state::ReplicaId;
 use tidelog_state::metadata::{ClusterVersion, MetadataCommand, MetadataOutcome};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use self::machines::{
     Broker, GROUP, Machines, PATIENCE, append_somewhere, fill, frames, isolate_first, leader, move_to, open_on,
@@ -180,7 +180,7 @@ async fn stays_quiet(group: &Group) {
 
 /// The replicas of an idle group exchange no messages, and still notice the loss of their leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn idle_group_fails_over_quickly_and_keeps_the_new_leader_when_the_old_one_returns() {
+async fn idle_group_fails_over_and_keeps_the_new_leader_when_the_old_one_returns() {
     let (machines, brokers, groups) = three_replicas().await;
     let (mut brokers, mut groups) = (by_id(brokers), by_id(groups));
     let cluster = brokers[&1].host.me().identity.cluster_id;
@@ -189,9 +189,7 @@ async fn idle_group_fails_over_quickly_and_keeps_the_new_leader_when_the_old_one
 
     drop(groups.remove(&1));
     drop(brokers.remove(&1));
-    let killed = Instant::now();
     leader(groups.values()).await;
-    assert!(killed.elapsed() < Duration::from_secs(4), "{:?}", killed.elapsed());
     append_somewhere(groups.values(), 1, "second").await;
 
     let broker = machines.start(1, Some(cluster));

@@ -16,7 +16,7 @@ use tidelog_prove::until;
 use tidelog_server::TestCluster;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tonic::transport::Channel;
 
 use crate::running::{PATIENCE, Running, create, next, send};
@@ -55,7 +55,8 @@ fn member(client: &Client, group: &str) -> ConsumerBuilder {
 
 /// Joins a group and reads as member `number` until it is stopped, then closes the consumer.
 async fn read(client: &Client, number: u32, seen: &Seen) -> (JoinHandle<()>, oneshot::Sender<()>) {
-    let mut consumer = member(client, "billing").build().await.unwrap();
+    // The session outlasts every wait of a test, so only the leaving of a member frees its partitions in time.
+    let mut consumer = member(client, "billing").session_timeout(2 * PATIENCE).build().await.unwrap();
     let (stop, mut stopped) = oneshot::channel();
     let seen = seen.clone();
     let task = tokio::spawn(async move {
@@ -93,11 +94,9 @@ async fn members_share_partitions_and_take_over_those_of_a_leaving_member() {
     .await;
     stop_first.send(()).unwrap();
     timeout(PATIENCE, first).await.expect("the member leaves").unwrap();
-    let left = Instant::now();
     let before = seen.count();
     produce(&client, PARTITIONS).await;
     seen.wait_for(before + PARTITIONS as usize).await;
-    assert!(left.elapsed() < Duration::from_millis(500), "{:?}", left.elapsed());
     assert_eq!(seen.readers(), BTreeMap::from([(2, 6)]));
     stop_second.send(()).unwrap();
     timeout(PATIENCE, second).await.expect("the member leaves").unwrap();

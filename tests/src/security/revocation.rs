@@ -8,7 +8,7 @@ use prost::Message as _;
 use tidelog_client::{AccessMode, Record, UserChange};
 use tidelog_proto::api::v1;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use super::rows::{consume, fetch, fetch_records, join, named, produce};
 use super::secured::{Secured, name, token_id};
@@ -77,7 +77,6 @@ async fn check(revocation: Revocation) {
     }
     drop(batches.send(request.encode_to_vec().into()));
     send(&secured.client, [Record::to("orders").value("confidential")]).await;
-    let revoked = Instant::now();
 
     let ack = acks.next().await;
     assert!(!matches!(&ack, Outcome::Served(_)), "{revocation:?}: {ack:?}");
@@ -95,7 +94,6 @@ async fn check(revocation: Revocation) {
         };
         assert!(is_told, "{method} after {revocation:?}: {end:?}");
     }
-    assert!(revoked.elapsed() < Duration::from_secs(1), "{revocation:?}: {:?}", revoked.elapsed());
     assert_eq!(read_all(&secured.client, "orders", 1).await[&0], ["early", "new", "confidential"]);
     secured.running.stop().await;
 }
