@@ -41,6 +41,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -51,9 +52,10 @@ use tidelog_proto::ids::{BrokerId, LeaderEpoch};
 use tidelog_proto::sorted_map::SortedMap;
 use tidelog_state::ReplicaId;
 use tidelog_state::metadata::METADATA_LOG;
-use tidelog_state::metadata::MetadataState;
+use tidelog_state::metadata::{ClusterId, MetadataState};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
+use tokio::time::Instant;
 use tonic::Status;
 use tonic::transport::Channel;
 
@@ -95,6 +97,9 @@ pub(crate) trait MetadataReplica: Send + Sync {
 /// Marks a refusal by a broker that does not lead the metadata group, and may have missed a replacement.
 pub(crate) const MAY_BE_STALE: &str = "tidelog-may-be-stale";
 
+/// How long a call of another cluster is remembered. Its brokers call again twice a second.
+const FOREIGN_CALL_KEPT: Duration = Duration::from_secs(5);
+
 /// The connections of this broker to the others. Clones share them.
 #[derive(Clone)]
 pub struct Peers(Arc<Shared>);
@@ -121,6 +126,8 @@ struct Shared {
     failure_detector: OnceLock<AbortHandle>,
     metrics: ReplicationMetrics,
     supervisor: Supervisor,
+    /// The last other cluster that has taken this broker for one of its own, and when.
+    foreign_caller: Mutex<Option<(ClusterId, Instant)>>,
 }
 
 impl Peers {
@@ -141,6 +148,7 @@ impl Peers {
             failure_detector: OnceLock::new(),
             metrics: ReplicationMetrics::new(),
             supervisor: Supervisor::default(),
+            foreign_caller: Mutex::default(),
         }))
     }
 
@@ -371,6 +379,7 @@ impl Peers {
     /// `NOT_FOUND` if the request is for another broker that used to have this broker's address; `FAILED_PRECONDITION`
     /// if the cluster rejects the caller.
     pub(crate) fn judge(&self, introduction: Option<&peer::Introduction>) -> Result<BrokerId, Status> {
+        introduction.inspect(|introduction| self.note_if_foreign(introduction));
         let may_be_stale = self.may_be_stale();
         let judged = self.0.me.judge(introduction, self.known_metadata().as_ref());
         judged.map_err(|reason| match introduction {
@@ -381,6 +390,21 @@ impl Peers {
                 status
             }
         })
+    }
+
+    fn note_if_foreign(&self, introduction: &peer::Introduction) {
+        let me = self.0.me.identity;
+        let Ok(cluster_id) = introduction.cluster_id.as_ref().try_into().map(ClusterId::new) else { return };
+        if cluster_id != me.cluster_id && introduction.to_broker_id == me.broker_id.get() {
+            *self.0.foreign_caller.lock() = Some((cluster_id, Instant::now()));
+        }
+    }
+
+    /// Returns another cluster that currently expects its own broker with this ID at this address.
+    #[must_use]
+    pub fn foreign_caller(&self) -> Option<ClusterId> {
+        let (cluster_id, called_at) = (*self.0.foreign_caller.lock())?;
+        (called_at.elapsed() < FOREIGN_CALL_KEPT).then_some(cluster_id)
     }
 
     fn may_be_stale(&self) -> bool {

@@ -8,6 +8,7 @@
 #[rustfmt::skip]
 mod client_api;
 mod descriptors;
+mod disagreement;
 mod end_to_end;
 mod format_document;
 mod generated;

@@ -26,6 +26,17 @@ fn health_reports_a_healthy_cluster_and_an_offline_one() {
     }
 }
 
+/// Regression: the first broker that answered decided which cluster was checked.
+#[test]
+fn health_fails_if_the_addresses_belong_to_two_clusters() {
+    let brokers = [Broker::start(), Broker::start()];
+    let run = Shell::at(&format!("{},{}", brokers[0].address, brokers[1].address)).run("cluster health");
+    assert_eq!(run.code, 10, "{run:?}");
+    for expected in ["different clusters", &brokers[0].address, &brokers[1].address] {
+        assert!(run.stdout.contains(expected), "{run:?}");
+    }
+}
+
 /// Regression: the check compared a broker's count of open replicas with a later list of topics.
 #[test]
 fn a_cluster_stays_healthy_while_topics_are_created_grown_and_deleted() {

@@ -5,3 +5,4 @@ pub mod checks;
 pub mod create_topics;
 pub mod describe;
 pub mod extra_listeners;
+pub mod layout;

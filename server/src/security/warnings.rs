@@ -2,7 +2,7 @@
 
 use tidelog_broker::access::Access;
 use tidelog_broker::clock::{after, now_ms};
-use tidelog_broker::cluster::extra_listeners;
+use tidelog_broker::cluster::{extra_listeners, layout};
 use tidelog_broker::queues::{holds, owner};
 use tidelog_broker::replicas::Node;
 use tidelog_proto::security::{AccessMode, Operation, Resource};
@@ -62,6 +62,7 @@ pub(super) fn list(node: &Node, access: &Access) -> Vec<String> {
     }));
     warnings.extend(node.plane.gate.jwt.problem());
     warnings.extend(extra_listeners::warnings(&state, &node.config));
+    warnings.extend(layout::warnings(&state));
     warnings
 }
 

@@ -23,9 +23,9 @@ async fn eventually(mut holds: impl AsyncFnMut() -> bool) -> bool {
     timeout(PATIENCE, polled).await.is_ok()
 }
 
-/// Regression test: retention waited for the compaction of other topics. The runtime has several threads, because a
-/// single-threaded one runs blocking work in place.
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+/// Regression test: retention waited for the compaction of other topics. The runtime has one thread, which
+/// blocking work must leave free.
+#[tokio::test]
 async fn retention_continues_while_a_compaction_is_stuck() {
     let running = Running::start(&[("cleanup_interval_ms", "100")]).await;
     let client = running.client().await;
@@ -69,4 +69,15 @@ async fn broker_keeps_the_states_of_all_partitions_within_its_limit() {
     let is_bounded = || metrics().lines().any(|line| line == "tidelog_producer_states 100");
     assert!(eventually(async || is_bounded()).await, "{}", metrics());
     assert!(eventually(async || !metrics().contains("tidelog_producer_states_evicted_total 0")).await);
+}
+
+/// Regression test: the broker ran on without the task, and its shutdown then closed no log.
+#[tokio::test]
+async fn a_background_task_that_panics_ends_the_broker_with_an_error() {
+    let (running, client) = Running::with_topic("t", 1).await;
+    send(&client, [Record::to("t").value("x")]).await;
+    running.broker.node().spawn(Box::pin(async { panic!("planted") }));
+    timeout(PATIENCE, running.broker.failed()).await.unwrap();
+    let error = running.broker.stop().await.unwrap_err().to_string();
+    assert!(error.contains(file!()) && error.ends_with("has panicked: planted"), "{error}");
 }

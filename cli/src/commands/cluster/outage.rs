@@ -1,5 +1,7 @@
 //! Connects to every known address separately, so that an unreachable broker does not hide the others.
 
+use std::collections::BTreeMap;
+
 use futures_util::future::join_all;
 use tidelog_client::{CallError, Client};
 
@@ -8,17 +10,19 @@ use crate::session::{ANSWER_TIMEOUT, Connection, Trust};
 
 /// The addresses of a cluster, split into those that answer and those that do not.
 pub(super) struct Reachable {
-    /// A client for the addresses that answer; `None` if none does.
+    /// A client for the addresses that answer; `None` if none does, or if they belong to different clusters.
     pub(super) client: Option<Client>,
     /// The addresses that do not answer, each with its error.
     pub(super) silent: Vec<(String, CallError)>,
+    /// The addresses that answer, by the ID of their cluster.
+    clusters: BTreeMap<String, Vec<String>>,
 }
 
 impl Reachable {
     /// Connects to all addresses of a cluster in parallel.
     ///
     /// # Errors
-    /// An address is invalid, or the addresses belong to different clusters.
+    /// An address is invalid.
     pub(super) async fn ask(connection: &Connection) -> Result<Self, CommandError> {
         let cluster = connection.cluster()?;
         let (trust, addresses) = (connection.trust(&cluster)?, cluster.addresses);
@@ -35,7 +39,12 @@ impl Reachable {
                 Err(error) => return Err(CommandError::Connect { addresses: address, error }),
             }
         }
+        let mut clusters = BTreeMap::<String, Vec<String>>::new();
+        for (address, client) in &answering {
+            clusters.entry(client.cluster_id()).or_default().push(address.clone());
+        }
         let client = match answering.as_slice() {
+            _ if clusters.len() > 1 => None,
             [] if silent.is_empty() => {
                 let error = CallError::Address { address: addresses.clone() };
                 return Err(CommandError::Connect { addresses, error });
@@ -49,11 +58,20 @@ impl Reachable {
                 Some(connected.map_err(|error| CommandError::Connect { addresses, error })?)
             }
         };
-        Ok(Self { client, silent })
+        Ok(Self { client, silent, clusters })
     }
 
-    /// Returns the message for when no broker answers. It includes each broker's error.
+    /// Returns the message for when there is no client. It includes each broker's cluster or error.
     pub(super) fn outage(&self) -> String {
+        if self.clusters.len() > 1 {
+            let each: Vec<_> =
+                self.clusters.iter().map(|(id, addresses)| format!("{id} at {}", addresses.join(","))).collect();
+            return format!(
+                "the addresses belong to different clusters ({}); a broker that starts on an empty data directory \
+                 without --join creates a new one",
+                each.join("; ")
+            );
+        }
         let addresses: Vec<&str> = self.silent.iter().map(|(address, _)| address.as_str()).collect();
         let reasons: Vec<String> = self.silent.iter().map(|(_, error)| error.to_string()).collect();
         let is_waiting = self.silent.iter().any(|(_, error)| matches!(error, CallError::TimedOut { .. }));

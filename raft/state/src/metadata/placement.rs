@@ -11,6 +11,7 @@ pub(crate) mod balance;
 pub(crate) mod growth;
 mod layout;
 mod leaders;
+mod racks;
 
 use std::cmp::{Ordering, Reverse};
 use std::sync::Arc;

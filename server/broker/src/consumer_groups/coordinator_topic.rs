@@ -8,8 +8,7 @@ use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::{COORDINATOR_TOPIC, GroupId};
 use tidelog_proto::ids::{BrokerId, LeaderEpoch, TopicName};
-use tidelog_proto::sorted_map::SortedSet;
-use tidelog_raft::metadata::{Assignment, MetadataCommand, MetadataState, Topic};
+use tidelog_raft::metadata::{MetadataCommand, MetadataState, Topic};
 use tidelog_raft::{Leadership, ProduceError, ReplicatedLog as _};
 
 use crate::access::Access;
@@ -57,20 +56,9 @@ pub(crate) async fn grow(node: &Node) {
         return;
     }
     let state = node.metadata.state().borrow().clone();
-    let brokers: SortedSet<BrokerId> = state.brokers().map(|(broker_id, _)| broker_id).collect();
-    let wanted = brokers.len().min(REPLICAS as usize);
     let Some(topic) = topic(&state) else { return };
-    for (identity, partition) in topic.partitions().filter(|(_, partition)| !partition.is_moving) {
-        let mut holding: Vec<BrokerId> = partition.replicas.iter().map(|replica| replica.broker()).collect();
-        if holding.len() >= wanted {
-            continue;
-        }
-        // Rotate the candidate brokers by the partition number, so that the new replicas are spread evenly.
-        let others: Vec<BrokerId> = brokers.iter().copied().filter(|broker_id| !holding.contains(broker_id)).collect();
-        let turn = identity.partition.get() as usize % others.len().max(1);
-        holding.extend(others.iter().cycle().skip(turn).take(wanted - holding.len()));
-        let (topic_id, partition) = (identity.topic_id, identity.partition);
-        let assignment = Assignment { brokers: holding };
+    let moves = state.missing_replicas(&[(topic.id, REPLICAS)].into(), |_| true);
+    for (LogIdentity { topic_id, partition }, assignment) in moves {
         node.propose_or_log(&MetadataCommand::AssignReplicas { topic_id, partition, assignment }).await;
     }
 }

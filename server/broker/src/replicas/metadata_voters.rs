@@ -28,9 +28,11 @@ const MOVES_MAX: usize = 4;
 /// Keeps the membership of the Raft groups that this broker leads in line with the cluster metadata.
 pub(crate) async fn follow(node: Arc<Node>) {
     let (mut state, mut leadership) = (node.metadata.state(), node.metadata.leadership());
+    let mut spread_over = 0;
     loop {
         state.borrow_and_update();
         leadership.borrow_and_update();
+        drop(timeout(STEP_TIMEOUT, spread_internal(&node, &mut spread_over)).await);
         // A membership change may wait for a quorum forever. Cancelling it is safe, because the next attempt resumes
         // from the group's current membership.
         let pause = timeout(STEP_TIMEOUT, step(&node)).await.unwrap_or(STEP);
@@ -71,6 +73,33 @@ async fn add_wanted_replicas(node: &Node) {
             Ok(_) => tracing::info!(partition = %identity, "replicas added, as enough brokers have joined"),
             Err(error) => return tracing::debug!(partition = %identity, %error, "failed to add replicas, will retry"),
         }
+    }
+}
+
+/// Spreads the partitions of internal topics when a rack has joined. `spread_over` is the number of racks for which that
+/// is done. It is done only once, so that it does not undo the moves of an operator who empties a broker.
+async fn spread_internal(node: &Node, spread_over: &mut usize) {
+    let state = node.metadata.state().borrow().clone();
+    let rack_count = state.racks().len();
+    let is_moving =
+        || state.unsettled_topics().flat_map(|topic| &topic.partitions).any(|partition| partition.is_moving);
+    if rack_count == *spread_over || !*node.registered.borrow() || is_moving() {
+        return;
+    }
+    let moves = state.spread_internal_over_racks();
+    if moves.is_empty() {
+        *spread_over = rack_count;
+    }
+    if !node.metadata.leadership().borrow().is_serving || !state.brokers().all(|(id, _)| node.is_up(id)) {
+        return;
+    }
+    for (identity, assignment) in moves {
+        let command =
+            MetadataCommand::AssignReplicas { topic_id: identity.topic_id, partition: identity.partition, assignment };
+        if !node.propose_or_log(&command).await {
+            return;
+        }
+        tracing::info!(partition = %identity, "replica of an internal topic moves to another rack");
     }
 }
 

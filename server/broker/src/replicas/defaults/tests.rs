@@ -1,1 +1,83 @@
 //! Tests of how the configs of brokers combine.
+
+use tidelog_raft::metadata::{BootId, ClusterVersion, ConfigChange, MetadataCommand};
+
+use super::*;
+use crate::config::Settings;
+use crate::testing::{apply, cluster, registration};
+
+fn changes(text: &str) -> Vec<ConfigChange> {
+    let pairs = text.split_whitespace().filter_map(|pair| pair.split_once('='));
+    pairs.map(|(key, value)| ClusterConfigs::canonical(key, Some(value.to_owned()))).collect()
+}
+
+/// Returns a cluster of three in which brokers 2 and 3 have reported `files`.
+fn reported(files: &[&str]) -> MetadataState {
+    let mut metadata = cluster(ClusterVersion::FOURTH);
+    (1..=3).for_each(|id| apply(&mut metadata, &MetadataCommand::RegisterBroker(registration(id, None))));
+    for (id, file) in (2_u8..).zip(files) {
+        let broker_id = BrokerId::new(id.into());
+        apply(
+            &mut metadata,
+            &MetadataCommand::ReportConfigs { broker_id, boot_id: BootId::new([id; 16]), configs: changes(file) },
+        );
+    }
+    metadata
+}
+
+/// Returns the defaults of broker 1, which has no config file.
+fn defaults(metadata: &MetadataState) -> Defaults {
+    assert_eq!(MetadataState::decode(metadata.encode()).as_ref(), Ok(metadata));
+    let mut settings = Settings::default();
+    settings.set_flag("data_dir", "data").unwrap();
+    Defaults::new(metadata, &BrokerConfig::new(&settings).unwrap(), &Reports::new())
+}
+
+#[test]
+fn the_file_that_keeps_most_applies_until_the_cluster_sets_the_config() {
+    let mut metadata =
+        reported(&["retention_ms=none offsets_retention_minutes=30d", "retention_bytes=1MB headers_max=1"]);
+    let merged = defaults(&metadata);
+    let settings = merged.settings(&TopicConfigs::default());
+    assert_eq!((settings.retention_ms, settings.retention_bytes, settings.headers_max), (None, None, 64));
+    assert_eq!(merged.offsets_retention(), Some(Duration::from_secs(30 * 86_400)));
+    assert!(merged.mismatch().unwrap().contains("retention_ms (604800000 on broker 1, 3; none on broker 2)"));
+
+    let changes = changes("retention.ms=1s retention_bytes=9 topic.headers_max=2 offsets.retention.minutes=1");
+    apply(&mut metadata, &MetadataCommand::AlterClusterConfigs { changes });
+    assert!(!merged.follows(&metadata));
+    let set = defaults(&metadata);
+    assert_eq!(set.settings(&TopicConfigs::default()).retention_ms, Some(1000));
+    assert_eq!((set.offsets_retention(), set.mismatch()), (Some(Duration::from_secs(60)), None));
+}
+
+#[test]
+fn one_file_alone_confirms_nothing() {
+    assert_eq!(defaults(&reported(&[])).offsets_retention(), None);
+    assert!(defaults(&reported(&[""])).is_confirmed);
+}
+
+#[test]
+fn a_topic_is_neither_compacted_nor_deleted_while_brokers_want_one_or_the_other() {
+    let defaults = defaults(&reported(&["cleanup_policy=compact"]));
+    let settings = |configs| defaults.settings(&TopicConfigs::default().altered(&changes(configs)).unwrap());
+    let undecided = settings("retention_ms=5");
+    assert_eq!((undecided.cleanup_policy, undecided.retention_ms), (CleanupPolicy::Delete, None));
+    assert_eq!(settings("retention_ms=5 cleanup_policy=delete").retention_ms, Some(5));
+}
+
+#[test]
+fn invalid_configs_and_old_clusters_are_rejected() {
+    let refusal = |version, text| {
+        cluster(version)
+            .validate(&MetadataCommand::AlterClusterConfigs { changes: changes(text) })
+            .unwrap_err()
+            .to_string()
+    };
+    for (text, cause) in
+        [("retention=1", "retention_ms"), ("retention_ms=soon", "soon"), ("offsets_retention_minutes=0", "from 1")]
+    {
+        assert!(refusal(ClusterVersion::FOURTH, text).contains(cause), "{text}");
+    }
+    assert!(refusal(ClusterVersion::THIRD, "retention_ms=1").contains("cluster upgrade"));
+}

@@ -1,0 +1,186 @@
+//! Brokers that disagree in their clocks, configs, racks or clusters. None may destroy what the others would keep.
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+mod machine;
+
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use tidelog_client::{BrokerId, Client, ConfigChange, NewTopic, Record, RecordSelection, Schedule};
+use tidelog_log::environment::RealEnvironment;
+use tidelog_prove::until;
+use tidelog_raft::metadata::{ClusterVersion, MetadataCommand, MetadataOutcome, ScheduleCursor};
+use tidelog_raft::{Host, HostConfig};
+use tidelog_server::Broker;
+
+use self::machine::Machine;
+use crate::running::{create, read_all, send};
+
+const MONTH_MS: i64 = 30 * 86_400_000;
+
+/// Starts three brokers with the topics `kept`, which has the default retention, and `brief`.
+async fn start(machines: &[Machine], configs: [&[(&str, &str)]; 3]) -> (Vec<Broker>, Client) {
+    let brokers = join_all(machines.iter().zip(configs).map(|(machine, configs)| machine.start(configs))).await;
+    let all_vote = || brokers.iter().all(|broker| broker.node().metadata().voters().len() == 3);
+    until("all brokers vote", async || all_vote().then_some(())).await;
+    let client = Client::connect(&machines[0].address).await.unwrap();
+    create(&client, "kept", 1).await;
+    client.admin().create_topic(NewTopic::new("brief").config("retention_bytes", "0")).await.unwrap();
+    (brokers, client)
+}
+
+async fn stop(brokers: Vec<Broker>) {
+    for broker in brokers {
+        broker.stop().await.unwrap();
+    }
+}
+
+async fn lead(client: &Client, topic: &str, id: u32) {
+    let wanted = Some(BrokerId::new(id));
+    let leads = async || client.admin().transfer_leadership(topic, 0, wanted).await.ok() == wanted;
+    until("the broker leads", async || leads().await.then_some(())).await;
+}
+
+async fn wait_until_empty(client: &Client, topic: &str) {
+    let range = async || client.admin().offset_range(topic, 0).await.ok();
+    until("retention deletes", async || range().await.filter(|it| it.log_start_offset == it.high_watermark)).await;
+}
+
+/// Lets a broker lead both topics during a whole run of retention, and returns what is left in `kept`.
+async fn kept_by(client: &Client, id: u32) -> Vec<String> {
+    lead(client, "kept", id).await;
+    lead(client, "brief", id).await;
+    // One run seals the segment, and the next deletes it.
+    send(client, [Record::to("brief").value("x")]).await;
+    wait_until_empty(client, "brief").await;
+    read_all(client, "kept", 1).await.remove(&0).unwrap()
+}
+
+/// Returns the message of a problem that one of the brokers reports.
+async fn problem(client: &Client, ids: &[u32], rule: &str) -> Option<String> {
+    let asked = ids.iter().map(async |id| client.admin().broker_problems(BrokerId::new(*id)).await);
+    join_all(asked).await.into_iter().flatten().flatten().find(|alert| alert.rule == rule).map(|alert| alert.message)
+}
+
+/// Regression: one clock against one counted as agreement, and retention emptied the partitions of the wrong one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_clock_that_is_ahead_from_the_start_deletes_nothing() {
+    let machines = Machine::several(3);
+    let (brokers, client) = start(&machines, [&[]; 3]).await;
+    send(&client, [Record::to("kept").value("new")]).await;
+    stop(brokers).await;
+    machines[0].set_clock(MONTH_MS);
+    let brokers = join_all(machines[..2].iter().map(|machine| machine.start(&[]))).await;
+    assert_eq!(kept_by(&client, 1).await, ["new"]);
+    until("the clocks are reported", async || problem(&client, &[1], "clock-skew").await).await;
+    stop(brokers).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_clock_that_is_behind_from_the_start_does_not_age_new_records() {
+    let machines = Machine::several(3);
+    // The log is old, so that only the clock gives a new record its time.
+    for machine in &machines {
+        machine.set_clock(-MONTH_MS);
+    }
+    let (brokers, client) = start(&machines, [&[]; 3]).await;
+    stop(brokers).await;
+    machines[1].set_clock(0);
+    machines[2].set_clock(0);
+    let mut brokers = join_all(machines[..2].iter().map(|machine| machine.start(&[]))).await;
+    until("the clocks are reported", async || problem(&client, &[2], "clock-skew").await).await;
+    lead(&client, "kept", 1).await;
+    send(&client, [Record::to("kept").value("new")]).await;
+
+    brokers.push(machines[2].start(&[]).await);
+    until("the third clock decides", async || problem(&client, &[2], "clock-skew").await.is_none().then_some(())).await;
+    assert_eq!(kept_by(&client, 2).await, ["new"]);
+    stop(brokers).await;
+}
+
+/// Regression: seconds of a wrong clock dropped new jobs, and stopped schedules for as long as it had been ahead.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_clock_that_jumps_expires_no_job_and_stops_no_schedule() {
+    let machine = Machine::several(1).remove(0);
+    let broker = machine.start(&[]).await;
+    let client = Client::connect(&machine.address).await.unwrap();
+    create(&client, "jobs", 1).await;
+    let queue = client.queue("jobs").topic("jobs").config("ttl_ms", "1h").config("on_expiry", "drop");
+    let queue = queue.open().await.unwrap();
+    queue.submit(Record::task("first")).await.unwrap();
+    queue.put_schedule(Schedule::new("tick", "* * * * * *", Record::task("tick"))).await.unwrap();
+    let waiting = async || queue.records(RecordSelection::default()).collect(usize::MAX).await.unwrap();
+    let two_more_ticks = async || {
+        let before = waiting().await.len();
+        until("the schedule ticks", async || (waiting().await.len() >= before + 2).then_some(())).await;
+    };
+    for ahead_ms in [MONTH_MS, 0] {
+        machine.set_clock(ahead_ms);
+        two_more_ticks().await;
+    }
+    assert_eq!(waiting().await[0].record.value.as_deref(), Some(&b"first"[..]));
+
+    // An earlier release may have left the cursor in the future.
+    let metadata = broker.node().metadata();
+    until("the cursor moves ahead", async || {
+        let stored = metadata.state().borrow().queues().find(|it| !it.schedules.is_empty()).cloned()?;
+        let from = stored.schedules.values().next()?.cursor;
+        let to = ScheduleCursor { after_ms: from.after_ms + MONTH_MS, ..from };
+        let ahead = MetadataCommand::AdvanceSchedule { queue: stored.name.clone(), name: "tick".to_owned(), from, to };
+        metadata.propose(&ahead).await.ok().filter(|it| *it != MetadataOutcome::Unchanged)
+    })
+    .await;
+    two_more_ticks().await;
+    broker.stop().await.unwrap();
+}
+
+/// Regression: the `[topic]` section of the leader's file alone decided what all replicas deleted.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_config_file_deletes_nothing_before_and_after_the_cluster_upgrade() {
+    let machines = Machine::several(3);
+    let environment = Arc::new(RealEnvironment::new());
+    let host = Host::open(environment, machines[0].dir.path(), BrokerId::new(1), HostConfig::default()).unwrap();
+    let metadata = host.open_metadata().await.unwrap();
+    let cluster_id = host.me().identity.cluster_id;
+    metadata
+        .propose(&MetadataCommand::FormatCluster { cluster_id, cluster_version: ClusterVersion::THIRD })
+        .await
+        .unwrap();
+    metadata.close().await.unwrap();
+    drop(metadata);
+    tokio::task::spawn_blocking(move || host.shutdown()).await.unwrap().unwrap();
+
+    let short = [("topic.retention_ms", "1")];
+    let (mut brokers, client) = start(&machines, [&[], &[], &short]).await;
+    send(&client, [Record::to("kept").value("new")]).await;
+    assert_eq!(kept_by(&client, 3).await, ["new"]);
+    client.admin().upgrade_cluster().await.unwrap();
+    stop(brokers.split_off(2)).await;
+    brokers.push(machines[2].start(&short).await);
+    assert_eq!(kept_by(&client, 3).await, ["new"]);
+    let mismatch = async || problem(&client, &[1, 2, 3], "config-mismatch").await;
+    let names_all = |message: &String| message.contains("retention_ms (1 on broker 3; 604800000 on broker 1, 2)");
+    until("the files are reported", async || mismatch().await.filter(names_all)).await;
+
+    let change = ConfigChange::Set { key: "retention_ms".to_owned(), value: "1".to_owned() };
+    client.admin().alter_cluster_configs([change]).await.unwrap();
+    wait_until_empty(&client, "kept").await;
+    until("the files no longer matter", async || mismatch().await.is_none().then_some(())).await;
+    let counted = "tidelog_removed_total{what=\"record\",reason=\"retention-time\"} 1\n";
+    until("the removal is counted", async || brokers.iter().position(|it| it.metrics()().contains(counted))).await;
+    stop(brokers).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn internal_partitions_spread_when_a_third_rack_joins() {
+    let machines = Machine::several(4);
+    let (mut brokers, client) = start(&machines, [&[("rack", "a")], &[("rack", "a")], &[("rack", "b")]]).await;
+    // Creates the coordinator's topic.
+    drop(client.admin().describe_group("billing").await);
+    let warns = async |text: &str| client.admin().security_warnings(BrokerId::new(1)).await.ok()?.concat().find(text);
+    until("the racks are reported", async || warns("8 internal); add brokers in a third rack").await).await;
+    brokers.push(machines[3].start(&[("rack", "c")]).await);
+    until("the internal ones move", async || warns("(2 in all, 0 internal); run: tidelog cluster rebalance").await)
+        .await;
+    stop(brokers).await;
+}
