@@ -1,6 +1,7 @@
 //! The client's view of a cluster: connections, metadata, and calls with retries.
 
 pub(crate) mod metadata_cache;
+mod responsive;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -112,7 +113,13 @@ impl Cluster {
             let address = self.address(target, tries).await?;
             match self.connections.channel(&address)?.unary(path, request).await {
                 Ok(response) => Ok((address, response)),
-                Err(status) => Err(self.connections.error(&address, &status)),
+                Err(status) => {
+                    let error = self.connections.error(&address, &status);
+                    if error.is_retriable() && !matches!(error, CallError::Refused { .. }) {
+                        self.metadata.responsive.lock().failed(&address, Instant::now());
+                    }
+                    Err(error)
+                }
             }
         })
     }
@@ -232,14 +239,21 @@ impl Cluster {
     }
 
     /// Returns the address of some broker. Successive tries rotate through the brokers, starting with the bootstrap
-    /// addresses.
+    /// addresses, and among them with one that has answered. They leave out the broker that has just failed.
     fn any_address(&self, snapshot: &Metadata, tries: u32) -> String {
-        let is_configured = |address: &&str| self.bootstrap.iter().any(|configured| configured == address);
-        let (mut known, others): (Vec<_>, Vec<_>) =
-            snapshot.brokers().map(|(_, address)| &**address).partition(is_configured);
-        known.extend(others);
+        let mut known: Vec<&str> = snapshot.brokers().map(|(_, address)| &**address).collect();
         if known.is_empty() {
             known = self.bootstrap.iter().map(String::as_str).collect();
+        }
+        let responsive = self.metadata.responsive.lock();
+        let is_configured = |address: &str| self.bootstrap.iter().any(|configured| configured == address);
+        known.sort_by_key(|address| (!is_configured(address), !responsive.is_preferred(address)));
+        // The other brokers may be unable to serve the call, so every second rotation includes all.
+        if known.len() > 1
+            && (tries as usize / known.len()).is_multiple_of(2)
+            && let Some(avoided) = known.iter().position(|address| responsive.is_avoided(address, Instant::now()))
+        {
+            known.remove(avoided);
         }
         known[tries as usize % known.len()].to_owned()
     }

@@ -34,6 +34,9 @@ pub struct PartitionRequest<'a> {
 pub trait Partitioner: Debug + Send + 'static {
     /// Returns the record's partition, which must be below `partition_count`. Otherwise `send` fails.
     fn partition(&mut self, request: &PartitionRequest<'_>) -> PartitionId;
+
+    /// Drops any state about a topic that was deleted. By default, it does nothing.
+    fn forget(&mut self, _topic: &TopicName) {}
 }
 
 /// Returns `available[place % available.len()]`, where `available` lists the partitions that have a leader. If no

@@ -53,6 +53,10 @@ pub(crate) struct Script {
     pub(crate) metadata_calls: usize,
     /// Whether another cluster has replaced the brokers.
     is_replaced: bool,
+    /// The topics that exist besides `TOPIC`. They share its log.
+    pub(crate) other_topics: Vec<String>,
+    /// The brokers that were asked for a producer id, in order.
+    pub(crate) id_requests: Vec<u32>,
     /// The number of requests for offsets.
     offset_calls: usize,
 }
@@ -243,7 +247,7 @@ impl Broker for Scripted {
             let (topic_id, partitions) = (bytes::Bytes::from_static(&TOPIC_ID), vec![partition]);
             let code = if name == MISSING { ErrorCode::UnknownTopicOrPartition } else { ErrorCode::InvalidTopic };
             let unknown = || v1::Error::new(code, "scripted");
-            let error = (name != TOPIC).then(unknown);
+            let error = (name != TOPIC && !script.other_topics.contains(&name)).then(unknown);
             v1::TopicMetadata { name, topic_id, partitions, error, internal: false }
         };
         let names = request.into_inner().topics.into_iter().filter_map(|topic| match topic.by {
@@ -268,6 +272,7 @@ impl Broker for Scripted {
         &self,
         _: Request<v1::InitProducerIdRequest>,
     ) -> Result<Response<v1::InitProducerIdResponse>, Status> {
+        self.script.lock().unwrap().id_requests.push(self.id);
         let producer = v1::ProducerIdentity { producer_id: 5, producer_epoch: 0 };
         let result = Some(v1::init_producer_id_response::Result::Producer(producer));
         Ok(Response::new(v1::InitProducerIdResponse { result }))

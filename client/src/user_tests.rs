@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use tidelog_proto::api::v1::{self, broker_client::INIT_PRODUCER_ID};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{Offset, PartitionId, TopicName};
 
+use crate::cluster::Target;
 use crate::scripted_broker_tests::{MISSING, TOPIC, producer, send_all, start};
 use crate::{
     AdminError, BrokerError, CallError, Client, CommitError, ConsumeError, ConsumerConfigError, NotAssigned,
@@ -118,4 +120,46 @@ fn errors_say_what_to_do() {
         &NotAssigned { topic: "orders".to_owned(), partition: 2 },
         "orders/2 is not assigned to this consumer, which reads only partitions from assign or its group",
     );
+}
+
+/// Every new client first called the broker with the lowest id, and waited for it if it hung.
+#[tokio::test]
+async fn calls_for_any_broker_go_to_the_one_that_has_answered() {
+    let (_, script) = start().await;
+    let addresses = script.lock().unwrap().addresses.clone();
+    let hanging = addresses[0].clone();
+    for bootstrap in [addresses.join(","), format!("{},{hanging}", addresses[1])] {
+        let hanging = hanging.clone();
+        let builder =
+            Client::builder(bootstrap).connect_timeout(Duration::from_secs(3600)).connect_by(move |address| {
+                let hangs = address == hanging;
+                async move {
+                    if hangs { std::future::pending().await } else { tokio::net::TcpStream::connect(address).await }
+                }
+            });
+        let cluster = builder.connect().await.unwrap().cluster;
+        cluster.call(Target::Any, INIT_PRODUCER_ID, v1::InitProducerIdRequest {}).await.unwrap();
+    }
+    assert_eq!(script.lock().unwrap().id_requests, [1, 1]);
+}
+
+/// A client that kept using new topics never looked the old ones up again, and kept their state for good.
+#[tokio::test]
+async fn deleted_topics_are_forgotten_and_their_sequences_never_reused() {
+    let (client, script) = start().await;
+    let producer = producer(&client).await;
+    for number in 0..200 {
+        let topic = format!("temporary-{number}");
+        script.lock().unwrap().other_topics = vec![topic.clone()];
+        producer.send(Record::to(topic)).await.unwrap().await.unwrap();
+        if client.cluster.metadata.known_topic("temporary-0").is_none() {
+            break;
+        }
+    }
+    assert!(client.cluster.metadata.known_topic("temporary-0").is_none());
+    // The second flush follows a step with the new metadata.
+    producer.flush().await.and(producer.flush().await).unwrap();
+    script.lock().unwrap().other_topics = vec!["temporary-0".to_owned()];
+    producer.send(Record::to("temporary-0")).await.unwrap().await.unwrap();
+    assert!(script.lock().unwrap().id_requests.len() > 1, "sequence 0 needs another producer id");
 }

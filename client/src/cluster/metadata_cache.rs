@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tidelog_proto::api::v1::broker_client::METADATA;
 use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::error_code::ErrorCode;
@@ -13,6 +14,7 @@ use tidelog_proto::sorted_map::filled;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
+use super::responsive::Responsive;
 use crate::connection::backoff::Backoff;
 use crate::connection::pool::Connections;
 use crate::metadata::{Errors, Metadata, Topic};
@@ -38,6 +40,12 @@ const CREATION_TIMEOUT_MAX: Duration = Duration::from_secs(3);
 /// How long the client keeps looking up an unknown topic before reporting it as missing. A new topic reaches all
 /// brokers well within this time.
 const UNKNOWN_TOPIC_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 200 } else { 5_000 });
+
+/// From this number of cached topics on, the client looks for deleted ones whenever the number has doubled.
+const SWEEP_TOPICS_MIN: usize = 64;
+
+/// The most topics in one request of a sweep, well below the brokers' limit.
+const SWEEP_REQUEST_TOPICS_MAX: usize = 1000;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MetadataSettings {
@@ -75,12 +83,15 @@ pub(crate) struct MetadataCache {
     snapshot: Arc<watch::Sender<Arc<Metadata>>>,
     requests: mpsc::Sender<RefreshRequest>,
     backoff: Backoff,
+    /// Shared with the task, because both refreshes and other calls show which brokers answer.
+    pub(super) responsive: Arc<Mutex<Responsive>>,
 }
 
 impl MetadataCache {
     pub(crate) fn start(connections: Arc<Connections>, bootstrap: Vec<String>, settings: MetadataSettings) -> Self {
         let (requests, receiver) = mpsc::channel(REQUESTS_MAX);
         let snapshot = Arc::new(watch::Sender::new(Arc::new(Metadata::default())));
+        let responsive = Arc::default();
         let task = RefreshTask {
             connections,
             bootstrap,
@@ -88,9 +99,12 @@ impl MetadataCache {
             snapshot: Arc::clone(&snapshot),
             requests: receiver,
             last_refresh: None,
+            last_sweep: Instant::now(),
+            sweep_topics: SWEEP_TOPICS_MIN,
+            responsive: Arc::clone(&responsive),
         };
         spawn(task.run());
-        Self { snapshot, requests, backoff: settings.backoff }
+        Self { snapshot, requests, backoff: settings.backoff, responsive }
     }
 
     /// Returns the current snapshot.
@@ -216,18 +230,27 @@ struct RefreshTask {
     requests: mpsc::Receiver<RefreshRequest>,
     /// When the last refresh ended; `None` before the first.
     last_refresh: Option<Instant>,
+    /// When all cached topics were last refreshed.
+    last_sweep: Instant,
+    /// The number of cached topics at which the next sweep starts early.
+    sweep_topics: usize,
+    responsive: Arc<Mutex<Responsive>>,
 }
 
 impl RefreshTask {
     async fn run(mut self) {
         loop {
-            let (due, mut combined) = (self.refresh_due(), RefreshRequest::default());
+            let due = self.sweep_due();
+            let mut combined = RefreshRequest::default();
             tokio::select! {
                 request = self.requests.recv() => match request {
                     None => return,
                     Some(request) => self.add(request, &mut combined),
                 },
-                () = sleep_until(due) => combined.topics.extend(self.snapshot.borrow().topic_names().cloned()),
+                () = sleep_until(due) => {
+                    self.sweep().await;
+                    continue;
+                }
             }
             let not_before = self.last_refresh.map(|last_refresh| last_refresh + REFRESH_INTERVAL_MIN);
             while let Some(not_before) = not_before.filter(|_| !combined.is_urgent) {
@@ -251,9 +274,26 @@ impl RefreshTask {
         }
     }
 
-    /// Returns the time at which the snapshot reaches its maximum age.
-    fn refresh_due(&self) -> Instant {
-        self.last_refresh.unwrap_or_else(Instant::now) + self.settings.age_max
+    /// Returns when all cached topics must be refreshed. Refreshes of single topics do not put that off.
+    fn sweep_due(&self) -> Instant {
+        let has_grown = self.snapshot.borrow().topic_names().count() >= self.sweep_topics;
+        self.last_sweep + if has_grown { REFRESH_INTERVAL_MIN } else { self.settings.age_max.max(REFRESH_INTERVAL_MIN) }
+    }
+
+    /// Refreshes the brokers and all cached topics, which removes the deleted ones. It is merged with no other request,
+    /// because that one might create them again.
+    async fn sweep(&mut self) {
+        let mut remaining: Vec<TopicName> = self.snapshot.borrow().topic_names().cloned().collect();
+        loop {
+            let topics = remaining.split_off(remaining.len().saturating_sub(SWEEP_REQUEST_TOPICS_MAX));
+            if self.refresh(&RefreshRequest { topics, ..RefreshRequest::default() }).await.is_err()
+                || remaining.is_empty()
+            {
+                break;
+            }
+        }
+        self.last_sweep = Instant::now();
+        self.sweep_topics = SWEEP_TOPICS_MIN.max(2 * self.snapshot.borrow().topic_names().count());
     }
 
     /// Merges `request` into `combined`, so that one refresh serves both.
@@ -276,7 +316,7 @@ impl RefreshTask {
             allow_auto_topic_creation: self.settings.allow_auto_create_topics && combined.may_create,
         };
         let (mut failed, mut foreign) = (None, None);
-        let mut candidates = self.candidates();
+        let mut candidates = self.candidates(combined.is_urgent);
         if let Some(place) = candidates.iter().position(|address| combined.preferred.as_deref() == Some(address)) {
             let preferred = candidates.remove(place);
             candidates.insert(0, preferred);
@@ -294,7 +334,10 @@ impl RefreshTask {
                     }
                     Err(error) => failed = Some(error),
                 },
-                Err(error) => failed = Some(error),
+                Err(error) => {
+                    self.responsive.lock().failed(&address, Instant::now());
+                    failed = Some(error);
+                }
             }
         }
         // The cluster counts as replaced only if every broker that was tried answered with another cluster id.
@@ -304,12 +347,20 @@ impl RefreshTask {
         Err(failed.or(foreign).unwrap_or(CallError::Closed))
     }
 
-    /// Returns the addresses to try: the known brokers in random order, then the configured addresses.
-    fn candidates(&self) -> Vec<String> {
+    /// Returns the addresses to try: the known brokers in random order, then the configured addresses. The broker
+    /// that has just failed comes last.
+    ///
+    /// The first lookup of a topic starts at a broker that has answered. Other refreshes do not, because that broker may
+    /// be cut off, and have old metadata.
+    fn candidates(&self, is_first_lookup: bool) -> Vec<String> {
         let mut known: Vec<String> = self.snapshot.borrow().brokers().map(|(_, address)| address.to_string()).collect();
         fastrand::shuffle(&mut known);
         let configured: Vec<&String> = self.bootstrap.iter().filter(|address| !known.contains(address)).collect();
-        known.iter().chain(configured).cloned().collect()
+        known.extend(configured.into_iter().cloned());
+        let responsive = self.responsive.lock();
+        let now = Instant::now();
+        known.sort_by_key(|it| (responsive.is_avoided(it, now), !(is_first_lookup && responsive.is_preferred(it))));
+        known
     }
 
     async fn call(
@@ -329,6 +380,10 @@ impl RefreshTask {
 
     /// Merges an answer into the snapshot.
     fn take(&self, address: &str, response: v1::MetadataResponse) -> Result<Arc<Errors>, CallError> {
+        // An alias or a load balancer hides which broker has answered. The controller was alive a moment ago.
+        let answering = response.brokers.iter().find(|broker| broker.address == address);
+        let controller = response.brokers.iter().find(|broker| Some(broker.broker_id) == response.controller_id);
+        let alive = answering.or(controller).map(|broker| broker.address.clone());
         let mut result = Ok(Arc::default());
         change(&self.snapshot, |snapshot| match snapshot.merged(address, response) {
             Ok((merged, errors)) => {
@@ -340,6 +395,9 @@ impl RefreshTask {
                 None
             }
         });
+        if let Some(alive) = alive.filter(|_| result.is_ok()) {
+            self.responsive.lock().answered(&alive);
+        }
         let snapshot = Arc::clone(&self.snapshot.borrow());
         let is_configured = |address: &str| self.bootstrap.iter().any(|configured| configured == address);
         self.connections

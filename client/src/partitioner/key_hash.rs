@@ -1,6 +1,6 @@
 //! Chooses a record's partition by hashing its key, like Kafka's Java client.
 
-use tidelog_proto::ids::PartitionId;
+use tidelog_proto::ids::{PartitionId, TopicName};
 use tidelog_proto::key_hash::partition_for_key;
 
 use super::{PartitionRequest, Partitioner, Sticky};
@@ -32,11 +32,14 @@ impl Partitioner for KeyHash {
             None => self.without_key.partition(request),
         }
     }
+
+    fn forget(&mut self, topic: &TopicName) {
+        self.without_key.forget(topic);
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use tidelog_proto::ids::TopicName;
     use tidelog_proto::key_hash::murmur2;
 
     use super::*;

@@ -31,6 +31,10 @@ impl Partitioner for RoundRobin {
         *count = count.wrapping_add(1);
         at_place(request, place)
     }
+
+    fn forget(&mut self, topic: &TopicName) {
+        self.counts.remove(topic);
+    }
 }
 
 #[cfg(test)]

@@ -51,6 +51,10 @@ impl Partitioner for Sticky {
         self.by_topic.insert(request.topic.clone(), Stay { partition, bytes: request.record_bytes });
         partition
     }
+
+    fn forget(&mut self, topic: &TopicName) {
+        self.by_topic.remove(topic);
+    }
 }
 
 impl Stay {

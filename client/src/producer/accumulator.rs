@@ -100,6 +100,8 @@ pub(super) struct Accumulator<T> {
     queues: Vec<PartitionQueue<T>>,
     /// The slots of each topic, indexed by partition.
     slots: BTreeMap<TopicName, Vec<Option<Slot>>>,
+    /// The slots of forgotten topics, for reuse.
+    free: Vec<Slot>,
     /// The partitions that have queued records.
     filled: BTreeSet<Slot>,
     next_number: u64,
@@ -123,6 +125,7 @@ impl<T: Default> Accumulator<T> {
             settings,
             queues: Vec::new(),
             slots: BTreeMap::new(),
+            free: Vec::new(),
             filled: BTreeSet::new(),
             next_number: 0,
             buffered_bytes: 0,
@@ -136,13 +139,34 @@ impl<T: Default> Accumulator<T> {
         if let Some(Some(slot)) = self.slots.get(topic).and_then(|of_topic| of_topic.get(number)) {
             return *slot;
         }
-        let slot = Slot(self.queues.len());
-        let (topic_name, batches) = (topic.clone(), VecDeque::new());
-        self.queues.push(PartitionQueue { topic: topic_name, partition, batches, last_batch_bytes: 0 });
+        let slot = self.free.pop().unwrap_or(Slot(self.queues.len()));
+        let queue = PartitionQueue { topic: topic.clone(), partition, batches: VecDeque::new(), last_batch_bytes: 0 };
+        match self.queues.get_mut(slot.0) {
+            Some(reused) => *reused = queue,
+            None => self.queues.push(queue),
+        }
         let of_topic = self.slots.entry(topic.clone()).or_default();
         of_topic.resize(of_topic.len().max(number + 1), None);
         of_topic[number] = Some(slot);
         slot
+    }
+
+    /// Returns the topics that have slots.
+    pub(super) fn topics(&self) -> impl Iterator<Item = &TopicName> {
+        self.slots.keys()
+    }
+
+    /// Frees and returns the slots of a topic; `None` if one has queued records or `is_used`.
+    pub(super) fn forget(&mut self, topic: &TopicName, is_used: impl Fn(&Slot) -> bool) -> Option<Vec<Slot>> {
+        if self.slots.get(topic)?.iter().flatten().any(|slot| self.filled.contains(slot) || is_used(slot)) {
+            return None;
+        }
+        let slots: Vec<Slot> = self.slots.remove(topic)?.into_iter().flatten().collect();
+        for slot in &slots {
+            self.queues[slot.0].batches.shrink_to_fit();
+        }
+        self.free.extend(&slots);
+        Some(slots)
     }
 
     pub(super) fn partition(&self, slot: Slot) -> (&TopicName, PartitionId) {

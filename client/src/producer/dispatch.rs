@@ -302,6 +302,27 @@ impl<T: Default> Dispatcher<T> {
         topics.into_iter().collect()
     }
 
+    /// Forgets and returns the topics that have no batches, and that the metadata no longer has.
+    pub(super) fn forget_deleted(&mut self, accumulator: &mut Accumulator<T>, metadata: &Metadata) -> Vec<TopicName> {
+        let mut deleted: Vec<_> =
+            accumulator.topics().filter(|it| metadata.topic(it.as_str()).is_none()).cloned().collect();
+        deleted.retain(|topic| {
+            // A transaction cannot change its producer id, so it keeps its sequences until the next one begins.
+            let is_used = |slot: &Slot| {
+                self.windows.contains_key(slot) || self.transactional_id.is_some() && self.idle.contains_key(slot)
+            };
+            let Some(slots) = accumulator.forget(topic, is_used) else { return false };
+            for slot in slots {
+                // The topic may only be hidden. Under the same id, it would take a new sequence 0 for a duplicate.
+                if self.idle.remove(&slot).is_some() {
+                    self.identity = None;
+                }
+            }
+            true
+        });
+        deleted
+    }
+
     /// Sets the producer id and epoch that a broker has assigned.
     pub(super) fn take_identity(&mut self, id: ProducerId, epoch: ProducerEpoch) {
         self.identity = Some((id, epoch));

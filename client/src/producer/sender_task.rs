@@ -64,6 +64,8 @@ pub(super) struct SenderTask {
     events: mpsc::Receiver<StreamEvent>,
     commands: mpsc::Receiver<Command>,
     changes: watch::Receiver<Arc<Metadata>>,
+    /// The snapshot of the last step.
+    metadata: Arc<Metadata>,
     /// The pending request for a producer id, if any.
     identity: Option<JoinHandle<Identity>>,
     /// The pending flushes, in order. Each completes when all batches numbered below its `BatchNumber` are done.
@@ -89,6 +91,7 @@ impl SenderTask {
         let streams = ProduceStreams::new(Arc::clone(&cluster.connections), Arc::clone(&gathering), sender);
         Self {
             changes: cluster.metadata.changes(),
+            metadata: cluster.metadata.current(),
             cluster,
             gathering,
             dispatcher: Dispatcher::new(settings),
@@ -161,6 +164,10 @@ impl SenderTask {
     /// Does all work that is due. Returns the time of the next step.
     async fn step(&mut self) -> Option<Duration> {
         let metadata = Arc::clone(&self.changes.borrow_and_update());
+        if !Arc::ptr_eq(&metadata, &self.metadata) {
+            self.metadata = Arc::clone(&metadata);
+            self.forget_deleted();
+        }
         if let Some(error) = metadata.replacement() {
             self.refuse_waiting(error);
         }
@@ -196,6 +203,13 @@ impl SenderTask {
             }
         }
         if may_be_more { Some(now) } else { due }
+    }
+
+    fn forget_deleted(&mut self) {
+        let mut state = self.gathering.state.lock();
+        for topic in self.dispatcher.forget_deleted(&mut state.accumulator, &self.metadata) {
+            state.partitioner.iter_mut().for_each(|partitioner| partitioner.forget(&topic));
+        }
     }
 
     /// Sends at most one request on each stream. Returns whether there may be more to send.

@@ -46,7 +46,7 @@ pub(super) struct ProducerShared {
 pub(super) struct GatheringState {
     pub(super) accumulator: Accumulator<BatchDeliveries>,
     /// `None` if records must name their partition.
-    partitioner: Option<Box<dyn Partitioner>>,
+    pub(super) partitioner: Option<Box<dyn Partitioner>>,
     pub(super) is_closed: bool,
 }
 
