@@ -2,41 +2,45 @@
 //!
 //! - `fetch`: reads partitions from brokers
 //! - `group`: membership in a consumer group
+//! - `commit`: marks and commits; `pending_input` and `read_ahead` detect commits of unprocessed records
+//! - `worker`: processes records concurrently
 //! - `shared`: state that the consumer shares with its tasks
 //! - `builder`, `position`, `record` and `error` are the public types
 
 mod builder;
+mod commit;
 mod commit_position;
 mod error;
 pub(crate) mod fetch;
 pub(crate) mod group;
 #[cfg(test)]
 mod model_tests;
+mod pending_input;
 mod position;
+mod read_ahead;
 mod record;
 mod shared;
 mod whole_topic;
+pub(crate) mod worker;
 
-use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 pub use builder::ConsumerBuilder;
-use commit_position::{CommitPosition, PartitionLease};
+use commit_position::PartitionLease;
 pub use error::{CommitError, ConsumeError, ConsumerConfigError, NotAssigned};
 use fetch::fetcher::{FetchSettings, Fetcher};
 use fetch::partition::{Assignment, Slot};
 use fetch::task::FetchTask;
 use futures_util::Stream;
-use group::commands::Command;
 pub use group::membership::AutoCommit;
 use group::membership::GroupSettings;
 pub use group::rebalance_events::{AssignedPartition, Rebalance, Rebalances, Revocation};
-use group::staged::StagedOffsets;
 use group::task::MemberHandle;
 pub use position::{OutOfRange, Position};
+use read_ahead::ReadAhead;
 pub use record::{ConsumedBatch, ConsumedRecord, ConsumedRecords};
 use shared::ConsumerShared;
 use tidelog_proto::batch::BatchError;
@@ -44,9 +48,9 @@ use tidelog_proto::filter::Filter;
 use tidelog_proto::ids::Offset;
 use tokio::task::JoinHandle;
 
+use crate::CallError;
 use crate::cluster::Cluster;
 use crate::spawn::spawn;
-use crate::{CallError, OffsetCommit};
 
 /// How long a group member may keep returning records before it yields to the other tasks on its thread.
 const TURN: Duration = Duration::from_millis(50);
@@ -59,6 +63,10 @@ const TURN: Duration = Duration::from_millis(50);
 /// An error stops only the affected partition; [`Consumer::seek`] restarts it. The stream ends (`None`) when every
 /// partition has reached its end or is stopped.
 ///
+/// **By default, a group member commits a record once the next one is requested.** Stream adapters that read ahead, such
+/// as `for_each_concurrent`, `buffered` and `chunks`, thus commit unprocessed records. Use a
+/// [`GroupWorker`](crate::GroupWorker) or [`AutoCommit::Marked`] instead.
+///
 /// Dropping the consumer stops it without waiting; [`Consumer::close`] and [`Consumer::close_after_failure`] wait.
 #[derive(Debug)]
 pub struct Consumer {
@@ -68,6 +76,7 @@ pub struct Consumer {
     member: Option<MemberHandle>,
     /// When the consumer next yields to the other tasks on its thread, measured from the consumer's start.
     turn_ends: Duration,
+    read_ahead: ReadAhead,
     /// The background task that fetches records; `None` after `close`.
     task: Option<JoinHandle<()>>,
 }
@@ -100,7 +109,7 @@ impl Consumer {
         let fetching = Arc::new(ConsumerShared::new(Fetcher::new(settings, assignments, filter)));
         let member = group.map(|group| MemberHandle::start(Arc::clone(&cluster), Arc::clone(&fetching), group));
         let task = spawn(FetchTask::new(cluster, Arc::clone(&fetching), rack).run());
-        Self { fetching, current: None, member, turn_ends: TURN, task: Some(task) }
+        Self { fetching, current: None, member, turn_ends: TURN, read_ahead: ReadAhead::default(), task: Some(task) }
     }
 
     /// Returns the next record, or `None` once every partition has reached its end or is stopped. A seek can restart
@@ -133,6 +142,7 @@ impl Consumer {
         let slot = self.slot(topic, partition)?;
         self.current = self.current.take().filter(|current| current.slot != slot);
         self.fetching.state.lock().fetcher.seek(slot, to.into());
+        self.fetching.input.lock().settle_all();
         self.fetching.wake.notify_one();
         Ok(())
     }
@@ -193,84 +203,6 @@ impl Consumer {
         }
     }
 
-    /// Commits the current position of each partition, so that all records returned so far count as processed. Waits
-    /// until the commit is replicated.
-    ///
-    /// # Errors
-    /// If the consumer is not in a group, or the commit was refused or failed, see [`CommitError`].
-    pub async fn commit(&mut self) -> Result<(), CommitError> {
-        if let Some(Current { hold: Some(hold), next, .. }) = &self.current {
-            hold.progress.take(*next);
-        }
-        self.member.as_ref().ok_or(CommitError::NoGroup)?.commits.commit(None).await
-    }
-
-    /// Commits the given offsets, regardless of the consumer's current positions.
-    ///
-    /// # Errors
-    /// See [`Consumer::commit`]; also if an offset is beyond the log end.
-    pub async fn commit_offsets(&self, offsets: Vec<OffsetCommit>) -> Result<(), CommitError> {
-        let member = self.member.as_ref().ok_or(CommitError::NoGroup)?;
-        // Offsets up to the high watermark are in the log. Only higher or unknown offsets are checked with the leader.
-        let is_unknown = |it: &&OffsetCommit| match self.high_watermark(&it.topic, it.partition) {
-            Ok(known) => known.is_none_or(|known| it.offset > known),
-            // No check is needed: the commit fails anyway for a partition that is not assigned.
-            Err(NotAssigned { .. }) => false,
-        };
-        let unknown: Vec<OffsetCommit> = offsets.iter().filter(is_unknown).cloned().collect();
-        if !unknown.is_empty() {
-            member.admin.check_offsets(&unknown, &BTreeMap::new()).await.map_err(CommitError::of_check)?;
-        }
-        member.commits.commit(Some(offsets)).await
-    }
-
-    /// Moves every partition of a group member back to its committed offset, so that the records of an aborted
-    /// [`Transaction`](crate::Transaction) are returned again.
-    ///
-    /// Not cancel safe: if this future is dropped or fails, call the method again before reading on.
-    ///
-    /// # Errors
-    /// If the consumer is not in a group or has stopped, or if a transaction with its offsets has an unknown outcome:
-    /// see [`TransactionalProducer::resolve`](crate::TransactionalProducer::resolve).
-    pub async fn rewind(&mut self) -> Result<(), CommitError> {
-        let member = self.member.as_ref().ok_or(CommitError::NoGroup)?;
-        StagedOffsets::check_known(&self.fetching)?;
-        self.current = None;
-        member.commits.ask(Command::Rewind).await
-    }
-
-    /// Returns the offsets after all records that were returned, for a transaction.
-    pub(crate) async fn stage(&self) -> Result<StagedOffsets, CommitError> {
-        if let Some(Current { hold: Some(hold), next, .. }) = &self.current {
-            hold.progress.take(*next);
-        }
-        let member = self.member.as_ref().ok_or(CommitError::NoGroup)?;
-        StagedOffsets::check_known(&self.fetching)?;
-        StagedOffsets::of(&member.commits, member.auto_commit).await
-    }
-
-    /// Marks a record, and all earlier records of its partition, as processed. The next commit includes them, and
-    /// starts within one auto-commit interval. Does nothing without a group or with [`AutoCommit::Off`].
-    pub fn mark_processed(&self, record: &ConsumedRecord) {
-        let next = record.offset.next();
-        let mark = |progress: &CommitPosition| match &self.member {
-            Some(member) if member.auto_commit != AutoCommit::Off => progress.mark(next),
-            _ => {}
-        };
-        let is_its_batch = |records: &ConsumedRecords| {
-            records.batch.partition == record.partition && Arc::ptr_eq(&records.batch.topic, &record.topic)
-        };
-        let is_it = |current: &&Current| current.records.as_ref().is_some_and(is_its_batch);
-        if let Some(current) = self.current.as_ref().filter(is_it) {
-            current.hold.iter().for_each(|hold| mark(&hold.progress));
-        } else if self.member.is_some() {
-            let state = self.fetching.state.lock();
-            let slot = state.fetcher.slot(record.topic.as_str(), record.partition.get());
-            let progress = slot.and_then(|slot| state.fetcher.assignment(slot).progress.as_ref());
-            progress.into_iter().for_each(|progress| mark(progress));
-        }
-    }
-
     /// Stops reading and waits until the streams are closed.
     ///
     /// A group member commits what its [`AutoCommit`] counts as processed and leaves the group, so that other members
@@ -319,12 +251,24 @@ impl Consumer {
         let Some(Current { records, next, hold, .. }) = &self.current else { return };
         if let Some(hold) = hold {
             hold.progress.take(*next);
-            if self.member.as_ref().is_some_and(|member| member.auto_commit == AutoCommit::Taken) {
+            if self.commits(AutoCommit::Taken) {
                 hold.progress.mark(*next);
             }
         }
         if records.is_none() || hold.as_ref().is_some_and(|hold| hold.progress.is_revoked()) {
             self.current = None;
+        }
+    }
+
+    /// Checks whether the consumer is a group member with this setting.
+    fn commits(&self, auto_commit: AutoCommit) -> bool {
+        self.member.as_ref().is_some_and(|member| member.auto_commit == auto_commit)
+    }
+
+    /// Counts a returned record or batch that may be the input of a transaction.
+    fn count_input(&self) {
+        if self.commits(AutoCommit::Off) {
+            self.fetching.input.lock().count();
         }
     }
 
@@ -366,6 +310,7 @@ impl Consumer {
                 match records.next() {
                     Some(Ok(record)) => {
                         *next = record.offset.next();
+                        self.count_input();
                         return Poll::Ready(Some(Ok(record)));
                     }
                     Some(Err(error)) => {
@@ -400,11 +345,13 @@ impl Consumer {
         {
             let next = records.batch.next_offset();
             self.current = Some(Current { slot, records: None, next, hold });
+            self.count_input();
             return Poll::Ready(Some(Ok(ConsumedBatch { from, ..records.batch })));
         }
         let Some(found) = ready!(self.poll_batch(context)) else { return Poll::Ready(None) };
         Poll::Ready(Some(found.map(|(slot, batch, hold)| {
             self.current = Some(Current { slot, records: None, next: batch.next_offset(), hold });
+            self.count_input();
             batch
         })))
     }
@@ -446,7 +393,14 @@ impl Stream for Consumer {
     type Item = Result<ConsumedRecord, ConsumeError>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.poll_record(context)
+        let polled = self.poll_record(context);
+        if let Poll::Ready(Some(Ok(record))) = &polled
+            && self.commits(AutoCommit::Taken)
+            && self.read_ahead.is_first_seen(&record.topic)
+        {
+            crate::events::read_ahead(&record.topic);
+        }
+        polled
     }
 }
 

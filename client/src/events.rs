@@ -28,6 +28,11 @@ pub(crate) fn subscribed_topic_unavailable(group: &str, topic: &TopicName, error
     warn!(target: TARGET, group, %topic, %error, "subscribed topic unavailable, waiting for it");
 }
 
+/// Warns that a group member commits records which the application may not have processed.
+pub(crate) fn read_ahead(topic: &TopicName) {
+    warn!(target: TARGET, %topic, "committing records that the application still holds; use a GroupWorker or AutoCommit::Marked");
+}
+
 /// Checks whether the application receives warnings.
 pub(crate) fn has_warnings() -> bool {
     enabled!(target: TARGET, Level::WARN)

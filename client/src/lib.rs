@@ -5,9 +5,10 @@
 //!   [`Delivery`] that resolves when the record is acknowledged or has failed. [`Producer::send_all`] takes many
 //!   records at once
 //! - [`TransactionalProducer`]: stores records, offsets of groups and accepts of jobs in a [`Transaction`], so that they
-//!   take effect together or not at all
+//!   take effect together or not at all. A [`TransactionalWorker`] does so for each job of a queue
 //! - [`partitioner`]: chooses the partition of a record
 //! - [`Consumer`]: reads partitions as a stream and resumes when brokers stop or leaders change
+//! - [`GroupWorker`]: processes the records of a consumer group concurrently, in the order of each key
 //! - [`Table`]: keeps the latest value of each key of a compacted topic in memory
 //! - [`Queue`]: delivers records one by one, each settled on its own, to a [`QueueConsumer`] or a [`Worker`]. A
 //!   [`Task`] follows a record to its result, and [`DeadLetters`] redrives the failed ones
@@ -42,6 +43,7 @@
 // A released type that is exhaustive can never grow: see tests/compat/README.md.
 #![deny(clippy::exhaustive_enums, clippy::exhaustive_structs)]
 
+mod aborts;
 mod address;
 mod admin;
 mod client;
@@ -83,6 +85,7 @@ pub use admin::{
 };
 pub use client::{Client, ClientBuilder};
 pub use connection::backoff::Backoff;
+pub use consumer::worker::{GroupWorker, GroupWorkerError};
 pub use consumer::{
     AssignedPartition, AutoCommit, CommitError, ConsumeError, ConsumedBatch, ConsumedRecord, ConsumedRecords, Consumer,
     ConsumerBatches, ConsumerBuilder, ConsumerConfigError, NotAssigned, OutOfRange, Position, Rebalance, Rebalances,
@@ -120,6 +123,7 @@ pub use tidelog_proto::value::ValueError;
 pub use transaction::Transaction;
 pub use transaction::error::{AbortCause, TransactionError};
 pub use transaction::producer::{TransactionalProducer, TransactionalProducerBuilder};
+pub use transaction::worker::{TransactionalWorker, TransactionalWorkerError};
 
 /// Compiles the example of the README.
 #[cfg(doctest)]

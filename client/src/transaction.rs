@@ -1,10 +1,12 @@
 //! Transactions: records, offsets of groups and accepts of jobs that take effect together, or not at all.
 //!
 //! - `producer` owns a transactional id, and ends its transactions at the coordinator
+//! - `worker` runs a transaction for each job of a queue
 //! - this file collects the work of one transaction, and decides whether it may commit
 
 pub(crate) mod error;
 pub(crate) mod producer;
+pub(crate) mod worker;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -15,6 +17,7 @@ use tidelog_proto::api::v1::transactions_client;
 use tidelog_proto::error_code::ErrorCode;
 use tokio::time::timeout;
 
+use crate::aborts::TaskAbort;
 use crate::cluster::Target;
 use crate::consumer::group::staged::StagedOffsets;
 use crate::{
@@ -41,6 +44,7 @@ pub struct Transaction<'a> {
 
 impl<'a> Transaction<'a> {
     fn new(producer: &'a mut TransactionalProducer) -> Self {
+        TaskAbort::forget();
         let (has_work, unfinished) = Default::default();
         Self { producer, has_work, unfinished, failure: Mutex::default(), offsets: Mutex::default() }
     }
@@ -76,9 +80,13 @@ impl<'a> Transaction<'a> {
     }
 
     /// Adds the offsets after all records that `consumer` has returned. It must be a member of a group, with
-    /// [`AutoCommit::Off`](crate::AutoCommit::Off). After an abort, call [`Consumer::rewind`].
+    /// [`AutoCommit::Off`](crate::AutoCommit::Off).
+    ///
+    /// After an abort, repeat the transaction with the same records, read them again with [`Consumer::rewind`], or skip
+    /// them with [`Consumer::commit`].
     ///
     /// # Errors
+    /// If the consumer has instead read on after an abort, because the offsets would skip the aborted input.
     /// If a partition has moved to another member since its records were returned, because that member processes them
     /// again. Also if the group's coordinator does not answer, or the transaction has failed before.
     pub async fn send_offsets(&self, consumer: &Consumer) -> Result<(), TransactionError> {
@@ -88,6 +96,7 @@ impl<'a> Transaction<'a> {
 
     async fn stage(&self, consumer: &Consumer) -> Result<(), CommitError> {
         let (staged, cluster) = (consumer.stage().await?, &self.producer.records.cluster);
+        staged.check_complete(&self.producer.aborts)?;
         let (topic, partition) = cluster.coordinator(&staged.group_id).await.map_err(CommitError::Call)?;
         for request in staged.requests(&self.producer.current) {
             self.has_work.store(true, Ordering::Relaxed);
@@ -109,7 +118,7 @@ impl<'a> Transaction<'a> {
     ///
     /// # Errors
     /// If the lock is lost, because another member processes the record again. Also if the transaction has failed
-    /// before. The job is released then.
+    /// before, which is a failed attempt of the job unless the producer is fenced.
     pub async fn accept(&self, job: Job) -> Result<(), TransactionError> {
         self.accept_all(JobBatch { jobs: vec![job] }).await
     }
@@ -140,10 +149,12 @@ impl<'a> Transaction<'a> {
         let flushed = self.producer.records.flush_transaction().await.err().map(AbortCause::Send);
         let cancelled = (*self.unfinished.get_mut() > 0).then_some(AbortCause::Cancelled);
         if let Some(cause) = self.failure().or(flushed).or(cancelled) {
+            *self.failure.get_mut() = Some(cause.clone());
             // The transaction cannot commit even if the coordinator does not answer now.
             return Err(self.abort().await.err().filter(TransactionError::is_fenced).unwrap_or_else(|| cause.into()));
         }
         if !std::mem::take(self.has_work.get_mut()) {
+            self.offsets.get_mut().drain(..).for_each(|offsets| offsets.end(true));
             self.producer.end_empty();
             return Ok(());
         }
@@ -167,7 +178,7 @@ impl<'a> Transaction<'a> {
 
     /// Starts a call, unless the transaction has failed.
     fn start(&self) -> Result<(), TransactionError> {
-        self.failure().map_or(Ok(()), |cause| Err(TransactionError::from(cause)))?;
+        self.failure().map_or(Ok(()), |cause| Err(noted(cause)))?;
         self.unfinished.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
@@ -175,7 +186,7 @@ impl<'a> Transaction<'a> {
     /// Ends a call. Its failure is that of the transaction.
     fn finish<T>(&self, result: Result<T, AbortCause>) -> Result<T, TransactionError> {
         self.unfinished.fetch_sub(1, Ordering::Relaxed);
-        result.map_err(|cause| self.failure.lock().get_or_insert(cause).clone().into())
+        result.map_err(|cause| noted(self.failure.lock().get_or_insert(cause).clone()))
     }
 }
 
@@ -184,5 +195,24 @@ impl Drop for Transaction<'_> {
         if *self.has_work.get_mut() {
             self.producer.abort_in_background();
         }
+        if self.producer.has_committed {
+            return;
+        }
+        self.producer.aborts.push();
+        match self.failure() {
+            _ if self.producer.is_fenced() => TaskAbort::forget(),
+            Some(cause) => drop(noted(cause)),
+            None => TaskAbort::note(&"the transaction has ended without a commit"),
+        }
     }
+}
+
+/// Converts a cause to the error for the application, and keeps it for the jobs that the application drops next.
+/// Fencing says nothing about a job.
+fn noted(cause: AbortCause) -> TransactionError {
+    let error = TransactionError::from(cause);
+    if error.is_aborted() {
+        TaskAbort::note(&error);
+    }
+    error
 }

@@ -4,6 +4,7 @@ mod administration;
 mod clean_up;
 mod closing;
 mod conveniences;
+mod group_workers;
 mod groups;
 mod queues;
 mod records;

@@ -86,10 +86,26 @@ impl Admin {
         topic: &str,
         changes: impl IntoIterator<Item = ConfigChange>,
     ) -> Result<(), AdminError> {
+        self.alter(topic, changes.into_iter().collect(), false).await
+    }
+
+    /// Checks whether configs of a topic can be changed, without changing them.
+    ///
+    /// # Errors
+    /// See [`Admin::alter_topic_configs`].
+    pub async fn check_topic_configs(
+        &self,
+        topic: &str,
+        changes: impl IntoIterator<Item = ConfigChange>,
+    ) -> Result<(), AdminError> {
+        self.alter(topic, changes.into_iter().collect(), true).await
+    }
+
+    async fn alter(&self, topic: &str, changes: Vec<ConfigChange>, validate_only: bool) -> Result<(), AdminError> {
         let name = topic_name(topic)?;
         let changes = changes.into_iter().map(v1::ConfigChange::from).collect();
         let topics = vec![v1::TopicConfigChanges { topic: Some(topic_ref(&name)), changes }];
-        let request = v1::AlterTopicConfigsRequest { topics, validate_only: false };
+        let request = v1::AlterTopicConfigsRequest { topics, validate_only };
         let read = |answer: v1::AlterTopicConfigsResponse| done(only(answer.results)?.error);
         self.about(Subject::Topic(name), Target::Any, admin_client::ALTER_TOPIC_CONFIGS, request, read).await
     }

@@ -20,6 +20,9 @@ use crate::cluster::metadata_cache::MetadataError;
 use crate::setters::setters;
 use crate::{Consumer, ConsumerConfigError, OutOfRange, Position};
 
+/// The most text that a coordinator stores with an offset.
+const OFFSET_METADATA_BYTES_MAX: u64 = 4096;
+
 /// Configures and starts a [`Consumer`].
 #[derive(Debug)]
 #[must_use = "nothing is started before `build`"]
@@ -39,6 +42,7 @@ pub struct ConsumerBuilder {
     rebalance_timeout: Duration,
     auto_commit: AutoCommit,
     auto_commit_interval: Duration,
+    offset_metadata: String,
 }
 
 /// A partition to read, not yet validated: topic, partition, start position, and end if there is one.
@@ -69,6 +73,7 @@ impl ConsumerBuilder {
             rebalance_timeout: Duration::from_secs(60),
             auto_commit: AutoCommit::Taken,
             auto_commit_interval: Duration::from_secs(1),
+            offset_metadata: String::new(),
         }
     }
 
@@ -136,6 +141,20 @@ impl ConsumerBuilder {
     /// record counts as processed once the application asks for the next one.
     pub const fn auto_commit(mut self, auto_commit: AutoCommit, interval: Duration) -> Self {
         (self.auto_commit, self.auto_commit_interval) = (auto_commit, interval);
+        self
+    }
+
+    /// Sets the text that the group stores with each offset of this member, at most 4,096 bytes.
+    /// [`Admin::describe_group`](crate::Admin::describe_group) returns it. The offsets of [`Consumer::commit_offsets`]
+    /// have their own text. Default: none.
+    pub fn offset_metadata(mut self, metadata: impl Into<String>) -> Self {
+        self.offset_metadata = metadata.into();
+        self
+    }
+
+    /// Commits only marked records, at the configured interval.
+    pub(super) const fn committing_marked(mut self) -> Self {
+        self.auto_commit = AutoCommit::Marked;
         self
     }
 
@@ -230,6 +249,7 @@ impl ConsumerBuilder {
         if !is_subscribed {
             return Err(ConsumerConfigError::NothingAssigned);
         }
+        in_range("offset_metadata", self.offset_metadata.len() as u64, 0, OFFSET_METADATA_BYTES_MAX)?;
         let refused = |name| move |error| ConsumerConfigError::GroupName { name, error };
         let session_timeout_ms = timeout_ms("session_timeout_ms", self.session_timeout)?;
         let rebalance_timeout_ms = timeout_ms("rebalance_timeout_ms", self.rebalance_timeout)?;
@@ -251,6 +271,7 @@ impl ConsumerBuilder {
             start: self.start,
             auto_commit: self.auto_commit,
             auto_commit_interval: self.auto_commit_interval.max(Duration::from_millis(1)),
+            offset_metadata: self.offset_metadata.clone(),
         }))
     }
 }

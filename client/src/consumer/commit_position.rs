@@ -25,7 +25,7 @@ pub(crate) struct CommitPosition {
     /// control batches, empty batches, and aborted or filtered records, so a commit may advance past it.
     passed: Mutex<(Offset, Offset)>,
     /// The number of `PartitionLease`s: one for each batch or revocation event that the application is processing. The
-    /// count increases only under the fetcher's lock, so a partition cannot be revoked between taking a batch and
+    /// count leaves 0 only under the fetcher's lock, so a partition cannot be revoked between taking a batch and
     /// leasing it.
     holds: AtomicU32,
     /// Whether the partition is revoked. If so, the consumer discards the rest of the partition's current batch.
@@ -175,6 +175,13 @@ impl PartitionLease {
     pub(crate) fn new(progress: Arc<CommitPosition>, member_wake: &Arc<Notify>) -> Self {
         progress.holds.fetch_add(1, Ordering::SeqCst);
         Self { progress, member_wake: Arc::clone(member_wake) }
+    }
+}
+
+impl Clone for PartitionLease {
+    /// Needs no lock, because this lease keeps the partition meanwhile.
+    fn clone(&self) -> Self {
+        Self::new(Arc::clone(&self.progress), &self.member_wake)
     }
 }
 

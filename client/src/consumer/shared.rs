@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::commit_position::LostPosition;
 use super::fetch::fetcher::Fetcher;
+use super::pending_input::PendingInput;
 use crate::ConsumeError;
 use crate::connection::backoff::Moment;
 
@@ -31,6 +32,8 @@ pub(crate) struct ConsumerShared {
     /// Whether a transaction with offsets of this consumer has an unknown outcome, so that the committed offsets are
     /// unknown too. Written by the producer of the transaction.
     pub(crate) is_in_doubt: AtomicBool,
+    /// What a member with `AutoCommit::Off` has returned and not committed. Written by the consumer and by transactions.
+    pub(crate) input: Mutex<PendingInput>,
 }
 
 #[derive(Debug)]
@@ -61,6 +64,7 @@ impl ConsumerShared {
             started: Instant::now(),
             alive_until: AtomicU64::new(u64::MAX),
             is_in_doubt: AtomicBool::new(false),
+            input: Mutex::default(),
         }
     }
 

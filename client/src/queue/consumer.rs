@@ -15,6 +15,7 @@ use super::job::batch::JobBatch;
 use super::job::command::Command;
 use super::member::task::{MemberSettings, MemberTask};
 use crate::CallError;
+use crate::aborts::AbortTime;
 use crate::spawn::spawn;
 
 /// The maximum prefetch. When a consumer reconnects, it must report all records that it holds, and brokers accept at
@@ -214,7 +215,9 @@ impl QueueConsumer {
     }
 
     fn start_job(&mut self) -> Option<Job> {
-        std::iter::from_fn(|| self.received.pop_front()).find(|job| job.start())
+        let mut job = std::iter::from_fn(|| self.received.pop_front()).find(|job| job.start())?;
+        job.returned_at = Some(AbortTime::now());
+        Some(job)
     }
 
     async fn receive(&mut self) -> Result<(), QueueError> {

@@ -16,13 +16,17 @@ use tidelog_proto::api::v1::settlement::Outcome;
 use tokio::sync::{mpsc, oneshot};
 
 use super::error::SettleError;
+use crate::aborts::{AbortTime, TaskAbort};
 use command::{Command, Reply, Settlement};
 
 /// A delivered record that the application must settle: accept, retry, release or reject. The record is locked for this
 /// consumer. By default, the consumer keeps renewing the lock until the job is settled.
 ///
 /// Each method that settles the job returns once a majority of the replicas has synced the outcome to disk. It waits
-/// while the partition has no leader. Dropping a job releases it: the queue redelivers the record at once.
+/// while the partition has no leader.
+///
+/// Dropping a job releases it: the queue redelivers the record at once. It is a failed attempt instead, with a backoff
+/// and a reason, if a panic drops the job, or if a [`Transaction`](crate::Transaction) of the same task has just failed.
 #[derive(Debug)]
 pub struct Job {
     context: JobContext,
@@ -30,6 +34,8 @@ pub struct Job {
     commands: Option<mpsc::UnboundedSender<Command>>,
     /// The record of a proxy member, which keeps none in the context.
     pub(super) content: Option<Box<v1::Record>>,
+    /// When the application got the job; `None` while the client holds it, so that a drop is always a release.
+    pub(super) returned_at: Option<AbortTime>,
 }
 
 impl Job {
@@ -38,7 +44,7 @@ impl Job {
         content: Option<Box<v1::Record>>,
         commands: mpsc::UnboundedSender<Command>,
     ) -> Self {
-        Self { context, commands: Some(commands), content }
+        Self { context, commands: Some(commands), content, returned_at: None }
     }
 
     /// Accepts the record as processed, so that it is not delivered again. Accepting succeeds even after the lock has
@@ -132,7 +138,7 @@ impl Job {
 
     /// Sends an outcome without waiting for confirmation. If `checked` is an error, reports a failed attempt instead.
     /// Releasing the record would be wrong: it would be redelivered at once, and hit the same error with no backoff.
-    pub(super) fn settle_nowait(mut self, checked: Result<Outcome, SettleError>) {
+    pub(crate) fn settle_nowait(mut self, checked: Result<Outcome, SettleError>) {
         self.send(checked.unwrap_or_else(|error| outcome::retry(error.to_string(), None)), Reply::None);
     }
 
@@ -168,6 +174,12 @@ impl Deref for Job {
 impl Drop for Job {
     fn drop(&mut self) {
         // A proxy member takes the content when it passes a record on.
-        self.send(if self.content.is_some() { RELEASE_UNSEEN } else { RELEASE }, Reply::None);
+        let release = if self.content.is_some() { RELEASE_UNSEEN } else { RELEASE };
+        let failure = match self.returned_at.filter(|_| self.commands.is_some()) {
+            Some(_) if std::thread::panicking() => Some("the application panicked while it held the job".to_owned()),
+            Some(time) => TaskAbort::reason_since(time),
+            None => None,
+        };
+        self.send(failure.map_or(release, |reason| outcome::retry(reason, None)), Reply::None);
     }
 }

@@ -99,6 +99,22 @@ impl Worker {
         R: Future<Output = Result<T, Failure>> + Send + 'static,
         T: TaskResult + 'static,
     {
+        let handle = move |job| handle(job).map(|handled| handled.map(T::into_result));
+        self.drive(shutdown, handle, |job, result| async move { job.settle_nowait(accept(result)) }).await
+    }
+
+    /// Runs the pool. `complete` settles each job whose handler has succeeded, and is never interrupted.
+    pub(crate) async fn drive<R, T, C>(
+        self,
+        shutdown: impl Future<Output = ()>,
+        handle: impl Fn(JobContext) -> R,
+        complete: impl FnOnce(Job, T) -> C + Clone + Send + 'static,
+    ) -> Result<(), QueueError>
+    where
+        R: Future<Output = Result<T, Failure>> + Send + 'static,
+        T: Send + 'static,
+        C: Future<Output = ()> + Send + 'static,
+    {
         let mut limiter = RateLimiter::new(self.rate)?;
         let prefetch = self.prefetch.unwrap_or(self.concurrency.saturating_add(self.concurrency.div_ceil(4)));
         let mut consumer = self.consumer.prefetch(prefetch).build();
@@ -117,14 +133,16 @@ impl Worker {
                 () = &mut shutdown => None,
                 next = next => next,
             };
-            let job = match next {
+            let mut job = match next {
                 Some(Ok(job)) => job,
                 Some(Err(error)) => break Err(error),
                 None => break Ok(()),
             };
+            // The worker reports failures itself, and releases the jobs of aborted handlers.
+            job.returned_at = None;
             limiter.count(1);
             match catch_unwind(AssertUnwindSafe(|| handle(JobContext::clone(&job)))) {
-                Ok(handler) => drop(running.spawn(process(job, handler, self.aborts))),
+                Ok(handler) => drop(running.spawn(process(job, handler, complete.clone(), self.aborts))),
                 Err(panic) => job.settle_nowait(panicked(&*panic).outcome()),
             }
         };
@@ -135,8 +153,13 @@ impl Worker {
 }
 
 /// Runs a handler, and settles its job.
-async fn process<T: TaskResult>(job: Job, handler: impl Future<Output = Result<T, Failure>>, aborts: bool) {
-    let handler = AssertUnwindSafe(async { handler.await.map(T::into_result) }).catch_unwind();
+async fn process<T, C: Future<Output = ()>>(
+    job: Job,
+    handler: impl Future<Output = Result<T, Failure>>,
+    complete: impl FnOnce(Job, T) -> C,
+    aborts: bool,
+) {
+    let handler = AssertUnwindSafe(handler).catch_unwind();
     let handled = tokio::select! {
         biased;
         handled = handler => handled.unwrap_or_else(|panic| Err(panicked(&*panic))),
@@ -144,7 +167,10 @@ async fn process<T: TaskResult>(job: Job, handler: impl Future<Output = Result<T
         // cancellation.
         _ = job.interrupted(), if aborts => return,
     };
-    job.settle_nowait(handled.map_or_else(Failure::outcome, accept));
+    match handled {
+        Ok(result) => complete(job, result).await,
+        Err(failure) => job.settle_nowait(failure.outcome()),
+    }
 }
 
 fn panicked(panic: &(dyn Any + Send)) -> Failure {

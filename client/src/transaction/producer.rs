@@ -15,6 +15,7 @@ use tonic::Code;
 
 use super::Transaction;
 use super::error::{AbortCause, TransactionError, fences};
+use crate::aborts::Aborts;
 use crate::cluster::{Cluster, Target};
 use crate::consumer::group::staged::StagedOffsets;
 use crate::spawn::spawn;
@@ -65,7 +66,15 @@ impl TransactionalProducerBuilder {
         let response = cluster.call(Target::Leader(&coordinator.0, coordinator.1), INIT_TRANSACTIONS, request).await;
         let first = response.map_err(explain_unimplemented).and_then(|response| checked(cluster, response.transaction));
         let (current, identity) = first.map_err(TransactionError::Call)?;
-        Ok(TransactionalProducer { records, coordinator, current, identity, state: State::Ready, has_committed: false })
+        Ok(TransactionalProducer {
+            records,
+            coordinator,
+            current,
+            identity,
+            state: State::Ready,
+            has_committed: false,
+            aborts: Aborts::default(),
+        })
     }
 }
 
@@ -94,7 +103,9 @@ pub struct TransactionalProducer {
     identity: (ProducerId, ProducerEpoch),
     state: State,
     /// Whether the last transaction is known to be committed.
-    has_committed: bool,
+    pub(super) has_committed: bool,
+    /// When transactions have ended without a confirmed commit.
+    pub(super) aborts: Aborts,
 }
 
 /// What the coordinator still has to confirm. It changes before each call, so that a dropped future loses nothing.
@@ -156,6 +167,10 @@ impl TransactionalProducer {
     /// See [`TransactionalProducer::resolve`].
     pub async fn close(mut self) -> Result<(), TransactionError> {
         self.resolve().await.map(drop)
+    }
+
+    pub(super) const fn is_fenced(&self) -> bool {
+        matches!(self.state, State::Fenced(_))
     }
 
     /// Notes the commit of a transaction that no broker knows of.

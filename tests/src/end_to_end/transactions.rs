@@ -10,3 +10,4 @@ mod plain;
 mod records;
 mod steps;
 mod storage;
+mod workers;

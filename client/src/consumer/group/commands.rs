@@ -35,7 +35,12 @@ pub(crate) struct Commits {
 impl Commits {
     /// Commits `offsets`. If it is `None`, commits the consumer's current positions.
     pub(crate) async fn commit(&self, offsets: Option<Vec<OffsetCommit>>) -> Result<(), CommitError> {
-        self.ask(|reply| Command::Commit(PendingCommit { offsets, reply })).await?
+        self.ask(|reply| Command::Commit(PendingCommit { offsets, marks_taken: true, reply })).await?
+    }
+
+    /// Commits the records that are marked as processed.
+    pub(crate) async fn commit_marked(&self) -> Result<(), CommitError> {
+        self.ask(|reply| Command::Commit(PendingCommit { offsets: None, marks_taken: false, reply })).await?
     }
 
     /// Sends a command, and waits for its reply for at most the request timeout.
@@ -59,6 +64,8 @@ impl Commits {
 pub(crate) struct PendingCommit {
     /// The offsets to commit; `None` commits the consumer's current positions.
     pub(crate) offsets: Option<Vec<OffsetCommit>>,
+    /// Whether the current positions include all taken records, or only the marked ones.
+    pub(crate) marks_taken: bool,
     pub(crate) reply: oneshot::Sender<Result<(), CommitError>>,
 }
 

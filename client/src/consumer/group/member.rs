@@ -101,6 +101,8 @@ impl Member {
             member_id: self.id.clone(),
             epoch: self.membership.epoch,
             offsets: offsets.collect(),
+            metadata: self.settings.offset_metadata.clone(),
+            returned: self.fetching.input.lock().returned(),
             fetching: Arc::clone(&self.fetching),
         })
     }

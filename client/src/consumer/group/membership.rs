@@ -24,6 +24,9 @@ pub enum AutoCommit {
     /// All records that the application has taken. A returned record counts as taken once the application asks for the
     /// next one, or calls [`Consumer::close`](crate::Consumer::close). Dropping the consumer and
     /// [`Consumer::close_after_failure`](crate::Consumer::close_after_failure) do not take the last record.
+    ///
+    /// This is safe only if the application finishes each record before it asks for the next. To process records
+    /// concurrently, use a [`GroupWorker`](crate::GroupWorker).
     #[default]
     Taken,
     /// Records marked by [`Consumer::mark_processed`](crate::Consumer::mark_processed).
@@ -43,6 +46,8 @@ pub(crate) struct GroupSettings {
     pub(crate) start: Position,
     pub(crate) auto_commit: AutoCommit,
     pub(crate) auto_commit_interval: Duration,
+    /// The text that is committed with each position.
+    pub(crate) offset_metadata: String,
 }
 
 /// The key of a partition in the group protocol.
@@ -143,13 +148,13 @@ impl Membership {
     ///
     /// A commit is urgent if its partition is revoked. It is also urgent if the partition has no committed offset yet,
     /// because the next owner must know where this member started.
-    pub(crate) fn to_commit(&self, of_all: bool, auto_commit: AutoCommit) -> Vec<ToCommit> {
-        let is_left = |held: &Held| held.is_free() && auto_commit != AutoCommit::Off;
+    pub(crate) fn to_commit(&self, of_all: bool, settings: &GroupSettings) -> Vec<ToCommit> {
+        let is_left = |held: &Held| held.is_free() && settings.auto_commit != AutoCommit::Off;
         let meant =
             self.partitions.iter().filter(|(_, held)| of_all || is_left(held) || held.progress.committed().is_none());
         let done = meant.filter_map(|(key, held)| {
             let offset = held.progress.done().filter(|done| held.progress.committed() != Some(*done))?;
-            Some(ToCommit { key: *key, offset, metadata: String::new() })
+            Some(ToCommit { key: *key, offset, metadata: settings.offset_metadata.clone() })
         });
         done.collect()
     }

@@ -15,7 +15,15 @@ use super::membership::{AutoCommit, Membership, ToCommit};
 use crate::{BrokerError, CallError, CommitError};
 
 /// The maximum number of offsets in one commit. A commit must fit into one entry of the coordinator's log.
-pub(super) const OFFSETS_MAX: usize = 5_000;
+const OFFSETS_MAX: usize = 5_000;
+
+/// About what an offset without metadata takes in that entry.
+const OFFSET_BYTES: usize = 48;
+
+/// Returns how many offsets with this metadata fit into one commit.
+pub(super) const fn offsets_max(metadata: &str) -> usize {
+    OFFSETS_MAX * OFFSET_BYTES / (OFFSET_BYTES + metadata.len())
+}
 
 /// A stream to the coordinator.
 pub(crate) struct Session {
@@ -153,7 +161,7 @@ impl Session {
     /// Starts the next commit: the oldest one that the application requested, or an automatic one. Returns whether
     /// there may be another commit to start.
     fn commit(&mut self, member: &mut Member, is_due: bool) -> bool {
-        let auto_commit = member.settings.auto_commit;
+        let offsets_max = offsets_max(&member.settings.offset_metadata);
         let membership = &mut member.membership;
         let explicit = member.waiting.pop_front_if(|waiting| waiting.offsets.is_some());
         let (mut offsets, mut waiting) = if let Some(waiting) = explicit {
@@ -166,17 +174,17 @@ impl Session {
         } else {
             let next = || member.waiting.pop_front_if(|waiting| waiting.offsets.is_none());
             let waiting: Vec<PendingCommit> = std::iter::from_fn(next).collect();
-            if !waiting.is_empty() {
+            if waiting.iter().any(|waiting| waiting.marks_taken) {
                 membership.finish_all();
-            } else if self.refused {
+            } else if waiting.is_empty() && self.refused {
                 return false;
             }
-            (membership.to_commit(is_due || !waiting.is_empty(), auto_commit), waiting)
+            (membership.to_commit(is_due || !waiting.is_empty(), &member.settings), waiting)
         };
-        if offsets.len() > OFFSETS_MAX && waiting.iter().all(|waiting| waiting.offsets.is_none()) {
+        if offsets.len() > offsets_max && waiting.iter().all(|waiting| waiting.offsets.is_none()) {
             // The offsets do not fit into one request. Send the first part, and queue the waiting callers again, so
             // that they are answered after the last part.
-            offsets.truncate(OFFSETS_MAX);
+            offsets.truncate(offsets_max);
             waiting.drain(..).rev().for_each(|waiting| member.waiting.push_front(waiting));
             self.commit_due = Instant::now();
         }

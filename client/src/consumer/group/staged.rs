@@ -10,7 +10,8 @@ use tidelog_proto::ids::Offset;
 
 use super::commands::{Command, Commits};
 use super::membership::{AutoCommit, Key};
-use super::session::OFFSETS_MAX;
+use super::session::offsets_max;
+use crate::aborts::Aborts;
 use crate::consumer::commit_position::PartitionLease;
 use crate::consumer::shared::ConsumerShared;
 use crate::{BrokerError, CommitError};
@@ -25,6 +26,9 @@ pub(crate) struct StagedOffsets {
     pub(super) member_id: String,
     pub(super) epoch: u64,
     pub(super) offsets: Vec<(Key, PartitionLease, Offset)>,
+    pub(super) metadata: String,
+    /// The number of records and batches that the consumer had returned.
+    pub(super) returned: u64,
     pub(super) fetching: Arc<ConsumerShared>,
 }
 
@@ -55,6 +59,14 @@ impl StagedOffsets {
         if is_known { Ok(()) } else { Err(refused(ErrorCode::InvalidRequest, message)) }
     }
 
+    /// Checks that the offsets skip no input of an aborted transaction. `aborts` are those of the producer.
+    pub(crate) fn check_complete(&self, aborts: &Aborts) -> Result<(), CommitError> {
+        let message = "the consumer has read on after a transaction was aborted, so these offsets would skip the input \
+                       of that transaction; call Consumer::rewind to read it again, or Consumer::commit to skip it";
+        let skips = self.fetching.input.lock().skips_aborted(aborts);
+        if skips { Err(refused(ErrorCode::InvalidRequest, message)) } else { Ok(()) }
+    }
+
     /// Returns the requests that add the offsets to a transaction; none if there are no offsets.
     pub(crate) fn requests(&self, transaction: &v1::TransactionRef) -> Vec<v1::SendOffsetsRequest> {
         let offset = |((topic_id, partition), _, next): &(Key, PartitionLease, Offset)| v1::GroupOffset {
@@ -62,7 +74,7 @@ impl StagedOffsets {
             partition: partition.get(),
             offset: next.get(),
             leader_epoch: None,
-            metadata: String::new(),
+            metadata: self.metadata.clone(),
         };
         let request = |offsets: &[_]| v1::SendOffsetsRequest {
             transaction: Some(transaction.clone()),
@@ -71,7 +83,7 @@ impl StagedOffsets {
             epoch: self.epoch,
             offsets: offsets.iter().map(offset).collect(),
         };
-        self.offsets.chunks(OFFSETS_MAX).map(request).collect()
+        self.offsets.chunks(offsets_max(&self.metadata)).map(request).collect()
     }
 
     /// Notes that the commit is about to be sent. The consumer cannot rewind until [`StagedOffsets::end`].
@@ -85,7 +97,16 @@ impl StagedOffsets {
             lease.progress.set_committed(*next);
             lease.progress.mark(*next);
         }
+        if is_committed {
+            self.fetching.input.lock().settle(self.returned);
+        }
         self.fetching.is_in_doubt.store(false, Ordering::Release);
+    }
+}
+
+impl Drop for StagedOffsets {
+    fn drop(&mut self) {
+        self.fetching.input.lock().abort_unless_settled(self.returned);
     }
 }
 

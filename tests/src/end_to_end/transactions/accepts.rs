@@ -98,3 +98,33 @@ async fn a_worker_that_has_lost_its_lock_or_its_id_writes_no_result() {
     reaches(&task, RecordState::Done).await;
     assert_eq!(committed(&client, "out").await, "result");
 }
+
+/// Such a job was released, so it ran 100 more times without a backoff, and its dead letter lacked the reason.
+#[tokio::test]
+async fn a_job_that_a_failed_transaction_or_a_panic_drops_has_failed_an_attempt() {
+    let (_running, client, queue) = start(&[("attempts_max", "2"), ("backoff_ms", "10ms")]).await;
+    create(&client, "out", 1).await;
+    let mut producer = producer(&client, "p").await;
+    let mut consumer = queue.consumer().build();
+    submit(&queue, Record::task("job")).await;
+    let job = next(&mut consumer).await;
+    let transaction = producer.begin().await.unwrap();
+    let done = async {
+        transaction.send(Record::to("out").value(vec![0; 2 << 20])).await?;
+        transaction.accept(job).await?;
+        transaction.commit().await
+    };
+    let error = done.await.unwrap_err();
+
+    // Without a new failure, a drop is a release.
+    assert_eq!(next(&mut consumer).await.attempt(), 2);
+    let job = next(&mut consumer).await;
+    assert_eq!(job.attempt(), 2);
+    let panicking = async move {
+        assert!(job.value().is_empty(), "planned by the test");
+        job.accept().await
+    };
+    tokio::spawn(panicking).await.unwrap_err();
+    let reasons: Vec<_> = letters(&queue, 1).await.remove(0).history.into_iter().map(|failed| failed.reason).collect();
+    assert_eq!(reasons, [&error.to_string(), "the application panicked while it held the job"]);
+}

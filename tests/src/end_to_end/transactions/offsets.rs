@@ -121,3 +121,48 @@ async fn a_member_that_rejoins_waits_for_the_outcome_of_its_own_offsets() {
     copy_and_commit(&mut consumer, 3, &mut producer).await;
     assert_eq!((committed(&client, "out").await.as_str(), progress(&client).await), ("a b a b", 4));
 }
+
+/// The transaction after an abort committed offsets past the aborted input.
+#[tokio::test]
+async fn offsets_never_skip_the_input_of_an_aborted_transaction() {
+    let (_running, client, mut producer) = start(1).await;
+    let mut consumer = member(&client, "in").build().await.unwrap();
+    for ending in ["dropped before its offsets", "aborted", "fenced"] {
+        let transaction = copy(&mut consumer, 1, &mut producer).await;
+        if ending != "dropped before its offsets" {
+            transaction.send_offsets(&consumer).await.unwrap();
+        }
+        if ending == "aborted" {
+            transaction.abort().await.unwrap();
+        } else {
+            drop(transaction);
+        }
+        if ending == "fenced" {
+            producer = self::producer(&client, "p").await;
+        }
+        for count in [1, 0] {
+            let transaction = copy(&mut consumer, count, &mut producer).await;
+            let error = transaction.send_offsets(&consumer).await.expect_err(ending);
+            assert!(error.is_aborted() && error.to_string().contains("Consumer::rewind"), "{error}");
+        }
+        consumer.rewind().await.unwrap();
+    }
+    copy_and_commit(&mut consumer, 2, &mut producer).await;
+    assert_eq!(committed(&client, "out").await, "a b");
+}
+
+#[tokio::test]
+async fn aborted_input_can_be_repeated_from_memory_or_skipped() {
+    let (_running, client, mut producer) = start(1).await;
+    send(&client, [record("in", 0, "c")]).await;
+    let mut consumer = member(&client, "in").build().await.unwrap();
+    copy(&mut consumer, 1, &mut producer).await.send_offsets(&consumer).await.unwrap();
+    let repeated = begin(&mut producer, [record("out", 0, "a")]).await;
+    repeated.send_offsets(&consumer).await.unwrap();
+    repeated.commit().await.unwrap();
+
+    copy(&mut consumer, 1, &mut producer).await.abort().await.unwrap();
+    consumer.commit().await.unwrap();
+    copy_and_commit(&mut consumer, 1, &mut producer).await;
+    assert_eq!(committed(&client, "out").await, "a c");
+}

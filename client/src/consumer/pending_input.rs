@@ -1,0 +1,62 @@
+//! Detects offsets that would skip the input of an aborted transaction. Does no I/O.
+//!
+//! After an abort, an application may rewind, or repeat the transaction with the records that it holds. If it reads on
+//! instead, its next offsets cover records that have no result.
+
+use crate::aborts::{AbortTime, Aborts};
+
+/// Counts the records and batches that a consumer has returned. They are pending until a commit or a rewind.
+#[derive(Debug, Default)]
+pub(crate) struct PendingInput {
+    returned: u64,
+    /// How many of them are no longer pending.
+    settled: u64,
+    /// When the first pending one was returned.
+    first: AbortTime,
+    /// When the last one was returned.
+    last: AbortTime,
+    /// The count that the offsets of an aborted transaction covered; `None` if no such input is pending.
+    aborted: Option<u64>,
+    /// Whether offsets were refused. They stay refused until the input is settled.
+    is_skipping: bool,
+}
+
+impl PendingInput {
+    pub(crate) const fn returned(&self) -> u64 {
+        self.returned
+    }
+
+    /// Counts a record or batch that is returned now.
+    pub(crate) fn count(&mut self) {
+        self.last = AbortTime::now();
+        if self.returned == self.settled {
+            self.first = self.last;
+        }
+        self.returned += 1;
+    }
+
+    /// Notes that the first `count` are committed, or will be read again.
+    pub(crate) fn settle(&mut self, count: u64) {
+        if count > self.settled {
+            *self = Self { settled: count, first: self.last, aborted: None, is_skipping: false, ..*self };
+        }
+    }
+
+    pub(crate) fn settle_all(&mut self) {
+        self.settle(self.returned);
+    }
+
+    /// Notes the end of a transaction whose offsets covered the first `count`.
+    pub(crate) fn abort_unless_settled(&mut self, count: u64) {
+        if count > self.settled {
+            self.aborted = self.aborted.max(Some(count));
+        }
+    }
+
+    /// Checks whether the consumer has returned more since an abort during which it had pending input.
+    pub(crate) fn skips_aborted(&mut self, aborts: &Aborts) -> bool {
+        self.is_skipping |=
+            self.aborted.is_some_and(|count| count < self.returned) || aborts.any_between(self.first, self.last);
+        self.is_skipping
+    }
+}

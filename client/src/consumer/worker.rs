@@ -1,0 +1,208 @@
+//! Processes the records of a consumer concurrently, and commits only what is finished.
+
+mod schedule;
+
+use std::any::Any;
+use std::panic::resume_unwind;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use schedule::{Schedule, Ticket};
+use tidelog_proto::ids::{Offset, PartitionId, TopicName};
+use tokio::task::{JoinError, JoinSet};
+use tokio::time::{MissedTickBehavior, interval};
+
+use super::{ConsumeError, ConsumedRecord, Consumer, ConsumerBuilder, ConsumerConfigError};
+use crate::CallError;
+
+/// How often a busy worker looks for revoked partitions.
+const REVOCATION_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The default prefetch for each concurrent handler. It lets other keys pass a slow one.
+const PREFETCH_PER_HANDLER: usize = 32;
+
+/// A worker pool for a consumer group: runs a handler for several records at a time.
+///
+/// Records with the same key in a partition run one after the other, in offset order. Records without a key have no
+/// order. The group commits a record once its handler, and those of all earlier records of its partition, have succeeded.
+/// All other records are delivered again after a stop or a rebalance, even if their own handler has succeeded.
+#[derive(Debug)]
+#[must_use = "nothing is started before `run`"]
+pub struct GroupWorker {
+    consumer: ConsumerBuilder,
+    concurrency: usize,
+    prefetch: Option<usize>,
+}
+
+/// Why a [`GroupWorker`] has stopped. `E` is the error of its handler.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum GroupWorkerError<E> {
+    /// The consumer cannot start.
+    #[error("{0}")]
+    Config(ConsumerConfigError),
+    /// A partition cannot be read.
+    #[error("{0}")]
+    Consume(ConsumeError),
+    /// A handler has failed. The group delivers its record again.
+    #[error("{topic}/{partition} at offset {offset}: {error}")]
+    #[non_exhaustive]
+    Handler {
+        /// The topic of the record.
+        topic: Arc<TopicName>,
+        /// The partition of the record.
+        partition: PartitionId,
+        /// The offset of the record.
+        offset: Offset,
+        /// The handler's error.
+        error: E,
+    },
+    /// The last commit has failed, so the group may deliver processed records again.
+    #[error("{0}")]
+    Close(CallError),
+}
+
+/// The handlers of a running worker, and the records that wait for one.
+struct Pool<E> {
+    schedule: Schedule,
+    running: JoinSet<Result<Ticket, GroupWorkerError<E>>>,
+    /// The first error. No handler starts after it.
+    error: Option<GroupWorkerError<E>>,
+    /// The first panic of a handler. No handler starts after it.
+    panic: Option<Box<dyn Any + Send>>,
+}
+
+impl ConsumerBuilder {
+    /// Returns a worker pool for this consumer. Call it after the other settings. Of
+    /// [`auto_commit`](Self::auto_commit), only the interval applies. Without a group, the worker commits nothing.
+    pub fn worker(self) -> GroupWorker {
+        GroupWorker { consumer: self.committing_marked(), concurrency: 1, prefetch: None }
+    }
+}
+
+impl GroupWorker {
+    /// Sets how many records are processed at the same time. Default: 1.
+    pub fn concurrency(mut self, records: usize) -> Self {
+        self.concurrency = records.max(1);
+        self
+    }
+
+    /// Sets how many records the worker holds: waiting, running, or finished behind an unfinished one. Default: 32 times
+    /// the concurrency. The worker also stops reading while 16 MiB of records wait.
+    pub fn prefetch(mut self, records: usize) -> Self {
+        self.prefetch = Some(records.max(1));
+        self
+    }
+
+    /// Runs `handle` for each record, each as its own task. After an error, the worker waits for the running handlers,
+    /// commits the finished records, and leaves the group. Dropping this future aborts the handlers, and commits none
+    /// of their records.
+    ///
+    /// # Errors
+    /// The first error of a handler or of the consumer.
+    ///
+    /// # Panics
+    /// If a handler panics. The worker first stops as after an error.
+    pub async fn run<F, R, E>(self, handle: F) -> Result<(), GroupWorkerError<E>>
+    where
+        F: Fn(ConsumedRecord) -> R,
+        R: Future<Output = Result<(), E>> + Send + 'static,
+        E: Send + 'static,
+    {
+        self.run_until(std::future::pending(), handle).await
+    }
+
+    /// Runs like [`GroupWorker::run`] until `shutdown` resolves. Then waits for the running handlers, commits, and
+    /// leaves the group.
+    ///
+    /// # Errors
+    /// See [`GroupWorker::run`]; also if the last commit fails.
+    pub async fn run_until<F, R, E>(
+        self,
+        shutdown: impl Future<Output = ()>,
+        handle: F,
+    ) -> Result<(), GroupWorkerError<E>>
+    where
+        F: Fn(ConsumedRecord) -> R,
+        R: Future<Output = Result<(), E>> + Send + 'static,
+        E: Send + 'static,
+    {
+        let prefetch = self.prefetch.unwrap_or(self.concurrency.saturating_mul(PREFETCH_PER_HANDLER));
+        let mut consumer = self.consumer.build().await.map_err(GroupWorkerError::Config)?;
+        let mut pool = Pool { schedule: Schedule::default(), running: JoinSet::new(), error: None, panic: None };
+        let mut shutdown = pin!(shutdown);
+        let mut revocations = interval(REVOCATION_INTERVAL);
+        revocations.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut has_more = true;
+        while pool.error.is_none() && pool.panic.is_none() && (has_more || !pool.schedule.is_empty()) {
+            // After the session's deadline, another member may already process the waiting records.
+            if consumer.fetching.now() < consumer.fetching.alive_until() {
+                pool.start(self.concurrency, &handle);
+            }
+            tokio::select! {
+                biased;
+                () = &mut shutdown => break,
+                _ = revocations.tick(), if !pool.schedule.is_empty() => {
+                    consumer.settle();
+                    pool.schedule.drop_revoked();
+                }
+                Some(ended) = pool.running.join_next() => pool.end(ended),
+                next = consumer.next(), if has_more && pool.schedule.has_room(prefetch) => match next {
+                    Some(Ok(record)) => pool.push(record, &consumer),
+                    Some(Err(error)) => pool.error = Some(GroupWorkerError::Consume(error)),
+                    None => has_more = false,
+                },
+            }
+        }
+        pool.close(consumer).await
+    }
+}
+
+impl<E: Send + 'static> Pool<E> {
+    /// Schedules the record that `consumer` has just returned.
+    fn push(&mut self, record: ConsumedRecord, consumer: &Consumer) {
+        self.schedule.push(record, consumer.current.as_ref().and_then(|current| current.hold.clone()));
+    }
+
+    /// Starts handlers until `concurrency` of them run, or no record is ready.
+    fn start<R>(&mut self, concurrency: usize, handle: impl Fn(ConsumedRecord) -> R)
+    where
+        R: Future<Output = Result<(), E>> + Send + 'static,
+    {
+        while self.running.len() < concurrency
+            && let Some((ticket, record)) = self.schedule.start()
+        {
+            let topic = Arc::clone(&record.topic);
+            let ConsumedRecord { partition, offset, .. } = record;
+            let handler = handle(record);
+            self.running.spawn(async move {
+                handler.await.map_err(|error| GroupWorkerError::Handler { topic, partition, offset, error })?;
+                Ok(ticket)
+            });
+        }
+    }
+
+    fn end(&mut self, ended: Result<Result<Ticket, GroupWorkerError<E>>, JoinError>) {
+        match ended.map_err(JoinError::try_into_panic) {
+            Ok(Ok(ticket)) => self.schedule.finish(ticket),
+            Ok(Err(error)) => _ = self.error.get_or_insert(error),
+            Err(Ok(panic)) => _ = self.panic.get_or_insert(panic),
+            // The runtime is shutting down.
+            Err(Err(_)) => _ = self.error.get_or_insert(GroupWorkerError::Close(CallError::Closed)),
+        }
+    }
+
+    /// Waits for the running handlers, and closes the consumer.
+    async fn close(mut self, consumer: Consumer) -> Result<(), GroupWorkerError<E>> {
+        while let Some(ended) = self.running.join_next().await {
+            self.end(ended);
+        }
+        drop(self.schedule);
+        let closed = consumer.close_after_failure().await.map_err(GroupWorkerError::Close);
+        if let Some(panic) = self.panic {
+            resume_unwind(panic);
+        }
+        self.error.map_or(closed, Err)
+    }
+}
