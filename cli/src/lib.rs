@@ -7,10 +7,12 @@
 mod commands;
 mod error;
 mod flags;
+mod losses;
 mod options;
 mod ranges;
 mod session;
 mod terminal;
+mod topic_configs;
 
 use std::ffi::OsString;
 use std::hint;

@@ -9,6 +9,7 @@ pub mod health;
 pub mod offsets;
 pub mod partitions;
 pub mod queues;
+pub mod routes;
 pub mod text;
 pub mod transactions;
 pub mod values;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use futures_util::future::LocalBoxFuture;
 use tidelog_client::{ConsumedRecord, Producer, TopicName};
-use tidelog_proto::batch::{BATCH_HEADER_BYTES, BatchError, BatchHeader, DecodeLimits, RecordBatch};
+use tidelog_proto::batch::{BATCH_HEADER_BYTES, BatchError, BatchHeader, DecodeLimits, Record, RecordBatch};
 use tidelog_proto::ids::PartitionId;
 
 pub use self::renumbered::Renumbered;
@@ -107,6 +107,30 @@ impl<'a> Restoring<'a> {
         let Some(((), error)) = self.deliveries.take_failure() else { return Ok(()) };
         Err(RunError::NotRestored(error.to_string()))
     }
+}
+
+/// Renumbers the records of a partition like a restore, but produces nothing. Returns the last record in `range`.
+///
+/// # Errors
+/// A file cannot be read or is damaged.
+pub fn scan(files: &[PathBuf], range: Range<u64>, renumbered: &mut Renumbered) -> Result<Option<Record>, RunError> {
+    let mut last = None;
+    for path in files {
+        let mut file = BufReader::new(File::open(path).map_err(RunError::at(path))?);
+        let mut position = 0;
+        let damaged = |position, error: ReadError| RunError::Damaged(path.clone(), position, error.to_string());
+        while let Some(batch) = next_batch(&mut file).map_err(|error| damaged(position, error))? {
+            for record in batch.records(DecodeLimits::DEFAULT).map_err(|error| damaged(position, error.into()))? {
+                let record = record.map_err(|error| damaged(position, error.into()))?;
+                if range.contains(&record.offset.get()) {
+                    renumbered.add(record.offset.get());
+                    last = Some(record);
+                }
+            }
+            position += batch.bytes().len() as u64;
+        }
+    }
+    Ok(last)
 }
 
 /// The reason why a backup file cannot be read.

@@ -8,6 +8,7 @@
 //! DIR/backup.json         written last: a backup without it is incomplete
 //! ```
 
+mod groups;
 mod manifest;
 mod partition_files;
 mod queues;
@@ -22,7 +23,7 @@ use std::path::PathBuf;
 use clap::Args;
 use serde_json::json;
 use tidelog_client::{
-    Admin, AdminError, Client, ConfigSource, ErrorCode, GroupPartition, IsolationLevel, Offset, OutOfRange, Position,
+    Admin, AdminError, Client, ErrorCode, GroupPartition, IsolationLevel, Offset, OutOfRange, Position,
     TopicDescription,
 };
 use tidelog_console::views::offsets::Place;
@@ -39,6 +40,7 @@ use crate::flags::values;
 use crate::options::{Options, Outcome};
 use crate::session::{Connection, Interrupt, running};
 use crate::terminal::{ByteCount, Counted, Output, Progress, note};
+use crate::topic_configs::{Cleanup, Configs, config, own_configs, unfinished_restore};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Backup {
@@ -138,7 +140,7 @@ impl Backup {
         let manifest = Manifest {
             topic: self.topic.clone(),
             partitions,
-            configs: own_configs(&source.topic),
+            configs: saved_configs(source),
             totals: copied.totals,
             groups: source.groups.clone(),
             queues_checksum: queues::write(&self.dir, &source.queues.saved)?,
@@ -151,6 +153,7 @@ impl Backup {
     /// Looks up the topic, its queues, its log end offsets, and the offsets that groups have committed for it.
     async fn source(&self, client: &Client) -> Result<Source, CommandError> {
         let topic = client.admin().describe_topic(&self.topic).await?;
+        unfinished_restore(&topic).into_iter().for_each(note);
         // Every topic has configs, and brokers hide all of them from a caller without the permission.
         if topic.configs.is_empty() {
             note(format_args!(
@@ -243,10 +246,16 @@ struct Copied {
     progress: Progress,
 }
 
-/// Returns the configs that are set on the topic itself, without defaults.
-fn own_configs(topic: &TopicDescription) -> BTreeMap<String, String> {
-    let own = topic.configs.iter().filter(|config| config.source == ConfigSource::Topic);
-    own.filter_map(|config| Some((config.key.clone(), config.value.clone()?))).collect()
+/// Returns the topic's own configs, and the defaults that decide what it removes. Another cluster has other defaults.
+fn saved_configs(source: &Source) -> Configs {
+    let mut configs = own_configs(&source.topic);
+    configs.extend(Cleanup::of(&source.topic).map(Cleanup::configs).unwrap_or_default());
+    // Brokers before 0.3.0 do not know this config, and restore no queues either.
+    let key = "queue_hold_max_ms";
+    if let Some(hold) = config(&source.topic, key).filter(|_| !source.queues.saved.is_empty()) {
+        configs.insert(key.to_owned(), hold.to_owned());
+    }
+    configs
 }
 
 /// Returns the offsets that all groups have committed for a topic.

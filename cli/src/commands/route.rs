@@ -2,6 +2,8 @@
 
 mod ends;
 mod instance;
+mod mirror;
+mod offsets;
 mod topics;
 
 use std::collections::BTreeSet;
@@ -18,6 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use self::ends::End;
 use self::instance::{Failure, Instance};
+use self::mirror::Needs;
 use crate::error::{CommandError, RouteError, UsageError};
 use crate::flags::values;
 use crate::options::{Options, Outcome};
@@ -40,6 +43,8 @@ const SILENT_ROUNDS: u32 = 10;
 ///
 /// Within a cluster, each record is copied exactly once, in transactions. Into another cluster, it is copied at least
 /// once, and keeps its partition. Keys, values, headers and timestamps do not change.
+///
+/// A mirror creates a missing target like its source, and follows added partitions and longer retention.
 ///
 /// The route is a consumer group: it resumes where it has stopped, several processes share its partitions, and
 /// `tidelog group describe` shows its lag.
@@ -71,6 +76,13 @@ pub(crate) struct Route {
     /// Start a new route at the end of its topics, instead of their start.
     #[arg(long)]
     skip_existing: bool,
+    /// Resume at the offsets of the group, although they belong to another target or to an application. The target does
+    /// not get the records before them. The group must have no members. Later runs do not need this flag.
+    #[arg(long)]
+    adopt_offsets: bool,
+    /// Mirror into a topic that removes records sooner than its source, and never change its configs.
+    #[arg(long)]
+    allow_other_configs: bool,
     /// Exit when the route has passed all records that exist now.
     #[arg(long)]
     exit_at_end: bool,
@@ -93,7 +105,11 @@ impl Route {
         let ended = loop {
             let copied = async {
                 let (mut router, mut sink) = instance.join().await?;
-                let copied = self.copy(&instance, (&mut router, &mut sink), &mut ends, &mut records, &interrupt).await;
+                let copied = self.copy(&instance, (&mut router, &mut sink), &mut ends, &mut records, &interrupt);
+                let copied = tokio::select! {
+                    copied = copied => copied,
+                    failure = instance.watch_target() => Err(failure),
+                };
                 instance::leave(router, sink).await;
                 copied
             };
@@ -121,13 +137,22 @@ impl Route {
             return Err(UsageError::RouteLoop { topic: self.into.clone() }.into());
         }
         let topics = self.sources(&source).await?;
-        self.check_target(mirror.as_ref().unwrap_or(&source), &topics, mirror.is_some()).await?;
+        let mut needs = Needs::default();
+        let target = if let Some(mirror) = &mirror {
+            needs = self.needs(&source.admin()).await?;
+            let target = self.mirror_target(&mirror.admin(), &needs).await?;
+            self.note_differences(&target, &needs);
+            target
+        } else {
+            self.local_target(&source, &topics).await?
+        };
+        self.note_changed_records(&target);
         if mirror.is_none() {
             self.check_dead_letters(&source, &topics.iter().map(|it| it.name.as_str()).collect::<Vec<_>>()).await?;
         }
         let ends = if self.exit_at_end { ends::list(&source.admin(), &topics).await? } else { Vec::new() };
-        let instance = Instance::new(self, source, mirror);
-        instance.check_group(&topics).await?;
+        let instance = Instance::new(self, source, mirror, &target, needs);
+        instance.check_group(&topics, &target).await?;
         Ok((instance, ends))
     }
 
@@ -173,7 +198,9 @@ impl Route {
             }
             if self.exit_at_end {
                 ends::retain_pending(ends, &instance.source.admin(), &self.name).await;
-                let Some(End { topic, partition, .. }) = ends.first() else { return Ok(()) };
+                let Some(End { topic, partition, .. }) = ends.first() else {
+                    return instance.check_target().await.map(drop);
+                };
                 idle_rounds = if count == 0 { idle_rounds + 1 } else { 0 };
                 if idle_rounds == SILENT_ROUNDS {
                     note(format_args!(

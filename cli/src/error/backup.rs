@@ -42,6 +42,16 @@ pub(crate) enum BackupError {
     NoQueues { topic: String },
     #[error("queue {queue} exists, so nothing was restored; delete it, or restore without --queues")]
     QueueExists { queue: String },
-    #[error("topic {topic} was restored, but the committed offsets of group {group} were not: {cause}")]
-    GroupNotRestored { topic: String, group: String, cause: String },
+    #[error("nothing was restored, because {}; stop the consumers, or restore without --groups", listed(.reasons))]
+    GroupsInUse { reasons: Vec<String> },
+    #[error(
+        "topic {topic} was restored, but not the committed offsets of all groups; remove the cause, then run: tidelog \
+         restore {topic} {dir} --only-groups {}",
+        .groups.join(",")
+    )]
+    GroupsNotRestored { topic: String, dir: PathBuf, groups: Vec<String> },
+    #[error("the backup holds no committed offsets of group {group}")]
+    UnknownGroup { group: String },
+    #[error("{topic}/{partition} is no complete restore of this backup, so no offsets were set")]
+    OtherTopic { topic: String, partition: u32 },
 }

@@ -17,15 +17,36 @@ pub(crate) enum RouteError {
     #[error("the target's cluster is not available: {error}; check that it runs, or select another with {flag}")]
     NoTargetCluster { error: CallError, flag: &'static str },
     #[error(
-        "the target's cluster has no topic {topic}; to create it, run: tidelog topic create {topic} -p {count} \
-         {cluster}"
+        "the target's cluster has no topic {topic}, and the mirror cannot create it: {cause}; to create it, run: tidelog \
+         topic create {topic} {flags}"
     )]
-    NoTarget { topic: String, count: u32, cluster: String },
+    NoTarget { topic: String, cause: String, flags: String },
     #[error(
-        "a mirror keeps partitions, so its target needs at least {count}; to add them, run: tidelog topic \
+        "the target's cluster has no topic {topic}; the mirror creates it only if a source exists, and with the \
+         permission describe-configs on all sources; otherwise create it with their partitions, cleanup policy and retention"
+    )]
+    NoModel { topic: String },
+    #[error(
+        "a mirror keeps partitions, so its target needs at least {count}: {cause}; to add them, run: tidelog topic \
          add-partitions {topic} {count} {cluster}"
     )]
-    TooFewPartitions { topic: String, count: u32, cluster: String },
+    TooFewPartitions { topic: String, count: u32, cause: String, cluster: String },
+    #[error(
+        "the target {topic} would remove records that its source keeps; allow that with --allow-other-configs, or run: \
+         tidelog topic alter {topic} {flags}"
+    )]
+    KeepsLess { topic: String, flags: String },
+    #[error(
+        "route {name} has copied into topic {topic} with id {topic_id}, but its target is now another topic, which \
+         lacks those records; to continue without them, add --adopt-offsets once; to copy them, run: tidelog group seek \
+         {name} --to start"
+    )]
+    OtherTarget { name: String, topic: String, topic_id: String },
+    #[error(
+        "group {name} has offsets, but topic {topic} has no copies from it, so it may be the group of an application; \
+         choose another name, or resume at these offsets by adding --adopt-offsets once"
+    )]
+    ForeignOffsets { name: String, topic: String },
     #[error(
         "--from-pattern matches {topic}, the dead-letter topic of queue {queue} on the target, so failed records would \
          return without end; narrow the pattern, or allow this with --from {topic}"

@@ -4,7 +4,8 @@ use std::fs;
 
 use serde_json::json;
 
-use crate::broker::Broker;
+use crate::broker::{Broker, serve};
+use crate::topics::config;
 
 /// Replays a topic, and returns the reported record count, byte count and checksum.
 fn contents(broker: &Broker, topic: &str) -> serde_json::Value {
@@ -49,4 +50,26 @@ fn a_backup_restores_records_and_configs_in_another_cluster() {
     assert!(!to.done("topic list").contains("damaged"), "a failed restore leaves no topic");
     fs::remove_file(format!("{path}/backup.json")).unwrap();
     to.refuses(&format!("restore other {path}"), "there is no backup.json");
+}
+
+/// The backup had only the topic's own configs, so the defaults of another cluster deleted the restored records.
+#[test]
+fn a_restored_topic_keeps_what_the_defaults_of_its_old_cluster_kept() {
+    let [from, to] =
+        ["retention_ms = 'none'", "retention_bytes = 1\ncleanup_policy = 'compact,delete'"].map(|defaults| {
+            let dir = tempfile::tempdir().unwrap();
+            let file = dir.path().join("tidelog.toml");
+            fs::write(&file, format!("[topic]\n{defaults}\n")).unwrap();
+            let mut command = serve(&dir.path().join("data"), "");
+            command.arg("--config").arg(file);
+            Broker::start_by(command, dir)
+        });
+    from.done("topic create t");
+    let path = from.path("backup");
+    from.done(&format!("backup t {path}"));
+    to.done(&format!("restore t {path}"));
+    assert_eq!(
+        ["retention_ms", "retention_bytes", "cleanup_policy"].map(|key| config(&to, "t", key)),
+        ["none", "none", "delete"]
+    );
 }

@@ -1,5 +1,7 @@
 //! `tidelog route`. `tests/interop/route_kills.py` kills routes and brokers under load.
 
+mod targets;
+
 use std::io::Write as _;
 use std::process::Stdio;
 
@@ -100,28 +102,12 @@ fn a_mirror_keeps_partitions_keys_headers_and_timestamps() {
     let shell = source.shell("");
     shell.run(&format!("context add far {}", target.address));
     let route = "route r --from t --into t --into-context far --exit-at-end";
-    shell.refuses(route, "run: tidelog topic add-partitions t 3 --context far");
-    shell.refuses("route r --from t --into u --into-context far", "run: tidelog topic create u -p 3 --context far");
-    target.done("topic add-partitions t 3");
-    assert_eq!(shell.done(route), "2 records routed into topic t\n");
+    let run = shell.run(route);
+    assert_eq!(run.stdout, "2 records routed into topic t\n");
+    assert_eq!(run.stderr, "note: topic t now has 3 partitions, like its source\n");
     assert_eq!(shell.run(route).stdout, "0 records routed into topic t\n");
     let [original, copy] = [&source, &target].map(|broker| broker.done("consume t -o :end --output json"));
     assert_eq!(original, copy);
-}
-
-#[test]
-fn a_running_mirror_follows_new_partitions_as_far_as_its_target_has_them() {
-    let (source, target) = (with_topics(&["in"]), with_topics(&["out"]));
-    let mut mirror = source.spawn(&format!("route r --from in --into out --into-bootstrap {}", target.address));
-    source.produce("in", "one\n");
-    routed_up_to(&target, "one");
-    target.done("topic add-partitions out 2");
-    source.done("topic add-partitions in 3");
-    source.produce("in -p 1", "two\n");
-    routed_up_to(&target, "two");
-    source.produce("in -p 2", "three\n");
-    assert_eq!(mirror.wait(), 1);
-    assert!(mirror.errors().contains("add-partitions out 3"));
 }
 
 #[test]
@@ -140,7 +126,7 @@ fn a_route_stops_at_refused_and_at_deleted_records() {
     let compacted = "out -c cleanup_policy=compact";
     let (broker, far) = (with_topics(&["in", compacted]), with_topics(&[compacted]));
     broker.produce("in", "no\nkey\n");
-    let routes = ["local".to_owned(), format!("mirror --into-bootstrap {}", far.address)];
+    let routes = ["local".to_owned(), format!("mirror --allow-other-configs --into-bootstrap {}", far.address)];
     let routes = routes.map(|route| format!("route {route} --from in --into out --exit-at-end"));
     for route in routes.iter().chain(&routes) {
         broker.refuses(route, "the record is in in/0 at offsets 0 to 1");

@@ -1,8 +1,16 @@
 //! `topic`: creating, changing and deleting topics.
 
+mod losses;
+
 use serde_json::json;
 
 use crate::broker::Broker;
+
+/// Returns the effective value of a topic's config.
+pub(crate) fn config(broker: &Broker, topic: &str, key: &str) -> serde_json::Value {
+    let configs = broker.json(&format!("topic describe {topic}"), "config");
+    configs.iter().find(|config| config["key"] == key).unwrap()["value"].clone()
+}
 
 #[test]
 fn topics_are_created_listed_altered_and_deleted() {

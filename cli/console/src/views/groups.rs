@@ -10,6 +10,7 @@ pub use self::behind::{Behind, Trend, look_up_all};
 use super::error::RequestError;
 use super::offsets::Place;
 use super::partitions::{chosen, offset_at};
+use super::routes::with_marks;
 
 /// Offsets by topic and partition.
 pub type Offsets = BTreeMap<(String, u32), Offset>;
@@ -58,7 +59,9 @@ pub async fn places(
 /// # Errors
 /// The group has members, or an offset is invalid.
 pub async fn set(admin: &Admin, group: &str, offsets: &Offsets) -> Result<(), AdminError> {
-    admin.commit_group_offsets(group, &commits(offsets)).await
+    // The group may be new. The commit reports any other error.
+    let before = admin.describe_group(group).await.ok();
+    admin.commit_group_offsets(group, &with_marks(commits(offsets), before.as_ref())).await
 }
 
 /// Converts offsets to commits without metadata.

@@ -7,6 +7,8 @@
 pub struct Renumbered {
     /// The original offset of the first restored record; `None` if the partition has no records.
     pub old_start: Option<u64>,
+    /// The original offset after the last restored record; 0 if the partition has no records.
+    pub old_end: u64,
     /// The number of restored records. This is also the new log end offset.
     pub records: u64,
     /// The old committed offsets, in ascending order.
@@ -29,6 +31,7 @@ impl Renumbered {
         while self.old_committed.get(self.new_committed.len()).is_some_and(|committed| *committed <= old_offset) {
             self.new_committed.push(self.records);
         }
+        self.old_end = old_offset + 1;
         self.records += 1;
     }
 

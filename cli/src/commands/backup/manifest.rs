@@ -30,7 +30,7 @@ pub(crate) struct Manifest {
     pub(crate) topic: String,
     /// The partitions of the backup, indexed by partition number.
     pub(crate) partitions: Vec<BackedUpPartition>,
-    /// The configs that are set on the topic itself.
+    /// The configs that are set on the topic itself. From 0.4.0 on, also the defaults that decide what it removes.
     pub(crate) configs: BTreeMap<String, String>,
     pub(crate) totals: Totals,
     /// The committed offsets of consumer groups. Empty in backups written by older versions.

@@ -5,13 +5,12 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use serde_json::json;
-use tidelog_client::{
-    Admin, Client, Compression, ConfigChange, NewTopic, Offset, OffsetCommit, Partitioning, QueueError,
-};
+use tidelog_client::{Client, Compression, ConfigChange, NewTopic, Partitioning, QueueError};
 use tidelog_proto::queue::DLQ_SUFFIX;
 use tidelog_records::Totals;
 use tidelog_records::restore::{Renumbered, Restoring};
 
+use super::groups;
 use super::manifest::{AMQP_NOTE, Manifest};
 use super::queues::{self, SavedQueue};
 use crate::error::{BackupError, CommandError, Interrupted};
@@ -19,19 +18,7 @@ use crate::flags::values;
 use crate::options::{Options, Outcome};
 use crate::session::{Connection, Interrupt, running};
 use crate::terminal::{Counted, Output, Progress, Table, note, or_dash, printable};
-
-/// Permissive topic configs for the duration of the restore, so that no restored record is rejected, changed or
-/// deleted. The configs from the backup replace them once all records are written.
-const OPEN: [(&str, &str); 8] = [
-    ("batch_bytes_max", "8323072"),
-    ("cleanup_policy", "delete"),
-    ("decompressed_batch_bytes_max", "67108864"),
-    ("headers_max", "4096"),
-    ("retention_bytes", "none"),
-    ("retention_ms", "none"),
-    ("timestamp_ahead_max_ms", "none"),
-    ("timestamp_type", "create_time"),
-];
+use crate::topic_configs::{RESTORING, unfinished_restore};
 
 /// The largest batch that a topic can be configured to accept.
 const BATCH_BYTES_MAX: u32 = 8_323_072;
@@ -51,6 +38,9 @@ pub(crate) struct Restore {
     /// free.
     #[arg(long)]
     queues: bool,
+    /// Restore only the committed offsets of these groups, in a topic that was restored from this backup before.
+    #[arg(long, value_name = "GROUP,...", value_delimiter = ',', conflicts_with_all = ["groups", "queues"])]
+    only_groups: Vec<String>,
     #[command(flatten)]
     connection: Connection,
 }
@@ -72,6 +62,9 @@ impl Saved {
 
 impl Restore {
     pub(crate) fn run(self, options: Options) -> Result<Outcome, CommandError> {
+        if !self.only_groups.is_empty() {
+            return running::run(self.restore_only_groups(options));
+        }
         running::run_in_order(move |interrupt| async move { self.restore(options, interrupt).await })
     }
 
@@ -88,13 +81,8 @@ impl Restore {
             return Err(BackupError::NoQueues { topic: self.topic.clone() }.into());
         }
         let interrupted = Interrupted::before("anything was restored");
-        let client = interrupt.cancels(interrupted, self.connection.connect()).await?;
-        if self.queues {
-            let existing = client.queues().await.map_err(QueueError::Call)?;
-            if let Some(taken) = existing.iter().find(|it| queues.iter().any(|saved| saved.summary.queue == it.name)) {
-                return Err(BackupError::QueueExists { queue: taken.name.clone() }.into());
-            }
-        }
+        let client = interrupt.cancels(interrupted.clone(), self.connection.connect()).await?;
+        interrupt.cancels(interrupted, self.check_free(&client, manifest, &queues)).await?;
         let partitions = self.restore_topic(&client, &saved, options, &mut interrupt).await?;
         let restored = if self.queues { &queues[..] } else { &[] };
         self.complete(&client, (&saved, restored), &partitions, options, &mut interrupt).await?;
@@ -115,10 +103,14 @@ impl Restore {
             },
         )?;
         self.partitions_table(&partitions).write(&mut output)?;
+        if !manifest.configs.contains_key("retention_ms") {
+            output.heading("the backup does not say how long records were kept, so this cluster's defaults apply")?;
+        }
         self.name_omitted_queues(manifest, &mut output)?;
         output.flush()?;
+        let mut failed = Vec::new();
         if self.groups {
-            self.restore_groups(&client.admin(), manifest, &partitions, &mut output).await?;
+            failed = groups::commit(&client.admin(), &self.topic, &manifest.groups, &partitions, &mut output).await?;
         } else if !manifest.groups.is_empty() {
             let groups = Counted(manifest.groups.len() as u64, "group", "groups");
             output.heading(format_args!(
@@ -138,7 +130,7 @@ impl Restore {
         if manifest.omits_amqp {
             note(AMQP_NOTE);
         }
-        Ok(Outcome::Done)
+        self.outcome(failed)
     }
 
     /// Creates the topic with its records, or else leaves none.
@@ -153,8 +145,10 @@ impl Restore {
         let partition_count = u32::try_from(manifest.partitions.len()).unwrap_or(u32::MAX);
         let topic = NewTopic::new(&self.topic).partitions(partition_count);
         let own = manifest.configs.iter().map(|(key, value)| (key.as_str(), value.as_str()));
-        let others = own.filter(|(key, _)| OPEN.iter().all(|(open, _)| open != key));
-        let topic = others.chain(OPEN).fold(topic, |topic, (key, value)| topic.config(key, value));
+        let others = own.filter(|(key, _)| RESTORING.iter().all(|(open, _)| open != key));
+        // Setting this config needs cluster version 3, which only a restore of queues may assume.
+        let others = others.filter(|config| self.queues || *config != ("queue_hold_max_ms", "none"));
+        let topic = others.chain(RESTORING).fold(topic, |topic, (key, value)| topic.config(key, value));
         admin.create_topic(topic).await?;
 
         let mut totals = Totals::default();
@@ -215,7 +209,7 @@ impl Restore {
 
     /// Replaces the permissive configs by those of the backup.
     async fn apply_configs(&self, client: &Client, manifest: &Manifest) -> Result<(), CommandError> {
-        let changes = OPEN.map(|(key, _)| match manifest.configs.get(key) {
+        let changes = RESTORING.map(|(key, _)| match manifest.configs.get(key) {
             Some(value) => ConfigChange::Set { key: key.to_owned(), value: value.clone() },
             None => ConfigChange::Reset { key: key.to_owned() },
         });
@@ -269,6 +263,7 @@ impl Restore {
         let mut table = Table::new(&["PARTITION", "RECORDS", "OLD START", "OFFSETS MOVED BY"]);
         for (number, partition) in partitions.iter().enumerate() {
             let moved = partition.old_start.unwrap_or_default();
+            let last_moved = partition.old_end - partition.records;
             let object = json!({
                 "type": "partition",
                 "topic": self.topic,
@@ -277,40 +272,62 @@ impl Restore {
                 "old_log_start_offset": partition.old_start,
                 "log_start_offset": 0,
                 "offsets_moved_by": -i128::from(moved),
+                "last_offset_moved_by": -i128::from(last_moved),
             });
-            let moved = if moved == 0 { "0".to_owned() } else { format!("-{moved}") };
+            let first = if moved == 0 { "0".to_owned() } else { format!("-{moved}") };
+            // Each gap, as aborted or compacted records leave it, moves the later offsets further.
+            let moved = if last_moved == moved { first } else { format!("{first} to -{last_moved}") };
             let (number, records) = (number.to_string(), partition.records.to_string());
             table.row([number, records, or_dash(partition.old_start), moved], object);
         }
         table
     }
 
-    /// Commits the converted offsets, so that groups resume at the same records as when the backup was made.
-    async fn restore_groups(
+    /// Checks that the restore can be completed, before it creates anything.
+    async fn check_free(
         &self,
-        admin: &Admin,
+        client: &Client,
         manifest: &Manifest,
-        partitions: &[Renumbered],
-        output: &mut Output,
+        queues: &[&SavedQueue],
     ) -> Result<(), CommandError> {
-        for (group, committed) in &manifest.groups {
-            let commits = committed.iter().filter_map(|(partition, offset)| {
-                let renumbered = partitions.get(*partition as usize)?;
-                let offset = Offset::new(renumbered.new_offset(*offset));
-                Some(OffsetCommit { topic: self.topic.clone(), partition: *partition, offset, metadata: String::new() })
-            });
-            let commits: Vec<OffsetCommit> = commits.collect();
-            admin.commit_group_offsets(group, &commits).await.map_err(|error| {
-                let cause = CommandError::from(error).to_string();
-                BackupError::GroupNotRestored { topic: self.topic.clone(), group: group.clone(), cause }
-            })?;
-            let count = Counted(commits.len() as u64, "partition", "partitions");
-            output.line(
-                format_args!("restored the committed offsets of group {group} in {count}"),
-                || json!({ "type": "group", "group": group, "topic": self.topic, "offset_count": commits.len() }),
-            )?;
+        // Creating the topic reports that it exists, or any other error.
+        if let Ok(topic) = client.admin().describe_topic(&self.topic).await {
+            match unfinished_restore(&topic) {
+                Some(warning) => note(warning),
+                None if self.groups => note("to set only the offsets of groups in a restored topic, use --only-groups"),
+                None => {}
+            }
         }
-        Ok(())
+        if self.queues {
+            let existing = client.queues().await.map_err(QueueError::Call)?;
+            if let Some(taken) = existing.iter().find(|it| queues.iter().any(|saved| saved.summary.queue == it.name)) {
+                return Err(BackupError::QueueExists { queue: taken.name.clone() }.into());
+            }
+        }
+        if self.groups { groups::check_stopped(client, &manifest.groups).await } else { Ok(()) }
+    }
+
+    /// Sets the offsets of some groups in a topic that is restored already.
+    async fn restore_only_groups(&self, options: Options) -> Result<Outcome, CommandError> {
+        let (dir, mut manifest) = Manifest::read(&self.dir)?;
+        if let Some(group) = self.only_groups.iter().find(|group| !manifest.groups.contains_key(*group)) {
+            return Err(BackupError::UnknownGroup { group: group.clone() }.into());
+        }
+        manifest.groups.retain(|group, _| self.only_groups.contains(group));
+        let client = self.connection.connect().await?;
+        let partitions = groups::renumber(&client, &self.topic, &dir, &manifest).await?;
+        let mut output = Output::new(options.output);
+        let failed = groups::commit(&client.admin(), &self.topic, &manifest.groups, &partitions, &mut output).await?;
+        output.finish()?;
+        self.outcome(failed)
+    }
+
+    fn outcome(&self, failed_groups: Vec<String>) -> Result<Outcome, CommandError> {
+        if failed_groups.is_empty() {
+            return Ok(Outcome::Done);
+        }
+        Err(BackupError::GroupsNotRestored { topic: self.topic.clone(), dir: self.dir.clone(), groups: failed_groups }
+            .into())
     }
 
     /// Produces the backed-up records to the new topic.

@@ -5,6 +5,7 @@ use serde_json::json;
 
 use super::list::unless_queue;
 use crate::error::CommandError;
+use crate::losses::{Preview, readers};
 use crate::session::{Confirmation, Connection};
 use crate::terminal::Output;
 
@@ -12,6 +13,8 @@ use crate::terminal::Output;
 pub(crate) struct Delete {
     /// Name of the group.
     group: String,
+    #[command(flatten)]
+    preview: Preview,
     #[command(flatten)]
     confirmation: Confirmation,
     #[command(flatten)]
@@ -21,8 +24,15 @@ pub(crate) struct Delete {
 impl Delete {
     pub(super) async fn run(&self, output: &mut Output) -> Result<(), CommandError> {
         let (group, cluster) = (&self.group, self.connection.cluster()?);
-        self.confirmation.ask(&cluster, format_args!("group {group} with its committed offsets"))?;
         let client = self.connection.connect().await?;
+        let losses = async {
+            let described = unless_queue(&client, group, "delete", client.admin().describe_group(group).await).await?;
+            readers::of_group(&client.admin(), group, described).await
+        };
+        if self.preview.ends_with(losses, output).await? {
+            return Ok(());
+        }
+        self.confirmation.ask(&cluster, format_args!("group {group} with its committed offsets"))?;
         unless_queue(&client, group, "delete", client.admin().delete_group(group).await).await?;
         output.line(
             format_args!("group {group} is deleted from the cluster at {cluster}"),

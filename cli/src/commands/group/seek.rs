@@ -1,5 +1,6 @@
 //! `tidelog group seek`.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -7,10 +8,12 @@ use serde_json::json;
 use tidelog_client::{Admin, AdminError, CheckedOffset, ErrorCode};
 use tidelog_console::views::groups::{Offsets, commits, existing, offsets_of, places};
 use tidelog_console::views::offsets::Place;
+use tidelog_console::views::routes::with_marks;
 
 use super::offsets_file::{self, SavedOffsets};
 use crate::error::CommandError;
 use crate::flags::values;
+use crate::losses::{Loss, announce, readers};
 use crate::ranges::{PartitionSpan, numbers};
 use crate::session::Connection;
 use crate::terminal::{Counted, Output, Table, listed, note, or_dash};
@@ -62,7 +65,7 @@ impl Seek {
         let admin = self.connection.admin().await?;
         let group = existing(&admin, &self.group).await?;
         let member_count = group.as_ref().map_or(0, |group| group.members.len());
-        let before = group.map(offsets_of).unwrap_or_default();
+        let before = group.clone().map(offsets_of).unwrap_or_default();
         let mut targets = self.targets(&admin, &before).await?;
         skip_deleted(&admin, &mut targets).await?;
         if !targets.deleted.is_empty() {
@@ -85,8 +88,10 @@ impl Seek {
                 None => CommandError::NothingToSeek { group: self.group.clone() },
             });
         }
-        let checked = admin.check_offsets(&commits(&targets.offsets), &targets.topic_ids).await?;
+        let commits = with_marks(commits(&targets.offsets), group.as_ref());
+        let checked = admin.check_offsets(&commits, &targets.topic_ids).await?;
         if !self.dry_run {
+            announce(async { Ok(self.skipped(&before, &checked)) }).await;
             admin.commit_checked_offsets(&self.group, &checked).await?;
         }
         self.table(&before, checked).write(output)?;
@@ -117,6 +122,16 @@ impl Seek {
         targets.offsets.retain(|partition, _| is_meant(partition));
         targets.topic_ids.retain(|topic, _| targets.offsets.keys().any(|(meant, _)| meant == topic));
         Ok(targets)
+    }
+
+    /// Counts the records between the old and the new offsets.
+    fn skipped(&self, before: &Offsets, checked: &[CheckedOffset]) -> Vec<Loss> {
+        let mut by_topic = BTreeMap::<&str, u64>::new();
+        for CheckedOffset { commit, .. } in checked {
+            let from = before.get(&(commit.topic.clone(), commit.partition)).unwrap_or(&commit.offset);
+            *by_topic.entry(&commit.topic).or_default() += commit.offset.get().saturating_sub(from.get());
+        }
+        by_topic.into_iter().filter_map(|(topic, records)| readers::of_unread(&self.group, topic, records)).collect()
     }
 
     fn table(&self, before: &Offsets, checked: Vec<CheckedOffset>) -> Table<4> {

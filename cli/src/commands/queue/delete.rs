@@ -4,6 +4,7 @@ use clap::Args;
 use serde_json::json;
 
 use crate::error::CommandError;
+use crate::losses::{Preview, readers};
 use crate::session::{Confirmation, Connection};
 use crate::terminal::Output;
 
@@ -11,6 +12,8 @@ use crate::terminal::Output;
 pub(crate) struct Delete {
     /// Name of the queue.
     queue: String,
+    #[command(flatten)]
+    preview: Preview,
     #[command(flatten)]
     confirmation: Confirmation,
     #[command(flatten)]
@@ -21,6 +24,9 @@ impl Delete {
     pub(super) async fn run(&self, output: &mut Output) -> Result<(), CommandError> {
         let (name, cluster) = (&self.queue, self.connection.cluster()?);
         let queue = self.connection.queue(name).await?;
+        if self.preview.ends_with(readers::of_queue(&queue), output).await? {
+            return Ok(());
+        }
         self.confirmation.ask(&cluster, format_args!("queue {name} with its delivery state"))?;
         let kept = match &queue.listing().dead_letter_topic {
             Some(dead_letters) => format!("the topics {} and {dead_letters} stay", queue.topic()),

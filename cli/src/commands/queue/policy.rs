@@ -4,14 +4,16 @@ use std::time::Duration;
 
 use clap::Args;
 use serde_json::json;
-use tidelog_client::{Name, QueueBuilder};
+use tidelog_client::{Name, Queue, QueueBuilder};
 use tidelog_console::views::queues::{NONE, config, config_text, with_config};
 
 use crate::commands::topic::configs::key_value;
 use crate::error::{CommandError, UsageError};
 use crate::flags::values;
+use crate::losses::{Loss, Losses, Preview, readers};
 use crate::session::Connection;
-use crate::terminal::{Output, printable};
+use crate::terminal::{Output, listed, printable};
+use crate::topic_configs::{Limit, config_key};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
 pub(super) struct Policy {
@@ -85,6 +87,8 @@ pub(crate) struct Alter {
     #[command(flatten)]
     policy: Policy,
     #[command(flatten)]
+    preview: Preview,
+    #[command(flatten)]
     connection: Connection,
 }
 
@@ -113,6 +117,26 @@ impl Policy {
         self.filter.iter().fold(queue, QueueBuilder::filter)
     }
 
+    /// Names the changes after which the queue may not deliver records of its backlog.
+    async fn losses(&self, queue: &Queue) -> Losses {
+        let flags = self.flag_configs().map(|(key, value)| (key.to_owned(), value));
+        let changes = flags.chain(self.config.iter().map(|(key, value)| (config_key(key), value.clone())));
+        let changes = changes.chain(self.filter.clone().map(|filter| ("filter".to_owned(), filter)));
+        let stricter = changes.filter(|(key, new)| may_be_stricter(key, config(queue.listing(), key), new));
+        let mut keys: Vec<_> = stricter.map(|(key, _)| key).collect();
+        keys.extend((self.unroutable || !self.binding.is_empty()).then(|| "filter".to_owned()));
+        keys.dedup();
+        let records = if keys.is_empty() { Some(0) } else { readers::backlog(queue).await? };
+        let text = format!(
+            "queue {} may lose up to {} of its backlog to {}",
+            queue.name(),
+            readers::counted(records),
+            listed(&keys)
+        );
+        let loss = Loss::new(text, json!({ "queue": queue.name(), "records": records, "configs": keys }));
+        Ok(if records == Some(0) { Vec::new() } else { vec![loss] })
+    }
+
     fn flag_configs(&self) -> impl Iterator<Item = (&'static str, String)> {
         let ms = |time: Duration| time.as_millis().to_string();
         let configs = [
@@ -139,6 +163,9 @@ impl Alter {
         self.policy.check()?;
         let client = self.connection.connect().await?;
         let before = client.queue(&self.queue).open().await?;
+        if self.preview.ends_with(self.policy.losses(&before), output).await? {
+            return Ok(());
+        }
         // The configs go first, so that an invalid one changes nothing.
         let after = self.policy.apply(client.queue(&self.queue)).open().await?;
         if let Some(owner) = &self.owner {
@@ -184,6 +211,22 @@ impl Pause {
             format!("queue {name} is resumed")
         };
         output.line(text, || json!({ "type": "queue", "queue": name, "paused": is_paused }))
+    }
+}
+
+/// Checks whether a queue may expire, drop or skip more records with the new value of a config. An empty value stands for
+/// the default.
+fn may_be_stricter(key: &str, old: &str, new: &str) -> bool {
+    match key {
+        "ttl_ms" | "length_max" | "filter" if new.is_empty() || new == NONE => false,
+        "ttl_ms" | "length_max" | "attempts_max" | "retention_hold_ms" => {
+            Limit::parse(key, new) < Limit::parse(key, old)
+        }
+        "filter" => new != old,
+        "on_expiry" => new != old && new == "drop",
+        "on_overflow" => new != old && old == "refuse",
+        "on_disk_low" => new != old && old == "hold",
+        _ => false,
     }
 }
 

@@ -10,6 +10,7 @@ use tidelog_records::clock::now_ms;
 
 use super::submit::Content;
 use crate::error::CommandError;
+use crate::losses::{Preview, readers};
 use crate::session::Connection;
 use crate::terminal::{Output, Table, note, or_dash, printable};
 
@@ -71,6 +72,8 @@ pub(crate) struct Delete {
     /// Name of the schedule.
     name: String,
     #[command(flatten)]
+    preview: Preview,
+    #[command(flatten)]
     connection: Connection,
 }
 
@@ -85,8 +88,12 @@ impl ScheduleCommand {
                     schedules => print(&queue, schedules, output),
                 }
             }
-            Self::Delete(Delete { queue, name, connection }) => {
-                connection.queue(queue).await?.delete_schedule(name).await?;
+            Self::Delete(Delete { queue, name, preview, connection }) => {
+                let opened = connection.queue(queue).await?;
+                if preview.ends_with(readers::of_schedules(&opened, |it| it == name), output).await? {
+                    return Ok(());
+                }
+                opened.delete_schedule(name).await?;
                 output.line(
                     format_args!("schedule {name} of queue {queue} is deleted"),
                     || json!({ "type": "deleted", "queue": queue, "schedule": name }),

@@ -8,6 +8,7 @@ use tidelog_console::views::queues::{Move, filter_of, plan};
 use tidelog_proto::queue::DLQ_SUFFIX;
 
 use crate::error::CommandError;
+use crate::losses::{announce, readers};
 use crate::ranges::{PartitionSpan, numbers};
 use crate::session::{Confirmation, Connection};
 use crate::terminal::{Counted, Output, Table};
@@ -66,13 +67,16 @@ impl Moved {
         let client = self.connection.connect().await?;
         let (admin, queue) = (client.admin(), client.queue(&self.queue).open().await?);
         let partitions = chosen(&admin.describe_topic(queue.topic()).await?, &numbers(&self.partitions))?;
+        let moves = plan(&admin, &queue, to, |partition| partitions.contains(&partition)).await?;
         if !self.dry_run {
+            let skipped = moves.iter().map(|it| it.to.saturating_sub(it.from).min(it.unsettled_before)).sum();
+            announce(async { Ok(Vec::from_iter(readers::of_backlog(&self.queue, skipped))) }).await;
             let cluster = self.connection.cluster()?;
             self.confirmation.ask(&cluster, format_args!("the delivery state of queue {}", self.queue))?;
         }
         let mut table = Table::new(&["PARTITION", "FROM", "TO", "UNSETTLED BEFORE", "UNSETTLED AFTER"]);
         let mut backlog = 0;
-        for planned in plan(&admin, &queue, to, |partition| partitions.contains(&partition)).await? {
+        for planned in moves {
             let Move { partition, from, to, unsettled_before, unsettled_after } = planned;
             if !self.dry_run
                 && let Err(error) = queue.seek_partition(partition, to).await

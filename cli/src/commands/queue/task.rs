@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use clap::Args;
 use serde_json::{Value, json};
-use tidelog_client::{ConsumedRecord, RecordState, RecordStatus, Task, TaskId, TaskStatus};
+use tidelog_client::{Client, ConsumedRecord, RecordState, RecordStatus, Task, TaskId, TaskStatus};
 use tidelog_proto::text::Timestamp;
 
 use crate::error::{CommandError, QueueCommandError};
 use crate::flags::values;
+use crate::losses::{Loss, Losses, Preview};
 use crate::session::Connection;
 use crate::terminal::{Counted, Output, Quoted, note, printable, put_bytes, rounded_duration};
 
@@ -29,6 +30,8 @@ pub(crate) struct Cancel {
     /// command fails if a task has already ended in a state other than `cancelled`.
     #[arg(required = true, value_name = "TASK")]
     tasks: Vec<TaskId>,
+    #[command(flatten)]
+    preview: Preview,
     #[command(flatten)]
     connection: Connection,
 }
@@ -60,8 +63,23 @@ impl Status {
 }
 
 impl Cancel {
+    async fn losses(&self, client: &Client) -> Losses {
+        let mut losses = Vec::new();
+        for id in &self.tasks {
+            let state = client.queue(&id.queue).open().await?.task(id)?.status().await?.status.state;
+            if !state.is_final() {
+                let text = format!("queue {} loses task {id}, which is {state}", id.queue);
+                losses.push(Loss::new(text, json!({ "queue": id.queue, "task": id.to_string(), "records": 1 })));
+            }
+        }
+        Ok(losses)
+    }
+
     pub(super) async fn run(&self, output: &mut Output) -> Result<(), CommandError> {
         let client = self.connection.connect().await?;
+        if self.preview.ends_with(self.losses(&client), output).await? {
+            return Ok(());
+        }
         let (mut ended, mut unchanged) = (0, None);
         for id in &self.tasks {
             let task = client.queue(&id.queue).open().await?.task(id)?;

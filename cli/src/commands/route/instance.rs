@@ -1,6 +1,6 @@
 //! One process of a route: its membership in the group, its producer and its transactional id.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use chrono::Utc;
@@ -9,12 +9,16 @@ use tidelog_client::{
     AdminError, AutoCommit, Client, Compression, Consumer, ErrorCode, Filter, GroupDescription, Position, SendError,
     TopicDescription, TopicListing, TransactionState,
 };
+use tidelog_console::views::groups::existing;
+use tidelog_console::views::routes::RouteMark;
 use tidelog_records::route::{RoundError, Router, Sink};
 
 use super::Route;
-use super::topics::config;
+use super::mirror::Needs;
+use super::offsets::Resumption;
 use crate::error::{CommandError, RouteError};
 use crate::terminal::note;
+use crate::topic_configs::config;
 
 /// The timeout of sessions and transactions: how long a killed process holds its partitions and the target's readers.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -24,6 +28,9 @@ const TRANSACTION_TIMEOUT_MAX: Duration = Duration::from_secs(80);
 
 /// The waits, in milliseconds, before each look for a new member in its group.
 const JOIN_WAITS_MS: [u64; 6] = [10, 30, 100, 300, 1000, 2000];
+
+/// How often a running route compares its target with its offsets and its sources.
+const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The largest `batch_bytes_max` of a topic. The target decides whether a record is too large.
 const BATCH_BYTES_MAX: u32 = 8_323_072;
@@ -42,8 +49,10 @@ pub(super) struct Instance<'a> {
     signature: String,
     /// LZ4, until a record is too large with it.
     compression: Cell<Compression>,
-    /// The partition count that the records of a mirror have needed.
-    partitions_min: Cell<u32>,
+    /// What the committed offsets belong to.
+    mark: RouteMark,
+    /// What the sources of a mirror needed at the last check of its target.
+    needs: RefCell<Needs>,
     /// The timeout of the next producer's transactions.
     transaction_timeout: Cell<Duration>,
 }
@@ -55,15 +64,24 @@ pub(super) struct Failure {
 }
 
 impl<'a> Instance<'a> {
-    pub(super) fn new(route: &'a Route, source: Client, mirror: Option<Client>) -> Self {
+    pub(super) fn new(
+        route: &'a Route,
+        source: Client,
+        mirror: Option<Client>,
+        target: &TopicDescription,
+        needs: Needs,
+    ) -> Self {
         let id = match &route.instance {
             Some(instance) => format!("route-{}@{instance}", route.name),
             None => format!("{}{:016x}", unnamed_prefix(route), fastrand::u64(..)),
         };
         let (cluster, filter) = (mirror.as_ref().map(Client::cluster_id), route.filter.as_ref().map(Filter::as_str));
-        let mut checksum = flate2::Crc::new();
-        checksum.update(json!([cluster, route.into, filter]).to_string().as_bytes());
-        let signature = format!("#{:08x}", checksum.sum());
+        let signature = format!("#{:08x}", checksum(&json!([cluster, route.into, filter]).to_string()));
+        let mark = RouteMark {
+            topic: route.into.clone(),
+            topic_id: target.id.to_string(),
+            filter: filter.map_or(0, checksum),
+        };
         Self {
             route,
             source,
@@ -71,16 +89,22 @@ impl<'a> Instance<'a> {
             id,
             signature,
             compression: Cell::new(Compression::Lz4),
-            partitions_min: Cell::new(0),
+            mark,
+            needs: RefCell::new(needs),
             transaction_timeout: Cell::new(TIMEOUT),
         }
     }
 
     /// Checks the group before the route joins it, and prints whether it has offsets.
-    pub(super) async fn check_group(&self, sources: &[TopicListing]) -> Result<(), RouteError> {
-        // The group may not exist yet. Joining reports any other error.
-        let Ok(group) = self.source.admin().describe_group(&self.route.name).await else { return Ok(()) };
+    pub(super) async fn check_group(
+        &self,
+        sources: &[TopicListing],
+        target: &TopicDescription,
+    ) -> Result<(), CommandError> {
+        let Some(group) = existing(&self.source.admin(), &self.route.name).await? else { return Ok(()) };
         self.check_members(&group)?;
+        let Self { route, source, mark, .. } = self;
+        Resumption { route, source, target_client: self.target_client(), target, mark }.check(&group).await?;
         let committed: Vec<_> = group.partitions.iter().filter(|it| it.committed.is_some()).collect();
         let is_new = |topic: &&TopicListing| committed.iter().all(|it| it.topic_id != topic.id);
         let (name, new) = (&self.route.name, sources.iter().filter(is_new).map(|it| it.name.as_str()));
@@ -118,21 +142,58 @@ impl<'a> Instance<'a> {
         if is_same { Ok(()) } else { Err(RouteError::NameInUse(name.clone())) }
     }
 
+    fn target_client(&self) -> &Client {
+        self.mirror.as_ref().unwrap_or(&self.source)
+    }
+
+    /// Checks that the target is still the topic that the offsets belong to, and keeps that of a mirror like its sources.
+    pub(super) async fn check_target(&self) -> Result<TopicDescription, Failure> {
+        let admin = self.target_client().admin();
+        let target = admin.describe_topic(&self.route.into).await.map_err(|error| {
+            let unknown = Some(ErrorCode::UnknownTopicOrPartition);
+            let is_deleted = matches!(&error, AdminError::Refused { error, .. } if error.code == unknown);
+            Failure::new(error.is_retriable() && !is_deleted, error)
+        })?;
+        if target.id.to_string() != self.mark.topic_id {
+            let RouteMark { topic, topic_id, .. } = self.mark.clone();
+            return Err(Failure::new(
+                false,
+                RouteError::OtherTarget { name: self.route.name.clone(), topic, topic_id },
+            ));
+        }
+        if self.mirror.is_some() {
+            let needs = self
+                .route
+                .needs(&self.source.admin())
+                .await
+                .map_err(|error| Failure::new(error.is_retriable(), error))?;
+            let before = self.needs.borrow().clone();
+            // Every lasting refusal is an error of the route.
+            let failure = |error| Failure::new(!matches!(error, CommandError::Route(_)), error);
+            self.route.follow(&admin, &target, &before, &needs).await.map_err(failure)?;
+            self.needs.replace(needs);
+        }
+        Ok(target)
+    }
+
+    /// Checks the target regularly, until the route must end. The rounds handle failures of the clusters.
+    pub(super) async fn watch_target(&self) -> Failure {
+        loop {
+            tokio::time::sleep(WATCH_INTERVAL).await;
+            if let Err(failure @ Failure { error: CommandError::Route(_), .. }) = self.check_target().await {
+                return failure;
+            }
+        }
+    }
+
     fn client_id(&self) -> String {
         format!("{}{}", self.id, self.signature)
     }
 
     /// Starts a producer, which ends any earlier transaction of this id, and a consumer at the committed offsets.
     pub(super) async fn join(&self) -> Result<(Router, Sink), Failure> {
-        let client = self.mirror.as_ref().unwrap_or(&self.source);
-        let target = client.admin().describe_topic(&self.route.into).await.map_err(|error| {
-            let unknown = Some(ErrorCode::UnknownTopicOrPartition);
-            let is_deleted = matches!(&error, AdminError::Refused { error, .. } if error.code == unknown);
-            Failure::new(error.is_retriable() && !is_deleted, error)
-        })?;
-        if target.partitions.len() < self.partitions_min.get() as usize {
-            return Err(Failure::new(false, self.route.too_few_partitions(self.partitions_min.get())));
-        }
+        let client = self.target_client();
+        let target = self.check_target().await?;
         let timeout = self.transaction_timeout.get();
         let producer = client.producer().compression(self.compression.get()).delivery_timeout(3 * timeout);
         let producer = producer.batch_bytes(batch_bytes(&target)).batch_bytes_max(BATCH_BYTES_MAX);
@@ -156,6 +217,7 @@ impl<'a> Instance<'a> {
         let Route { name, from, from_pattern, filter, instance, skip_existing, .. } = self.route;
         let builder = self.source.consumer().group(name).client_id(self.client_id()).subscribe(from);
         let builder = builder.session_timeout(TIMEOUT).auto_commit(AutoCommit::Off, TIMEOUT);
+        let builder = builder.offset_metadata(self.mark.to_string());
         let builder = builder.start(if *skip_existing { Position::End } else { Position::Start });
         let builder = from_pattern.iter().fold(builder, |builder, it| builder.subscribe_pattern(it.as_str()));
         let builder = filter.iter().fold(builder, |builder, it| builder.filter(it.as_str()));
@@ -183,11 +245,8 @@ impl<'a> Instance<'a> {
         }
         match (error, &self.route.instance) {
             (_, Some(instance)) if is_fenced => Failure::new(false, RouteError::TakenOver(instance.clone())),
-            // The target may have got the partition since the producer has looked it up.
-            (error @ RoundError::Send(SendError::Partition { partition, .. }), _) => {
-                self.partitions_min.set(partition.get() + 1);
-                Failure::new(true, RouteError::Round(error))
-            }
+            // The source has a new partition, which the next join adds to the target.
+            (error @ RoundError::Send(SendError::Partition { .. }), _) => Failure::new(true, RouteError::Round(error)),
             (error @ RoundError::Transaction(_), _) if is_retriable && took >= timeout => {
                 let next = TRANSACTION_TIMEOUT_MAX.min(2 * timeout);
                 self.transaction_timeout.set(next);
@@ -242,6 +301,12 @@ pub(super) async fn leave(router: Router, sink: Sink) {
         Sink::Mirror(producer) => drop(producer.close().await),
     }
     drop(router.consumer.close_after_failure().await);
+}
+
+fn checksum(text: &str) -> u32 {
+    let mut checksum = flate2::Crc::new();
+    checksum.update(text.as_bytes());
+    checksum.sum()
 }
 
 fn unnamed_prefix(route: &Route) -> String {

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use tidelog_client::{Client, ConsumeError, ErrorCode, Offset, Position, TopicDescription, TopicListing};
-use tidelog_console::views::error::RequestError;
 use tokio::time::timeout;
 
 use super::Route;
 use crate::error::{CommandError, RouteError};
 use crate::ranges::topic_in_use;
 use crate::terminal::note;
+use crate::topic_configs::{Cleanup, Limit, config};
 
 /// How long the check of the right to read waits for a leader. A topic without an answer counts as readable.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,28 +35,35 @@ impl Route {
         Ok(named)
     }
 
-    /// Checks that the target can take the records, and prints how its copy will differ.
-    pub(super) async fn check_target(
+    /// Returns the target of a route within one cluster. Other rules are the purpose of such a copy, so they are no error.
+    pub(super) async fn local_target(
         &self,
         client: &Client,
         sources: &[TopicListing],
-        is_mirror: bool,
-    ) -> Result<(), CommandError> {
-        let (topic, count) = (&self.into, sources.iter().map(|topic| topic.partition_count).max());
-        let (target, count) = (topic_in_use(client, topic, count).await, count.unwrap_or(1));
-        let target = match target {
-            Err(CommandError::Request(RequestError::UnknownTopic(topic))) if is_mirror => {
-                return Err(RouteError::NoTarget { topic, count, cluster: self.target_flag() }.into());
+    ) -> Result<TopicDescription, CommandError> {
+        let target = topic_in_use(client, &self.into, sources.iter().map(|topic| topic.partition_count).max()).await?;
+        let is_lasting = |it: Cleanup| it.age_ms().min(it.bytes()) == Limit::Unlimited;
+        if !Cleanup::of(&target).is_none_or(is_lasting) {
+            for TopicListing { name, .. } in sources {
+                let source = client.admin().describe_topic(name.as_str()).await.ok();
+                if source.as_ref().and_then(Cleanup::of).is_some_and(|it| it.compacts && is_lasting(it)) {
+                    note(format_args!(
+                        "topic {name} keeps the last record of each key, but the retention of topic {} deletes its copy",
+                        self.into
+                    ));
+                }
             }
-            target => target?,
-        };
-        if is_mirror && target.partitions.len() < count as usize {
-            return Err(self.too_few_partitions(count).into());
         }
-        if config(&target, "timestamp_type") == Some("log_append_time") {
+        Ok(target)
+    }
+
+    /// Prints how the copies in the target will differ from their originals.
+    pub(super) fn note_changed_records(&self, target: &TopicDescription) {
+        let topic = &self.into;
+        if config(target, "timestamp_type") == Some("log_append_time") {
             note(format_args!("topic {topic} replaces timestamps, because its timestamp_type is log_append_time"));
         }
-        if config(&target, "cleanup_policy").is_some_and(|policy| policy.contains("compact"))
+        if config(target, "cleanup_policy").is_some_and(|policy| policy.contains("compact"))
             && self.filter.as_ref().is_some_and(|it| it.as_str().contains("value") && !it.as_str().contains("!value"))
         {
             note(format_args!(
@@ -64,7 +71,6 @@ impl Route {
                  the filter with: !value ||"
             ));
         }
-        Ok(())
     }
 
     /// Refuses a source that only the pattern selects, and that receives the dead letters of a queue on the target.
@@ -82,10 +88,6 @@ impl Route {
         Ok(())
     }
 
-    pub(super) fn too_few_partitions(&self, count: u32) -> RouteError {
-        RouteError::TooFewPartitions { topic: self.into.clone(), count, cluster: self.target_flag() }
-    }
-
     pub(super) fn names(&self, topic: &str) -> bool {
         self.from.iter().any(|it| it == topic)
     }
@@ -93,18 +95,6 @@ impl Route {
     pub(super) fn matches(&self, topic: &str) -> bool {
         self.from_pattern.as_ref().is_some_and(|it| it.is_match(topic))
     }
-
-    /// Returns the flag with which other commands select the cluster of a mirror.
-    fn target_flag(&self) -> String {
-        match &self.into_context {
-            Some(context) => format!("--context {context}"),
-            None => format!("--bootstrap {}", self.into_bootstrap.as_deref().unwrap_or_default()),
-        }
-    }
-}
-
-pub(super) fn config<'a>(topic: &'a TopicDescription, key: &str) -> Option<&'a str> {
-    topic.configs.iter().find(|config| config.key == key)?.value.as_deref()
 }
 
 /// Removes and prints the topics that the user may not read. A group leaves them out of a pattern without an error.

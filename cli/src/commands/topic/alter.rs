@@ -7,6 +7,7 @@ use tidelog_console::views::queues::Queues;
 
 use super::configs::{key_value, note_short_retention};
 use crate::error::CommandError;
+use crate::losses::{Preview, records};
 use crate::session::Connection;
 use crate::terminal::{Counted, Output, note};
 
@@ -18,6 +19,8 @@ pub(crate) struct Alter {
     /// atomically.
     #[arg(short, long, value_name = "KEY=VALUE", value_parser = key_value, required = true)]
     config: Vec<(String, String)>,
+    #[command(flatten)]
+    preview: Preview,
     #[command(flatten)]
     connection: Connection,
 }
@@ -40,7 +43,12 @@ impl Alter {
             "" => ConfigChange::Reset { key: key.clone() },
             value => ConfigChange::Set { key: key.clone(), value: value.to_owned() },
         });
-        self.connection.admin().await?.alter_topic_configs(topic, changes).await?;
+        let changes: Vec<_> = changes.collect();
+        let client = self.connection.connect().await?;
+        if self.preview.ends_with(records::of_configs(&client, topic, &changes), output).await? {
+            return Ok(());
+        }
+        client.admin().alter_topic_configs(topic, changes).await?;
         note_short_retention(&self.config);
         let text = format!("topic {topic}: {} changed", Counted(count as u64, "config", "configs"));
         output.line(text, || json!({ "type": "altered", "topic": topic, "name": topic, "config_count": count }))

@@ -2,11 +2,12 @@
 
 use clap::Args;
 use serde_json::json;
-use tidelog_client::Offset;
+use tidelog_client::{Client, Offset};
 use tidelog_console::views::partitions::chosen;
 use tidelog_console::views::queues::{Queues, TopicQueue};
 
 use crate::error::CommandError;
+use crate::losses::{Loss, Losses, Preview, readers, records};
 use crate::session::{Confirmation, Connection};
 use crate::terminal::{Output, listed, note};
 
@@ -14,6 +15,8 @@ use crate::terminal::{Output, listed, note};
 pub(crate) struct Delete {
     /// Name of the topic.
     topic: String,
+    #[command(flatten)]
+    preview: Preview,
     #[command(flatten)]
     confirmation: Confirmation,
     #[command(flatten)]
@@ -28,6 +31,8 @@ pub(crate) struct DeleteRecords {
     /// First offset to keep, or `end` to delete all records, also those of open transactions.
     #[arg(long, value_name = "OFFSET", value_parser = before)]
     before: Before,
+    #[command(flatten)]
+    preview: Preview,
     #[command(flatten)]
     confirmation: Confirmation,
     #[command(flatten)]
@@ -56,9 +61,25 @@ fn before(text: &str) -> Result<Before, String> {
 }
 
 impl Delete {
+    async fn losses(&self, client: &Client) -> Losses {
+        let mut losses = records::of_topic(client, &self.topic).await?;
+        let queues = Queues::list(client).await?;
+        for listing in queues.listings.iter().filter(|it| it.topic == self.topic) {
+            losses.extend(readers::of_queue(&client.queue(&listing.name).open().await?).await?);
+        }
+        for queue in queues.writing_to(&self.topic) {
+            losses
+                .push(Loss::new(format_args!("queue {queue} loses its dead-letter topic"), json!({ "queue": queue })));
+        }
+        Ok(losses)
+    }
+
     pub(super) async fn run(&self, output: &mut Output) -> Result<(), CommandError> {
         let client = self.connection.connect().await?;
         let (topic, cluster) = (&self.topic, self.connection.cluster()?);
+        if self.preview.ends_with(self.losses(&client), output).await? {
+            return Ok(());
+        }
         let queues = TopicQueue::list(&client, topic).await;
         let and_queues = match &queues {
             Ok(queues) if queues.is_empty() => String::new(),
@@ -98,9 +119,17 @@ impl Delete {
 impl DeleteRecords {
     pub(super) async fn run(&self, output: &mut Output) -> Result<(), CommandError> {
         let (topic, partition) = (&self.partition.0, self.partition.1);
-        let admin = self.connection.admin().await?;
+        let client = self.connection.connect().await?;
+        let admin = client.admin();
         // Fails early if the topic or the partition does not exist.
         chosen(&admin.describe_topic(topic).await?, &[partition])?;
+        let end = match self.before {
+            Before::Offset(offset) => Some(offset),
+            Before::End => None,
+        };
+        if self.preview.ends_with(records::before(&client, topic, partition, end), output).await? {
+            return Ok(());
+        }
         let cluster = self.connection.cluster()?;
         self.confirmation.ask(&cluster, format_args!("records of {topic}/{partition}"))?;
         let start = match self.before {

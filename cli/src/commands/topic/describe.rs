@@ -10,6 +10,7 @@ use tidelog_proto::text::{annotated_bytes, annotated_ms};
 use crate::error::CommandError;
 use crate::session::Connection;
 use crate::terminal::{ByteCount, Output, Table, note, or_dash};
+use crate::topic_configs::unfinished_restore;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Describe {
@@ -38,6 +39,10 @@ impl Describe {
             output.heading("")?;
         }
         configs_table(&topic.configs).write(output)?;
+        if let Some(warning) = unfinished_restore(&topic) {
+            output.flush()?;
+            note(warning);
+        }
         if topic.partitions.iter().any(|partition| partition.replica.is_none()) {
             output.flush()?;
             note("some offsets are unknown; to find missing brokers, run: tidelog cluster health");

@@ -2,11 +2,12 @@
 
 use clap::Args;
 use serde_json::json;
-use tidelog_client::TransactionState;
+use tidelog_client::{OpenTransaction, TransactionState};
 use tidelog_console::views::transactions::Transactions;
 
 use crate::commands::cluster::targets::named_partition;
 use crate::error::CommandError;
+use crate::losses::{Loss, Preview};
 use crate::session::{Confirmation, Connection};
 use crate::terminal::Output;
 
@@ -15,6 +16,8 @@ pub(crate) struct Abort {
     /// The transactional id.
     id: String,
     #[command(flatten)]
+    preview: Preview,
+    #[command(flatten)]
     connection: Connection,
 }
 
@@ -22,6 +25,10 @@ impl Abort {
     pub(super) async fn run(&self, output: &mut Output) -> Result<(), CommandError> {
         let id = &self.id;
         let admin = self.connection.admin().await?;
+        let losses = async { Ok(Transactions::describe(&admin, id).await?.1.iter().map(aborted).collect()) };
+        if self.preview.ends_with(losses, output).await? {
+            return Ok(());
+        }
         let is_aborted = admin.abort_transaction(id).await?;
         if !is_aborted && Transactions::describe(&admin, id).await?.1.iter().any(|open| open.is_orphaned) {
             return Err(CommandError::TransactionOrphaned { id: id.clone() });
@@ -40,6 +47,8 @@ pub(crate) struct Delete {
     /// The transactional id.
     id: String,
     #[command(flatten)]
+    preview: Preview,
+    #[command(flatten)]
     confirmation: Confirmation,
     #[command(flatten)]
     connection: Connection,
@@ -48,12 +57,20 @@ pub(crate) struct Delete {
 impl Delete {
     pub(super) async fn run(&self, output: &mut Output) -> Result<(), CommandError> {
         let (id, cluster) = (&self.id, self.connection.cluster()?);
-        self.confirmation.ask(&cluster, format_args!("transactional id {id}"))?;
         let admin = self.connection.admin().await?;
         // The client would repeat the call for some seconds, in the hope that the transaction ends.
         if admin.describe_transaction(id).await.is_ok_and(|described| described.state == TransactionState::Open) {
             return Err(CommandError::TransactionOpen { id: id.clone() });
         }
+        let losses = async {
+            let producer_id = admin.describe_transaction(id).await?.producer_id;
+            let text = format!("producer {producer_id} loses the transactional id {id}, and is fenced");
+            Ok(vec![Loss::new(text, json!({ "transactional_id": id, "producer_id": producer_id }))])
+        };
+        if self.preview.ends_with(losses, output).await? {
+            return Ok(());
+        }
+        self.confirmation.ask(&cluster, format_args!("transactional id {id}"))?;
         admin.delete_transactional_id(id).await?;
         output.line(
             format_args!("transactional id {id} is deleted from the cluster at {cluster}"),
@@ -77,13 +94,25 @@ pub(crate) struct End {
     #[arg(long)]
     abort: bool,
     #[command(flatten)]
+    preview: Preview,
+    #[command(flatten)]
     connection: Connection,
 }
 
 impl End {
     pub(super) async fn run(&self, output: &mut Output) -> Result<(), CommandError> {
         let ((topic, partition), producer_id) = (named_partition(&self.partition)?, self.producer);
-        self.connection.admin().await?.end_orphaned_transaction(topic, partition, producer_id, self.commit).await?;
+        let admin = self.connection.admin().await?;
+        let losses = async {
+            let rows = Transactions::list(&admin).await?.rows;
+            let open =
+                rows.iter().flat_map(|row| &row.open).filter(|it| it.topic == topic && it.partition == partition);
+            Ok(open.filter(|it| self.abort && it.producer_id == producer_id).map(aborted).collect())
+        };
+        if self.preview.ends_with(losses, output).await? {
+            return Ok(());
+        }
+        admin.end_orphaned_transaction(topic, partition, producer_id, self.commit).await?;
         let outcome = if self.commit { "committed" } else { "aborted" };
         output.line(
             format_args!("the transaction of producer {producer_id} is {outcome} in {topic}/{partition}"),
@@ -98,4 +127,15 @@ impl End {
             },
         )
     }
+}
+
+/// Describes the abort of a transaction in one partition.
+fn aborted(open: &OpenTransaction) -> Loss {
+    let OpenTransaction { topic, partition, producer_id, first_offset, .. } = open;
+    let what = first_offset
+        .map_or_else(|| "offsets or accepts".to_owned(), |offset| format!("records from offset {offset} on"));
+    Loss::new(
+        format_args!("producer {producer_id} loses its uncommitted {what} in {topic}/{partition}"),
+        json!({ "topic": topic, "partition": partition, "producer_id": producer_id, "records": null }),
+    )
 }

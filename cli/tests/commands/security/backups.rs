@@ -34,4 +34,11 @@ fn an_interrupted_backup_or_restore_reports_how_far_it_came() {
     let expected = format!(" of {count} records; the incomplete topic u was deleted");
     interrupted(&format!("restore u {whole}"), &|| admin.done("topic list").contains("\nu "), &expected);
     assert!(!admin.done("topic list").contains("\nu "));
+
+    // A killed restore cannot delete its topic.
+    let killed = admin.spawn(&format!("restore u {whole}"));
+    poll("the copy starts", || admin.done("topic list").find("\nu "));
+    drop(killed);
+    assert!(admin.run("topic describe u").stderr.contains("unfinished restore"));
+    admin.refuses(&format!("restore u {whole}"), "unfinished restore");
 }

@@ -57,3 +57,22 @@ fn a_route_names_the_rights_that_it_lacks() {
     let run = ana.run("route r --from in --into out --exit-at-end");
     assert!(run.stderr.contains("not authorized") && !run.stderr.contains("--filter"), "{run:?}");
 }
+
+#[test]
+fn a_mirror_that_may_not_change_its_target_prints_the_commands() {
+    let (target, admin) = secured("");
+    let token = target.file("ana.token", token(&admin, "ana"));
+    admin.done("acl allow ana write topic:t");
+    let source = Broker::start();
+    source.done("topic create t -p 3 -c cleanup_policy=compact");
+    let shell = source.shell("");
+    assert_eq!(shell.run(&format!("context add far {} --token-file {token}", target.address)).code, 0);
+    let route = "route r --from t --into t --into-context far --exit-at-end";
+    let refused = shell.run(route);
+    refused.is_refused("run: tidelog topic create t -p 3 -c ");
+    refused.is_refused(" -c cleanup_policy=compact ");
+    admin.done("topic create t -p 2");
+    let refused = shell.run(route);
+    refused.is_refused("run: tidelog topic add-partitions t 3 --context far");
+    refused.is_refused("cannot check that topic t keeps records");
+}

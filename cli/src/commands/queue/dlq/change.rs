@@ -13,6 +13,7 @@ use crate::commands::queue::listing::Listing;
 use crate::commands::queue::replay::Pacing;
 use crate::error::{CommandError, QueueCommandError};
 use crate::flags::values;
+use crate::losses::{Loss, announce};
 use crate::session::{Cluster, Confirmation};
 use crate::terminal::{Counted, Output, note};
 
@@ -127,11 +128,18 @@ impl Discard {
         output: &mut Output,
     ) -> Result<(), CommandError> {
         let (selections, pace) = (self.selected.select(queue, letters, output).await?, self.selected.pacing.pace());
+        let discard = |pace| change_each(&selections, pace, |selection, pace| letters.discard(selection, pace));
         if !pace.dry_run {
+            let losses = async {
+                let records = discard(Pace { dry_run: true, ..pace }).await?.selected;
+                let text = format!("queue {} loses {}", queue.name(), Counted(records, "dead letter", "dead letters"));
+                Ok(vec![Loss::new(text, json!({ "queue": queue.name(), "records": records }))])
+            };
+            announce(losses).await;
             let which = if self.all { "the backlog" } else { "a selection" };
             self.confirmation.ask(cluster, format_args!("{which} of dead letters of queue {}", queue.name()))?;
         }
-        let summary = change_each(&selections, pace, |selection, pace| letters.discard(selection, pace)).await?;
+        let summary = discard(pace).await?;
         self.selected.report("dropped", queue, &summary, output)
     }
 }

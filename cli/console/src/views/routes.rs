@@ -1,0 +1,48 @@
+//! The mark with which a route says what its committed offsets belong to.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use tidelog_client::{GroupDescription, OffsetCommit};
+
+const PREFIX: &str = "tidelog-route";
+
+/// The metadata of a route's offset: `tidelog-route TOPIC TOPIC_ID FILTER`. Readers ignore further words.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RouteMark {
+    /// The name of the target.
+    pub topic: String,
+    /// The id of the target. It differs in another cluster, and after the topic is created again.
+    pub topic_id: String,
+    /// A checksum of the filter.
+    pub filter: u32,
+}
+
+impl RouteMark {
+    /// Returns `None` if the metadata is not that of a route.
+    pub fn parse(metadata: &str) -> Option<Self> {
+        let [PREFIX, topic, topic_id, filter, ..] = metadata.split(' ').collect::<Vec<_>>()[..] else { return None };
+        Some(Self { topic: topic.to_owned(), topic_id: topic_id.to_owned(), filter: filter.parse().ok()? })
+    }
+}
+
+impl fmt::Display for RouteMark {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{PREFIX} {} {} {}", self.topic, self.topic_id, self.filter)
+    }
+}
+
+/// Gives new offsets the marks of those that they replace, so that a route recognises its group after a seek.
+pub fn with_marks(mut commits: Vec<OffsetCommit>, group: Option<&GroupDescription>) -> Vec<OffsetCommit> {
+    let marks = group.iter().flat_map(|group| &group.partitions).filter_map(|it| {
+        let metadata = &it.committed.as_ref()?.metadata;
+        RouteMark::parse(metadata).and(Some(((it.topic.as_ref()?.as_str(), it.partition.get()), metadata)))
+    });
+    let marks: BTreeMap<_, _> = marks.collect();
+    for commit in &mut commits {
+        if let Some(mark) = marks.get(&(commit.topic.as_str(), commit.partition)) {
+            commit.metadata.clone_from(mark);
+        }
+    }
+    commits
+}

@@ -1,0 +1,143 @@
+//! Checks that the committed offsets of a route's group say what its target has.
+//!
+//! A route marks each offset with its target. Offsets without a mark are those of an application, of an operator, or of
+//! a route of release 0.3.0. Only the records in the target tell these apart.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tidelog_client::{
+    Client, ConsumedRecord, GroupDescription, IsolationLevel, Offset, OffsetCommit, OutOfRange, Position,
+    TopicDescription,
+};
+use tidelog_console::views::routes::RouteMark;
+use tokio::time::timeout;
+
+use super::Route;
+use crate::error::{CommandError, RouteError};
+use crate::terminal::note;
+use crate::topic_configs::config;
+
+/// How many offsets before each committed one are searched for a record that passes the filter.
+const SAMPLE_OFFSETS: u64 = 100;
+
+/// How long the search for a copy may delay the start of a route.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A route that is about to resume.
+pub(super) struct Resumption<'a> {
+    pub(super) route: &'a Route,
+    pub(super) source: &'a Client,
+    pub(super) target_client: &'a Client,
+    pub(super) target: &'a TopicDescription,
+    pub(super) mark: &'a RouteMark,
+}
+
+impl Resumption<'_> {
+    /// Refuses offsets that belong to another target, or to an application.
+    pub(super) async fn check(&self, group: &GroupDescription) -> Result<(), CommandError> {
+        let offsets = offsets_of(group);
+        if self.route.adopt_offsets {
+            return self.adopt(offsets).await;
+        }
+        let name = self.route.name.clone();
+        let mut marks = Vec::new();
+        for offset in &offsets {
+            let Some(mark) = RouteMark::parse(&offset.metadata) else { continue };
+            // An offset at the log start skips nothing, whatever it belongs to.
+            if mark.topic_id != self.mark.topic_id
+                && offset.offset
+                    > self.source.admin().offset_range(&offset.topic, offset.partition).await?.log_start_offset
+            {
+                return Err(RouteError::OtherTarget { name, topic: mark.topic, topic_id: mark.topic_id }.into());
+            }
+            marks.push(mark);
+        }
+        if marks.is_empty() {
+            // The caller has checked that any members are processes of this route.
+            if !offsets.is_empty() && group.members.is_empty() && self.lacks_copies(&offsets).await? {
+                return Err(RouteError::ForeignOffsets { name, topic: self.route.into.clone() }.into());
+            }
+        } else if marks.iter().all(|mark| mark.filter != self.mark.filter) {
+            note(format_args!(
+                "route {name} had another filter; the new one applies only to records that it has not passed"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Marks all offsets as those of this route.
+    async fn adopt(&self, mut offsets: Vec<OffsetCommit>) -> Result<(), CommandError> {
+        offsets.retain(|it| RouteMark::parse(&it.metadata).is_none_or(|mark| mark.topic_id != self.mark.topic_id));
+        if offsets.is_empty() {
+            return Ok(());
+        }
+        let admin = self.source.admin();
+        let mut checked = admin.check_offsets(&offsets, &BTreeMap::new()).await?;
+        // An offset below the log start stays there, so that the route reports the deleted records.
+        for (checked, offset) in checked.iter_mut().zip(offsets) {
+            checked.commit = OffsetCommit { metadata: self.mark.to_string(), ..offset };
+        }
+        Ok(admin.commit_checked_offsets(&self.route.name, &checked).await?)
+    }
+
+    /// Checks whether the target has never had a record, or certainly lacks the newest one that the group has passed.
+    async fn lacks_copies(&self, offsets: &[OffsetCommit]) -> Result<bool, CommandError> {
+        let mut logs = Vec::new();
+        for partition in &self.target.partitions {
+            logs.push(self.target_client.admin().offset_range(&self.route.into, partition.partition.get()).await?);
+        }
+        if logs.iter().all(|log| log.high_watermark == Offset::ZERO) {
+            return Ok(true);
+        }
+        let is_searchable = logs.iter().all(|log| log.log_start_offset == Offset::ZERO)
+            && config(self.target, "cleanup_policy") == Some("delete")
+            && config(self.target, "timestamp_type") == Some("create_time");
+        let search = async { self.has_copy(&self.newest_passed(offsets).await?).await };
+        Ok(is_searchable && timeout(SEARCH_TIMEOUT, search).await == Ok(Some(false)))
+    }
+
+    /// Returns the newest matching record shortly before the offsets; `None` if none can be read.
+    async fn newest_passed(&self, offsets: &[OffsetCommit]) -> Option<ConsumedRecord> {
+        let builder = self.source.consumer().out_of_range(OutOfRange::Earliest);
+        let builder = self.route.filter.iter().fold(builder, |builder, it| builder.filter(it.as_str()));
+        let builder = offsets.iter().fold(builder, |builder, it| {
+            let start = Offset::new(it.offset.get().saturating_sub(SAMPLE_OFFSETS));
+            builder.assign_until(&it.topic, it.partition, Position::Offset(start), it.offset)
+        });
+        let mut consumer = builder.build().await.ok()?;
+        let mut newest = None;
+        while let Some(record) = consumer.next().await.transpose().ok()? {
+            newest = newest.into_iter().chain([record]).max_by_key(|it| it.timestamp_ms);
+        }
+        newest
+    }
+
+    /// Returns `None` if the target cannot be read. The copy may lie behind the open transaction of a killed process.
+    async fn has_copy(&self, original: &ConsumedRecord) -> Option<bool> {
+        let builder = self.target_client.consumer().isolation_level(IsolationLevel::ReadUncommitted);
+        let mut consumer =
+            builder.replay(&self.route.into, Position::Timestamp(original.timestamp_ms)).build().await.ok()?;
+        while let Some(it) = consumer.next().await.transpose().ok()? {
+            if it.timestamp_ms == original.timestamp_ms && it.key == original.key && it.value == original.value {
+                return Some(true);
+            }
+        }
+        Some(false)
+    }
+}
+
+/// Returns the committed offsets in the topics that exist.
+fn offsets_of(group: &GroupDescription) -> Vec<OffsetCommit> {
+    let offsets = group.partitions.iter().filter_map(|it| {
+        let committed = it.committed.clone()?;
+        let topic = it.topic.as_ref()?.to_string();
+        Some(OffsetCommit {
+            topic,
+            partition: it.partition.get(),
+            offset: committed.offset,
+            metadata: committed.metadata,
+        })
+    });
+    offsets.collect()
+}

@@ -1,0 +1,117 @@
+//! What consumer groups and queues lose.
+
+use std::fmt::Display;
+
+use serde_json::json;
+use tidelog_client::{Admin, Client, GroupDescription, Queue, QueueError};
+use tidelog_console::views::error::RequestError;
+use tidelog_console::views::groups::{committed, offsets_of};
+use tidelog_console::views::queues;
+
+use super::records::Ranges;
+use super::{Loss, Losses};
+use crate::terminal::{Counted, printable};
+
+/// Describes the deletion of a group.
+pub(crate) async fn of_group(admin: &Admin, name: &str, group: GroupDescription) -> Losses {
+    let mut losses = Vec::new();
+    for ((topic, partition), offset) in offsets_of(group) {
+        let records = admin.offset_range(&topic, partition).await.ok().and_then(|log| log.lag(offset));
+        losses.push(Loss::new(
+            format_args!("group {name} loses its offset {offset} in {topic}/{partition}, with {} to read", counted(records)),
+            json!({ "group": name, "topic": topic, "partition": partition, "offset": offset.get(), "records": records }),
+        ));
+    }
+    Ok(losses)
+}
+
+/// Returns the number of unsettled records; `None` if a partition has no leader.
+pub(crate) async fn backlog(queue: &Queue) -> Result<Option<u64>, QueueError> {
+    let described = queue.describe().await?;
+    Ok(queue
+        .missing_partitions(&described)?
+        .is_empty()
+        .then(|| described.partitions.iter().map(queues::unsettled).sum()))
+}
+
+/// Describes the deletion of a queue.
+pub(crate) async fn of_queue(queue: &Queue) -> Losses {
+    let name = queue.name();
+    let records = backlog(queue).await?;
+    let text = format!("queue {name} loses its configs, and a backlog of {}", counted(records));
+    let mut losses = vec![Loss::new(text, json!({ "queue": name, "records": records }))];
+    losses.extend(of_schedules(queue, |_| true).await?);
+    Ok(losses)
+}
+
+/// Describes the deletion of the schedules whose names are selected.
+pub(crate) async fn of_schedules(queue: &Queue, is_selected: impl Fn(&str) -> bool) -> Losses {
+    let schedules = queue.schedules().await?.into_iter().map(|listed| listed.schedule);
+    let losses = schedules.filter(|it| is_selected(&it.name)).map(|it| {
+        let text =
+            format!("queue {} loses its schedule {} ({})", queue.name(), printable(&it.name), printable(&it.cron));
+        Loss::new(text, json!({ "queue": queue.name(), "schedule": it.name }))
+    });
+    Ok(losses.collect())
+}
+
+/// Describes a queue that loses at most `records` of its backlog.
+pub(crate) fn of_backlog(queue: &str, records: u64) -> Option<Loss> {
+    let text = format!("queue {queue} loses up to {} of its backlog", counted(Some(records)));
+    (records > 0).then(|| Loss::new(text, json!({ "queue": queue, "records": records })))
+}
+
+/// Describes a group that never gets `records` of a topic.
+pub(crate) fn of_unread(group: &str, topic: &str, records: u64) -> Option<Loss> {
+    let text = format!(
+        "group {} loses {} of topic {topic}",
+        printable(group),
+        Counted(records, "unread record", "unread records")
+    );
+    (records > 0).then(|| Loss::new(text, json!({ "group": group, "topic": topic, "records": records })))
+}
+
+/// Lists the groups that have not read these offsets.
+pub(super) async fn unread(admin: &Admin, topic: &str, ranges: &Ranges) -> Vec<Loss> {
+    let listed = async {
+        let mut losses = Vec::new();
+        for group in admin.list_groups().await? {
+            let offsets = committed(admin, &group.group_id).await?.into_iter().filter(|((name, _), _)| name == topic);
+            let records = offsets.map(|((_, partition), offset)| count_from(ranges, partition, offset.get())).sum();
+            losses.extend(of_unread(&group.group_id, topic, records));
+        }
+        Ok(losses)
+    };
+    listed.await.unwrap_or_else(|error: RequestError| vec![unknown("groups", topic, error)])
+}
+
+/// Lists the queues that have not settled these offsets.
+pub(super) async fn unsettled(client: &Client, topic: &str, ranges: &Ranges) -> Vec<Loss> {
+    let listed = async {
+        let mut losses = Vec::new();
+        for listing in client.queues().await?.iter().filter(|it| it.topic == topic) {
+            let partitions = client.queue(&listing.name).open().await?.describe().await?.partitions;
+            let records = partitions
+                .iter()
+                .map(|it| count_from(ranges, it.partition, it.first_unsettled_offset).min(queues::unsettled(it)));
+            losses.extend(of_backlog(&listing.name, records.sum()));
+        }
+        Ok(losses)
+    };
+    listed.await.unwrap_or_else(|error: QueueError| vec![unknown("queues", topic, error)])
+}
+
+pub(crate) fn counted(records: Option<u64>) -> String {
+    records.map_or_else(|| "an unknown number of records".to_owned(), |it| Counted(it, "record", "records").to_string())
+}
+
+fn count_from(ranges: &Ranges, partition: u32, offset: u64) -> u64 {
+    ranges.get(&partition).map_or(0, |range| range.end.saturating_sub(range.start.max(offset)))
+}
+
+fn unknown(readers: &str, topic: &str, error: impl Display) -> Loss {
+    Loss::new(
+        format_args!("what the {readers} of topic {topic} lose is unknown: {error}"),
+        json!({ "topic": topic, "records": null }),
+    )
+}

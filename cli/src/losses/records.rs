@@ -1,0 +1,149 @@
+//! The records that a deletion or a change of configs removes from a topic.
+//!
+//! All numbers count offsets, so they include aborted records and those that compaction has removed.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use serde_json::json;
+use tidelog_client::{Admin, AdminError, Client, ClusterConfig, ConfigChange, Offset, TopicDescription};
+use tidelog_records::clock::now_ms;
+
+use super::{Loss, Losses, readers};
+use crate::terminal::{ByteCount, Counted, listed};
+use crate::topic_configs::{Cleanup, Limit, config, config_key};
+
+/// How many partitions are searched at a time.
+const SEARCHES_MAX: usize = 16;
+
+/// Offsets by partition.
+pub(super) type Ranges = BTreeMap<u32, Range<u64>>;
+
+/// Describes the deletion of a topic.
+pub(crate) async fn of_topic(client: &Client, topic: &str) -> Losses {
+    let described = client.admin().describe_topic_at_leaders(topic).await?;
+    let mut losses = unknown_partitions(&described);
+    losses.extend(of_ranges(client, topic, &stored(&described), "").await);
+    Ok(losses)
+}
+
+/// Describes the deletion of a partition's records before an offset, or of all.
+pub(crate) async fn before(client: &Client, topic: &str, partition: u32, end: Option<Offset>) -> Losses {
+    let admin = client.admin();
+    let log = admin.offset_range(topic, partition).await?;
+    let end = end.unwrap_or(log.high_watermark);
+    // Like the deletion, this fails for an offset beyond the log end.
+    admin.lag(topic, partition, end).await?;
+    let ranges = Ranges::from([(partition, log.log_start_offset.get()..end.get())]);
+    let mut losses = of_ranges(client, topic, &ranges, "").await;
+    losses.extend(readers::unsettled(client, topic, &ranges).await);
+    Ok(losses)
+}
+
+/// Describes what a topic removes after a change of its configs, and would have kept without it.
+pub(crate) async fn of_configs(client: &Client, topic: &str, changes: &[ConfigChange]) -> Losses {
+    let admin = client.admin();
+    admin.check_topic_configs(topic, changes.to_vec()).await?;
+    let described = admin.describe_topic_at_leaders(topic).await?;
+    // Brokers of 0.3.0 do not list their defaults, and the user may lack the permission.
+    let defaults = admin.describe_cluster_configs().await.unwrap_or_default();
+    let changed = changed_values(changes, &defaults);
+    let value = |key: &str| changed.get(key).copied().unwrap_or_else(|| config(&described, key));
+    let uncounted =
+        |what: &str| Loss::new(format_args!("topic {topic} {what}"), json!({ "topic": topic, "records": null }));
+    let Some((old, new)) = Cleanup::of(&described).zip(Cleanup::parse(value)) else {
+        return Ok(vec![uncounted("may lose records: the old or the new retention is unknown")]);
+    };
+    let mut losses = Vec::new();
+    if let Limit::At(age_ms) = new.age_ms()
+        && new.age_ms() < old.age_ms()
+    {
+        let expired = appended_before(&admin, &described, now_ms().saturating_sub_unsigned(age_ms)).await?;
+        losses.extend(of_ranges(client, topic, &expired, " to retention_ms").await);
+    }
+    if let Limit::At(kept) = new.bytes()
+        && new.bytes() < old.bytes()
+    {
+        let replicas = described
+            .partitions
+            .iter()
+            .filter_map(|it| it.replica)
+            .filter(|it| it.high_watermark > it.log_start_offset);
+        let bytes: u64 = replicas.map(|it| it.log_bytes.saturating_sub(kept)).sum();
+        let text = format!("topic {topic} loses up to {} of its oldest records to retention_bytes", ByteCount(bytes));
+        losses.extend((bytes > 0).then(|| Loss::new(text, json!({ "topic": topic, "records": null, "bytes": bytes }))));
+    }
+    if new.compacts && !old.compacts {
+        losses.push(uncounted("loses all records but the last of each key to compaction"));
+    } else if new.compacts_sooner_than(old) {
+        losses.push(uncounted("loses overwritten records or tombstones sooner"));
+    }
+    let hold = "queue_hold_max_ms";
+    let limit = |value: Option<&str>| Limit::parse(hold, value?);
+    if limit(value(hold)) < limit(config(&described, hold)) {
+        losses.push(uncounted("may lose the unsettled records that its queues hold beyond retention"));
+    }
+    if new.widened(old) != new {
+        losses.extend(unknown_partitions(&described));
+    }
+    Ok(losses)
+}
+
+/// Returns the new value of each changed config; `None` for an unknown default.
+fn changed_values<'a>(changes: &'a [ConfigChange], defaults: &'a [ClusterConfig]) -> BTreeMap<String, Option<&'a str>> {
+    let default = |key| defaults.iter().find(|it| it.key == config_key(key)).map(|it| it.value.as_str());
+    let values = changes.iter().map(|change| match change {
+        ConfigChange::Set { key, value } => (config_key(key), Some(value.as_str())),
+        ConfigChange::Reset { key } => (config_key(key), default(key)),
+    });
+    values.collect()
+}
+
+/// Describes the loss of some offsets, and names the groups that have not read them.
+async fn of_ranges(client: &Client, topic: &str, ranges: &Ranges, cause: &str) -> Vec<Loss> {
+    let records: u64 = ranges.values().map(|range| range.end.saturating_sub(range.start)).sum();
+    if records == 0 {
+        return Vec::new();
+    }
+    let text = format!("topic {topic} loses {}{cause}", Counted(records, "record", "records"));
+    let mut losses = vec![Loss::new(text, json!({ "topic": topic, "records": records }))];
+    losses.extend(readers::unread(&client.admin(), topic, ranges).await);
+    losses
+}
+
+fn stored(topic: &TopicDescription) -> Ranges {
+    let ranges = topic.partitions.iter().filter_map(|partition| {
+        let replica = partition.leader.and(partition.replica)?;
+        Some((partition.partition.get(), replica.log_start_offset.get()..replica.high_watermark.get()))
+    });
+    ranges.collect()
+}
+
+fn unknown_partitions(topic: &TopicDescription) -> Vec<Loss> {
+    let unknown = topic.partitions.iter().filter(|it| it.leader.and(it.replica).is_none());
+    let numbers: Vec<u32> = unknown.map(|it| it.partition.get()).collect();
+    if numbers.is_empty() {
+        return Vec::new();
+    }
+    let text =
+        format!("topic {} may lose records that cannot be counted, in partitions {}", topic.name, listed(&numbers));
+    vec![Loss::new(text, json!({ "topic": topic.name.as_str(), "records": null, "partitions": numbers }))]
+}
+
+/// Finds the records that were appended before a time. Retention goes by that time, not by their timestamps.
+async fn appended_before(admin: &Admin, topic: &TopicDescription, time_ms: i64) -> Result<Ranges, AdminError> {
+    let searches = stored(topic).into_iter().map(|(partition, stored)| async move {
+        let mut undecided = stored.clone();
+        let mut probe = stored.start;
+        while !undecided.is_empty() {
+            match admin.lag(topic.name.as_str(), partition, Offset::new(probe)).await?.since_ms {
+                Some(appended_ms) if appended_ms < time_ms => undecided.start = probe + 1,
+                _ => undecided.end = probe,
+            }
+            probe = undecided.start.midpoint(undecided.end);
+        }
+        Ok((partition, stored.start..undecided.start))
+    });
+    stream::iter(searches).buffer_unordered(SEARCHES_MAX).try_collect().await
+}

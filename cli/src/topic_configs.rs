@@ -1,0 +1,175 @@
+//! Reads from the configs of a topic what it keeps.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use tidelog_client::{ConfigSource, TopicDescription};
+use tidelog_proto::text::{parse_duration, parse_size};
+
+/// Permissive topic configs for the duration of a restore, so that no restored record is rejected, changed or deleted.
+/// The configs from the backup replace them once all records are written.
+pub(crate) const RESTORING: [(&str, &str); 8] = [
+    ("batch_bytes_max", "8323072"),
+    ("cleanup_policy", "delete"),
+    ("decompressed_batch_bytes_max", "67108864"),
+    ("headers_max", "4096"),
+    ("retention_bytes", "none"),
+    ("retention_ms", "none"),
+    ("timestamp_ahead_max_ms", "none"),
+    ("timestamp_type", "create_time"),
+];
+
+/// The values of configs, by key.
+pub(crate) type Configs = BTreeMap<String, String>;
+
+/// The value of a config that is a time, a size or a count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Limit {
+    At(u64),
+    Unlimited,
+}
+
+/// The configs that decide which records a topic removes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Cleanup {
+    deletes: bool,
+    pub(crate) compacts: bool,
+    retention_ms: Limit,
+    retention_bytes: Limit,
+    delete_retention_ms: Limit,
+    min_compaction_lag_ms: Limit,
+}
+
+impl Limit {
+    /// Parses a value as brokers print it, or with a unit.
+    pub(crate) fn parse(key: &str, value: &str) -> Option<Self> {
+        let number = match value.trim() {
+            "none" | "-1" => return Some(Self::Unlimited),
+            value if let Ok(number) = value.parse() => number,
+            value if key.ends_with("_ms") => {
+                parse_duration(value, Some(Duration::from_millis(1))).ok()?.as_millis().try_into().ok()?
+            }
+            value => parse_size(value).ok()?,
+        };
+        Some(Self::At(number))
+    }
+}
+
+impl fmt::Display for Limit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::At(number) => number.fmt(f),
+            Self::Unlimited => f.write_str("none"),
+        }
+    }
+}
+
+impl Cleanup {
+    /// Returns `None` if the user may not describe the configs of the topic.
+    pub(crate) fn of(topic: &TopicDescription) -> Option<Self> {
+        Self::parse(|key| config(topic, key))
+    }
+
+    /// Returns `None` if a config is missing or invalid.
+    pub(crate) fn parse<'a>(value: impl Fn(&str) -> Option<&'a str>) -> Option<Self> {
+        let policy = value("cleanup_policy")?.to_lowercase();
+        let limit = |key| Limit::parse(key, value(key)?);
+        Some(Self {
+            deletes: policy.contains("delete"),
+            compacts: policy.contains("compact"),
+            retention_ms: limit("retention_ms")?,
+            retention_bytes: limit("retention_bytes")?,
+            delete_retention_ms: limit("delete_retention_ms")?,
+            min_compaction_lag_ms: limit("min_compaction_lag_ms")?,
+        })
+    }
+
+    /// Returns the age at which retention deletes a record.
+    pub(crate) const fn age_ms(self) -> Limit {
+        if self.deletes { self.retention_ms } else { Limit::Unlimited }
+    }
+
+    /// Returns the size of a partition beyond which retention deletes records.
+    pub(crate) const fn bytes(self) -> Limit {
+        if self.deletes { self.retention_bytes } else { Limit::Unlimited }
+    }
+
+    /// Checks whether compaction removes overwritten records or tombstones at a lower age than with `other`.
+    pub(crate) fn compacts_sooner_than(self, other: Self) -> bool {
+        self.compacts
+            && (self.delete_retention_ms < other.delete_retention_ms
+                || self.min_compaction_lag_ms < other.min_compaction_lag_ms)
+    }
+
+    /// Changes as little as it takes to also keep every record that `other` keeps.
+    pub(crate) fn widened(mut self, other: Self) -> Self {
+        if self.compacts && !other.compacts {
+            self = Self {
+                compacts: false,
+                deletes: true,
+                retention_ms: self.age_ms(),
+                retention_bytes: self.bytes(),
+                ..self
+            };
+        }
+        if self.deletes {
+            self.retention_ms = self.retention_ms.max(other.age_ms());
+            self.retention_bytes = self.retention_bytes.max(other.bytes());
+        }
+        if self.compacts {
+            self.delete_retention_ms = self.delete_retention_ms.max(other.delete_retention_ms);
+            self.min_compaction_lag_ms = self.min_compaction_lag_ms.max(other.min_compaction_lag_ms);
+        }
+        self
+    }
+
+    pub(crate) fn configs(self) -> Configs {
+        let policy = match (self.compacts, self.deletes) {
+            (true, true) => "compact,delete",
+            (true, false) => "compact",
+            (false, _) => "delete",
+        };
+        Configs::from([
+            ("cleanup_policy".to_owned(), policy.to_owned()),
+            ("retention_ms".to_owned(), self.retention_ms.to_string()),
+            ("retention_bytes".to_owned(), self.retention_bytes.to_string()),
+            ("delete_retention_ms".to_owned(), self.delete_retention_ms.to_string()),
+            ("min_compaction_lag_ms".to_owned(), self.min_compaction_lag_ms.to_string()),
+        ])
+    }
+
+    /// Returns the configs that differ from those of `before`.
+    pub(crate) fn changes_from(self, before: Self) -> Configs {
+        let before = before.configs();
+        self.configs().into_iter().filter(|(key, value)| before.get(key) != Some(value)).collect()
+    }
+}
+
+/// Converts a key as a user has typed it to the key that brokers print.
+pub(crate) fn config_key(typed: &str) -> String {
+    typed.trim().to_lowercase().replace(['.', '-'], "_").trim_start_matches("log_").to_owned()
+}
+
+/// Returns the effective value of a config.
+pub(crate) fn config<'a>(topic: &'a TopicDescription, key: &str) -> Option<&'a str> {
+    topic.configs.iter().find(|config| config.key == key)?.value.as_deref()
+}
+
+/// Returns the configs that are set on the topic itself, without defaults.
+pub(crate) fn own_configs(topic: &TopicDescription) -> Configs {
+    let own = topic.configs.iter().filter(|config| config.source == ConfigSource::Topic);
+    own.filter_map(|config| Some((config.key.clone(), config.value.clone()?))).collect()
+}
+
+/// Returns a warning if the topic still has the configs that mark a restore in progress.
+pub(crate) fn unfinished_restore(topic: &TopicDescription) -> Option<String> {
+    let own = own_configs(topic);
+    RESTORING.iter().all(|(key, value)| own.get(*key).is_some_and(|own| own == value)).then(|| {
+        format!(
+            "topic {} has the temporary configs of an unfinished restore, so it may lack records; unless that restore \
+             is still running, delete the topic and restore it again",
+            topic.name
+        )
+    })
+}
