@@ -147,8 +147,9 @@ async fn a_full_disk_drops_acknowledged_messages_and_blocks_publishers_without_a
     let patient = embedded::outlasting_full_disks(builder()).build().await.unwrap();
     let hasty = builder().build().await.unwrap();
     let mut published = 1;
-    let delivery = with_full_disk(&cluster, async {
-        let delivery = patient.send(Record::to("native").value("patient")).await.unwrap();
+    let mut delivery = None;
+    with_full_disk(&cluster, async {
+        delivery = Some(patient.send(Record::to("native").value("patient")).await.unwrap());
         until("a timeout has passed", async || hasty.send(Record::to("native")).await.unwrap().await.is_err()).await;
         until("the history is deleted", async || log_start(&cluster, "q") == Offset::new(1)).await;
         until("the publisher is blocked", async || {
@@ -157,10 +158,9 @@ async fn a_full_disk_drops_acknowledged_messages_and_blocks_publishers_without_a
             cluster.metric("amqp_blocked_connections") == 1.0
         })
         .await;
-        delivery
     })
     .await;
-    delivery.await.unwrap();
+    delivery.unwrap().await.unwrap();
     assert_eq!(client.count("q").await, Ok(published));
     assert_eq!(cluster.metric("amqp_blocked_connections"), 0.0);
     assert_eq!(log_start(&cluster, "native"), Offset::ZERO);
