@@ -12,7 +12,7 @@ use tidelog_raft::metadata::QueuePolicy;
 use tidelog_raft::queues::{DeadLetterWriter, FailureCause, PartitionQueues, QueueChange, QueueNumber};
 use tidelog_raft::transactions;
 
-use super::leader::{ACCEPT, Delivery, Leader, REJECT, RETRY, START_MS, at, policy};
+use super::leader::{ACCEPT, Delivery, Leader, REJECT, RETRY, START_MS, at, certain, policy};
 use super::model::{FILTER, Model, Produced};
 use crate::queues::dispatcher::{CleanUp, Outcome};
 
@@ -249,7 +249,8 @@ impl History {
     fn fail_over_to_another_clock(&mut self, _: usize) {
         let clock_ms = self.true_ms + pick(&mut self.rng, &[0, 0, 700, -700, 3_600_000, -3_600_000]);
         for model in &mut self.queues {
-            (model.leader.now.ms, model.knows_all_ids) = (clock_ms, false);
+            model.leader.now = certain(model.leader.now.instant, clock_ms);
+            model.knows_all_ids = false;
             model.fail_over(false);
         }
     }
