@@ -9,7 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use tidelog_log::{LogConfig, LogReader};
+use futures_util::{StreamExt as _, stream};
+use tidelog_log::{LogConfig, LogIdentity, LogReader};
 use tidelog_proto::ids::{Offset, RaftIndex};
 use tidelog_proto::sorted_map::SortedSet;
 use tidelog_raft::metadata::{Queue, QueuePolicy};
@@ -29,6 +30,9 @@ use crate::replicas::{Node, disks};
 
 /// How long retention waits for the queues of a partition. After that, it deletes nothing until its next run.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
+
+/// How many partitions delete their history at the same time, so that one without a quorum does not delay the others.
+const DROPPING_MAX: usize = 16;
 
 /// The oldest record, failure and result that a queue still needs from the log.
 #[derive(Clone, Copy, Debug)]
@@ -108,6 +112,7 @@ async fn drop_spare_history(node: &Node) {
     let Some(topics) = node.queues().spare_history.get() else { return };
     let Some(now) = node.clock().confirmed() else { return };
     let metadata = node.metadata.state().borrow().clone();
+    let mut low = Vec::new();
     for topic in topics.list().into_iter().filter_map(|id| metadata.topic(id)) {
         // Any other queue would give up its unsettled records too.
         let queues = node.queues().of_topic(&metadata, topic.id);
@@ -116,16 +121,20 @@ async fn drop_spare_history(node: &Node) {
         if queues.is_empty() || !queues.iter().all(holds_all) || holds::limit(node, topic) != Some(holds::LONGEST) {
             continue;
         }
-        for (identity, _) in topic.partitions().filter(|(identity, _)| disks::is_low_for_any(node, *identity)) {
-            let open = node.partitions().get(&identity).cloned();
-            let Some(open) = open.filter(|open| open.group.leadership().borrow().is_serving) else { continue };
-            let config =
-                LogConfig { retention_bytes: Some(0), ..open.hosted.settings().log_config(&LogConfig::default()) };
-            let held = hold(node, &open.group, &config, Some(now)).await;
-            if let Err(error) = open.group.apply_retention(&config, now.ms(), held).await {
-                tracing::warn!(partition = %identity, %error, "failed to delete settled records, will retry");
-            }
-        }
+        let identities = topic.partitions().map(|(identity, _)| identity);
+        low.extend(identities.filter(|identity| disks::is_low_for_any(node, *identity)));
+    }
+    stream::iter(low).for_each_concurrent(DROPPING_MAX, |identity| drop_settled(node, identity, now)).await;
+}
+
+/// Deletes all records that the queues of a partition do not hold, if this broker leads it.
+async fn drop_settled(node: &Node, identity: LogIdentity, now: ConfirmedTime) {
+    let open = node.partitions().get(&identity).cloned();
+    let Some(open) = open.filter(|open| open.group.leadership().borrow().is_serving) else { return };
+    let config = LogConfig { retention_bytes: Some(0), ..open.hosted.settings().log_config(&LogConfig::default()) };
+    let held = hold(node, &open.group, &config, Some(now)).await;
+    if let Err(error) = open.group.apply_retention(&config, now.ms(), held).await {
+        tracing::warn!(partition = %identity, %error, "failed to delete settled records, will retry");
     }
 }
 
