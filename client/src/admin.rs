@@ -7,6 +7,7 @@ mod configs;
 mod error;
 mod groups;
 pub(crate) mod holds;
+pub(crate) mod moves;
 pub(crate) mod offset_check;
 mod offsets;
 mod records;
@@ -45,7 +46,7 @@ use crate::{BrokerError, CallError};
 ///
 /// Retriable failures are retried within the client's request timeout; an unknown topic is reported without a retry. If
 /// a response is lost, the retry may be refused because the first try has already made the change, for example with
-/// `TOPIC_ALREADY_EXISTS`. A change may reach some brokers a moment later than others.
+/// `UNKNOWN_TOPIC_OR_PARTITION` for a deletion. A change may reach some brokers a moment later than others.
 #[derive(Clone, Debug)]
 pub struct Admin {
     cluster: Arc<Cluster>,

@@ -73,6 +73,7 @@ mod user_tests;
 
 pub use admin::access::{AccessDescription, Caller, NewToken, TokenListing, UnauthorizedCaller};
 pub use admin::holds::RetentionHold;
+pub use admin::moves::PartitionMove;
 pub use admin::offset_check::OffsetCheck;
 pub use admin::transactions::{OpenTransaction, TransactionDescription, TransactionState};
 pub use admin::users::{NewPassword, RoleListing, UserChange, UserList, UserListing};

@@ -40,6 +40,8 @@ pub enum SmallFileKind {
     Takeover = 7,
     /// How far the scrubber has come in its pass over all logs.
     ScrubPosition = 8,
+    /// The marks by which brokers recognize an older copy of a data directory.
+    DirectoryMarks = 9,
 }
 
 /// Replaces the file at `path`. When it returns `Ok`, the new content is durable. After an error or a crash, the file

@@ -325,6 +325,9 @@ error_codes! {
     /// The partition does not end at the expected offset. `offset_range` contains its end.
     OffsetMismatch = 1006, "OFFSET_MISMATCH", FINAL, FAILED_PRECONDITION,
         "Read the records that others have appended, then decide again.";
+    /// The records are damaged on all replicas. The message names their offsets.
+    RecordsDamaged = 1007, "RECORDS_DAMAGED", FINAL, DATA_LOSS,
+        "Continue after these offsets, see [OPERATIONS.md](OPERATIONS.md#damaged-files).";
 }
 
 /// Whether a produced batch or record is stored despite an error.

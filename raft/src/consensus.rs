@@ -7,6 +7,7 @@ pub(crate) mod disk_full;
 pub(crate) mod entry;
 pub(crate) mod entry_cache;
 pub(crate) mod group_queue;
+pub(crate) mod history;
 pub(crate) mod log_store;
 pub(crate) mod membership;
 pub(crate) mod progress;

@@ -1,11 +1,14 @@
 //! Identity of a data directory: written once, checked at every start.
 
+pub(crate) mod marks;
+mod twin_file;
+
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use tidelog_log::environment::Environment;
-use tidelog_log::small_file::{self, SmallFileError, SmallFileKind};
+use tidelog_log::small_file::{SmallFileError, SmallFileKind};
 use tidelog_proto::ids::BrokerId;
 use tidelog_state::metadata::{ClusterId, DirectoryId};
 
@@ -37,7 +40,7 @@ impl DirectoryIdentity {
     /// Fails if the file cannot be read or is damaged.
     pub fn read(environment: &dyn Environment, dir: &Path) -> Result<Option<Self>, DirectoryError> {
         let path = dir.join(FILE);
-        let payload = small_file::read(environment, &path, SmallFileKind::DirectoryIdentity);
+        let payload = twin_file::read(environment, &path, SmallFileKind::DirectoryIdentity);
         let Some(payload) = payload.map_err(DirectoryError::File)? else { return Ok(None) };
         let Ok(payload) = <[u8; PAYLOAD_BYTES]>::try_from(payload.as_slice()) else {
             return Err(DirectoryError::Length { path, len_bytes: payload.len() });
@@ -69,7 +72,15 @@ impl DirectoryIdentity {
         payload.extend_from_slice(&self.directory_id.get());
         payload.extend_from_slice(&self.broker_id.get().to_le_bytes());
         payload.extend_from_slice(&u32::from(self.is_founder).to_le_bytes());
-        small_file::write(environment, &dir.join(FILE), SmallFileKind::DirectoryIdentity, &payload)
+        twin_file::write(environment, &dir.join(FILE), SmallFileKind::DirectoryIdentity, &payload)
+    }
+
+    /// Writes the identity again if one of its two files is missing or damaged.
+    pub(crate) fn repair(&self, environment: &dyn Environment, dir: &Path) -> io::Result<()> {
+        if twin_file::is_whole(environment, &dir.join(FILE), SmallFileKind::DirectoryIdentity) {
+            return Ok(());
+        }
+        self.write(environment, dir)
     }
 
     /// Removes the identity, durably. The directory then belongs to no cluster.
@@ -93,7 +104,7 @@ impl DirectoryIdentity {
 /// Fails if the file cannot be read or written, or is damaged.
 pub(crate) fn count_boot(environment: &dyn Environment, dir: &Path) -> Result<u64, DirectoryError> {
     let path = dir.join(BOOT_FILE);
-    let payload = small_file::read(environment, &path, SmallFileKind::BootCounter).map_err(DirectoryError::File)?;
+    let payload = twin_file::read(environment, &path, SmallFileKind::BootCounter).map_err(DirectoryError::File)?;
     let counter = match payload.as_deref() {
         None => 0,
         Some(payload) => u64::from_le_bytes(
@@ -101,7 +112,7 @@ pub(crate) fn count_boot(environment: &dyn Environment, dir: &Path) -> Result<u6
         ),
     };
     let counter = counter.saturating_add(1);
-    small_file::write(environment, &path, SmallFileKind::BootCounter, &counter.to_le_bytes())
+    twin_file::write(environment, &path, SmallFileKind::BootCounter, &counter.to_le_bytes())
         .map_err(|error| DirectoryError::File(SmallFileError::Io { path, error }))?;
     Ok(counter)
 }
@@ -113,7 +124,7 @@ pub(crate) fn count_boot(environment: &dyn Environment, dir: &Path) -> Result<u6
 /// Fails if the file cannot be written.
 pub(crate) fn uncount_boot(environment: &dyn Environment, dir: &Path, counted: u64) -> io::Result<()> {
     let path = dir.join(BOOT_FILE);
-    small_file::write(environment, &path, SmallFileKind::BootCounter, &counted.saturating_sub(1).to_le_bytes())
+    twin_file::write(environment, &path, SmallFileKind::BootCounter, &counted.saturating_sub(1).to_le_bytes())
 }
 
 pub(crate) fn random_id(environment: &dyn Environment) -> [u8; 16] {

@@ -1,14 +1,16 @@
 //! Hosts the replicas of one broker. Opens the data directory, the journal, the storage threads and the Raft groups.
 
+mod ballast;
 #[cfg(test)]
 mod clean_up_tests;
 mod error;
 mod lone_cluster;
+mod old_replicas;
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
@@ -16,17 +18,20 @@ use futures_util::future::BoxFuture;
 use tidelog_log::data_dir::DataDir;
 use tidelog_log::environment::Environment;
 use tidelog_log::storage::{Durability, LogHandle, Request, Storage, StorageConfig, StorageMetrics};
-use tidelog_log::{Log, LogConfig, LogIdentity, SegmentName};
+use tidelog_log::{Log, LogConfig, LogIdentity};
 use tidelog_proto::ids::{BrokerId, PartitionId, TopicId};
 use tidelog_state::ReplicaId;
 use tidelog_state::metadata::METADATA_LOG;
 use tidelog_state::metadata::{Address, BootId, ClusterId};
 use tokio::sync::{oneshot, watch};
 
+pub use self::ballast::adjust_ballast;
 pub use self::error::HostError;
 pub use self::lone_cluster::{advertised_address, lone_founder};
+pub use self::old_replicas::OldReplica;
 use crate::consensus::entry_cache::TailBudget;
 use crate::consensus::storage_requests::end_log;
+use crate::directory::marks::Marks;
 use crate::directory::{DirectoryError, DirectoryIdentity, count_boot, random_id, uncount_boot};
 use crate::journal::hard_state::HardStates;
 use crate::journal::{self, Journal};
@@ -109,6 +114,8 @@ impl Host {
         config: HostConfig,
     ) -> Result<Self, HostError> {
         let dir = DataDir::open(environment.as_ref(), path).map_err(HostError::DataDir)?;
+        let io_error = |error| HostError::Io { path: path.to_owned(), error };
+        adjust_ballast(environment.as_ref(), path, 0).map_err(io_error)?;
         let identity = match DirectoryIdentity::read(environment.as_ref(), path).map_err(HostError::Directory)? {
             Some(found) => found.of(broker_id, path).map_err(HostError::Directory)?,
             None => {
@@ -117,10 +124,13 @@ impl Host {
                 new
             }
         };
+        identity.repair(environment.as_ref(), path).map_err(io_error)?;
         let boot_counter = count_boot(environment.as_ref(), path).map_err(HostError::Directory)?;
         let boot_id = BootId::new(random_id(environment.as_ref()));
         let addresses = AddressBook::open(Arc::clone(&environment), path, config.known_brokers);
         let addresses = addresses.map_err(|error| HostError::Directory(DirectoryError::File(error)))?;
+        let marks = Marks::open(Arc::clone(&environment), path, broker_id);
+        let marks = marks.map_err(|error| HostError::Directory(DirectoryError::File(error)))?;
         let me = BrokerStart { identity, boot_counter, boot_id };
         let (journal, hard_states) = Journal::open(Arc::clone(&environment), path).map_err(HostError::Journal)?;
         let storage = Storage::start(Arc::clone(&environment), path, config.storage).map_err(HostError::Storage)?;
@@ -132,7 +142,13 @@ impl Host {
             journal,
             hard_states: HardStates::new(hard_states),
             tail_budget: TailBudget::new(config.tail_cache_bytes),
-            peers: OwnedPeers(Peers::new(me, addresses, config.connector, Pace::new(config.reassignment_rate_bytes))),
+            peers: OwnedPeers(Peers::new(
+                me,
+                addresses,
+                config.connector,
+                Pace::new(config.reassignment_rate_bytes),
+                marks,
+            )),
         })
     }
 
@@ -266,6 +282,7 @@ impl Host {
         let open = move || Log::open(environment, &log_dir, identity, config);
         let log = blocking(open).await.map_err(|error| HostError::Io { path: dir.clone(), error })?;
         let log = log.map_err(|error| HostError::Log { identity, error })?;
+        self.peers().metrics().torn_writes.inc_by(log.report.torn_tail.is_some().into());
         let handle = self.storage.add(log.writer).map_err(|_| HostError::Stopped)?;
         Ok(ReplicaParts {
             identity,
@@ -282,39 +299,6 @@ impl Host {
             peers: self.peers.0.clone(),
             leadership: watch::Sender::new(Leadership::UNKNOWN),
         })
-    }
-
-    /// Quarantines a damaged replica so that it can be rebuilt. Moves its files to a quarantine directory next to the
-    /// partition's directory, and deletes the rest of its state. Returns the quarantine directory.
-    ///
-    /// The files may hold the last copy of some records. They are kept until the topic is deleted, or until the next
-    /// quarantine of this partition replaces them.
-    ///
-    /// # Errors
-    /// Fails if a file cannot be moved or the journal has failed.
-    pub async fn quarantine(&self, identity: LogIdentity) -> Result<PathBuf, HostError> {
-        let dir = identity.dir(self.dir.path());
-        let (aside, environment) = (aside_dir(&dir), Arc::clone(&self.environment));
-        let (from, to) = (dir.clone(), aside.clone());
-        let moved = blocking(move || {
-            let files = match environment.list_files(&from) {
-                // The directory is gone, so an earlier call has already quarantined the replica.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-                files => files?,
-            };
-            // An earlier call may have been interrupted after moving some files. Move the rest.
-            if files.iter().any(|file| SegmentName::parse_log(file).is_some()) {
-                environment.create_dir_all(&to)?;
-                files.iter().try_for_each(|file| environment.rename(&from.join(file), &to.join(file)))?;
-                environment.sync_dir(&to)?;
-                environment.sync_dir(&from)?;
-            }
-            Ok(())
-        });
-        let moved = moved.await.and_then(|outcome| outcome);
-        moved.map_err(|error| HostError::Io { path: dir, error })?;
-        self.remove_group(identity).await?;
-        Ok(aside)
     }
 
     /// Deletes all data of a partition. Its replica must be closed for good. Idempotent: if a call is interrupted, the
@@ -372,12 +356,7 @@ impl Host {
         // Remove the highest partition first. If this is interrupted, the remaining directories are still numbered from
         // 0 without a gap.
         for partition in (0..end).rev() {
-            let (environment, aside) =
-                (Arc::clone(&self.environment), aside_dir(&identity(partition).dir(self.dir.path())));
-            let path = aside.clone();
-            let removed = blocking(move || remove_directory(environment.as_ref(), &path)).await;
-            let removed = removed.and_then(|outcome| outcome);
-            removed.map_err(|error| HostError::Io { path: aside, error })?;
+            self.remove_old_replicas(identity(partition)).await?;
             self.remove_group(identity(partition)).await?;
         }
         Ok(())
@@ -417,11 +396,6 @@ async fn close_on_error<T>(
         drop(end_log(&log, Request::Close).await);
     }
     opened.map_err(|error| HostError::Group { identity: log.identity(), error })
-}
-
-/// Returns the quarantine directory of the partition whose log is in `dir`.
-fn aside_dir(dir: &Path) -> PathBuf {
-    dir.with_extension("damaged")
 }
 
 /// Removes a directory and its files, if it exists.

@@ -88,7 +88,7 @@ mod cluster_tests;
 pub use clock::{ClockDoubt, ClusterClock, ConfirmedTime};
 pub use consensus::membership::MembershipError;
 pub use directory::{DirectoryError, DirectoryIdentity};
-pub use host::{Host, HostConfig, HostError, advertised_address, lone_founder};
+pub use host::{Host, HostConfig, HostError, OldReplica, adjust_ballast, advertised_address, lone_founder};
 pub use journal::hard_state::{HardState, PurgeMark, Vote};
 pub use metadata_group::{MetadataGroup, ProposeError};
 pub use metrics::ReplicationMetrics;
@@ -101,7 +101,9 @@ pub use replica::leadership_transfer::{TransferDelay, TransferError};
 pub use replica::reconfiguration::{MembershipChangeError, Reconfiguration};
 pub use replica::{Bootstrap, OpenGroupError};
 pub use replicated_log::batch_observer::{BatchObserver, ObserveStages, Stage};
-pub use replicated_log::{AppendCondition, AppendedBatch, Leadership, Pending, ProduceError, ReplicatedLog};
+pub use replicated_log::{
+    AppendCondition, AppendedBatch, DamagedRecords, Leadership, Pending, ProduceError, ReplicatedLog,
+};
 pub use snapshot::format::StateError;
 pub use tasks::{Supervisor, TaskPanic, block_in_place_on_this_thread, blocking, spawn};
 pub use tidelog_state::metadata::METADATA_LOG;

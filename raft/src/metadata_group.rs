@@ -3,6 +3,7 @@
 //! This group allocates the replica IDs of all other groups. Its own replicas need IDs before it can run, so each
 //! derives its ID from the ID of its data directory.
 
+mod fencing;
 pub(crate) mod voters;
 
 use std::collections::BTreeSet;
@@ -137,6 +138,7 @@ impl MetadataGroup {
             let deadline = Instant::now() + PROPOSE_TIMEOUT;
             let (mut ask, mut refusal, mut leaderships) = (None, None, self.leadership());
             loop {
+                self.check_welcome()?;
                 let leadership = *leaderships.borrow_and_update();
                 if leadership.is_serving {
                     let proposed =
@@ -233,6 +235,7 @@ impl MetadataGroup {
         let mut applied = self.local.view.applied.subscribe();
         let is_applied = timeout_at(deadline, applied.wait_for(|applied| *applied >= index)).await;
         let outcome = if matches!(is_applied, Ok(Ok(_))) { self.local.view.outcome(index) } else { None };
+        self.check_welcome()?;
         // There is no outcome if this broker received the entry as part of a snapshot, or has not applied it yet.
         outcome.ok_or(ProposeError::Group(ProduceError::Stopped))
     }

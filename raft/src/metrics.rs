@@ -19,6 +19,12 @@ pub struct ReplicationMetrics {
     pub damaged_segments: Counter,
     /// The number of times that a replica stopped after an error.
     pub replicas_stopped: Counter,
+    /// The number of records that replicas have truncated, because their leader lacked them.
+    pub truncated_records: Counter,
+    /// The number of unfinished writes that were cut off when a log was opened.
+    pub torn_writes: Counter,
+    /// The number of logs that a leader's snapshot has replaced, because they ended before the leader's began.
+    pub logs_replaced: Counter,
     /// Elections won by replicas on this broker.
     pub elections: Elections,
 }
@@ -30,6 +36,9 @@ impl ReplicationMetrics {
             replicate_seconds: Histogram::new(latency_buckets()),
             damaged_segments: Counter::default(),
             replicas_stopped: Counter::default(),
+            truncated_records: Counter::default(),
+            torn_writes: Counter::default(),
+            logs_replaced: Counter::default(),
             elections: Elections::default(),
         }
     }

@@ -10,6 +10,7 @@
 //! | `service` | answers requests of other brokers |
 //! | `groups` | the replicas open on this broker |
 //! | `segment_transfer` | copies segments to replicas that are damaged or lack compacted entries |
+//! | `disk_space` | keeps replication from filling a disk |
 //! | `throttle` | limits the bandwidth for replicas that join a group |
 //! | `heartbeat` | which brokers are up, and which groups they lead |
 //! | `led_groups` | the groups that this broker leads, as its heartbeats report them |
@@ -22,6 +23,7 @@
 mod address_book;
 mod connector;
 mod discovery;
+mod disk_space;
 mod groups;
 mod handshake;
 mod heartbeat;
@@ -63,10 +65,12 @@ pub(crate) use self::address_book::AddressBook;
 use self::connector::is_refused;
 pub use self::connector::{Connector, Found, KnownBroker, PEER_MESSAGE_BYTES_MAX, PEER_WINDOW_BYTES};
 pub use self::discovery::Stranger;
+use self::disk_space::DiskSpace;
 pub(crate) use self::groups::{Groups, Open};
 pub(crate) use self::network::GroupNetwork;
 pub use self::service::{PeerService, Untrusted};
 use crate::clock::ClusterClock;
+use crate::directory::marks::Marks;
 use crate::metrics::ReplicationMetrics;
 pub use crate::peers::handshake::BrokerStart;
 pub(crate) use crate::peers::heartbeat::{Heartbeats, PeerHeartbeats};
@@ -113,6 +117,8 @@ struct Shared {
     groups: Groups,
     cuts: Cuts,
     pace: Pace,
+    marks: Marks,
+    space: DiskSpace,
     /// This broker's replica of the metadata group, while it is open.
     metadata: Mutex<Option<Arc<dyn MetadataReplica>>>,
     /// Becomes `true` at shutdown, which ends the streams that other brokers opened to this one.
@@ -131,7 +137,7 @@ struct Shared {
 }
 
 impl Peers {
-    pub(crate) fn new(me: BrokerStart, addresses: AddressBook, connector: Connector, pace: Pace) -> Self {
+    pub(crate) fn new(me: BrokerStart, addresses: AddressBook, connector: Connector, pace: Pace, marks: Marks) -> Self {
         Self(Arc::new(Shared {
             me,
             liveness: Heartbeats::new(Arc::clone(addresses.environment())),
@@ -141,6 +147,8 @@ impl Peers {
             groups: Groups::new(),
             cuts: Cuts::new(),
             pace,
+            marks,
+            space: DiskSpace::new(),
             metadata: Mutex::default(),
             ending: watch::Sender::new(false),
             turn: AtomicUsize::new(0),
@@ -370,7 +378,10 @@ impl Peers {
 
     /// Returns the handshake with which this broker identifies itself to broker `to`.
     pub(crate) fn introduction(&self, to: BrokerId) -> peer::Introduction {
-        self.0.me.introduction(to, self.known_metadata().as_ref())
+        peer::Introduction {
+            mark: self.0.marks.to_check(),
+            ..self.0.me.introduction(to, self.known_metadata().as_ref())
+        }
     }
 
     /// Checks a caller's handshake against the local metadata, and returns the caller's broker ID.
@@ -382,14 +393,16 @@ impl Peers {
         introduction.inspect(|introduction| self.note_if_foreign(introduction));
         let may_be_stale = self.may_be_stale();
         let judged = self.0.me.judge(introduction, self.known_metadata().as_ref());
-        judged.map_err(|reason| match introduction {
+        let caller = judged.map_err(|reason| match introduction {
             Some(introduction) if self.0.me.is_for_another(introduction) => Status::not_found(reason),
             _ => {
                 let mut status = Status::failed_precondition(reason);
                 may_be_stale.then(|| status.metadata_mut().insert(MAY_BE_STALE, 1_u32.into()));
                 status
             }
-        })
+        })?;
+        self.check_mark(caller, introduction.and_then(|introduction| introduction.mark))?;
+        Ok(caller)
     }
 
     fn note_if_foreign(&self, introduction: &peer::Introduction) {

@@ -1,9 +1,10 @@
-//! Opens and closes a replica of any kind of Raft group, proposes entries, and deletes old segments.
+//! Opens and closes a replica of any kind of Raft group, and proposes entries.
 
 mod error;
 pub(crate) mod health;
 pub(crate) mod leadership_transfer;
 pub(crate) mod reconfiguration;
+mod release;
 pub(crate) mod repair;
 
 use std::collections::BTreeSet;
@@ -34,6 +35,7 @@ use crate::consensus::apply_result::Applied;
 use crate::consensus::entry::Proposal;
 use crate::consensus::entry_cache::TailBudget;
 use crate::consensus::log_store::LogStore;
+use crate::consensus::log_store::truncated::TruncatedRecords;
 use crate::consensus::progress::Progress;
 use crate::consensus::repair_state::Health;
 use crate::consensus::replica_log::ReplicaLog;
@@ -47,10 +49,10 @@ use crate::journal::hard_state::HardStates;
 use crate::peers::{GroupNetwork, Open, Peers};
 use crate::replica::reconfiguration::RecentEnds;
 use crate::replicated_log::{Leadership, ProduceError};
-use crate::snapshot::files::StateFiles;
+use crate::snapshot::files::{StateFiles, state_dir};
 use crate::snapshot::format::{StateContent, StoredState};
 use crate::state_machine::kind::{Machine, MachineKind};
-use crate::state_machine::{ChosenSnapshot, GroupState, RaftHandle, advance_snapshot};
+use crate::state_machine::{ChosenSnapshot, GroupState, RaftHandle};
 use crate::tasks::blocking;
 
 /// Everything needed to open a replica.
@@ -70,6 +72,13 @@ pub(crate) struct ReplicaParts {
     pub(crate) peers: Peers,
     /// Receives the leadership of the group.
     pub(crate) leadership: watch::Sender<Leadership>,
+}
+
+impl ReplicaParts {
+    fn truncated_records(&self) -> TruncatedRecords {
+        let counter = self.peers.metrics().truncated_records.clone();
+        TruncatedRecords { environment: Arc::clone(&self.environment), dir: state_dir(&self.dir), counter }
+    }
 }
 
 /// How a replica joins its group.
@@ -111,6 +120,7 @@ pub(crate) struct Replica {
     /// The subscribers to notify before the next planned leadership transfer.
     pub(crate) before_transfer: Mutex<Vec<oneshot::Sender<leadership_transfer::TransferDelay>>>,
     files: StateFiles,
+    truncated: TruncatedRecords,
     chosen_snapshot: ChosenSnapshot,
     follower: JoinHandle<()>,
 }
@@ -134,6 +144,16 @@ async fn begin(
         store.force_single_member(replica).await?;
     }
     Ok(*is_preferred)
+}
+
+/// Records in the log what the snapshot `stored` covers.
+fn resume_after(log: &ReplicaLog, stored: &StoredState) -> Result<(), OpenGroupError> {
+    log.history.note_committed(Some(stored.applied));
+    let applied_end = RaftIndex::new(stored.applied.index() + 1);
+    log.note_restart(applied_end, stored.content.next_offset());
+    // Mark the snapshot's entries as committed now, because an idle group would never do so. Uncommitted
+    // entries are neither checked for corruption nor available for copying to other replicas.
+    log.reader.advance_committed(applied_end).map_err(|error| OpenGroupError::Io(io::Error::other(error)))
 }
 
 /// Makes a replica the only voter of its group, and closes its log.
@@ -173,6 +193,7 @@ impl Replica {
         parts: ReplicaParts,
         machine: impl FnOnce(Option<StateContent>, &Arc<ReplicaLog>) -> Result<Machine, OpenGroupError>,
     ) -> Result<Self, OpenGroupError> {
+        let truncated = parts.truncated_records();
         let (environment, dir) = (Arc::clone(&parts.environment), parts.dir.clone());
         let files =
             blocking(move || StateFiles::open(environment, &dir)).await.flatten().map_err(OpenGroupError::Io)?;
@@ -181,18 +202,13 @@ impl Replica {
         let (identity, replica, peers) = (parts.identity, parts.replica, parts.peers);
         let log = ReplicaLog::new(identity, parts.reader, parts.handle, parts.durability, parts.tail_budget);
         if let Some(stored) = &stored {
-            let applied_end = RaftIndex::new(stored.applied.index() + 1);
-            log.note_restart(applied_end, stored.content.next_offset());
-            // Mark the snapshot's entries as committed now, because an idle group would never do so. Uncommitted
-            // entries are neither checked for corruption nor available for copying to other replicas.
-            log.reader.advance_committed(applied_end).map_err(|error| OpenGroupError::Io(io::Error::other(error)))?;
+            resume_after(&log, stored)?;
         }
         let (applied, content) = stored.map(|stored| ((stored.applied, stored.membership), stored.content)).unzip();
         let known = applied.clone();
         let chosen_snapshot = ChosenSnapshot::default();
         if let Some(purged) = purged {
-            let standing = standing_state(files.clone(), purged, known.as_ref()).await?;
-            *chosen_snapshot.lock() = Some(standing);
+            *chosen_snapshot.lock() = Some(standing_state(files.clone(), purged, known.as_ref()).await?);
         }
         let machine = machine(content, &log)?;
         let kind = machine.kind();
@@ -201,6 +217,7 @@ impl Replica {
         let won = peers.metrics().elections.of(identity, &parts.environment);
         let store = LogStore::open(Arc::clone(&log), peers.clock().clone(), parts.journal, parts.hard_states.clone());
         let mut store = store.map_err(OpenGroupError::Io)?;
+        store.truncated = Some(truncated.clone());
         let begun = begin(&mut store, replica, &parts.founding, known.as_ref()).await;
         let is_preferred = begun.map_err(OpenGroupError::Io)?;
         let first_term = parts.hard_states.get(identity).vote.map_or(0, |vote| vote.term.get());
@@ -242,6 +259,7 @@ impl Replica {
             recent_ends: Mutex::default(),
             before_transfer: Mutex::default(),
             files,
+            truncated,
             chosen_snapshot,
             follower,
         })
@@ -259,42 +277,6 @@ impl Replica {
         self.raft.shutdown().await.map_err(io::Error::other)?;
         end_log(&self.log.handle, Request::Close).await?;
         written.map_err(io::Error::other)?
-    }
-
-    /// Deletes the segments that `release` selects, if a snapshot covers them. Keeps entries from index `held` on.
-    ///
-    /// # Errors
-    /// The snapshots are unreadable, or the group has stopped.
-    pub(crate) async fn release_segments(&self, release: Release, held: Option<RaftIndex>) -> io::Result<()> {
-        let reader = &self.log.reader;
-        let (log_start_offset, raft_start, segments) =
-            (reader.log_start_offset(), reader.raft_start(), reader.segments());
-        let needed = self.needed_by_others().filter(|_| release == Release::Applied).into_iter().chain(held).min();
-        let (files, purged) = (self.files.clone(), raft_start.get().checked_sub(1).map(RaftIndex::new));
-        let written = blocking(move || {
-            // Remove only the snapshots before the last purged entry. The snapshot at that entry is needed until the
-            // next purge is durable in the journal.
-            purged.map_or(Ok(()), |purged| files.remove_below(purged))?;
-            files.list()
-        });
-        let written = written.await??;
-        let ends = segments
-            .iter()
-            .filter_map(|segment| segment.summary)
-            .take_while(|summary| release == Release::Applied || summary.end_offset <= log_start_offset)
-            .map(|summary| summary.end_index)
-            .filter(|end| *end > raft_start && needed.is_none_or(|needed| *end <= needed))
-            .filter_map(|end| end.get().checked_sub(1).map(RaftIndex::new));
-        let Some(last) = ends.filter(|last| written.binary_search(last).is_ok()).last() else { return Ok(()) };
-        advance_snapshot(&self.chosen_snapshot, last);
-        let trigger = self.raft.trigger();
-        trigger.snapshot().await.map_err(io::Error::other)?;
-        let is_reached = |snapshot: &Option<LogId>| snapshot.is_some_and(|snapshot| snapshot.index() >= last.get());
-        let mut snapshot = self.raft.watch_snapshot_progress();
-        if snapshot.wait_until(is_reached).await.is_err() {
-            return Err(io::ErrorKind::BrokenPipe.into());
-        }
-        trigger.purge_log(last.get()).await.map_err(io::Error::other)
     }
 
     /// Proposes an entry, and waits until it is applied. Does not wait for space on a full disk: the entry may then be
@@ -336,20 +318,6 @@ impl Replica {
         others
             .map(|(id, matched)| (*id, end.saturating_sub(matched.map_or(0, |matched| matched.index() + 1))))
             .collect()
-    }
-
-    /// On the leader, returns the first entry that a live follower still lacks. If the leader deleted that entry, the
-    /// follower would have to copy the whole log.
-    fn needed_by_others(&self) -> Option<RaftIndex> {
-        let (heard, metrics) = (self.peers.liveness().heard(), self.raft.metrics());
-        let metrics = metrics.borrow_watched();
-        let is_up = |id: &ReplicaId| *id != self.id && heard.is_up(id.broker());
-        let replication = metrics.replication.iter().flatten().filter(|(id, _)| is_up(id));
-        // Keep everything for a follower that has acknowledged nothing yet. It may be installing a snapshot, which is
-        // slow, and it will then need all entries after that snapshot.
-        replication
-            .map(|(_, matched)| matched.map_or(RaftIndex::ZERO, |matched| RaftIndex::new(matched.index() + 1)))
-            .min()
     }
 
     /// Returns the leadership state. Fails unless this replica leads and is ready for requests.
@@ -450,15 +418,15 @@ async fn newest_state(
 }
 
 /// Returns the index of a snapshot that covers the purged entries, normally the snapshot at `purged`. Earlier releases
-/// could lose that file in a crash. If it is missing, the newest snapshot is used.
+/// could lose that file in a crash. If it is missing or damaged, the next snapshot is used.
 async fn standing_state(
     files: StateFiles,
     purged: RaftIndex,
     newest: Option<&(LogId, StoredMembership)>,
 ) -> Result<RaftIndex, OpenGroupError> {
-    let written = blocking(move || files.list()).await.and_then(|listed| listed).map_err(OpenGroupError::Io)?;
     let newest = newest.map_or(purged, |(applied, _)| RaftIndex::new(applied.index()));
-    Ok(if written.contains(&purged) { purged } else { newest })
+    let intact = blocking(move || files.first_intact(purged..newest)).await.flatten().map_err(OpenGroupError::Io)?;
+    Ok(intact.unwrap_or(newest))
 }
 
 /// openraft's minimum and maximum election timeout, in milliseconds. The minimum is the timeout of a vote, and so limits

@@ -4,6 +4,7 @@ pub(crate) mod batch_observer;
 
 use std::fmt;
 use std::future::Future;
+use std::ops::Range;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -100,6 +101,17 @@ pub trait ReplicatedLog: fmt::Debug + Send + Sync {
         Box::pin(async { Err(ProduceError::NoRecords) })
     }
 
+    /// Returns the other brokers that lack their disk reserve, if the partition has no majority without them. The leader
+    /// must then accept no records.
+    fn full_voters_needed(&self) -> Option<Vec<BrokerId>> {
+        None
+    }
+
+    /// Returns the records that this replica cannot read, and has failed to repair.
+    fn damaged_records(&self) -> Vec<DamagedRecords> {
+        Vec::new()
+    }
+
     /// Checks whether a transaction has begun in this partition, and has not ended.
     fn has_open_transaction(&self, _id: &TransactionalId, _producer: ProducerIdAndEpoch) -> bool {
         false
@@ -125,6 +137,16 @@ pub trait ReplicatedLog: fmt::Debug + Send + Sync {
     /// # Errors
     /// Fails if this replica does not lead.
     fn read_barrier(&self) -> BoxFuture<'_, Result<Offset, ProduceError>>;
+}
+
+/// Records that a replica cannot read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DamagedRecords {
+    /// Their offsets. Readers can continue at the end of the range.
+    pub offsets: Range<Offset>,
+    /// Whether no replica has an intact copy. Otherwise the repair waits, for example for a broker that is down.
+    pub is_final: bool,
 }
 
 /// What a batch must meet to be appended.

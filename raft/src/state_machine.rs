@@ -293,7 +293,16 @@ impl RaftStateMachine<TypeConfig> for GroupState {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<TypeConfig, StateSnapshot>>> {
-        self.get_snapshot_builder().await.read().await
+        let reader = self.get_snapshot_builder().await;
+        let error = match reader.read().await {
+            Err(error) => error,
+            read => return read,
+        };
+        let Some(applied) = self.applied else { return Err(error) };
+        tracing::warn!(partition = %self.log.identity, %error, "snapshot unreadable, writing a new one");
+        self.write().await?;
+        advance_snapshot(&self.chosen_snapshot, RaftIndex::new(applied.index()));
+        reader.read().await
     }
 }
 

@@ -24,11 +24,10 @@ pub fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) 
 #[derive(Clone, Debug, Default)]
 pub struct Supervisor(watch::Sender<Option<TaskPanic>>);
 
-/// A background task has panicked.
+/// A background task has panicked, or has found that the broker must not go on.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the background task started at {started_at} has panicked: {message}")]
+#[error("{message}")]
 pub struct TaskPanic {
-    started_at: &'static Location<'static>,
     message: String,
 }
 
@@ -43,14 +42,19 @@ impl Supervisor {
     #[track_caller]
     pub fn watch<F: Future<Output = ()>>(&self, task: F) -> impl Future<Output = ()> + use<F> {
         let started_at = Location::caller();
-        let first = self.0.clone();
+        let supervisor = self.clone();
         AssertUnwindSafe(task).catch_unwind().map(move |ended| {
             let Err(payload) = ended else { return };
             let formatted = payload.downcast_ref::<String>().map(String::as_str);
             let message = formatted.or(payload.downcast_ref::<&str>().copied()).unwrap_or("no message").to_owned();
             tracing::error!(task = %started_at, reason = message, "background task panicked");
-            first.send_modify(|first| _ = first.get_or_insert(TaskPanic { started_at, message }));
+            supervisor.fail(format!("the background task started at {started_at} has panicked: {message}"));
         })
+    }
+
+    /// Ends the broker with this message, as a panic does.
+    pub fn fail(&self, message: String) {
+        self.0.send_modify(|first| _ = first.get_or_insert(TaskPanic { message }));
     }
 
     /// Returns the first panic, if there was one.

@@ -164,6 +164,7 @@ impl Admin {
             partition_count: topic.partition_count,
             replication_factor: topic.replication_factor,
             configs: topic.configs,
+            creation_id: Some(fastrand::u64(..)),
         };
         let request = v1::CreateTopicsRequest { topics: vec![topic], validate_only };
         let read = |answer: v1::CreateTopicsResponse| match only(answer.results)?.result {

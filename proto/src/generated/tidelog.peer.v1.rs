@@ -185,6 +185,33 @@ pub struct Introduction {
     /// Version of the sender's metadata if they contain its registration with this data directory, otherwise 0.
     #[prost(uint64, tag = "7")]
     pub registered_version: u64,
+    /// The mark of the sender's data directory. Absent once the sender has registered in this run, and before 0.4.0.
+    #[prost(message, optional, tag = "8")]
+    pub mark: ::core::option::Option<DirectoryMark>,
+}
+/// A counter in a data directory that rises while its broker runs. An older copy of the directory has a lower count.
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct DirectoryMark {
+    /// Random ID of the counter. Counts of different series cannot be compared.
+    #[prost(fixed64, tag = "1")]
+    pub series: u64,
+    /// The durable count.
+    #[prost(uint64, tag = "2")]
+    pub count: u64,
+    /// The count at the start of the broker's process.
+    #[prost(uint64, tag = "3")]
+    pub count_at_start: u64,
+}
+/// Requests the receiver's `DirectoryMark`.
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct MarkRequest {
+    /// Whether the receiver first raises its count, which outdates all existing copies of its directory.
+    #[prost(bool, tag = "1")]
+    pub advance: bool,
 }
 /// Identifies an entry of a Raft log.
 #[derive(Debug)]
@@ -244,7 +271,7 @@ pub struct Request {
     #[prost(fixed64, tag = "4")]
     pub to_replica: u64,
     /// The message.
-    #[prost(oneof = "request::Message", tags = "5, 6, 7, 8, 9")]
+    #[prost(oneof = "request::Message", tags = "5, 6, 7, 8, 9, 10")]
     pub message: ::core::option::Option<request::Message>,
 }
 /// Nested message and enum types in `Request`.
@@ -269,6 +296,9 @@ pub mod request {
         /// Heartbeat of the caller's broker.
         #[prost(message, tag = "9")]
         Heartbeat(super::Heartbeat),
+        /// Like a heartbeat, this request is for the broker, and names no replica.
+        #[prost(message, tag = "10")]
+        Mark(super::MarkRequest),
     }
 }
 /// Reports that a broker is up, and which groups it leads. One heartbeat covers all groups.
@@ -351,6 +381,13 @@ pub struct Append {
     /// The new entries, with consecutive indexes.
     #[prost(message, repeated, tag = "4")]
     pub frames: ::prost::alloc::vec::Vec<Frame>,
+    /// The leader's log start offset. A follower without space for records deletes its segments below it.
+    #[prost(uint64, tag = "5")]
+    pub log_start_offset: u64,
+    /// Whether the follower takes records although it lacks space. Set for the last, uncommitted records of a leader that
+    /// accepts no more, because no deletion can commit before them.
+    #[prost(bool, tag = "6")]
+    pub may_use_reserve: bool,
 }
 /// A log entry, encoded as in the sender's log.
 #[derive(Debug)]
@@ -416,7 +453,7 @@ pub struct Answer {
     #[prost(uint64, tag = "1")]
     pub request_id: u64,
     /// The result. Not set if the request is invalid, or the replica does not exist on this broker or has failed.
-    #[prost(oneof = "answer::Message", tags = "2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "answer::Message", tags = "2, 3, 4, 5, 6, 7, 8, 9")]
     pub message: ::core::option::Option<answer::Message>,
 }
 /// Nested message and enum types in `Answer`.
@@ -444,6 +481,12 @@ pub mod answer {
         /// Acknowledges a heartbeat.
         #[prost(message, tag = "7")]
         Heartbeat(super::HeartbeatAnswer),
+        /// The mark of the responder's data directory.
+        #[prost(message, tag = "8")]
+        Mark(super::DirectoryMark),
+        /// AppendEntries was rejected, because the leader's log contradicts this entry, which the follower has committed.
+        #[prost(message, tag = "9")]
+        Contradicted(super::EntryId),
     }
 }
 /// The answer to a heartbeat.
@@ -470,6 +513,9 @@ pub struct Matched {
     /// Whether nothing on the follower waits for commits. A new commit index may then wait briefly for the next entries.
     #[prost(bool, tag = "2")]
     pub commit_may_wait: bool,
+    /// Whether the follower has no space for more records.
+    #[prost(bool, tag = "3")]
+    pub lacks_space: bool,
 }
 /// The answer to a vote or pre-vote request.
 #[derive(Debug)]

@@ -262,6 +262,8 @@ pub enum ErrorCode {
     SessionEnded = 1005,
     /// The partition does not end at the expected offset. `offset_range` contains its end. Not retriable.
     OffsetMismatch = 1006,
+    /// The records are damaged on all replicas. The message names their offsets. Not retriable.
+    RecordsDamaged = 1007,
 }
 impl ErrorCode {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -338,6 +340,7 @@ impl ErrorCode {
             Self::QueueStateFull => "ERROR_CODE_QUEUE_STATE_FULL",
             Self::SessionEnded => "ERROR_CODE_SESSION_ENDED",
             Self::OffsetMismatch => "ERROR_CODE_OFFSET_MISMATCH",
+            Self::RecordsDamaged => "ERROR_CODE_RECORDS_DAMAGED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -433,6 +436,7 @@ impl ErrorCode {
             "ERROR_CODE_QUEUE_STATE_FULL" => Some(Self::QueueStateFull),
             "ERROR_CODE_SESSION_ENDED" => Some(Self::SessionEnded),
             "ERROR_CODE_OFFSET_MISMATCH" => Some(Self::OffsetMismatch),
+            "ERROR_CODE_RECORDS_DAMAGED" => Some(Self::RecordsDamaged),
             _ => None,
         }
     }
@@ -836,6 +840,10 @@ pub struct NewTopic {
     /// Configs that differ from the defaults, each key at most once.
     #[prost(message, repeated, tag = "4")]
     pub configs: ::prost::alloc::vec::Vec<NewConfig>,
+    /// A random number that is the same in all tries of one creation. If an earlier try has created the topic, a retry
+    /// succeeds too. Absent: it fails with TOPIC_ALREADY_EXISTS.
+    #[prost(fixed64, optional, tag = "5")]
+    pub creation_id: ::core::option::Option<u64>,
 }
 /// The results of a `CreateTopicsRequest`.
 #[derive(Debug)]
@@ -1032,6 +1040,12 @@ pub struct PartitionDescription {
     /// This broker's replica. Absent: the broker has none.
     #[prost(message, optional, tag = "2")]
     pub replica: ::core::option::Option<ReplicaDescription>,
+    /// During a move, the brokers whose replicas have not caught up yet.
+    #[prost(uint32, repeated, tag = "3")]
+    pub joining_ids: ::prost::alloc::vec::Vec<u32>,
+    /// During a move, the brokers that are no longer assigned, but still have their replicas.
+    #[prost(uint32, repeated, tag = "4")]
+    pub leaving_ids: ::prost::alloc::vec::Vec<u32>,
 }
 /// The log of one replica, at the time of the response.
 #[derive(Debug)]

@@ -14,12 +14,12 @@ use openraft::storage::IOFlushed;
 use parking_lot::Mutex;
 use tidelog_log::environment::Shortage;
 use tidelog_log::{LogWriter, WriteError};
-use tidelog_proto::ids::RaftIndex;
+use tidelog_proto::ids::{Offset, RaftIndex};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::consensus::replica_log::ReplicaLog;
-use crate::consensus::storage_requests::ask_writer;
+use crate::consensus::storage_requests::{ask_writer, with_writer};
 use crate::consensus::type_config::TypeConfig;
 use crate::replicated_log::ProduceError;
 
@@ -191,6 +191,32 @@ impl DiskFullGate {
 }
 
 impl ReplicaLog {
+    /// Stops a follower whose appends wait for space, if its leader has deleted records. Raft does nothing else until an
+    /// append ends. The replica is reopened without these entries, which it has not acknowledged, and can then delete.
+    pub(crate) fn give_up_for(&self, leader_start: Offset) {
+        let waits_for_space = self.stalls.end_index().is_some() && self.stalls.refusal() == ProduceError::DiskFull;
+        if waits_for_space && leader_start > self.reader.log_start_offset() {
+            self.note_failure();
+            self.stalls.fail(&io::ErrorKind::StorageFull.into());
+        }
+    }
+
+    /// Raises the log start offset towards the leader's, by whole committed segments. A follower without space cannot
+    /// wait for the entry that orders this, because that entry follows records.
+    pub(crate) async fn follow_start(&self, leader_start: Offset) {
+        let own_start = self.reader.log_start_offset();
+        if leader_start <= own_start {
+            return;
+        }
+        let sealed = self.reader.segments().into_iter().filter_map(|segment| segment.summary);
+        let ends = sealed.filter(|it| it.end_index <= self.reader.committed_end()).map(|it| it.end_offset);
+        let Some(start) = ends.filter(|end| own_start < *end && *end <= leader_start).max() else { return };
+        if let Err(error) = with_writer(&self.handle, move |writer| writer.advance_start(start, RaftIndex::ZERO)).await
+        {
+            tracing::warn!(partition = %self.identity, %error, "failed to follow the leader's log start, will retry");
+        }
+    }
+
     /// Runs `work` with the log writer. While it fails on a full disk or for a shortage, rejects new proposals and
     /// repeats it.
     ///

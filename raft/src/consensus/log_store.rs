@@ -7,6 +7,7 @@
 
 mod bootstrap;
 mod retry;
+pub(crate) mod truncated;
 
 use std::fmt;
 use std::io;
@@ -24,6 +25,7 @@ use tidelog_proto::ids::{Offset, RaftIndex, RaftTerm};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
+use self::truncated::TruncatedRecords;
 use crate::clock::ClusterClock;
 use crate::consensus::disk_full::Stalled;
 use crate::consensus::entry::{LogEntry, Place};
@@ -44,6 +46,8 @@ pub(crate) struct LogStore {
     shared: Arc<SharedStore>,
     end: LogEnd,
     committed: Option<LogId>,
+    /// Where truncated records are saved. Set before the store is given to openraft.
+    pub(crate) truncated: Option<TruncatedRecords>,
 }
 
 /// Reads the log of one group. Clones read the same log.
@@ -113,13 +117,19 @@ impl LogStore {
         if end_index > shared.first_index() {
             let last = shared.read_one(end_index.get() - 1)?;
             end.note(&last);
+            // After a crash, the last frame knows of later commits than the journal. Damage there is repaired later.
+            let committed = last.frame().and_then(|frame| frame.stamp().committed_index());
+            let committed = committed.and_then(|index| shared.read_one(index.get()).ok());
+            shared.log.history.note_committed(committed.map(|entry| entry.log_id()));
         }
         let committed = match hard_state.committed.filter(|index| *index < end_index && *index >= shared.first_index())
         {
             Some(index) => Some(shared.read_one(index.get())?.log_id()),
             None => purged,
         };
-        Ok(Self { shared: Arc::new(shared), end, committed })
+        shared.log.history.note_vote(*shared.vote.lock());
+        shared.log.history.note_committed(committed);
+        Ok(Self { shared: Arc::new(shared), end, committed, truncated: None })
     }
 
     /// Completes a purge that a crash interrupted. If the journal says that entries beyond the log's end were purged,
@@ -146,6 +156,17 @@ impl LogStore {
         let entry = entry.placed(self.shared.log.identity.seed(), place).map_err(io::Error::other)?;
         self.end.note(&entry);
         Ok(entry)
+    }
+
+    /// Saves the records from entry `from` on. A failure is only logged: a full disk needs the truncation to recover.
+    async fn save_truncated(&self, from: &LogEntry) -> io::Result<()> {
+        let Some((truncated, from)) = self.truncated.clone().zip(from.frame().cloned()) else { return Ok(()) };
+        // The request waits for the appends in flight.
+        let reader = ask_writer(&self.shared.log.handle, |writer| writer.reader()).await?;
+        if let Err(error) = blocking(move || truncated.save(&reader, &from)).await? {
+            tracing::warn!(partition = %self.shared.log.identity, %error, "failed to save a copy of truncated records");
+        }
+        Ok(())
     }
 
     /// Discards the log and restarts it after entry `last`. Used when a snapshot covers everything up to that entry.
@@ -198,6 +219,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         saved_or_failed(saved).await?;
         self.shared.hard_states.change(self.shared.log.identity, |state| state.vote = Some(stored));
         *self.shared.vote.lock() = Some(*vote);
+        self.shared.log.history.note_vote(Some(*vote));
         Ok(())
     }
 
@@ -207,6 +229,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             self.shared.journal.note_committed(self.shared.log.identity, RaftIndex::new(committed.index()));
         }
         self.committed = committed;
+        self.shared.log.history.note_committed(committed);
         Ok(())
     }
 
@@ -272,6 +295,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if from > self.shared.first_index().get() {
             end.note(&self.shared.read_at(from - 1).await?);
         }
+        self.save_truncated(&first_cut).await?;
         self.shared.log.tail.lock().cut(from);
         self.shared
             .log

@@ -1,6 +1,15 @@
 //! Tracks whether a log is damaged or under repair, so that a read of damaged entries can wait for the repair.
 
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
+use tidelog_proto::ids::Offset;
 use tokio::sync::watch;
+
+use crate::replicated_log::DamagedRecords;
+
+/// How many damaged places of a log are tracked. Each is read again after every failed repair.
+const PLACES_MAX: usize = 256;
 
 /// Whether a log is damaged, and how far its repair has progressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,32 +30,57 @@ pub(crate) enum Health {
 
 /// The repair state of a log. Only one segment is repaired at a time.
 #[derive(Debug)]
-pub(crate) struct SegmentRepair(watch::Sender<Health>);
+pub(crate) struct SegmentRepair {
+    health: watch::Sender<Health>,
+    /// The first offset of each damaged place, with its extent once a repair has failed.
+    places: Mutex<BTreeMap<Offset, Option<DamagedRecords>>>,
+}
 
 impl SegmentRepair {
     pub(crate) fn new() -> Self {
-        Self(watch::Sender::new(Health::Unmonitored))
+        Self { health: watch::Sender::new(Health::Unmonitored), places: Mutex::default() }
     }
 
     /// Waits until no repair is in progress. Returns whether a failed read may be retried.
     pub(crate) async fn ended(&self) -> bool {
         // The wait cannot fail, because `self` owns the sender of the channel.
-        let ended = self.0.subscribe().wait_for(|health| *health != Health::Repairing).await.map(|health| *health);
+        let ended = self.health.subscribe().wait_for(|health| *health != Health::Repairing).await.map(|health| *health);
         matches!(ended, Ok(Health::Healthy))
     }
 
     pub(crate) fn set(&self, health: Health) {
-        self.0.send_replace(health);
+        if health == Health::Healthy {
+            self.places.lock().clear();
+        }
+        self.health.send_replace(health);
     }
 
     pub(crate) fn is(&self, health: Health) -> bool {
-        *self.0.borrow() == health
+        *self.health.borrow() == health
+    }
+
+    /// Returns the first offset of each damaged place.
+    pub(crate) fn places(&self) -> Vec<Offset> {
+        self.places.lock().keys().copied().collect()
+    }
+
+    pub(crate) fn note_unrepaired(&self, damaged: DamagedRecords) {
+        self.places.lock().insert(damaged.offsets.start, Some(damaged));
+    }
+
+    /// Returns the damaged records that a repair has failed to restore, unless they are deleted.
+    pub(crate) fn unrepaired(&self, log_start_offset: Offset) -> Vec<DamagedRecords> {
+        self.places.lock().values().flatten().filter(|it| it.offsets.end > log_start_offset).cloned().collect()
     }
 
     /// Records that damage was found. Returns whether a repair has to be started.
-    pub(crate) fn note_damage(&self) -> bool {
+    pub(crate) fn note_damage(&self, offset: Offset) -> bool {
+        let mut places = self.places.lock();
+        if places.len() < PLACES_MAX {
+            places.entry(offset).or_default();
+        }
         let mut starts_repair = false;
-        self.0.send_if_modified(|health| {
+        self.health.send_if_modified(|health| {
             let before = *health;
             *health = match before {
                 Health::Healthy => Health::Repairing,

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use crate::consensus::disk_full::DiskFullGate;
 use crate::consensus::entry_cache::{TailBudget, TailCache};
 use crate::consensus::group_queue::GroupQueue;
+use crate::consensus::history::History;
 use crate::consensus::repair_state::SegmentRepair;
 use crate::consensus::type_config::LogId;
 use crate::producers::fence::Fence;
@@ -36,6 +37,7 @@ pub(crate) struct ReplicaLog {
     /// The cache of the newest entries. The log store fills it, and the state machine trims it.
     pub(crate) tail: Mutex<TailCache>,
     pub(crate) fence: Fence,
+    pub(crate) history: History,
     /// The Raft index and the record offset that follow the newest snapshot. Resetting the log to that point needs
     /// both, and the offset is stored nowhere but in the snapshot.
     restart: Mutex<Option<(RaftIndex, Offset)>>,
@@ -131,6 +133,7 @@ impl ReplicaLog {
             stalls: DiskFullGate::new(),
             tail: Mutex::new(TailCache::new(tail_budget)),
             fence: Fence::default(),
+            history: History::default(),
             restart: Mutex::default(),
             repair: SegmentRepair::new(),
             beginning: Mutex::default(),

@@ -67,12 +67,14 @@ impl HostError {
         error.raw_os_error().is_some_and(|code| CODES.contains(&code))
     }
 
-    /// Checks whether the replica is damaged or incomplete and has to be rebuilt from other replicas.
+    /// Checks whether the replica or the directory is damaged or incomplete, and has to be rebuilt from other brokers.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         match self {
             Self::Log { error, .. } => error.is_damage(),
             Self::Group { error, .. } => error.is_damage(),
+            Self::Directory(DirectoryError::File(error)) => error.is_damage(),
+            Self::Journal(error) => error.counts_as_wiped(),
             _ => false,
         }
     }

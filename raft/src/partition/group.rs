@@ -35,7 +35,7 @@ use crate::replica::leadership_transfer::TransferError;
 use crate::replica::reconfiguration::{MembershipChangeError, Reconfiguration};
 use crate::replica::{OpenGroupError, Replica, ReplicaParts};
 use crate::replicated_log::batch_observer::BatchObserver;
-use crate::replicated_log::{AppendCondition, Leadership, Pending, ProduceError, ReplicatedLog};
+use crate::replicated_log::{AppendCondition, DamagedRecords, Leadership, Pending, ProduceError, ReplicatedLog};
 use crate::snapshot::format::{DataContent, StateContent};
 use crate::state_machine::RaftHandle;
 use crate::state_machine::coordinator::{CoordinatorMachine, SharedGroups};
@@ -186,10 +186,17 @@ impl Group {
         self.replica.drained().boxed()
     }
 
-    /// Checks whether the log has damaged entries that no other replica can supply. This replica must then be rebuilt.
+    /// Checks whether the log has damaged entries that no other replica can supply, or is in conflict with its leader. This
+    /// replica must then be rebuilt.
     #[must_use]
     pub fn is_lost(&self) -> bool {
-        self.replica.log.repair.is(Health::Lost)
+        self.replica.log.repair.is(Health::Lost) || self.has_conflict()
+    }
+
+    /// Checks whether the replica has committed entries that its leader lacks.
+    #[must_use]
+    pub fn has_conflict(&self) -> bool {
+        self.replica.log.history.is_contradicted()
     }
 
     /// Returns how long the disk has been stalled; `None` if it is idle, or writes are merely waiting for free space.
@@ -324,6 +331,14 @@ impl ReplicatedLog for Group {
         watcher: Option<BatchObserver>,
     ) -> BoxFuture<'_, Result<Pending, ProduceError>> {
         self.propose_batch(batch, Some(condition), watcher).boxed()
+    }
+
+    fn full_voters_needed(&self) -> Option<Vec<BrokerId>> {
+        self.replica.peers.full_voters_needed(self.identity())
+    }
+
+    fn damaged_records(&self) -> Vec<DamagedRecords> {
+        self.replica.log.repair.unrepaired(self.reader().log_start_offset())
     }
 
     fn has_open_transaction(&self, id: &TransactionalId, producer: ProducerIdAndEpoch) -> bool {

@@ -1,5 +1,7 @@
 //! Peer handshake: rejects brokers whose data directory was wiped or restored from an old copy.
 
+mod marks;
+
 use bytes::Bytes;
 use tidelog_proto::api::peer;
 use tidelog_proto::ids::BrokerId;
@@ -48,6 +50,7 @@ impl BrokerStart {
             boot_id: Bytes::copy_from_slice(&self.boot_id.get()),
             to_broker_id: to.get(),
             registered_version: registered.map_or(0, |metadata| metadata.metadata_version().get()),
+            mark: None,
         }
     }
 

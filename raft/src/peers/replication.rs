@@ -22,11 +22,12 @@ use openraft::entry::RaftEntry;
 use openraft::errors::{RPCError, Unreachable};
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use tidelog_log::LogIdentity;
+use tidelog_proto::api::peer;
 use tidelog_proto::api::peer::answer::Message as Reply;
 use tidelog_state::ReplicaId;
 use tidelog_state::metadata::METADATA_LOG;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, Sleep, sleep};
+use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use super::{Peers, wire};
 use crate::consensus::entry::LogEntry;
@@ -41,6 +42,13 @@ const IN_FLIGHT_MAX: usize = 8;
 
 /// How long a commit index waits for entries that can carry it.
 const COMMIT_DELAY: Duration = Duration::from_millis(50);
+
+/// A follower that answers nothing for this long counts as unreachable. Otherwise a hung disk would stop the leader's
+/// retention, which spares entries in flight.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long a leader waits for a full follower to say whether it takes records.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 type Append = AppendEntriesRequest<TypeConfig>;
 
@@ -59,6 +67,8 @@ pub(super) struct Replication {
     backlog_end: u64,
     has_sent: bool,
     in_flight: VecDeque<Sent>,
+    /// When the oldest request in flight is given up.
+    deadline: Pin<Box<Sleep>>,
 }
 
 /// The requests that openraft offers, without those that a later one makes needless.
@@ -89,11 +99,24 @@ struct Sent {
 impl Replication {
     pub(super) fn new(peers: Peers, to: ReplicaId, lane: Arc<OpenLane>, requests: Requests) -> Self {
         let backlog_end = requests.log.reader.end_index().get();
-        Self { peers, to, lane, requests, is_newcomer: true, backlog_end, has_sent: false, in_flight: VecDeque::new() }
+        Self {
+            peers,
+            to,
+            lane,
+            requests,
+            is_newcomer: true,
+            backlog_end,
+            has_sent: false,
+            in_flight: VecDeque::new(),
+            deadline: Box::pin(sleep(ANSWER_TIMEOUT)),
+        }
     }
 
     /// Returns the next response, in the order of the requests, and sends further requests meanwhile.
     pub(super) async fn next(&mut self) -> Option<Appended> {
+        if !self.has_sent && self.peers.is_full(self.to.broker()) && self.would_refuse().boxed().await {
+            return Some(Err(unreachable(self.to).into()));
+        }
         let lane = Arc::clone(&self.lane);
         loop {
             let is_idle = self.in_flight.is_empty();
@@ -121,9 +144,36 @@ impl Replication {
                     Some(slot) => self.send(slot),
                     None => return Some(Err(unreachable(self.to).into())),
                 },
+                () = &mut self.deadline, if !is_idle => return Some(Err(unreachable(self.to).into())),
                 else => return None,
             }
         }
+    }
+
+    /// Sends the first request without its records, to ask a full follower whether they are worth sending.
+    async fn would_refuse(&mut self) -> bool {
+        let Some(append) = &self.requests.ready else { return false };
+        if wire::record_bytes(append) == 0 || self.may_use_reserve(append) {
+            return false;
+        }
+        let probe = self.request(&Append { entries: Vec::new(), ..*append });
+        let lane = &self.lane;
+        match timeout(PROBE_TIMEOUT, async { lane.slot().await?.send(probe).await.ok() }).await {
+            Ok(Some(reply)) => matches!(reply, Reply::Matched(matched) if matched.lacks_space),
+            Ok(None) | Err(_) => true,
+        }
+    }
+
+    /// Checks whether the request has entries that cannot commit without a full follower.
+    fn may_use_reserve(&self, append: &Append) -> bool {
+        end_after(append) > end_of(append.leader_commit)
+            && self.peers.full_voters_needed(self.requests.log.identity).is_some()
+    }
+
+    fn request(&self, append: &Append) -> peer::Request {
+        let log = &self.requests.log;
+        let message = wire::append(append, log.reader.log_start_offset(), self.may_use_reserve(append));
+        wire::request(log.identity, self.to, message)
     }
 
     /// Checks whether the oldest unanswered request has no entries.
@@ -145,19 +195,26 @@ impl Replication {
         let Some(append) = self.requests.ready.take() else { return };
         let (has_entries, is_backlog) = (!append.entries.is_empty(), end_of(append.prev_log_id) < self.backlog_end);
         let watched = ObservedBatch::begin(append.entries.iter().filter_map(LogEntry::watcher).cloned().collect());
-        let request = wire::request(self.requests.log.identity, self.to, wire::append(append));
+        let request = self.request(&append);
         self.peers.metrics().sent_bytes.inc_by(bytes_of(&request) as u64);
         // The first request may be a probe, which the follower rejects.
         if self.is_newcomer && is_backlog && self.has_sent {
             self.peers.pace().note(bytes_of(&request));
         }
         self.has_sent = true;
+        if self.in_flight.is_empty() {
+            self.deadline.as_mut().reset(Instant::now() + ANSWER_TIMEOUT);
+        }
         self.in_flight.push_back(Sent { reply: slot.send(request), has_entries, at: Instant::now(), watched });
     }
 
     /// Takes the reply to the oldest request. Returns `None` if the follower must count as unreachable.
     async fn answered(&mut self, reply: Option<Reply>) -> Option<AppendResult<TypeConfig>> {
         let sent = self.in_flight.pop_front()?;
+        self.deadline.as_mut().reset(Instant::now() + ANSWER_TIMEOUT);
+        if matches!(reply, Some(Reply::Contradicted(_))) {
+            self.requests.log.history.note_dissent(self.to);
+        }
         self.requests.commit_may_wait = matches!(&reply, Some(Reply::Matched(matched)) if matched.commit_may_wait);
         let appended = wire::read_appended(reply?)?;
         if appended.is_ok() && sent.has_entries {
@@ -247,7 +304,6 @@ async fn may_lack(peers: &Peers, group: LogIdentity, follower: ReplicaId, index:
 mod tests {
     use futures_util::stream;
     use tidelog_proto::ids::BrokerId;
-    use tokio::time::timeout;
 
     use super::*;
     use crate::consensus::conformance_tests::{Fixture, open_store};

@@ -217,7 +217,7 @@ async fn open(peers: &Peers, to: BrokerId) -> Result<(Arc<OpenLane>, Streaming<p
     let channel = peers.0.connector.peer_channel(&peers.0.addresses.get(to).await, Some(to)).await?;
     let channel = channel.map_request(move |request: Request<Body>| request.map(|empty| body.take().unwrap_or(empty)));
     let mut client = PeerClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
-    let mut answers = client.link(stream::empty()).await?.into_inner();
+    let mut answers = client.link(stream::empty()).await.inspect_err(|status| peers.note_refusal(status))?.into_inner();
     // Check the responder's handshake too: a broker restored from an old copy of its directory could vote twice in a
     // term.
     let introduction = answers.message().await?.and_then(|first| first.introduction);

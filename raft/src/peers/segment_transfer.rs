@@ -51,6 +51,13 @@ impl Peers {
         applied: LogId,
         state: &DataContent,
     ) -> Result<(), SegmentRepairError> {
+        if log.stalls.is_stalled() {
+            log.give_up_for(state.log_start_offset);
+            return Err(SegmentRepairError::NoSpace);
+        }
+        if self.lacks_space() {
+            log.follow_start(state.log_start_offset).await;
+        }
         if log.has(applied).await {
             return Ok(());
         }
@@ -62,10 +69,14 @@ impl Peers {
         let mut parts = parts.map_err(|_| SegmentRepairError::Unavailable)?;
         while let Some(part) = parts.next().await {
             let part = part.map_err(|_| SegmentRepairError::Unavailable)?;
+            if !self.take_space(part.frames.iter().map(|frame| frame.body().len() as u64).sum()) {
+                return Err(SegmentRepairError::NoSpace);
+            }
             beginning = blocking(move || beginning.add(&part).map(|()| beginning)).await??;
         }
         let start = SegmentName { base_offset: state.high_watermark, base_index: behind };
         log.hold_beginning(Some(blocking(move || beginning.finish(start)).await??));
+        self.metrics().logs_replaced.inc_by((log.reader.log_end_offset() > log.reader.log_start_offset()).into());
         Ok(())
     }
 
@@ -122,7 +133,10 @@ async fn next_part(mut source: LogSource) -> Result<(Option<LogPart>, LogSource)
         part.map(|part| (part, source))
     });
     let read = read.await.map_err(|_| Status::unavailable("the broker is shutting down"))?;
-    read.map_err(|error: ReadError| Status::data_loss(error.to_string()))
+    read.map_err(|error| match error {
+        ReadError::Damaged(_) => Status::data_loss(error.to_string()),
+        _ => Status::unavailable(error.to_string()),
+    })
 }
 
 fn message(part: &LogPart) -> peer::LogPart {
@@ -161,6 +175,12 @@ pub(crate) enum SegmentRepairError {
     /// No reachable replica has all the missing entries.
     #[error("no reachable replica has the missing entries")]
     Unavailable,
+    /// The entries are damaged on every replica.
+    #[error("no replica has an intact copy")]
+    NoCopy,
+    /// The disk has no space for the entries.
+    #[error("the disk is full")]
+    NoSpace,
     /// The local log rejected the repair.
     #[error("{0}")]
     Repair(#[from] RepairError),

@@ -1,15 +1,17 @@
 //! The gRPC service that answers other brokers.
 
+mod append;
+
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, FuturesUnordered};
 use futures_util::{FutureExt, StreamExt, TryStreamExt, poll, stream};
 use openraft::async_runtime::WatchReceiver;
-use openraft::raft::VoteResponse;
+use openraft::raft::{VoteRequest, VoteResponse};
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::grpc::raw_body;
@@ -19,12 +21,13 @@ use tidelog_proto::api::peer::request::Message;
 use tidelog_proto::api::{link_requests, peer};
 use tidelog_proto::ids::BrokerId;
 use tidelog_state::ReplicaId;
-use tidelog_state::metadata::SNAPSHOT_BYTES_MAX;
+use tidelog_state::metadata::{METADATA_LOG, SNAPSHOT_BYTES_MAX};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{Open, PEER_MESSAGE_BYTES_MAX, Peers, wire};
+use crate::consensus::history::has_missed_recovery;
 use crate::consensus::type_config::TypeConfig;
 use crate::peers::rpc_stream::bytes_of;
 use crate::peers::segment_transfer::prefer_own_entries;
@@ -149,30 +152,20 @@ impl PeerService {
         let header =
             header.ok_or_else(|| Status::invalid_argument("the first message of a snapshot must be its header"))?;
         let caller = self.peers.judge(header.introduction.as_ref())?;
-        if header.state_bytes > STATE_BYTES_MAX {
-            let message = format!("a snapshot of {} bytes exceeds the limit of {STATE_BYTES_MAX}", header.state_bytes);
-            return Err(Status::invalid_argument(message));
-        }
-        let mut state = BytesMut::new();
-        while let Some(part) = parts.message().await? {
-            if (state.len() + part.bytes.len()) as u64 > header.state_bytes {
-                return Err(Status::invalid_argument("the snapshot is longer than its header says"));
-            }
-            state.extend_from_slice(&part.bytes);
-        }
-        if state.len() as u64 != header.state_bytes {
-            return Err(Status::invalid_argument("the snapshot is shorter than its header says"));
-        }
+        let bytes = receive_state(parts, header.state_bytes).await?;
         let group = wire::group(&header.topic_id, header.partition);
         let replica = ReplicaId::from_number(header.to_replica);
         let found = group.and_then(|group| self.peers.groups().find(group, replica));
         let (raft, log) = found.ok_or_else(|| Status::not_found("this broker has no such replica"))?;
         let vote = header.vote.as_ref().and_then(wire::read_vote);
         let vote = vote.ok_or_else(|| Status::invalid_argument("the snapshot has no valid leader"))?;
-        let bytes = state.freeze();
         let state = StoredState::decode(bytes.clone()).map_err(|error| Status::invalid_argument(error.to_string()))?;
         if !vote.committed || !wire::may_lead_to(&vote, &state.applied) {
             return Err(Status::invalid_argument("the snapshot contains entries that its leader cannot have applied"));
+        }
+        if let Some(committed) = log.history.check(&vote, [state.applied]) {
+            append::refuse(&raft, &log, vote, committed).await;
+            return Err(Status::aborted("the snapshot contradicts committed entries"));
         }
         // Install one snapshot at a time, even if the caller has disconnected: concurrent imports would overwrite each
         // other.
@@ -226,6 +219,25 @@ impl PeerService {
         let result = metadata.propose_for_peer(request.command, self.peers.addresses()).await;
         Ok(Response::new(peer::ProposeResponse { result: Some(result?) }))
     }
+}
+
+/// Receives a snapshot whose header has announced `state_bytes`.
+async fn receive_state(mut parts: Streaming<peer::StatePart>, state_bytes: u64) -> Result<Bytes, Status> {
+    if state_bytes > STATE_BYTES_MAX {
+        let message = format!("a snapshot of {state_bytes} bytes exceeds the limit of {STATE_BYTES_MAX}");
+        return Err(Status::invalid_argument(message));
+    }
+    let mut state = BytesMut::new();
+    while let Some(part) = parts.message().await? {
+        if (state.len() + part.bytes.len()) as u64 > state_bytes {
+            return Err(Status::invalid_argument("the snapshot is longer than its header says"));
+        }
+        state.extend_from_slice(&part.bytes);
+    }
+    if state.len() as u64 != state_bytes {
+        return Err(Status::invalid_argument("the snapshot is shorter than its header says"));
+    }
+    Ok(state.freeze())
 }
 
 /// One incoming stream of requests. It has no task of its own: requests advance only while the response stream is
@@ -292,6 +304,7 @@ async fn handle(peers: Peers, caller: BrokerId, request: peer::Request) -> peer:
     let request_id = request.request_id;
     let message = match request.message {
         Some(Message::Heartbeat(heartbeat)) => Some(peers.liveness().take(caller, heartbeat)),
+        Some(Message::Mark(request)) => peers.answer_mark(request).await,
         _ => match wire::group(&request.topic_id, request.partition) {
             Some(group) => reply(&peers, caller, group, request).await,
             None => None,
@@ -306,23 +319,11 @@ async fn reply(peers: &Peers, caller: BrokerId, group: LogIdentity, request: pee
     match request.message? {
         Message::Append(append) => {
             let (raft, log) = peers.groups().find(group, replica)?;
-            let append = wire::read_append(append, group.seed())?;
-            let previous = append.prev_log_id;
-            let last = append.entries.last().map(openraft::entry::RaftEntry::log_id).or(previous);
-            let response = raft.append_entries(append).await.ok()?;
-            // openraft takes a saved vote as proof that all earlier appends are flushed. But votes go to the journal
-            // and do not wait for the log, so only the log itself knows.
-            if response.is_ok()
-                && let Some(last) = last
-                && !log.settled(last.index()).await
-            {
-                return None;
-            }
-            Some(wire::appended(response, !log.is_read()))
+            append::answer(peers, &raft, &log, append).await
         }
         Message::Vote(ballot) => {
             let open = opening(peers, group, replica).await?;
-            let mut request = wire::read_ballot(&ballot)?;
+            let mut request = eligible(group, &ballot)?;
             if ballot.leadership_transfer {
                 // A term has one leader, so the ballot need not name it: one from an earlier leader fails by its term.
                 request.leadership_transfer_from = open.raft.with_raft_state(|state| *state.vote_ref()).await.ok();
@@ -339,9 +340,14 @@ async fn reply(peers: &Peers, caller: BrokerId, group: LogIdentity, request: pee
             let response = raft.handle_transfer_leader(wire::read_transfer(&transfer)?).await.ok()?;
             Some(wire::transfer_answer(&response))
         }
-        // A broker heartbeat is not addressed to a replica, so it is not handled here.
-        Message::Heartbeat(_) => None,
+        // These are not addressed to a replica, so they are not handled here.
+        Message::Heartbeat(_) | Message::Mark(_) => None,
     }
+}
+
+/// Decodes a request for a vote; `None` if it is invalid, or would undo a forced recovery of the metadata.
+fn eligible(group: LogIdentity, ballot: &peer::Ballot) -> Option<VoteRequest<TypeConfig>> {
+    wire::read_ballot(ballot).filter(|it| group != METADATA_LOG || !has_missed_recovery(&it.vote, it.last_log_id))
 }
 
 /// Answers a pre-vote request. Denies it while broker heartbeats show a live leader, even if the group has long been
@@ -353,7 +359,7 @@ async fn answer_pre_vote(
     open: Open,
     ballot: &peer::Ballot,
 ) -> Option<VoteResponse<TypeConfig>> {
-    let request = wire::read_ballot(ballot)?;
+    let request = eligible(group, ballot)?;
     if open.progress.has_stopped() {
         return None;
     }

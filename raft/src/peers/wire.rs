@@ -10,8 +10,8 @@ use tidelog_log::LogIdentity;
 use tidelog_proto::api::peer::answer::Message as Reply;
 use tidelog_proto::api::peer::request::Message;
 use tidelog_proto::api::{peer, topic_id};
-use tidelog_proto::frame::{Frame, FrameSeed};
-use tidelog_proto::ids::PartitionId;
+use tidelog_proto::frame::{Frame, FrameSeed, FrameType};
+use tidelog_proto::ids::{Offset, PartitionId};
 use tidelog_state::ReplicaId;
 
 use crate::consensus::entry::LogEntry;
@@ -48,7 +48,7 @@ pub(crate) fn read_vote(vote: &peer::Vote) -> Option<Vote> {
     (vote.term <= TERM_MAX).then_some(read)
 }
 
-fn entry_id(log_id: &LogId) -> peer::EntryId {
+pub(super) fn entry_id(log_id: &LogId) -> peer::EntryId {
     peer::EntryId { term: **log_id.committed_leader_id(), index: log_id.index() }
 }
 
@@ -76,14 +76,26 @@ pub(crate) fn frame(frame: &Frame) -> peer::Frame {
     peer::Frame { header: Bytes::copy_from_slice(&frame.header().encode()), body: frame.body().clone() }
 }
 
-pub(crate) fn append(append: AppendEntriesRequest<TypeConfig>) -> Message {
+pub(crate) fn append(
+    append: &AppendEntriesRequest<TypeConfig>,
+    log_start_offset: Offset,
+    may_use_reserve: bool,
+) -> Message {
     Message::Append(peer::Append {
         vote: Some(vote(&append.vote)),
         previous: append.prev_log_id.as_ref().map(entry_id),
         committed: append.leader_commit.as_ref().map(entry_id),
         // `filter_map` drops nothing here: every entry is encoded as a frame before it is replicated.
         frames: append.entries.iter().filter_map(LogEntry::frame).map(frame).collect(),
+        log_start_offset: log_start_offset.get(),
+        may_use_reserve,
     })
+}
+
+/// Returns the size of the record batches in an append request.
+pub(super) fn record_bytes(append: &AppendEntriesRequest<TypeConfig>) -> u64 {
+    let frames = append.entries.iter().filter_map(LogEntry::frame);
+    frames.filter(|frame| frame.frame_type() == FrameType::Data).map(|frame| frame.body().len() as u64).sum()
 }
 
 /// Decodes an append request, verifying its entries with the log's checksum seed. Returns `None` if the entries are
@@ -107,9 +119,9 @@ pub(crate) fn read_append(append: peer::Append, seed: FrameSeed) -> Option<Appen
     })
 }
 
-pub(crate) fn appended(result: AppendResult<TypeConfig>, commit_may_wait: bool) -> Reply {
+pub(crate) fn appended(result: AppendResult<TypeConfig>, commit_may_wait: bool, lacks_space: bool) -> Reply {
     match result {
-        Ok(last) => Reply::Matched(peer::Matched { last: last.as_ref().map(entry_id), commit_may_wait }),
+        Ok(last) => Reply::Matched(peer::Matched { last: last.as_ref().map(entry_id), commit_may_wait, lacks_space }),
         Err(AppendError::Conflict { log_id: at, hint: _ }) => Reply::Conflict(entry_id(&at)),
         Err(AppendError::HigherVote(higher)) => Reply::HigherVote(vote(&higher)),
     }
@@ -121,7 +133,7 @@ pub(crate) fn read_appended(reply: Reply) -> Option<AppendResult<TypeConfig>> {
         Reply::Matched(matched) => Some(Ok(read_if_said(matched.last)?)),
         Reply::Conflict(at) => Some(Err(AppendError::Conflict { log_id: read_entry_id(at)?, hint: None })),
         Reply::HigherVote(higher) => Some(Err(AppendError::HigherVote(read_vote(&higher)?))),
-        Reply::Ballot(_) | Reply::Transfer(_) | Reply::Heartbeat(_) => None,
+        Reply::Ballot(_) | Reply::Transfer(_) | Reply::Heartbeat(_) | Reply::Mark(_) | Reply::Contradicted(_) => None,
     }
 }
 

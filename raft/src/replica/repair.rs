@@ -7,8 +7,8 @@ use futures_util::FutureExt;
 use futures_util::StreamExt;
 use openraft::async_runtime::WatchReceiver;
 use tidelog_log::storage::LogHandle;
-use tidelog_log::{Repair, RepairError};
-use tidelog_proto::ids::{BrokerId, RaftIndex};
+use tidelog_log::{LogReader, ReadError, Repair, RepairError};
+use tidelog_proto::ids::{BrokerId, Offset, RaftIndex};
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 
@@ -17,9 +17,13 @@ use crate::consensus::replica_log::ReplicaLog;
 use crate::consensus::storage_requests::ask_writer;
 use crate::peers::Peers;
 use crate::peers::segment_transfer::{SegmentRepairError, blocking};
+use crate::replicated_log::DamagedRecords;
 
 /// The initial and the maximum back-off between repair attempts.
 const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
+
+/// How many back-offs pass between attempts while no replica has an intact copy. Each attempt rewrites a segment.
+const ROUNDS_WITHOUT_COPY: u32 = 30;
 
 /// A repair reads the local log in parts of about this many bytes.
 const PART_BYTES: u64 = 1024 * 1024;
@@ -30,7 +34,7 @@ pub(crate) fn watch_over(log: &Arc<ReplicaLog>, peers: &Peers) {
     let (watched, peers, runtime) = (Arc::downgrade(log), peers.clone(), Handle::current());
     log.reader.on_damage(move |damage| {
         let Some(log) = watched.upgrade().filter(|_| !damage.fault.is_of_later_release()) else { return };
-        if log.repair.note_damage() {
+        if log.repair.note_damage(damage.offset) {
             peers.metrics().damaged_segments.inc();
             tracing::error!(partition = %log.identity, %damage, "segment damaged, repairing from other replicas");
             runtime.spawn(repair_with_retries(log, peers.clone(), damage.index).boxed());
@@ -51,15 +55,58 @@ async fn repair_with_retries(log: Arc<ReplicaLog>, peers: Peers, damaged: RaftIn
             }
             Err(SegmentRepairError::Repair(error)) if !error.retriable() => {
                 tracing::error!(%partition, %error, "damaged segment cannot be repaired");
+                note_unrepaired(&log, false).await;
                 break Health::Lost;
             }
-            Err(error) => tracing::warn!(%partition, %error, "segment repair failed, retrying"),
+            Err(error @ SegmentRepairError::NoCopy) => {
+                tracing::error!(%partition, %error, "damaged segment cannot be repaired");
+                let log_start_offset = log.reader.log_start_offset();
+                for _ in 0..ROUNDS_WITHOUT_COPY {
+                    if log.stalls.is_closing() || log.reader.log_start_offset() > log_start_offset {
+                        break;
+                    }
+                    note_unrepaired(&log, true).await;
+                    sleep(delay).await;
+                }
+            }
+            Err(error) => {
+                tracing::warn!(%partition, %error, "segment repair failed, retrying");
+                note_unrepaired(&log, false).await;
+            }
         }
         sleep(delay).await;
         delay = (delay * 2).min(RETRY.1);
     };
     log.repair.set(health);
     log.note_activity();
+}
+
+/// Publishes the extent of each damaged place, for readers and alerts.
+async fn note_unrepaired(log: &Arc<ReplicaLog>, is_final: bool) {
+    let log = Arc::clone(log);
+    let measure = move || {
+        for start in log.repair.places().into_iter().filter(|start| *start >= log.reader.log_start_offset()) {
+            log.repair.note_unrepaired(DamagedRecords { offsets: start..end_of_damage(&log.reader, start), is_final });
+        }
+        log.note_activity();
+    };
+    // This fails only at shutdown.
+    drop(blocking(measure).await);
+}
+
+/// Returns the first offset from which a read no longer meets the damage at `start`.
+fn end_of_damage(reader: &LogReader, start: Offset) -> Offset {
+    let log_end_offset = reader.log_end_offset();
+    let mut unreadable = start.get();
+    let mut readable = log_end_offset.get();
+    while unreadable + 1 < readable {
+        let middle = unreadable.midpoint(readable);
+        match reader.read(Offset::new(middle), log_end_offset, 1) {
+            Err(ReadError::Damaged(damage)) if damage.offset <= start => unreadable = middle,
+            _ => readable = middle,
+        }
+    }
+    Offset::new(readable)
 }
 
 /// Makes one attempt to repair the damaged segment. Returns the broker that supplied the last missing entries.
@@ -75,7 +122,13 @@ async fn try_repair(
         let members = metrics.membership_config.nodes().map(|(id, ())| id.broker());
         members.filter(|broker| *broker != peers.me().identity.broker_id).collect()
     };
-    let mut repair = begin(&log.handle, damaged).await?;
+    let mut repair = match begin(&log.handle, damaged).await {
+        Err(SegmentRepairError::Repair(RepairError::Compacted)) if others.is_empty() => {
+            return Err(SegmentRepairError::NoCopy);
+        }
+        begun => begun?,
+    };
+    let mut may_have_copy = false;
     let mut is_compacted_elsewhere = false;
     loop {
         let before = repair.missing().start;
@@ -83,33 +136,48 @@ async fn try_repair(
             let outcome;
             (repair, outcome) = copy_entries(log, peers, *other, repair).await?;
             match outcome {
-                Ok(()) => {}
+                Ok(()) => may_have_copy = true,
+                Err(NotProvided::Damaged) => {}
                 Err(NotProvided::Compacted) => is_compacted_elsewhere = true,
                 Err(NotProvided::Other(reason)) => {
+                    may_have_copy = true;
                     tracing::debug!(partition = %log.identity, broker = %other, reason, "entries unavailable on peer");
                 }
             }
             if repair.missing().is_empty() {
-                let repaired = blocking(move || repair.finish()).await??;
-                let installed = ask_writer(&log.handle, move |writer| writer.install_repair(&repaired)).await;
-                installed.map_err(|_| SegmentRepairError::Closed)?.map_err(RepairError::from)?;
+                install(log, repair).await?;
                 return Ok(Some(*other));
             }
         }
         // No other replica could supply the next missing entries, but they may be intact in the local segment.
         repair = copy_local_entries(log, repair).await?;
+        if repair.missing().is_empty() {
+            install(log, repair).await?;
+            return Ok(Some(peers.me().identity.broker_id));
+        }
         if repair.missing().start == before {
             break;
         }
     }
-    Err(if is_compacted_elsewhere { RepairError::Compacted.into() } else { SegmentRepairError::Unavailable })
+    if is_compacted_elsewhere {
+        return Err(RepairError::Compacted.into());
+    }
+    Err(if may_have_copy { SegmentRepairError::Unavailable } else { SegmentRepairError::NoCopy })
+}
+
+async fn install(log: &ReplicaLog, repair: Repair) -> Result<(), SegmentRepairError> {
+    let repaired = blocking(move || repair.finish()).await??;
+    let installed = ask_writer(&log.handle, move |writer| writer.install_repair(&repaired)).await;
+    Ok(installed.map_err(|_| SegmentRepairError::Closed)?.map_err(RepairError::from)?)
 }
 
 /// Why a broker did not provide all missing entries.
 enum NotProvided {
     /// The broker has compacted its copy of the segment, so the original entries no longer exist there.
     Compacted,
-    /// The broker is unreachable, lacks the entries, or has a damaged log too. The string says which.
+    /// The broker's copy is damaged too.
+    Damaged,
+    /// The broker is unreachable, or lacks the entries. The string says which.
     Other(String),
 }
 
@@ -137,7 +205,10 @@ async fn copy_entries(
     from: BrokerId,
     mut repair: Repair,
 ) -> Result<(Repair, Result<(), NotProvided>), SegmentRepairError> {
-    let failed = |status: &tonic::Status| Err(NotProvided::Other(status.message().to_owned()));
+    let failed = |status: &tonic::Status| match status.code() {
+        tonic::Code::DataLoss => Err(NotProvided::Damaged),
+        _ => Err(NotProvided::Other(status.message().to_owned())),
+    };
     let mut parts = match peers.read_log(from, log.identity, repair.missing()).await {
         Ok(parts) => parts,
         Err(status) => return Ok((repair, failed(&status))),

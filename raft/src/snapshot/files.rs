@@ -5,6 +5,7 @@
 //! one segment is replayed. A segment is deleted only after a snapshot covers its entries.
 
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -54,6 +55,22 @@ impl StateFiles {
     /// Fails if the file cannot be read or is damaged.
     pub(crate) fn read(&self, index: RaftIndex) -> Result<Option<Vec<u8>>, SmallFileError> {
         small_file::read(self.environment.as_ref(), &self.path(index), SmallFileKind::GroupState)
+    }
+
+    /// Returns the first snapshot among `indexes` whose file is not damaged.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub(crate) fn first_intact(&self, indexes: Range<RaftIndex>) -> io::Result<Option<RaftIndex>> {
+        for index in self.list()?.into_iter().filter(|index| indexes.contains(index)) {
+            match self.read(index) {
+                Ok(Some(_)) => return Ok(Some(index)),
+                Ok(None) => {}
+                Err(error) if error.is_damage() => tracing::warn!(%error, "snapshot damaged, using a later one"),
+                Err(error) => return Err(io::Error::other(error)),
+            }
+        }
+        Ok(None)
     }
 
     /// Writes the snapshot at `index`, durably.

@@ -7,9 +7,12 @@ pub enum AlertRule {
     CleanUpPaused,
     ClockSkew,
     ConfigMismatch,
+    DamagedLog,
     DiskSpace,
     GroupLag,
     JwtKeys,
+    LogConflict,
+    OldReplica,
     OpenAccess,
     OpenFiles,
     QueueDeadLetters,
@@ -33,7 +36,16 @@ impl AlertRule {
     /// Returns whether the rule's alert fires as soon as one check finds a violation. That is the case for problems
     /// that do not disappear by themselves.
     pub const fn fires_at_once(self) -> bool {
-        matches!(self, Self::Certificate | Self::ClockSkew | Self::OpenFiles | Self::QueueMissed | Self::QueueSuspended)
+        matches!(
+            self,
+            Self::Certificate
+                | Self::ClockSkew
+                | Self::DamagedLog
+                | Self::LogConflict
+                | Self::OpenFiles
+                | Self::QueueMissed
+                | Self::QueueSuspended
+        )
     }
 
     /// Returns whether the cluster is not healthy while the alert fires and its cause lasts. The health check finds
@@ -44,6 +56,8 @@ impl AlertRule {
             Self::CleanUpPaused
                 | Self::ClockSkew
                 | Self::ConfigMismatch
+                | Self::DamagedLog
+                | Self::LogConflict
                 | Self::QueueSchedule
                 | Self::TransactionBlocking
                 | Self::TransactionStuck
@@ -57,9 +71,12 @@ impl AlertRule {
             Self::CleanUpPaused => "clean-up-paused",
             Self::ClockSkew => "clock-skew",
             Self::ConfigMismatch => "config-mismatch",
+            Self::DamagedLog => "damaged-log",
             Self::DiskSpace => "disk-space",
             Self::GroupLag => "group-lag",
             Self::JwtKeys => "jwt-keys",
+            Self::LogConflict => "log-conflict",
+            Self::OldReplica => "old-replica",
             Self::OpenAccess => "open-access",
             Self::OpenFiles => "open-files",
             Self::QueueDeadLetters => "queue-dead-letters",

@@ -23,7 +23,8 @@ use crate::lifecycle::find_cluster::{JOIN_RETRY, find_cluster, look_for_others};
 use crate::lifecycle::start_error::StartError;
 use crate::queues::retention::QueueHolds;
 use crate::replicas::{
-    Node, clock_skew, defaults, maintenance, metadata_voters, preferred_leaders, reconcile, routing, scrub,
+    Node, clock_skew, defaults, directory_marks, maintenance, metadata_voters, preferred_leaders, reconcile, routing,
+    scrub,
 };
 use crate::transactions::{self, TransactionCoordinators};
 use crate::{gauges as cluster, queues};
@@ -50,7 +51,8 @@ impl Node {
             environment.mapping_cache().set_limits(config.segment_mappings_max, config.segment_mapped_bytes_max);
             let host_config = find_cluster(&environment, connector, &config, &address).await?;
             let open = move || Host::open(environment, &config.data_dir, broker_id, host_config);
-            let host = blocking(open).await.map_err(|_| StartError::Stopped)?.map_err(StartError::Host)?;
+            let host = blocking(open).await.map_err(|_| StartError::Stopped)?;
+            let host = host.map_err(|error| StartError::of_host(broker_id, error))?;
             match host.environment().restrict_to_owner(host.path()) {
                 Ok(false) => {}
                 Ok(true) => tracing::info!("permissions of the data directory restricted to its owner"),
@@ -58,10 +60,7 @@ impl Node {
                     tracing::warn!(%error, "other users can access the data directory; failed to restrict it");
                 }
             }
-            let metadata = host.open_metadata().await.map_err(|error| match error.is_lost() {
-                true => StartError::MetadataLost { broker_id, error },
-                false => StartError::Host(error),
-            })?;
+            let metadata = host.open_metadata().await.map_err(|error| StartError::of_host(broker_id, error))?;
             let node = Arc::new(Self::new(
                 plane,
                 address,
@@ -98,6 +97,7 @@ impl Node {
                 self.found(verifiers).await?;
             }
             self.register().await?;
+            self.tasks.lock().push(self.supervisor().spawn(directory_marks::run(Arc::clone(self))));
             self.plane.gate.set_current();
             // The metadata is current now, so it shows which brokers make a majority.
             clock_skew::start(self).await;

@@ -37,6 +37,13 @@ removals! {
     ProducerTrimmed = "producer", "trimmed", "Idle for a day in an idle partition, or beyond `producer_states_max`";
 
     // Replicas
+    Truncated = "record", "truncated", "Not committed before its leader was replaced; each replica saves a copy";
+    TornWrite = "write", "torn", "Unfinished at a crash";
+    TopicDeleted = "replica", "topic-deleted", "Its topic was deleted";
+    ReplicaMoved = "replica", "moved", "No longer assigned to this broker";
+    ReplicaSetAside = "replica", "set-aside", "Damaged, in conflict, or not chosen by a recovery; its files are kept";
+    ReplicaRebuilt = "replica", "rebuilt", "The old files of a replica whose successor has caught up";
+    ReplicaOutdated = "replica", "outdated", "Ended before its leader's log began, and was copied again";
 
     // Queues
     JobExpired = "job", "expired", "Past its deadline or time to live; dropped, or a dead letter";

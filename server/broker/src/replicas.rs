@@ -15,6 +15,10 @@
 //! - `scrub`: verifies sealed segments
 //! - `disk_check`: checks on request that the disk works
 //! - `disks`, `reach`: whether a partition has room, and whether this broker can reach it
+//! - `disk_budget`: limits the disk space that followers take
+//! - `directory_marks`: lets brokers recognize an older copy of a data directory
+//! - `old_replicas`: the files of replaced replicas
+//! - `findings`: alerts about damaged and conflicting replicas
 //! - `status`: the health and the size of each replica, kept current while it is in use
 //! - `health`: under-replicated and offline partitions, for metrics and alerts
 
@@ -22,14 +26,18 @@ pub mod append;
 mod clean_up;
 pub mod clock_skew;
 pub mod defaults;
+pub(crate) mod directory_marks;
+mod disk_budget;
 pub mod disk_check;
 pub mod disks;
 pub(crate) mod feature;
+pub mod findings;
 pub mod health;
 pub mod maintenance;
 pub(crate) mod metadata_voters;
 mod missing_replicas;
 pub(crate) mod node;
+mod old_replicas;
 pub(crate) mod open_partition;
 pub(crate) mod preferred_leaders;
 pub(crate) mod producer_ids;

@@ -141,6 +141,7 @@ fn check_rules(node: &Node) -> Vec<Finding> {
     findings.extend(tidelog_broker::replicas::defaults::findings(node));
     findings.extend(node.queues().reports.lock().values().flat_map(|report| report.findings.clone()));
     findings.extend(tidelog_broker::queues::owner::findings(node));
+    findings.extend(tidelog_broker::replicas::findings::findings(node, &|identity| name(node, identity)));
     findings.extend(tidelog_amqp::findings(node));
     findings.extend(crate::schedules::ticker::findings(node));
     findings.extend(tidelog_broker::transactions::monitor::findings(node));

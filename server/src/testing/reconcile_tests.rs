@@ -149,3 +149,22 @@ async fn an_idle_broker_reports_a_failed_disk_and_reopens_its_replicas() {
     until("all is healthy", async || troubles(broker.node()).is_empty()).await;
     assert_eq!(append(&broker, 1).await, Some(Offset::new(1)));
 }
+
+/// Regression: a retry after a lost response reported TOPIC_ALREADY_EXISTS for its own topic.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_retried_creation_succeeds_but_another_one_does_not() {
+    let (_broker, mut admin) = start(&SimulatedEnvironment::new(1)).await;
+    let mut create = async |creation_id| {
+        let topics = vec![v1::NewTopic { name: "t".to_owned(), creation_id, ..Default::default() }];
+        let response = admin.create_topics(v1::CreateTopicsRequest { topics, validate_only: false }).await.unwrap();
+        match response.into_inner().results.remove(0).result.unwrap() {
+            v1::create_topics_result::Result::Created(created) => Ok(created),
+            v1::create_topics_result::Result::Error(error) => Err(error.code()),
+        }
+    };
+    let created = create(Some(7)).await.unwrap();
+    assert_eq!(create(Some(7)).await, Ok(created));
+    for other in [Some(8), None] {
+        assert_eq!(create(other).await, Err(v1::ErrorCode::TopicAlreadyExists));
+    }
+}

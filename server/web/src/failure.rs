@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use tidelog_broker::access::permit::Denied;
-use tidelog_client::{BrokerError, CallError, ErrorCode, ProduceError};
+use tidelog_client::{BrokerError, CallError, ErrorCode, ExtendedErrorCode, ProduceError};
 use tidelog_proto::api::v1;
 use tokio::time::error::Elapsed;
 
@@ -71,6 +71,9 @@ pub(crate) fn unavailable(error: impl Display) -> Failure {
 
 impl From<BrokerError> for Failure {
     fn from(error: BrokerError) -> Self {
+        if error.extended_code() == Some(ExtendedErrorCode::RecordsDamaged) {
+            return Self::new(500, ErrorCode::CorruptLog, &error.message);
+        }
         let code = error.code.unwrap_or(ErrorCode::InvalidRequest);
         let status = match code {
             ErrorCode::AuthenticationFailed | ErrorCode::SessionEnded => 401,

@@ -36,6 +36,7 @@ async fn introduction(host: &Host) -> Result<peer::Introduction, Status> {
         boot_id: Bytes::from_static(&[8; 16]),
         to_broker_id: described.broker_id,
         registered_version: 0,
+        mark: None,
     })
 }
 
@@ -97,8 +98,9 @@ fn requests() -> Vec<Row> {
     let vote = |term| Some(peer::Vote { term, replica: 77 << 32, committed: true });
     let (first, last) = (peer::EntryId { term: 0, index: 0 }, peer::EntryId { term: u64::MAX, index: u64::MAX });
     let frame = |header: usize| peer::Frame { header: vec![0xa5; header].into(), body: Bytes::from_static(&[1; 100]) };
-    let append =
-        |vote, previous, committed, frames| Some(Message::Append(peer::Append { vote, previous, committed, frames }));
+    let append = |vote, previous, committed, frames| {
+        Some(Message::Append(peer::Append { vote, previous, committed, frames, ..Default::default() }))
+    };
     let ballot = |vote, last| peer::Ballot { vote, last, leadership_transfer: true };
     let transfer = |from, to_replica, last| Some(Message::Transfer(peer::Transfer { from, to_replica, last }));
     let nonsense = [

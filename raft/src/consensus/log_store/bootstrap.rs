@@ -8,9 +8,11 @@ use openraft::storage::RaftLogStorage;
 use tidelog_log::storage::Durability;
 use tidelog_proto::ids::{RaftIndex, RaftTerm};
 use tidelog_state::ReplicaId;
+use tidelog_state::metadata::METADATA_LOG;
 
 use super::{LogStore, READ_BYTES_MAX, log_id};
 use crate::consensus::entry::{LogEntry, Payload};
+use crate::consensus::history::recovery_term;
 use crate::consensus::membership::Membership;
 use crate::consensus::type_config::{LogId, StoredMembership, Vote};
 
@@ -71,7 +73,8 @@ impl LogStore {
         let last_term = self.end.last_log_id.map_or(0, |last| **last.committed_leader_id());
         let voted_term = self.shared.vote.lock().map_or(0, |vote| vote.leader_id.term);
         // Use a new term, so that no other replica can have an entry with the same term and index.
-        let term = voted_term.max(last_term) + 1;
+        let last_term = voted_term.max(last_term);
+        let term = if self.shared.log.identity == METADATA_LOG { recovery_term(last_term) } else { last_term + 1 };
         self.save_vote(&Vote::new(term, me)).await?;
         let members = Membership::new_with_defaults(vec![BTreeSet::from([me])], []);
         let place = log_id(RaftTerm::new(term), RaftIndex::new(self.end.next_index));

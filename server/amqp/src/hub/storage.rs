@@ -240,6 +240,7 @@ impl Hub {
             name: name.to_string(),
             partition_count: Some(1),
             replication_factor: None,
+            creation_id: None,
             configs: new_configs(&[&TOPIC_CONFIGS[..], &[("retention_bytes", &history_bytes)]].concat()),
         };
         let request = v1::CreateTopicsRequest {

@@ -3,6 +3,8 @@
 //! The response waits up to 10 s until the new partitions have leaders, so that clients without retries can produce at
 //! once.
 
+use std::time::Duration;
+
 use futures_util::future::BoxFuture;
 use tidelog_proto::api::{self, TopicSelector, v1};
 use tidelog_proto::error_code::ErrorCode;
@@ -11,6 +13,7 @@ use tidelog_proto::text::Counted;
 use tidelog_raft::metadata::{
     Assignment, BrokerLoad, ClusterVersion, CreateTopic, MetadataCommand, MetadataLimit, canonical_config, place,
 };
+use tokio::time::timeout;
 
 use crate::access::permit::Permit;
 use crate::access::{Access, permission};
@@ -18,6 +21,9 @@ use crate::cluster::checks::{check_count, check_distinct};
 use crate::cluster::{change, describe};
 use crate::replicas::Node;
 use crate::reply_error::CallError;
+
+/// How long a broker waits to learn of a topic that, according to the metadata leader, exists.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Creates the requested topics. A failure for one topic does not affect the others.
 pub async fn create_topics(
@@ -116,7 +122,13 @@ pub(crate) async fn create(
         configs: &topic.configs,
         validate_only,
     };
-    let created = create_planned(node, plan).await?;
+    let topic_id = new_topic_id(node, topic.creation_id);
+    let created = match create_with_id(node, plan, topic_id).await {
+        Err(error) if topic.creation_id.is_some() && error.known_code() == Some(ErrorCode::TopicAlreadyExists) => {
+            created_by_earlier_try(node, &permit.target().name, topic_id).await?.ok_or(error)?
+        }
+        created => created?,
+    };
     if is_early
         && !is_noted
         && let Ok(topic_id) = api::topic_id("topic_id", &created.topic_id)
@@ -124,6 +136,26 @@ pub(crate) async fn create(
         node.growing_topics.lock().add(topic_id, defaults.default_replication_factor);
     }
     Ok(created)
+}
+
+/// Describes the existing topic `name`, if its id stems from the same creation id as `tried`.
+async fn created_by_earlier_try(
+    node: &Node,
+    name: &TopicName,
+    tried: TopicId,
+) -> Result<Option<v1::CreatedTopic>, v1::Error> {
+    let mut state = node.metadata.state();
+    drop(timeout(CATCH_UP_TIMEOUT, state.wait_for(|state| state.topic_by_name(name).is_some())).await);
+    let state = state.borrow();
+    let topic = state.topic_by_name(name).ok_or_else(|| {
+        v1::Error::new(ErrorCode::RequestTimedOut, format!("this broker has not received topic {name} yet"))
+    })?;
+    Ok((topic.id.get()[..8] == tried.get()[..8]).then(|| v1::CreatedTopic {
+        topic_id: describe::id_bytes(topic.id),
+        partition_count: topic.partition_count(),
+        replication_factor: topic.replication_factor,
+        replicas_wanted: topic.replicas_wanted,
+    }))
 }
 
 /// A topic to create, with all defaults applied.
@@ -143,6 +175,10 @@ pub struct TopicPlan<'a> {
 
 /// Chooses brokers for the partitions, and creates the topic.
 pub async fn create_planned(node: &Node, plan: TopicPlan<'_>) -> Result<v1::CreatedTopic, v1::Error> {
+    create_with_id(node, plan, new_topic_id(node, None)).await
+}
+
+async fn create_with_id(node: &Node, plan: TopicPlan<'_>, topic_id: TopicId) -> Result<v1::CreatedTopic, v1::Error> {
     let TopicPlan {
         permit,
         internal,
@@ -162,7 +198,6 @@ pub async fn create_planned(node: &Node, plan: TopicPlan<'_>) -> Result<v1::Crea
     MetadataLimit::PartitionsPerTopic.check(count).map_err(|passed| v1::Error::from(&passed))?;
     let assignments = assignments(node, state.broker_loads(), plan.assigned, partition_count, replication_factor)?;
     let configs = configs.iter().map(|config| canonical_config(config.key.clone(), Some(config.value.clone())));
-    let topic_id = random_topic_id(node);
     let configs = configs.collect();
     let command =
         CreateTopic { topic_id, name: permit.target().name.clone(), internal, assignments, configs, replicas_wanted };
@@ -198,10 +233,12 @@ pub fn assignments(
     is_complete.then(|| assigned.to_vec()).ok_or_else(|| v1::Error::new(ErrorCode::InvalidReplicaAssignment, message()))
 }
 
-/// Generates a random UUID, version 4.
-fn random_topic_id(node: &Node) -> TopicId {
+/// Generates a random UUID, version 4. Its first half is the creation id, by which any broker recognizes a retry. The
+/// broker chooses the second half, so that a client cannot reuse the id of a deleted topic.
+fn new_topic_id(node: &Node, creation_id: Option<u64>) -> TopicId {
     let environment = node.host.environment();
-    let number = u128::from(environment.random_u64()) << 64 | u128::from(environment.random_u64());
+    let first_half = creation_id.unwrap_or_else(|| environment.random_u64());
+    let number = u128::from(first_half) << 64 | u128::from(environment.random_u64());
     let mut bytes = number.to_be_bytes();
     bytes[6] = 0x40 | bytes[6] & 0x0f;
     bytes[8] = 0x80 | bytes[8] & 0x3f;

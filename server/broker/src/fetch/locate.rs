@@ -1,10 +1,11 @@
 //! Resolves positions in a partition to offsets.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use tidelog_log::{ReadError, TimestampOffset};
 use tidelog_proto::api::{IsolationLevel, Position, TopicSelector, v1};
-use tidelog_proto::error_code::ErrorCode;
+use tidelog_proto::error_code::{ErrorCode, ExtendedErrorCode};
 use tidelog_proto::ids::{Offset, PartitionId};
 use tidelog_raft::ProduceError;
 use tokio::time::timeout;
@@ -156,6 +157,16 @@ pub(crate) fn read_error(
     limit: Offset,
     error: &ReadError,
 ) -> Box<v1::Error> {
+    if let ReadError::Damaged(damage) = error
+        && let Some(lost) =
+            partition.log().damaged_records().iter().find(|it| it.is_final && it.offsets.contains(&damage.offset))
+    {
+        let Range { start, end } = lost.offsets;
+        let last = end.get() - 1;
+        let message =
+            format!("offsets {start} to {last} are damaged, and no replica has a copy; continue at offset {end}");
+        return Box::new(v1::Error::extended(ExtendedErrorCode::RecordsDamaged, message));
+    }
     let leadership = *partition.log().leadership().borrow();
     Box::new(reply_error::read_error(&plane.table.load(), leadership, limit, error))
 }

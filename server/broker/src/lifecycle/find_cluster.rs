@@ -44,9 +44,6 @@ const SEARCH_DELAY: Duration = Duration::from_millis(500);
 /// Interval between two searches for brokers whose addresses have changed.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a broker whose ID seems taken looks for the leader of the metadata group.
-const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
-
 /// Finds the cluster of a broker, and returns how to open its data directory. A new broker waits for its cluster
 /// without a timeout.
 ///
@@ -65,7 +62,7 @@ pub(crate) async fn find_cluster(
     }
     // This broker does not listen yet, so its own address is skipped.
     let others: Vec<Address> = config.join.iter().filter(|address| *address != me).cloned().collect();
-    let directory_error = |error| StartError::Host(HostError::Directory(error));
+    let directory_error = |error| StartError::of_host(config.node_id, HostError::Directory(error));
     let identity = DirectoryIdentity::read(environment.as_ref(), &config.data_dir).map_err(directory_error)?;
     if identity.is_some() {
         let Some(own) = lone_founder(environment, &config.data_dir).map_err(StartError::Host)? else {
@@ -93,15 +90,23 @@ pub(crate) async fn find_cluster(
 }
 
 /// Like [`check_id`], but asks the leader of the metadata group before it fails. Others may have missed a replacement.
+/// Waits for a leader without a timeout, as the registration would.
 async fn confirm_id(
     connector: &Connector,
     broker_id: BrokerId,
     address: &Address,
     found: &Found,
 ) -> Result<(), StartError> {
-    let (checked, began) = (check_id(broker_id, address, found), Instant::now());
-    let is_doubtful = matches!(checked, Err(StartError::NumberTaken { .. })) && found.may_be_stale;
-    while is_doubtful && began.elapsed() < CONFIRM_TIMEOUT {
+    let checked = check_id(broker_id, address, found);
+    if !matches!(checked, Err(StartError::NumberTaken { .. })) || !found.may_be_stale || found.broker_id == broker_id {
+        return checked;
+    }
+    let mut logged_at = Instant::now();
+    loop {
+        if logged_at.elapsed() >= REPEAT {
+            logged_at = Instant::now();
+            tracing::warn!(%broker_id, "broker ID may be taken, waiting for a metadata leader to decide");
+        }
         let addresses = found.brokers.iter().map(|known| &known.address).chain([address]);
         let mut answers = FuturesUnordered::new();
         for address in addresses {
@@ -117,7 +122,6 @@ async fn confirm_id(
         }
         sleep(JOIN_RETRY).await;
     }
-    checked
 }
 
 /// Checks that this broker has the secret of, and a free ID in, the cluster of the broker at `address`.

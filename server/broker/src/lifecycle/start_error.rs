@@ -12,7 +12,7 @@ pub enum StartError {
     /// The data directory cannot be used.
     #[error("{0}")]
     Host(HostError),
-    /// The broker's copy of the cluster metadata is damaged or missing.
+    /// The broker's identity, votes or copy of the cluster metadata are damaged or missing.
     #[error(
         "{error}; to copy the metadata from the other brokers, run tidelog cluster replace {broker_id}, then start \
          this broker with an empty directory"
@@ -75,6 +75,11 @@ pub enum StartError {
 }
 
 impl StartError {
+    /// Adds the remedy to the error, if the files of the broker itself are damaged.
+    pub(super) fn of_host(broker_id: BrokerId, error: HostError) -> Self {
+        if error.is_lost() { Self::MetadataLost { broker_id, error } } else { Self::Host(error) }
+    }
+
     /// Returns why the metadata group rejects the broker, if it does.
     #[must_use]
     pub fn refusal(&self) -> Option<&MetadataError> {

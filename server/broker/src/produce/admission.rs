@@ -9,7 +9,7 @@ use tidelog_proto::batch::{
 };
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::GroupId;
-use tidelog_proto::ids::{Offset, PartitionId, TopicName};
+use tidelog_proto::ids::{BrokerId, Offset, PartitionId, TopicName};
 use tidelog_proto::security::AMQP_TOPIC;
 use tidelog_raft::transactions::ProducerIdAndEpoch;
 use tidelog_raft::{AppendCondition, BatchObserver, Pending, ProduceError};
@@ -116,6 +116,8 @@ pub enum Refusal {
     Terms(Box<v1::Error>),
     /// Free disk space is below the reserve.
     DiskFull(DiskShortage),
+    /// The partition has no majority without these brokers, whose free disk space is below the reserve.
+    FollowersFull(Vec<BrokerId>),
     /// This queue has reached its maximum length.
     QueueFull(GroupId),
     /// The batch was not committed before its deadline. It may be stored nevertheless.
@@ -144,6 +146,13 @@ impl Refusal {
             }
             Self::Terms(error) => v1::Error::clone(error),
             Self::DiskFull(shortage) => reply_error::disk_full(shortage.to_string()),
+            Self::FollowersFull(brokers) => {
+                let brokers: Vec<String> = brokers.iter().map(BrokerId::to_string).collect();
+                reply_error::disk_full(format!(
+                    "the partition has no majority without broker {}, where less than disk_reserve_bytes is free",
+                    brokers.join(", ")
+                ))
+            }
             Self::QueueFull(queue) => {
                 let message = format!("queue {queue} has reached its length_max in this partition");
                 v1::Error {
@@ -181,6 +190,9 @@ pub(crate) async fn append(
     }
     if let Some(shortage) = plane.disk_shortage().filter(|_| !may_use_reserve(plane, partition)) {
         return Err(Refusal::DiskFull(shortage));
+    }
+    if let Some(brokers) = partition.log().full_voters_needed().filter(|_| !may_use_reserve(plane, partition)) {
+        return Err(Refusal::FollowersFull(brokers));
     }
     // A queue cannot pass an open transaction, so that one would wait for room forever.
     if let Some(queue) = partition.full_queue()

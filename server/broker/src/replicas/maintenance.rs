@@ -1,6 +1,7 @@
 //! Periodic work: checkpoints, rebuilds, clean-up, and detection of stalled disks. None of them waits for another.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tidelog_log::environment::release_with_silent_syncfs;
@@ -8,7 +9,8 @@ use tidelog_raft::ReplicatedLog as _;
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep};
 
 use super::open_partition::OpenPartition;
-use super::{Node, clean_up, status};
+use super::{Node, clean_up, disk_budget, old_replicas, status};
+use crate::removal::Removal;
 use crate::replicas::rebuild::replace;
 
 /// The interval between two checkpoints.
@@ -28,6 +30,10 @@ pub(crate) async fn run(node: Arc<Node>) {
         loop {
             ticks.tick().await;
             node.host.tick();
+            count_removals(&node);
+            if let Some(conflict) = node.metadata.conflict() {
+                node.supervisor().fail(conflict);
+            }
         }
     };
     let rebuilds = async {
@@ -37,7 +43,19 @@ pub(crate) async fn run(node: Arc<Node>) {
             replace_lost(&node).await;
         }
     };
-    tokio::join!(checkpoints, rebuilds, clean_up::run(&node));
+    tokio::join!(checkpoints, rebuilds, clean_up::run(&node), disk_budget::run(&node), old_replicas::run(&node));
+}
+
+/// Moves what replication has counted to the broker's counters of removals.
+fn count_removals(node: &Node) {
+    let metrics = node.peers().metrics();
+    for (removal, counter) in [
+        (Removal::Truncated, &metrics.truncated_records),
+        (Removal::TornWrite, &metrics.torn_writes),
+        (Removal::ReplicaOutdated, &metrics.logs_replaced),
+    ] {
+        node.plane.metrics.removed(removal, counter.inner().swap(0, Ordering::Relaxed));
+    }
 }
 
 /// Returns a timer that ticks every [`TICK`], and does not catch up after a delay.

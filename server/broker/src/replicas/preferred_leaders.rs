@@ -51,9 +51,7 @@ async fn check_clock(node: &Node, was_wrong: bool) -> bool {
 
 /// Transfers this broker's leaderships to brokers with disk space, while it rejects records for lack of it.
 async fn check_disk_space(node: &Node) {
-    let is_full = node.plane.disk_shortage().is_some();
-    node.peers().set_full(is_full);
-    if is_full {
+    if node.plane.disk_shortage().is_some() {
         node.transfer_leadership(VOTERS_MIN).await;
     }
 }

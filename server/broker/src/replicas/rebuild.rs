@@ -39,6 +39,12 @@ pub(crate) async fn replace_own(node: &Node, identity: LogIdentity, replica: Rep
         tracing::warn!(partition = %identity, %error, "damaged replica keeps leadership: no healthy replica available");
         return;
     }
+    if open.as_ref().is_some_and(|open| open.group.has_conflict())
+        && let Err(error) = node.host.mark_conflict(identity).await
+    {
+        tracing::error!(partition = %identity, %error, "failed to mark conflicting replica, will retry");
+        return;
+    }
     // Rebuilding is safe once another replica leads, because a leader has all committed records. With only two
     // replicas, the peer cannot be elected while this replica is closed. But every commit needed both replicas, so the
     // peer has all committed records. In that case it is enough that the peer's broker is online.

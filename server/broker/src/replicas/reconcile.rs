@@ -3,6 +3,8 @@
 //!
 //! A round visits only the topics that have changed, or for which something has failed.
 
+mod deleted_topics;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
@@ -18,11 +20,13 @@ use tidelog_proto::ids::{PartitionId, TopicId, TopicName};
 use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 use tidelog_raft::metadata::{self, FlushMode, MetadataCommand, MetadataState, TopicSettings};
 use tidelog_raft::{Bootstrap, GroupKind, ReplicaId, ReplicatedLog as _};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use super::open_partition::OpenPartition;
-use super::{Node, defaults, routing};
+use super::{Node, defaults, old_replicas, routing};
 use crate::partitions::hosted::HostedPartition;
+use crate::removal::Removal;
 use crate::replicas::rebuild::{replace_lost, replace_own};
 
 /// Maximum number of partitions that are opened or closed concurrently. That work mostly waits for the disk.
@@ -67,6 +71,14 @@ struct WantedReplica {
 
 /// Reconciles after every change of the metadata and after failures, until the node stops.
 pub(crate) async fn run(node: Arc<Node>) {
+    let (reconciled, deletions) = watch::channel(MetadataState::new());
+    tokio::select! {
+        () = follow_metadata(Arc::clone(&node), &reconciled) => {}
+        () = deleted_topics::run(&node, deletions) => {}
+    }
+}
+
+async fn follow_metadata(node: Arc<Node>, reconciled: &watch::Sender<MetadataState>) {
     let (mut state, mut stopping) = (node.metadata.state(), node.stopping.subscribe());
     let (mut known, mut failed) = (MetadataState::new(), Topics::new());
     let mut reports = node.reports.subscribe();
@@ -80,7 +92,7 @@ pub(crate) async fn run(node: Arc<Node>) {
         if retry_at.take_if(|retry_at| *retry_at <= Instant::now()).is_some() {
             topics.extend(std::mem::take(&mut failed));
         }
-        failed.extend(reconcile(&node, &now, &topics).await);
+        failed.extend(reconcile(&node, &now, &topics, reconciled).await);
         if failed.is_empty() {
             node.lacks_descriptors.store(false, Ordering::Relaxed);
         }
@@ -111,7 +123,12 @@ fn changed_topics(before: &MetadataState, now: &MetadataState) -> Topics {
 }
 
 /// Reconciles the replicas of `topics` with `state`. Returns the topics for which something failed.
-async fn reconcile(node: &Arc<Node>, state: &MetadataState, topics: &Topics) -> Topics {
+async fn reconcile(
+    node: &Arc<Node>,
+    state: &MetadataState,
+    topics: &Topics,
+    reconciled: &watch::Sender<MetadataState>,
+) -> Topics {
     routing::publish(node, state, topics);
     if !is_member(node, state) {
         let all = std::mem::take(&mut *node.partitions());
@@ -133,7 +150,7 @@ async fn reconcile(node: &Arc<Node>, state: &MetadataState, topics: &Topics) -> 
     for (topic_id, confirm) in removed {
         failed.extend((!node.propose_or_log(&confirm).await).then_some(topic_id));
     }
-    failed.extend(remove_deleted(node, state).await);
+    reconciled.send_replace(state.clone());
     failed
 }
 
@@ -232,6 +249,7 @@ async fn close(node: &Node, state: &MetadataState, partitions: Vec<Arc<OpenParti
         let group = &partition.group;
         // If the topic was deleted, skip the clean close: its files are about to be removed anyway.
         let is_deleted = state.topic(group.identity().topic_id).is_none();
+        node.plane.metrics.removed(Removal::TopicDeleted, is_deleted.into());
         let had_stopped = group.has_stopped();
         let closed = if is_deleted { group.abandon().await } else { group.close().await };
         // The error that has stopped a replica is logged already.
@@ -254,21 +272,24 @@ async fn delete_removed(
     let partitions = topics.iter().filter_map(|topic_id| state.topic(*topic_id)).flat_map(|topic| topic.partitions());
     let left = partitions.flat_map(|(identity, partition)| {
         let left = partition.left.iter().filter(|replica| replica.broker() == me);
-        left.map(move |replica| (identity, *replica, partition.replica_on(me).is_some()))
+        left.map(move |replica| (identity, *replica, partition))
     });
-    let left: Vec<(LogIdentity, ReplicaId, bool)> = left.collect();
+    let left: Vec<(LogIdentity, ReplicaId, &metadata::Partition)> = left.collect();
     let (mut removed, mut failed) = (Vec::new(), Topics::new());
-    for (identity, replica, is_held) in left {
+    for (identity, replica, partition) in left {
         // An open partition has been assigned to this broker again. In that case the removed replica's files are
         // already deleted.
         let is_open = node.partitions().contains_key(&identity);
-        let outcome = match is_held {
+        let outcome = match partition.replica_on(me) {
             _ if is_open => Ok(()),
-            // The replica is being rebuilt after damage. Keep its old files, which may still help to recover records.
-            true => node.host.quarantine(identity).await.map(|dir| {
-                tracing::warn!(partition = %identity, dir = %dir.display(), "rebuilding replica; old files kept");
-            }),
-            false => node.host.remove_group(identity).await,
+            Some(_) => old_replicas::set_aside(node, identity, partition).await,
+            // A replica that was leaving during a recovery may have records that the chosen one lacks.
+            None if old_replicas::is_recovered(partition) => old_replicas::set_aside(node, identity, partition).await,
+            None => node
+                .host
+                .remove_group(identity)
+                .await
+                .inspect(|()| node.plane.metrics.removed(Removal::ReplicaMoved, 1)),
         };
         if let Err(error) = outcome {
             failed.insert(identity.topic_id);
@@ -355,23 +376,6 @@ async fn apply_settings(node: &Node, wanted: &Wanted) -> Topics {
                 tracing::error!(partition = ?partition.group, %error, "failed to apply topic configs, will retry");
             }
         }
-    }
-    failed
-}
-
-/// Deletes the files of deleted topics and confirms the deletion; returns the topics for which that failed.
-async fn remove_deleted(node: &Node, state: &MetadataState) -> Topics {
-    let me = node.config.node_id;
-    let mut failed = Topics::new();
-    let pending: SortedSet<TopicId> = state.deletions_pending_on(me).collect();
-    for topic_id in pending {
-        if let Err(error) = node.host.remove_topic(topic_id).await {
-            failed.insert(topic_id);
-            tracing::error!(topic = %topic_id, %error, "failed to delete files of deleted topic, will retry");
-            continue;
-        }
-        let confirm = MetadataCommand::ReplicaDataDeleted { broker_id: me, topic_id };
-        failed.extend((!node.propose_or_log(&confirm).await).then_some(topic_id));
     }
     failed
 }

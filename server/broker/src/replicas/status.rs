@@ -8,7 +8,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tidelog_log::LogIdentity;
 use tidelog_proto::ids::BrokerId;
 use tidelog_proto::sorted_map::SortedMap;
-use tidelog_raft::{GroupHealth, ReplicatedLog as _};
+use tidelog_raft::{DamagedRecords, GroupHealth, ReplicatedLog as _};
 use tokio::time::Instant;
 
 use super::Node;
@@ -29,6 +29,7 @@ pub struct Status {
     /// By how many entries the replica of each other broker trails. Empty unless this replica leads.
     pub(crate) entries_behind: Vec<(BrokerId, u64)>,
     pub log_bytes: u64,
+    pub(super) damaged: Vec<DamagedRecords>,
     pub(crate) producer_count: usize,
 }
 
@@ -40,6 +41,7 @@ impl Status {
             is_serving: open.group.leadership().borrow().is_serving,
             entries_behind: behind.map(|(replica, entries)| (replica.broker(), entries)).collect(),
             log_bytes: open.log_bytes(),
+            damaged: open.group.damaged_records(),
             producer_count: open.group.producer_count(),
         }
     }
@@ -105,7 +107,7 @@ pub fn look<T>(node: &Node, look: impl FnOnce(&SortedMap<LogIdentity, Status>) -
         };
         let status = Status::of(&open);
         let is_busy = status.entries_behind.iter().any(|(_, entries)| *entries > 0);
-        let is_settled = !status.health.is_troubled() && !is_busy;
+        let is_settled = !status.health.is_troubled() && !is_busy && status.damaged.is_empty();
         statuses.insert(*partition, status);
         if is_waiting(&open) {
             *since = now;

@@ -48,6 +48,7 @@ fn new_topic(call: &Call, topic: &create_topics::CreatableTopic) -> Result<(v1::
         replication_factor: count(topic.replication_factor.into())
             .or_else(|| assigned.iter().map(|partition| partition.brokers.len()).max()?.max(1).try_into().ok()),
         configs,
+        creation_id: None,
     };
     Ok((new, assigned))
 }

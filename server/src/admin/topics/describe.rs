@@ -53,6 +53,8 @@ fn description(node: &Node, access: &Access, topic: &Topic) -> v1::TopicDescript
     let partitions = topic.partitions().map(|(identity, partition)| v1::PartitionDescription {
         metadata: Some(describe::partition(node, identity, partition)),
         replica: replica(node, identity),
+        joining_ids: partition.joining.iter().map(|replica| replica.broker().get()).collect(),
+        leaving_ids: partition.leaving.iter().map(|replica| replica.broker().get()).collect(),
     });
     let sees_configs = access.may(Operation::DescribeConfigs, Resource::Topic(topic.name.as_str()));
     v1::TopicDescription {

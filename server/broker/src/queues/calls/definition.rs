@@ -329,6 +329,7 @@ async fn dead_letter_topic(node: &Node, access: &Access, name: &str, source: &To
         partition_count: Some(1),
         replication_factor: Some(source.replication_factor),
         configs: configs.into(),
+        creation_id: None,
     };
     match create(node, access, &topic, &[], false).await {
         Ok(created) => api::topic_id("topic_id", &created.topic_id).map_err(|error| error.into_error("")),

@@ -1,0 +1,48 @@
+//! Lists the moves of partitions that are in progress.
+
+use tidelog_proto::api::v1::admin_client;
+use tidelog_proto::api::{FieldError, v1};
+use tidelog_proto::ids::{BrokerId, PartitionId};
+
+use super::{Admin, AdminError, Subject, only, topic_name, topic_ref};
+use crate::cluster::Target;
+
+/// A partition whose replicas are being moved or rebuilt. Brokers before 0.4.0 leave both lists empty.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PartitionMove {
+    /// The number of the partition.
+    pub partition: PartitionId,
+    /// The brokers whose replicas have not caught up yet.
+    pub joining: Vec<BrokerId>,
+    /// The brokers that are no longer assigned, but keep their replicas until the move ends.
+    pub leaving: Vec<BrokerId>,
+}
+
+impl Admin {
+    /// Lists the partitions of a topic that are moving.
+    ///
+    /// # Errors
+    /// If the topic does not exist, or no broker answers.
+    pub async fn partition_moves(&self, topic: &str) -> Result<Vec<PartitionMove>, AdminError> {
+        let name = topic_name(topic)?;
+        let request = v1::DescribeTopicsRequest { topics: vec![topic_ref(&name)] };
+        let read = |answer: v1::DescribeTopicsResponse| match only(answer.results)?.result {
+            None => Err(FieldError::Missing { field: "results.result" }.into()),
+            Some(v1::describe_topics_result::Result::Error(error)) => Err((*error).into()),
+            Some(v1::describe_topics_result::Result::Topic(topic)) => {
+                Ok(topic.partitions.into_iter().filter_map(move_of).collect())
+            }
+        };
+        self.about(Subject::Topic(name), Target::Any, admin_client::DESCRIBE_TOPICS, request, read).await
+    }
+}
+
+fn move_of(partition: v1::PartitionDescription) -> Option<PartitionMove> {
+    let metadata = partition.metadata.filter(|metadata| metadata.moving)?;
+    Some(PartitionMove {
+        partition: PartitionId::new(metadata.partition),
+        joining: partition.joining_ids.into_iter().map(BrokerId::new).collect(),
+        leaving: partition.leaving_ids.into_iter().map(BrokerId::new).collect(),
+    })
+}

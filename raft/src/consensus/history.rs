@@ -1,0 +1,132 @@
+//! Protects committed entries from a leader that lacks them.
+//!
+//! Raft elects no such leader, unless a voter has gone back in time or an operator has forced a recovery. openraft
+//! therefore does not check, and would overwrite the entries or mix two logs.
+
+use std::collections::BTreeSet;
+
+use parking_lot::Mutex;
+use tidelog_state::ReplicaId;
+
+use crate::consensus::type_config::{LogId, Vote};
+
+/// A forced recovery of the metadata raises the term to the next multiple of this. Elections never get that far, so the
+/// quotient counts the recoveries.
+const TERMS_PER_RECOVERY: u64 = 1 << 24;
+
+/// What a replica knows to be final.
+#[derive(Debug, Default)]
+pub(crate) struct History {
+    known: Mutex<Known>,
+}
+
+#[derive(Debug, Default)]
+struct Known {
+    vote: Option<Vote>,
+    committed: Option<LogId>,
+    /// Whether a leader has contradicted the replica, which then takes no more entries.
+    is_contradicted: bool,
+    /// On a leader: the followers that have refused its log.
+    dissenters: BTreeSet<ReplicaId>,
+}
+
+impl History {
+    pub(crate) fn note_vote(&self, vote: Option<Vote>) {
+        self.known.lock().vote = vote;
+    }
+
+    pub(crate) fn note_committed(&self, committed: Option<LogId>) {
+        let mut known = self.known.lock();
+        known.committed = known.committed.max(committed);
+    }
+
+    /// Returns the last committed entry, if a leader whose log has `entries` cannot have it. Ignores a deposed leader.
+    pub(crate) fn check(&self, leader: &Vote, entries: impl IntoIterator<Item = LogId>) -> Option<LogId> {
+        let mut known = self.known.lock();
+        let committed = known.committed?;
+        let vote = known.vote.filter(|vote| vote.leader_id.term <= leader.leader_id.term)?;
+        // Two leaders of one term write different entries with the same ids.
+        let is_second_leader = vote.committed
+            && term_of(committed) == leader.leader_id.term
+            && vote.leader_id.voted_for != leader.leader_id.voted_for;
+        if is_second_leader || entries.into_iter().any(|entry| exclude_each_other(entry, committed)) {
+            known.is_contradicted = true;
+        }
+        known.is_contradicted.then_some(committed)
+    }
+
+    pub(crate) fn is_contradicted(&self) -> bool {
+        self.known.lock().is_contradicted
+    }
+
+    pub(crate) fn note_dissent(&self, follower: ReplicaId) {
+        self.known.lock().dissenters.insert(follower);
+    }
+
+    pub(crate) fn dissenters(&self) -> BTreeSet<ReplicaId> {
+        self.known.lock().dissenters.clone()
+    }
+}
+
+/// Checks whether no log can have both entries, given that its terms never decrease.
+fn exclude_each_other(one: LogId, other: LogId) -> bool {
+    (one.index() <= other.index() && term_of(one) > term_of(other))
+        || (one.index() >= other.index() && term_of(one) < term_of(other))
+}
+
+fn term_of(entry: LogId) -> u64 {
+    **entry.committed_leader_id()
+}
+
+/// Returns the term of a forced recovery of the metadata. It deposes any leader that the lost brokers elect.
+pub(crate) fn recovery_term(last_term: u64) -> u64 {
+    (last_term + 1).next_multiple_of(TERMS_PER_RECOVERY)
+}
+
+/// Checks whether a candidate has learned the term of a forced recovery, but its log is from before. It must not lead.
+pub(crate) fn has_missed_recovery(candidate: &Vote, last: Option<LogId>) -> bool {
+    last.map_or(0, term_of) / TERMS_PER_RECOVERY < candidate.leader_id.term / TERMS_PER_RECOVERY
+}
+
+#[cfg(test)]
+mod tests {
+    use tidelog_proto::ids::BrokerId;
+
+    use super::*;
+    use crate::consensus::type_config::CommittedLeaderId;
+
+    fn entry(term: u64, index: u64) -> LogId {
+        LogId::new(CommittedLeaderId::new(term), index)
+    }
+
+    fn leader(term: u64, broker: u32) -> Vote {
+        Vote::new_committed(term, ReplicaId::new(BrokerId::new(broker), 1))
+    }
+
+    #[test]
+    fn only_a_current_leader_without_the_committed_entry_is_refused() {
+        let refuses = |sender, sent| {
+            let history = History::default();
+            history.note_vote(Some(leader(3, 1)));
+            history.note_committed(Some(entry(3, 10)));
+            history.check(&sender, [sent]).is_some()
+        };
+        for sent in [entry(2, 9), entry(3, 9), entry(3, 10), entry(4, 11)] {
+            assert!(!refuses(leader(4, 2), sent), "{sent}");
+        }
+        for sent in [entry(4, 9), entry(4, 10), entry(2, 10), entry(2, 11)] {
+            assert!(refuses(leader(4, 2), sent), "{sent}");
+        }
+        assert!(!refuses(leader(2, 2), entry(2, 11)), "a deposed leader");
+        assert!(refuses(leader(3, 2), entry(3, 10)), "a second leader of the term");
+    }
+
+    #[test]
+    fn only_a_log_with_the_latest_recovery_may_lead_after_it() {
+        let term = recovery_term(7);
+        assert!(!has_missed_recovery(&leader(9, 2), Some(entry(8, 50))));
+        assert!(has_missed_recovery(&leader(term + 2, 2), Some(entry(9, 50))));
+        assert!(!has_missed_recovery(&leader(term + 2, 1), Some(entry(term, 20))));
+        assert!(has_missed_recovery(&leader(recovery_term(term), 1), Some(entry(term, 20))));
+    }
+}

@@ -1,0 +1,115 @@
+//! Saves the records that a new leader makes a replica truncate.
+//!
+//! They were not acknowledged, unless a voter has gone back in time. A replica cannot tell, because it learns of commits
+//! later than producers do.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use prometheus_client::metrics::counter::Counter;
+use tidelog_log::LogReader;
+use tidelog_log::environment::{Environment, OpenMode};
+use tidelog_proto::frame::Frame;
+use tidelog_proto::ids::{Offset, RaftIndex};
+
+use super::READ_BYTES_MAX;
+
+/// The files are named `{base_offset:020}-{term}.truncated`, and hold record batches as a Kafka log does.
+const ENDING: &str = ".truncated";
+
+/// How many files a replica keeps. This bounds the space for topics without retention.
+const FILES_MAX: usize = 8;
+
+/// The truncated records of one replica.
+#[derive(Clone, Debug)]
+pub(crate) struct TruncatedRecords {
+    pub(crate) environment: Arc<dyn Environment>,
+    pub(crate) dir: PathBuf,
+    pub(crate) counter: Counter,
+}
+
+impl TruncatedRecords {
+    /// Copies the batches from entry `from` on to a new file, durably. Blocks on the disk.
+    pub(super) fn save(&self, reader: &LogReader, from: &Frame) -> io::Result<()> {
+        let records = reader.log_end_offset().get().saturating_sub(from.base_offset().get());
+        if records == 0 {
+            return Ok(());
+        }
+        self.counter.inc_by(records);
+        for name in list(self.environment.as_ref(), &self.dir)?.iter().rev().skip(FILES_MAX - 1) {
+            self.environment.remove_file(&self.dir.join(name))?;
+        }
+        let path = self.dir.join(format!("{:020}-{}{ENDING}", from.base_offset().get(), from.stamp().term.get()));
+        self.copy(reader, from.stamp().index, &path).inspect_err(|_| drop(self.environment.remove_file(&path)))?;
+        tracing::info!(records, file = %path.display(), "truncating records that the leader lacks; copy saved");
+        self.environment.sync_dir(&self.dir)
+    }
+
+    fn copy(&self, reader: &LogReader, mut next: RaftIndex, path: &Path) -> io::Result<()> {
+        let file = self.environment.open_file(path, OpenMode::CreateEmpty)?;
+        let mut position_bytes = 0;
+        while next < reader.end_index() {
+            let frames = reader.read_entries(next, reader.end_index(), READ_BYTES_MAX).map_err(io::Error::other)?;
+            next = frames.last().ok_or(io::ErrorKind::UnexpectedEof)?.stamp().index.next();
+            for batch in frames.iter().filter_map(Frame::batch) {
+                file.write_all_at(batch.bytes(), position_bytes)?;
+                position_bytes += batch.bytes().len() as u64;
+            }
+        }
+        file.sync_data()
+    }
+
+    /// Deletes the files that begin below the log start offset. Blocks on the disk.
+    pub(crate) fn remove_below(&self, log_start_offset: Offset) -> io::Result<()> {
+        let first_kept = format!("{:020}", log_start_offset.get());
+        let mut old = list(self.environment.as_ref(), &self.dir)?.into_iter().filter(|name| *name < first_kept);
+        old.try_for_each(|name| self.environment.remove_file(&self.dir.join(name)))
+    }
+}
+
+/// Lists the files of truncated records in `dir`, by ascending offset.
+pub(crate) fn list(environment: &dyn Environment, dir: &Path) -> io::Result<Vec<String>> {
+    Ok(environment.list_files(dir)?.into_iter().filter(|name| name.ends_with(ENDING)).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use crate::cluster_tests::machines::{
+        GROUP, append_somewhere, isolate_first, reaches, reconnect, sequenced, three_replicas, until,
+    };
+    use crate::replicated_log::ReplicatedLog;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn deposed_leader_saves_and_counts_the_records_that_it_truncates() {
+        let (_machines, brokers, groups) = three_replicas().await;
+        append_somewhere(&groups, 0, "before").await;
+        until("the first broker appends a record on its own", async || {
+            reconnect(&brokers);
+            for group in &groups[1..] {
+                group.transfer_leadership(Some(brokers[0].id())).await.ok();
+            }
+            if groups[0].read_barrier().await.is_err() {
+                return false;
+            }
+            isolate_first(&brokers);
+            let Ok(pending) = groups[0].append(sequenced(1, "only here")).await else { return false };
+            tokio::select! {
+                _ = pending => false,
+                () = until("it is written", async || groups[0].reader().log_end_offset().get() == 2) => true,
+            }
+        })
+        .await;
+        append_somewhere(&groups[1..], 1, "instead").await;
+        reconnect(&brokers);
+        reaches(&groups[0], 2).await;
+
+        let host = &brokers[0].host;
+        let dir = GROUP.dir(host.path()).join("state");
+        let saved = super::list(host.environment().as_ref(), &dir).unwrap();
+        assert!(String::from_utf8_lossy(&fs::read(dir.join(&saved[0])).unwrap()).contains("only here"));
+        assert_eq!(host.peers().metrics().truncated_records.get(), 1);
+    }
+}

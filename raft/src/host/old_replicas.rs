@@ -1,0 +1,173 @@
+//! The files of replicas that were replaced: `{partition}.damaged`, then `{partition}.damaged-2`, and so on.
+//!
+//! They may hold the last copy of some records. So a broker deletes them only if a marker names the replica that
+//! supersedes them. All others stay until an operator deletes them or their topic.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use tidelog_log::environment::{Environment, OpenMode};
+use tidelog_log::{LogIdentity, SegmentName};
+use tidelog_state::ReplicaId;
+
+use super::{Host, HostError, remove_directory};
+use crate::consensus::log_store::truncated;
+use crate::snapshot::files::state_dir;
+use crate::tasks::blocking;
+
+/// How many old replicas of one partition a broker keeps. A further rebuild waits until one is deleted.
+const OLD_REPLICAS_MAX: u32 = 8;
+
+/// An empty file that marks a log with committed entries that its leader lacks.
+const CONFLICT: &str = "conflict";
+
+/// The name of an empty file, before the incarnation of the replica that supersedes the log once it has caught up.
+const SUPERSEDED_BY: &str = "superseded-by-";
+
+/// The files of a replica that was replaced.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct OldReplica {
+    /// The partition.
+    pub identity: LogIdentity,
+    /// The directory of the files.
+    pub dir: PathBuf,
+    /// Whether they have committed entries that the partition has lost.
+    pub has_conflict: bool,
+    /// The incarnation of the replica that has all their committed records once it has caught up, if that is certain.
+    pub superseded_by: Option<u32>,
+}
+
+impl Host {
+    /// Records durably that a replica has committed entries that its leader lacks, so that a rebuild keeps its files.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub async fn mark_conflict(&self, identity: LogIdentity) -> Result<(), HostError> {
+        self.in_dir(identity.dir(self.path()), |environment, dir| mark(environment, dir, CONFLICT)).await
+    }
+
+    /// Sets the files of a closed replica aside, and deletes the rest of its state, so that it can be rebuilt. Returns
+    /// their new directory.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be moved or the journal has failed.
+    pub async fn quarantine(&self, identity: LogIdentity) -> Result<PathBuf, HostError> {
+        self.quarantine_until(identity, None).await
+    }
+
+    /// Like [`Host::quarantine`]. Unless they are in conflict, the files may be deleted once `successor` has caught up.
+    ///
+    /// # Errors
+    /// See [`Host::quarantine`].
+    pub async fn quarantine_until(
+        &self,
+        identity: LogIdentity,
+        successor: Option<ReplicaId>,
+    ) -> Result<PathBuf, HostError> {
+        let dir = identity.dir(self.path());
+        let aside = self.in_dir(dir, move |environment, dir| set_aside(environment, dir, successor)).await?;
+        self.remove_group(identity).await?;
+        Ok(aside)
+    }
+
+    /// Lists the old replicas of some partitions.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub async fn old_replicas(&self, partitions: Vec<LogIdentity>) -> Result<Vec<OldReplica>, HostError> {
+        self.in_dir(self.path().to_owned(), move |environment, data_dir| {
+            let mut found = Vec::new();
+            for identity in partitions {
+                for dir in aside_dirs(&identity.dir(data_dir)) {
+                    let files = or_none(environment.list_files(&dir))?;
+                    let has_conflict = files.iter().any(|file| file == CONFLICT);
+                    let superseded_by = files.iter().find_map(|file| file.strip_prefix(SUPERSEDED_BY)?.parse().ok());
+                    found.extend((!files.is_empty()).then_some(OldReplica {
+                        identity,
+                        dir,
+                        has_conflict,
+                        superseded_by,
+                    }));
+                }
+            }
+            Ok(found)
+        })
+        .await
+    }
+
+    /// Deletes the files of an old replica.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub async fn remove_old_replica(&self, old: &OldReplica) -> Result<(), HostError> {
+        self.in_dir(old.dir.clone(), remove_directory).await
+    }
+
+    /// Deletes all old replicas of a partition.
+    pub(super) async fn remove_old_replicas(&self, identity: LogIdentity) -> Result<(), HostError> {
+        self.in_dir(identity.dir(self.path()), |environment, dir| {
+            aside_dirs(dir).try_for_each(|aside| remove_directory(environment, &aside))
+        })
+        .await
+    }
+
+    async fn in_dir<T: Send + 'static>(
+        &self,
+        path: PathBuf,
+        work: impl FnOnce(&dyn Environment, &Path) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, HostError> {
+        let environment = Arc::clone(&self.environment);
+        let dir = path.clone();
+        blocking(move || work(environment.as_ref(), &dir))
+            .await
+            .flatten()
+            .map_err(|error| HostError::Io { path, error })
+    }
+}
+
+/// Moves a log to the first free directory. After an interruption, the rest of its files go to the next one.
+fn set_aside(environment: &dyn Environment, dir: &Path, successor: Option<ReplicaId>) -> io::Result<PathBuf> {
+    let is_free = |aside: &PathBuf| or_none(environment.list_files(aside)).is_ok_and(|files| files.is_empty());
+    let aside = aside_dirs(dir).find(is_free);
+    let aside = aside.ok_or_else(|| io::Error::other("too many old replicas are kept; delete one of *.damaged*"))?;
+    let mut files = or_none(environment.list_files(dir))?;
+    if !files.iter().any(|file| SegmentName::parse_log(file).is_some()) {
+        return Ok(aside);
+    }
+    environment.create_dir_all(&aside)?;
+    if files.iter().any(|file| file == CONFLICT) {
+        mark(environment, &aside, CONFLICT)?;
+        files.retain(|file| file != CONFLICT);
+    } else if let Some(successor) = successor {
+        mark(environment, &aside, &format!("{SUPERSEDED_BY}{}", successor.incarnation()))?;
+    }
+    for file in or_none(truncated::list(environment, &state_dir(dir)))? {
+        environment.rename(&state_dir(dir).join(&file), &aside.join(&file))?;
+    }
+    files.iter().try_for_each(|file| environment.rename(&dir.join(file), &aside.join(file)))?;
+    environment.sync_dir(&aside)?;
+    environment.sync_dir(dir)?;
+    Ok(aside)
+}
+
+fn aside_dirs(dir: &Path) -> impl Iterator<Item = PathBuf> {
+    (1..=OLD_REPLICAS_MAX).map(|number| match number {
+        1 => dir.with_extension("damaged"),
+        _ => dir.with_extension(format!("damaged-{number}")),
+    })
+}
+
+fn mark(environment: &dyn Environment, dir: &Path, name: &str) -> io::Result<()> {
+    environment.open_file(&dir.join(name), OpenMode::CreateEmpty)?.sync_data()?;
+    environment.sync_dir(dir)
+}
+
+/// Treats a missing directory as an empty one.
+fn or_none(files: io::Result<Vec<String>>) -> io::Result<Vec<String>> {
+    match files {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        files => files,
+    }
+}

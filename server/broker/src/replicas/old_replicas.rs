@@ -1,0 +1,84 @@
+//! Sets the files of replaced replicas aside, and deletes them once the new replica has all that they had.
+
+use std::collections::BTreeSet;
+use std::mem;
+
+use parking_lot::{Mutex, MutexGuard};
+use tidelog_log::LogIdentity;
+use tidelog_raft::metadata::Partition;
+use tidelog_raft::{HostError, OldReplica};
+
+use super::{Node, maintenance};
+use crate::removal::Removal;
+
+#[derive(Debug, Default)]
+struct OldReplicas {
+    /// The partitions that may have old replicas.
+    to_visit: BTreeSet<LogIdentity>,
+    /// The old replicas that only an operator may delete.
+    kept: Vec<OldReplica>,
+}
+
+fn known(node: &Node) -> MutexGuard<'_, OldReplicas> {
+    node.plane.extensions.get_or_init(Mutex::<OldReplicas>::default).lock()
+}
+
+/// Returns the old replicas that may have the last copy of acknowledged records.
+pub(super) fn kept(node: &Node) -> Vec<OldReplica> {
+    known(node).kept.clone()
+}
+
+/// Checks whether a forced recovery has started the group again with one voter, which may lack records of the others.
+pub(super) fn is_recovered(partition: &Partition) -> bool {
+    partition.initial_voters.len() == 1
+}
+
+/// Sets the files of this broker's previous replica of a partition aside.
+pub(super) async fn set_aside(node: &Node, identity: LogIdentity, partition: &Partition) -> Result<(), HostError> {
+    let successor = partition.replica_on(node.config.node_id).filter(|_| !is_recovered(partition));
+    let dir = node.host.quarantine_until(identity, successor).await?;
+    tracing::warn!(partition = %identity, dir = %dir.display(), "rebuilding replica; old files set aside");
+    known(node).to_visit.insert(identity);
+    node.plane.metrics.removed(Removal::ReplicaSetAside, 1);
+    Ok(())
+}
+
+/// Finds the old replicas of earlier runs, and follows all until they are deleted. Never returns.
+pub(super) async fn run(node: &Node) {
+    {
+        let state = node.metadata.state().borrow().clone();
+        known(node).to_visit.extend(state.topics().flat_map(|topic| topic.partitions()).map(|(identity, _)| identity));
+    }
+    let mut ticks = maintenance::ticks();
+    loop {
+        ticks.tick().await;
+        let partitions = Vec::from_iter(mem::take(&mut known(node).to_visit));
+        if !partitions.is_empty()
+            && let Err(error) = visit(node, partitions.clone()).await
+        {
+            tracing::warn!(%error, "failed to clean up old replicas, will retry");
+            known(node).to_visit.extend(partitions);
+        }
+    }
+}
+
+async fn visit(node: &Node, partitions: Vec<LogIdentity>) -> Result<(), HostError> {
+    let found = node.host.old_replicas(partitions).await?;
+    let state = node.metadata.state().borrow().clone();
+    let mut kept = Vec::new();
+    for old in found {
+        let LogIdentity { topic_id, partition } = old.identity;
+        let Some(partition) = state.topic(topic_id).and_then(|topic| topic.partition(partition)) else { continue };
+        known(node).to_visit.insert(old.identity);
+        let replica = partition.replica_on(node.config.node_id);
+        if replica.is_none_or(|replica| old.superseded_by != Some(replica.incarnation())) {
+            kept.push(old);
+        } else if !partition.is_moving {
+            node.host.remove_old_replica(&old).await?;
+            node.plane.metrics.removed(Removal::ReplicaRebuilt, 1);
+            tracing::info!(partition = %old.identity, "replica rebuilt, old files deleted");
+        }
+    }
+    known(node).kept = kept;
+    Ok(())
+}
