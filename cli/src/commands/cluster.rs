@@ -1,5 +1,6 @@
 //! `tidelog cluster`: health, brokers, replicas and leaders of the cluster.
 
+mod blocked_moves;
 mod bundle;
 mod health;
 mod leaders;
@@ -68,6 +69,7 @@ pub(crate) enum ClusterCommand {
     Rebalance(Connection),
     /// Recover after a majority of the replicas is permanently lost (data loss possible).
     #[command(after_help = "Examples:
+  tidelog cluster recover --all --dry-run
   tidelog cluster recover --all --accept-loss
   tidelog cluster recover orders/0 --accept-loss
 If the metadata group has no leader, run this first:

@@ -30,4 +30,19 @@ pub(crate) enum ClusterError {
         Counted(*.failed, "was", "were")
     )]
     PartlyRecovered { recovered: u64, failed: u64 },
+    #[error("broker {broker} has no open replica of {partition}")]
+    NoSuchSource { partition: String, broker: BrokerId },
+    #[error(
+        "broker {broker} runs, but has not opened its replica of {partition}, which may be the most complete; try \
+         again, or choose another replica with --from-broker"
+    )]
+    ReplicaClosed { partition: String, broker: BrokerId },
+    #[error(
+        "no replica is left of {partitions}, and nothing else needs a recovery; delete these topics, or, to continue \
+         without their records, run tidelog cluster replace N for their brokers, start those with empty directories, \
+         and repeat this command"
+    )]
+    NoReplicaLeft { partitions: String },
+    #[error("{reason}; the brokers resume the moves once they can")]
+    MovesBlocked { reason: String },
 }

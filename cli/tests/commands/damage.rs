@@ -1,14 +1,20 @@
 //! Disks that corrupt data, lose files, or are lost completely.
 
+mod old_copies;
+mod recovery;
+mod unrepaired;
+
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
 
 use tidelog_proto::frame::{FRAME_HEADER_BYTES, FrameHeader};
 use tidelog_proto::segment_header::SEGMENT_HEADER_BYTES;
-use tidelog_testkit::poll;
+use tidelog_testkit::{Process, poll};
 
 use crate::dev_cluster::DevCluster;
 use crate::sample_log::{files, flip};
+use crate::shell::Shell;
 
 const RECORDS: usize = 4000;
 
@@ -68,7 +74,8 @@ fn damaged_and_lost_logs_are_repaired_from_other_replicas() {
     let dir = cluster.log_dir(2, 0);
     flip(files(&dir, "log").last().unwrap(), 200);
     cluster.done("dev restart 2");
-    poll("the replica is rebuilt", || dir.with_extension("damaged").exists().then_some(()));
+    poll("the replica is rebuilt", || log_of(&cluster, 2).contains("rebuilding replica").then_some(()));
+    poll("its old files are deleted", || (!dir.with_extension("damaged").exists()).then_some(()));
     cluster.wait_until_healthy();
     // A log that is lost completely is rebuilt too.
     cluster.done("dev kill 3");
@@ -80,6 +87,37 @@ fn damaged_and_lost_logs_are_repaired_from_other_replicas() {
     fill(&cluster, RECORDS + LATER);
     cluster.done("dev kill 1");
     check(&cluster, 2 * RECORDS + LATER);
+}
+
+fn dir_of(cluster: &DevCluster, broker: u32) -> PathBuf {
+    cluster.data_dir().join(format!("broker-{broker}"))
+}
+
+fn log_of(cluster: &DevCluster, broker: u32) -> String {
+    fs::read_to_string(dir_of(cluster, broker).with_extension("log")).unwrap()
+}
+
+fn address_of(cluster: &DevCluster, broker: u32) -> String {
+    cluster.bootstrap().split(',').nth(broker as usize - 1).unwrap().to_owned()
+}
+
+/// Starts a broker that is down, without waiting for it.
+fn start(cluster: &DevCluster, broker: u32) -> Process {
+    let line =
+        format!("serve --node-id {broker} --listen {} --http 127.0.0.1:0 --data-dir", address_of(cluster, broker));
+    let dir = dir_of(cluster, broker);
+    let log = fs::File::options().append(true).open(dir.with_extension("log")).unwrap();
+    let mut command = Shell::with("disk_reserve_bytes=0 alert_after_ms=1000").command(&line);
+    Process::spawn(command.arg(dir).stdout(Stdio::null()).stderr(log))
+}
+
+/// Repeats a command until it succeeds, and returns its output.
+fn eventually(shell: &Shell, line: &str) -> String {
+    poll(line, || Some(shell.run(line)).filter(|run| run.code == 0)).stdout
+}
+
+fn wait_for_alert(shell: &Shell, text: &str) {
+    poll(text, || shell.run("alert list --output json").stdout.contains(text).then_some(()));
 }
 
 /// Copies a directory with all its files.

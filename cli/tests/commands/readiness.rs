@@ -3,8 +3,10 @@
 use std::fs;
 use std::net::TcpStream;
 use std::process::Command;
+use std::time::Duration;
 
 use rustix::process::Signal;
+use tidelog_client::{Client, Record};
 use tidelog_testkit::{not_run, poll};
 
 use crate::broker::{Broker, free_addresses};
@@ -122,4 +124,20 @@ fn a_broker_with_a_full_disk_hands_over_its_leaderships() {
     cluster.done("produce t -p 0 -v stored");
     assert!(cluster.run("cluster health").stdout.contains("broker 2 rejects records"));
     assert!(cluster.run("cluster ok-to-stop 3").stdout.contains("wait for broker 2"));
+
+    // Regression: the leader went on until both followers were so full that no deletion could commit.
+    Shell::with(&format!("disk_reserve_bytes={RESERVE_MAX}")).in_home(cluster.home.path()).done("dev restart 3");
+    let address = cluster.bootstrap().split(',').next().unwrap().to_owned();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    poll("the leader rejects records", || {
+        runtime.block_on(produce_once(&address)).contains("no majority without broker 2, 3").then_some(())
+    });
+    cluster.done("topic delete-records t/0 --before end");
+}
+
+/// Sends a record to the topic `t` without many retries, and describes the outcome.
+async fn produce_once(address: &str) -> String {
+    let client = Client::connect(address).await.unwrap();
+    let producer = client.producer().delivery_timeout(Duration::from_secs(3)).build().await.unwrap();
+    format!("{:?}", producer.send(Record::to("t").value("more")).await.unwrap().await)
 }

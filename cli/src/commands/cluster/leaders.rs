@@ -9,6 +9,7 @@ use tidelog_client::{Admin, BrokerId};
 use tidelog_console::views::health::is_deleted;
 use tokio::time::{Instant, sleep};
 
+use super::blocked_moves::unless_blocked;
 use super::targets::{answers, check_members, describe, named_partition, partitions};
 use crate::error::{ClusterError, CommandError};
 use crate::options::{Options, Outcome};
@@ -105,12 +106,15 @@ pub(super) async fn rebalance(admin: &Admin, options: Options, offline: Offline)
 /// Waits until no partition is moving.
 async fn wait_for_moves(admin: &Admin, options: Options) -> Result<(), CommandError> {
     let progress = Progress::partitions(options.quiet);
-    loop {
-        let moving = partitions(admin).await?.iter().filter(|(_, partition)| partition.is_moving).count() as u64;
-        if moving == 0 {
-            return Ok(());
+    let moved = async {
+        loop {
+            let moving = partitions(admin).await?.iter().filter(|(_, partition)| partition.is_moving).count() as u64;
+            if moving == 0 {
+                return Ok(());
+            }
+            progress.left(moving);
+            sleep(POLL_INTERVAL).await;
         }
-        progress.left(moving);
-        sleep(POLL_INTERVAL).await;
-    }
+    };
+    unless_blocked(admin, None, moved).await
 }

@@ -10,6 +10,7 @@ use tidelog_client::{Admin, BrokerId, BrokerRemoval, PartitionDescription};
 use tidelog_console::views::health::{Group, is_led, some_of};
 use tokio::time::{Instant, sleep};
 
+use super::blocked_moves::unless_blocked;
 use super::leaders::{Offline, rebalance};
 use super::targets::{answers, check_members, describe, named_partition, partitions};
 use crate::error::{ClusterError, CommandError};
@@ -57,22 +58,25 @@ impl Reassign {
         }
         let started = Instant::now();
         admin.assign_replicas(topic, number, &brokers).await?;
-        let mut superseded_since = None;
-        loop {
-            let described = admin.describe_topic(topic).await?;
-            let partition = described.partitions.into_iter().find(|partition| partition.partition.get() == number);
-            // The topic was deleted meanwhile.
-            let Some(partition) = partition else { break };
-            if partition.is_moving {
-                superseded_since = None;
-            } else if partition.replicas == brokers {
-                break;
-            } else if superseded_since.get_or_insert_with(Instant::now).elapsed() > SUPERSEDED_AFTER {
-                let (partition, brokers) = (self.partition.clone(), partition.replicas);
-                return Err(ClusterError::Superseded { partition, brokers }.into());
+        let moved = async {
+            let mut superseded_since = None;
+            loop {
+                let described = admin.describe_topic(topic).await?;
+                let partition = described.partitions.into_iter().find(|partition| partition.partition.get() == number);
+                // The topic was deleted meanwhile.
+                let Some(partition) = partition else { return Ok(()) };
+                if partition.is_moving {
+                    superseded_since = None;
+                } else if partition.replicas == brokers {
+                    return Ok(());
+                } else if superseded_since.get_or_insert_with(Instant::now).elapsed() > SUPERSEDED_AFTER {
+                    let (partition, brokers) = (self.partition.clone(), partition.replicas);
+                    return Err(ClusterError::Superseded { partition, brokers }.into());
+                }
+                sleep(POLL_INTERVAL).await;
             }
-            sleep(POLL_INTERVAL).await;
-        }
+        };
+        unless_blocked(&admin, Some(Group::Partition(topic.to_owned(), number)), moved).await?;
         let seconds = started.elapsed().as_secs_f64();
         let text = listed(&self.brokers);
         options.print_line(format_args!("{topic}/{number} was moved to brokers {text} in {seconds:.1} s"), || {
@@ -94,10 +98,14 @@ impl Broker {
     pub(super) async fn remove(&self, options: Options) -> Result<Outcome, CommandError> {
         let (admin, broker) = (self.connection.admin().await?, self.broker);
         let progress = Progress::partitions(options.quiet);
-        while let BrokerRemoval::Moving { partitions_left } = admin.remove_broker(BrokerId::new(broker)).await? {
-            progress.left(partitions_left.into());
-            sleep(POLL_INTERVAL).await;
-        }
+        let removed = async {
+            while let BrokerRemoval::Moving { partitions_left } = admin.remove_broker(BrokerId::new(broker)).await? {
+                progress.left(partitions_left.into());
+                sleep(POLL_INTERVAL).await;
+            }
+            Ok(())
+        };
+        unless_blocked(&admin, None, removed).await?;
         drop(progress);
         options.print_line(
             format_args!("broker {broker} was removed from the cluster; stop it, and delete its data directory"),

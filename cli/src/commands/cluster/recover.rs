@@ -1,22 +1,25 @@
 //! `tidelog cluster recover`: recovers after a majority of the replicas is permanently lost.
 
+mod plan;
+
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
 use serde_json::json;
 use tidelog_client::{Admin, BrokerId, Offset};
-use tidelog_console::views::health::is_led;
+use tidelog_console::views::health::{Group, is_led, some_of};
 use tidelog_server::recover_metadata;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
+use self::plan::Plan;
 use super::targets::{describe, named_partition};
 use crate::error::{ClusterError, CommandError};
 use crate::flags::values;
 use crate::options::{Options, Outcome};
-use crate::session::{ANSWER_TIMEOUT, Connection, POLL_INTERVAL};
+use crate::session::{Connection, POLL_INTERVAL};
 use crate::terminal::{Output, note};
 
 /// How long to wait for a recovered partition to start accepting records.
@@ -42,8 +45,14 @@ pub(crate) struct Recover {
     data_dir: Option<PathBuf>,
     /// Confirm that you accept data loss: records stored only on the missing brokers are lost, even if they were
     /// acknowledged.
-    #[arg(long, required = true)]
+    #[arg(long, required_unless_present = "dry_run")]
     accept_loss: bool,
+    /// Show how much each replica has, and which one would be chosen. Change nothing.
+    #[arg(long, conflicts_with = "data_dir")]
+    dry_run: bool,
+    /// Recover from the replica of this broker, even if another one may be more complete.
+    #[arg(long, value_name = "N", conflicts_with_all = ["all", "data_dir"], value_parser = values::broker)]
+    from_broker: Option<u32>,
     #[command(flatten)]
     connection: Connection,
 }
@@ -62,13 +71,80 @@ impl Recover {
             )?;
         } else if let Some(partition) = &self.partition {
             let (topic, number) = named_partition(partition)?;
-            let recovered = recover(&self.started().await?, topic, number).await?;
-            report(&mut output, topic, number, recovered)?;
+            let admin = self.started().await?;
+            let plan = Plan::new(&admin, topic, number, self.from_broker.map(BrokerId::new)).await?;
+            self.show(&plan, &mut output)?;
+            plan.source()?;
+            if !self.dry_run {
+                report(&mut output, topic, number, recover(&admin, &plan).await?)?;
+            }
         } else {
-            recover_all(&self.started().await?, &mut output).await?;
+            self.recover_all(&self.started().await?, &mut output).await?;
         }
         output.finish()?;
         Ok(Outcome::Done)
+    }
+
+    /// Shows the replicas of a partition: as the result of a dry run, or else as notes.
+    fn show(&self, plan: &Plan, output: &mut Output) -> Result<(), CommandError> {
+        for candidate in &plan.candidates {
+            if self.dry_run {
+                output.line(plan.text(candidate), || plan.object(candidate))?;
+            } else {
+                note(plan.text(candidate));
+            }
+        }
+        output.flush()
+    }
+
+    /// Shows all leaderless partitions, then recovers them. A failure in one partition does not stop the others.
+    async fn recover_all(&self, admin: &Admin, output: &mut Output) -> Result<(), CommandError> {
+        let topics = admin.list_topics(true).await?;
+        let partitions = topics.iter().flat_map(|topic| (0..topic.partition_count).map(move |number| (topic, number)));
+        let planned = partitions.map(|(topic, number)| Plan::new(admin, topic.name.as_str(), number, None));
+        let mut planned = stream::iter(planned).buffered(AT_ONCE);
+        let mut plans = Vec::new();
+        let mut failed = 0;
+        while let Some(plan) = planned.next().await {
+            match plan {
+                Ok(plan) => {
+                    self.show(&plan, output)?;
+                    plans.push(plan);
+                }
+                Err(CommandError::NothingToRecover { .. }) => {}
+                Err(error) => {
+                    failed += 1;
+                    note(error);
+                }
+            }
+        }
+        if plans.is_empty() && failed == 0 {
+            return output.heading("every partition has a leader: there is nothing to recover");
+        }
+        let recoveries = plans.iter().filter(|_| !self.dry_run).map(async |plan| (plan, recover(admin, plan).await));
+        let mut recoveries = stream::iter(recoveries).buffer_unordered(AT_ONCE);
+        let mut recovered = 0;
+        let mut without_replica = BTreeSet::new();
+        while let Some((plan, outcome)) = recoveries.next().await {
+            match outcome {
+                Ok(done) => {
+                    recovered += 1;
+                    report(output, &plan.topic, plan.number, done)?;
+                }
+                Err(CommandError::NoReplicaAnswers { .. }) => {
+                    without_replica.insert(Group::Partition(plan.topic.clone(), plan.number));
+                }
+                Err(error) => {
+                    failed += 1;
+                    note(error);
+                }
+            }
+        }
+        match without_replica.len() as u64 {
+            lost if failed > 0 => Err(ClusterError::PartlyRecovered { recovered, failed: failed + lost }.into()),
+            0 => Ok(()),
+            _ => Err(ClusterError::NoReplicaLeft { partitions: some_of(&without_replica) }.into()),
+        }
     }
 
     /// Connects, and waits until a broker answers requests. The previous step of a recovery has just started it.
@@ -117,55 +193,22 @@ fn report(
     )
 }
 
-/// Recovers every leaderless partition. A failure in one partition does not stop the others.
-async fn recover_all(admin: &Admin, output: &mut Output) -> Result<(), CommandError> {
-    let topics = admin.list_topics(true).await?;
-    let partitions =
-        topics.iter().flat_map(|topic| (0..topic.partition_count).map(|number| (topic.name.as_str(), number)));
-    let recoveries = partitions.map(async |(topic, number)| (topic, number, recover(admin, topic, number).await));
-    let mut recoveries = stream::iter(recoveries).buffer_unordered(AT_ONCE);
-    let (mut recovered, mut failed) = (0, 0);
-    while let Some((topic, number, outcome)) = recoveries.next().await {
-        match outcome {
-            Ok(done) => {
-                recovered += 1;
-                report(output, topic, number, done)?;
-            }
-            Err(CommandError::NothingToRecover { .. }) => {}
-            Err(error) => {
-                failed += 1;
-                note(error);
-            }
-        }
-    }
-    match (recovered, failed) {
-        (0, 0) => output.heading("every partition has a leader: there is nothing to recover"),
-        (_, 0) => Ok(()),
-        (recovered, failed) => Err(ClusterError::PartlyRecovered { recovered, failed }.into()),
-    }
-}
-
-async fn recover(admin: &Admin, topic: &str, number: u32) -> Result<(BrokerId, Offset), CommandError> {
-    let partition = || format!("{topic}/{number}");
-    let held = describe(admin, topic, number).await?;
-    // The reported leader is only the last known one and may be gone, so check that it accepts records.
-    if let Some(leader) = held.leader
+async fn recover(admin: &Admin, plan: &Plan) -> Result<(BrokerId, Offset), CommandError> {
+    let topic = &plan.topic;
+    let number = plan.number;
+    let broker = plan.source()?;
+    // The missing brokers may have returned since the plan was made.
+    if let Some(leader) = describe(admin, topic, number).await?.leader
         && is_led(admin, topic, number).await
     {
-        return Err(CommandError::NothingToRecover { partition: partition(), leader });
+        return Err(CommandError::NothingToRecover { partition: plan.partition(), leader });
     }
-    let ends = join_all(held.replicas.iter().map(async |broker| {
-        let end = timeout(ANSWER_TIMEOUT, admin.log_end(topic, number, *broker)).await;
-        Some((end.ok()?.ok()?, *broker))
-    }));
-    let best = ends.await.into_iter().flatten().max();
-    let (_, broker) = best.ok_or_else(|| CommandError::NoReplicaAnswers { partition: partition() })?;
     let end = admin.recover_partition(topic, number, broker).await?;
     let started = Instant::now();
     while !is_led(admin, topic, number).await {
         let waited = started.elapsed();
         if waited >= RECOVERY_TIMEOUT {
-            return Err(ClusterError::NotRecovered { partition: partition(), broker, waited }.into());
+            return Err(ClusterError::NotRecovered { partition: plan.partition(), broker, waited }.into());
         }
         sleep(POLL_INTERVAL).await;
     }

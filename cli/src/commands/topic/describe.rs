@@ -2,14 +2,16 @@
 
 use clap::Args;
 use serde_json::{Value, json};
-use tidelog_client::{BrokerId, ConfigEntry, ConfigSource, PartitionDescription, RetentionHold, TopicDescription};
+use tidelog_client::{
+    BrokerId, ConfigEntry, ConfigSource, PartitionDescription, PartitionMove, RetentionHold, TopicDescription,
+};
 use tidelog_console::views::text::age;
 use tidelog_console::views::transactions::{HeldBack, held_back};
 use tidelog_proto::text::{annotated_bytes, annotated_ms};
 
 use crate::error::CommandError;
 use crate::session::Connection;
-use crate::terminal::{ByteCount, Output, Table, note, or_dash};
+use crate::terminal::{ByteCount, Output, Table, listed, note, or_dash};
 use crate::topic_configs::unfinished_restore;
 
 #[derive(Clone, Debug, Args)]
@@ -29,6 +31,10 @@ impl Describe {
         output.line(text + "\n", || object)?;
         partitions_table(&topic).write(output)?;
         output.heading("")?;
+        if topic.partitions.iter().any(|partition| partition.is_moving) {
+            moves_table(admin.partition_moves(&self.topic).await?).write(output)?;
+            output.heading("")?;
+        }
         let held = held_back(&admin, &topic).await;
         if !held.is_empty() {
             stable_table(held).write(output)?;
@@ -49,6 +55,19 @@ impl Describe {
         }
         Ok(())
     }
+}
+
+/// Lists the partitions whose actual replicas differ from the assigned ones.
+fn moves_table(moves: Vec<PartitionMove>) -> Table<3> {
+    let mut table = Table::new(&["MOVING PARTITION", "CATCHING UP", "LEAVING"]);
+    let ids = |brokers: &[BrokerId]| brokers.iter().map(|broker| broker.get()).collect::<Vec<_>>();
+    let cell = |brokers: &[BrokerId]| or_dash((!brokers.is_empty()).then(|| listed(brokers)));
+    for PartitionMove { partition, joining, leaving, .. } in moves {
+        let object =
+            json!({ "type": "move", "partition": partition.get(), "joining": ids(&joining), "leaving": ids(&leaving) });
+        table.row([partition.to_string(), cell(&joining), cell(&leaving)], object);
+    }
+    table
 }
 
 /// Lists the partitions in which committed reads end before the high watermark.

@@ -1,0 +1,113 @@
+//! Brokers that are restored from a snapshot of their volume.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use rustix::process::Signal;
+use tidelog_testkit::{Process, poll};
+
+use super::{address_of, copy_dir, dir_of, eventually, log_of, start, wait_for_alert};
+use crate::dev_cluster::DevCluster;
+use crate::sample_log::files;
+use crate::shell::Shell;
+
+/// Creates the topic `t` on three brokers, of which the test controls the last two.
+fn three_brokers() -> (DevCluster, [Process; 2]) {
+    let cluster = DevCluster::up(3);
+    cluster.done("topic create t -p 1 -r 3");
+    cluster.done("produce t --value first");
+    let brokers = [2, 3].map(|broker| {
+        cluster.done(&format!("dev kill {broker}"));
+        let process = start(&cluster, broker);
+        cluster.wait_until_healthy();
+        process
+    });
+    (cluster, brokers)
+}
+
+/// Copies the directory of broker 3 as of one moment.
+fn snapshot(cluster: &DevCluster, third: &Process) -> PathBuf {
+    let copy = cluster.home.path().join("snapshot");
+    third.signal(Signal::STOP);
+    let pid = rustix::process::Pid::from_child(&third.0);
+    rustix::process::waitpid(Some(pid), rustix::process::WaitOptions::UNTRACED).unwrap();
+    copy_dir(&dir_of(cluster, 3), &copy);
+    third.signal(Signal::CONT);
+    copy
+}
+
+/// Writes records to brokers 1 and 3, kills both, and restores broker 3.
+fn write_and_restore(cluster: &DevCluster, third: Process, copy: &Path) {
+    for number in 0..5 {
+        cluster.done(&format!("produce t -z none --value acknowledged-{number}"));
+    }
+    drop(third);
+    cluster.done("dev kill 1");
+    fs::remove_dir_all(dir_of(cluster, 3)).unwrap();
+    fs::rename(copy, dir_of(cluster, 3)).unwrap();
+}
+
+/// Regression: the copy was accepted unless the broker had restarted since, and elected a leader without the records.
+#[test]
+fn a_broker_from_a_snapshot_is_rejected_by_one_that_has_seen_it_later() {
+    let (cluster, [mut second, third]) = three_brokers();
+    let copy = snapshot(&cluster, &third);
+    cluster.wait_until_healthy();
+    second.signal(Signal::TERM);
+    assert_eq!(second.wait(), 0);
+    write_and_restore(&cluster, third, &copy);
+
+    let _second = start(&cluster, 2);
+    assert_eq!(start(&cluster, 3).wait(), 1);
+    assert!(log_of(&cluster, 3).contains("is an older copy"));
+    let _first = start(&cluster, 1);
+    assert_eq!(eventually(&cluster, "consume t -o :end").lines().count(), 6);
+}
+
+/// Regression: the only broker with the records truncated them, and the cluster was healthy.
+#[test]
+fn records_that_a_restored_majority_lacks_are_kept_and_reported() {
+    let (cluster, [second, third]) = three_brokers();
+    drop(second);
+    cluster.done("produce t --value second");
+    eventually(&cluster, "topic alter t -c retention_ms=none");
+    let copy = snapshot(&cluster, &third);
+    write_and_restore(&cluster, third, &copy);
+
+    let _majority = [start(&cluster, 2), start(&cluster, 3)];
+    let majority = Shell::at(&address_of(&cluster, 2));
+    eventually(&majority, "produce t --value other");
+    let _first = start(&cluster, 1);
+    wait_for_alert(&majority, "has committed");
+    // If its metadata are in conflict too, the broker has stopped, and left the replica in place.
+    let dir = cluster.log_dir(1, 0);
+    let dirs = [dir.with_extension("damaged"), dir.join("state"), dir];
+    poll("broker 1 has all acknowledged records", || {
+        let dirs = dirs.iter().filter(|dir| dir.exists());
+        let kept = dirs.flat_map(|dir| [files(dir, "log"), files(dir, "truncated")].concat());
+        let bytes: Vec<u8> = kept.flat_map(|file| fs::read(file).unwrap_or_default()).collect();
+        let text = String::from_utf8_lossy(&bytes);
+        (0..5).all(|number| text.contains(&format!("acknowledged-{number}"))).then_some(())
+    });
+}
+
+/// Regression: the lost brokers formed a second cluster under the same id, and took writes.
+#[test]
+fn lost_brokers_that_return_after_a_forced_recovery_are_fenced() {
+    let (cluster, lost) = three_brokers();
+    cluster.done("dev kill 1");
+    cluster.done(&format!("cluster recover --data-dir {} --accept-loss", dir_of(&cluster, 1).display()));
+    // Broker 1 may have entries that were never committed, so the others get well ahead of it.
+    for number in 0..3 {
+        eventually(&cluster, &format!("topic create unknown-{number} -r 2"));
+    }
+
+    let _first = start(&cluster, 1);
+    for (broker, mut process) in (2..).zip(lost) {
+        assert_eq!(process.wait(), 1);
+        assert!(log_of(&cluster, broker).contains(&format!("tidelog cluster replace {broker}")));
+    }
+    let first = Shell::at(&address_of(&cluster, 1));
+    assert!(!eventually(&first, "topic list").contains("unknown"));
+    wait_for_alert(&first, "is fenced");
+}

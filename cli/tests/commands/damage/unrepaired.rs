@@ -1,0 +1,64 @@
+//! Damage that no other replica can repair.
+
+use tidelog_testkit::poll;
+
+use super::{dir_of, log_of, wait_for_alert};
+use crate::dev_cluster::DevCluster;
+use crate::sample_log::{files, flip};
+
+/// Starts one broker with 12 records in several segments.
+fn lone_replica() -> DevCluster {
+    let cluster = DevCluster::up_with(1, "cleanup_interval_ms=1000 alert_after_ms=1000");
+    cluster.done("topic create t -p 1 -r 1 -c segment_bytes=16384");
+    for number in 0..12 {
+        cluster.done(&format!("produce t -z none --value {number:0>5000}"));
+    }
+    cluster
+}
+
+/// Regression: consumers waited without a word, and no alert fired.
+#[test]
+fn damage_without_a_copy_is_reported_with_its_offsets_and_can_be_skipped() {
+    let cluster = lone_replica();
+    flip(&files(&cluster.log_dir(1, 0), "log")[0], 8000);
+    let mut consumer = cluster.spawn("consume t -o :end");
+    assert_eq!(consumer.wait(), 1);
+    let errors = consumer.errors();
+    assert!(errors.contains("offsets 1 to 1 are damaged, and no replica has a copy; continue at offset 2"), "{errors}");
+    wait_for_alert(&cluster, "t/0 is damaged at offsets 1 to 1");
+    assert_eq!(cluster.done("consume t -o 2:end").lines().count(), 10);
+
+    cluster.done("topic delete-records t/0 --before 2");
+    poll("the alert resolves", || (!cluster.done("alert list").contains("damaged")).then_some(()));
+}
+
+/// Regression: the snapshot stopped its replica at every attempt to delete the segments.
+#[test]
+fn damaged_snapshots_stop_neither_the_replica_nor_its_retention() {
+    let cluster = lone_replica();
+    let dir = cluster.log_dir(1, 0);
+    files(&dir.join("state"), "state").iter().for_each(|state| flip(state, 20));
+    let first = files(&dir, "log").remove(0);
+    cluster.done("topic delete-records t/0 --before 6");
+    poll("the segment is deleted", || (!first.exists()).then_some(()));
+    cluster.done("dev kill 1");
+    cluster.done("dev restart 1");
+    assert_eq!(cluster.done("consume t -o :end").lines().count(), 6);
+    assert!(!log_of(&cluster, 1).contains("replica stopped"));
+}
+
+#[test]
+fn a_broker_repairs_its_small_files_or_names_the_remedy() {
+    let cluster = DevCluster::up(1);
+    let starts_with_damaged = |names: [&str; 2]| {
+        cluster.done("dev kill 1");
+        for name in names {
+            flip(&dir_of(&cluster, 1).join(name), 20);
+        }
+        cluster.run("dev restart 1").code == 0
+    };
+    assert!(starts_with_damaged(["boot", "identity"]));
+    assert!(starts_with_damaged(["boot.copy", "identity.copy"]));
+    assert!(!starts_with_damaged(["journal.a", "journal.b"]));
+    assert!(log_of(&cluster, 1).contains("tidelog cluster replace 1"));
+}
