@@ -296,21 +296,31 @@ impl Drop for Held {
     }
 }
 
-/// Sorts settlements by delivery. Those of the same delivery keep their order.
+/// Sorts settlements by delivery. Those of the same delivery keep their order. The rejects of a partition come last, and
+/// keep their order too, which is that of their dead letters.
 fn sort(settlements: &mut [Settlement]) {
-    settlements.sort_by_key(|it| it.id);
+    settlements.sort_by_key(|it| (it.id.partition, is_reject(it), (!is_reject(it)).then_some(it.id)));
+}
+
+const fn is_reject(settlement: &Settlement) -> bool {
+    matches!(settlement.outcome, Outcome::Reject(_))
 }
 
 /// Removes and returns as many settlements from the sorted list `left` as fit into one message. Takes only the
 /// partitions that `includes` selects.
 fn take_message(left: &mut Vec<Settlement>, includes: impl Fn(u32) -> bool) -> Vec<Settlement> {
     let (mut count, mut bytes, mut last) = (0, 0, None);
+    // Without rejects, the settlements of a record are neighbours, and no key is hashed.
+    let mut taken = left.iter().any(is_reject).then(HashSet::new);
     let is_deferred = |it: &mut Settlement| {
         let record = Some((it.id.partition, it.id.offset));
         // A second settlement of the same record waits for the next message. The broker's answer identifies settlements
         // only by partition and offset, so it could not tell the two apart.
         if count == MESSAGE_RECORDS_MAX || bytes >= MESSAGE_RESULT_BYTES || record == last || !includes(it.id.partition)
         {
+            return true;
+        }
+        if taken.as_mut().is_some_and(|taken| !taken.insert(record)) {
             return true;
         }
         if let Outcome::Accept(v1::Accept { result: Some(result) }) = &it.outcome {
