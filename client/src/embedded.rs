@@ -48,6 +48,11 @@ pub fn try_send(producer: &Producer, topic: &str, record: &RecordRef<'_>) -> Opt
     producer.try_send(topic, record)
 }
 
+/// Makes a producer keep the records of a deleted topic from a later topic with the same name. They time out instead.
+pub const fn sending_by_id(builder: ProducerBuilder) -> ProducerBuilder {
+    builder.sending_by_id()
+}
+
 /// Makes a producer fail a record at once if its queue or the disk is full.
 pub const fn failing_when_full(builder: ProducerBuilder) -> ProducerBuilder {
     builder.failing_when_full()

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tidelog_proto::api::TraceContext;
 use tidelog_proto::batch::{BatchBuilder, Compression, NewRecord, PushError};
-use tidelog_proto::ids::{Offset, PartitionId, TopicName};
+use tidelog_proto::ids::{Offset, PartitionId, TopicId, TopicName};
 
 use super::batch::{Batch, BatchNumber, Completion, Encoded, Slot};
 use crate::{ProduceError, SendError};
@@ -102,6 +102,8 @@ pub(super) struct Accumulator<T> {
     slots: BTreeMap<TopicName, Vec<Option<Slot>>>,
     /// The slots of forgotten topics, for reuse.
     free: Vec<Slot>,
+    /// The slots of topics that another has replaced, until their last batch has failed.
+    replaced: Vec<Slot>,
     /// The partitions that have queued records.
     filled: BTreeSet<Slot>,
     next_number: u64,
@@ -113,6 +115,8 @@ pub(super) struct Accumulator<T> {
 #[derive(Debug)]
 struct PartitionQueue<T> {
     topic: TopicName,
+    /// Set if the batches must not reach a later topic with the same name.
+    topic_id: Option<TopicId>,
     partition: PartitionId,
     batches: VecDeque<GatheredBatch<T>>,
     /// The size of the last batch that left the queue, before compression; 0 before the first.
@@ -126,6 +130,7 @@ impl<T: Default> Accumulator<T> {
             queues: Vec::new(),
             slots: BTreeMap::new(),
             free: Vec::new(),
+            replaced: Vec::new(),
             filled: BTreeSet::new(),
             next_number: 0,
             buffered_bytes: 0,
@@ -140,7 +145,13 @@ impl<T: Default> Accumulator<T> {
             return *slot;
         }
         let slot = self.free.pop().unwrap_or(Slot(self.queues.len()));
-        let queue = PartitionQueue { topic: topic.clone(), partition, batches: VecDeque::new(), last_batch_bytes: 0 };
+        let queue = PartitionQueue {
+            topic: topic.clone(),
+            topic_id: None,
+            partition,
+            batches: VecDeque::new(),
+            last_batch_bytes: 0,
+        };
         match self.queues.get_mut(slot.0) {
             Some(reused) => *reused = queue,
             None => self.queues.push(queue),
@@ -169,6 +180,33 @@ impl<T: Default> Accumulator<T> {
         Some(slots)
     }
 
+    /// Returns a slot whose batches go only to the topic with this ID. The batches of an earlier topic keep their slot
+    /// until they time out.
+    pub(super) fn slot_by_id(&mut self, topic: &TopicName, id: TopicId, partition: PartitionId) -> Slot {
+        let mut slot = self.slot(topic, partition);
+        if self.topic_id(slot).is_some_and(|earlier| earlier != id) {
+            if let Some(of_topic) = self.slots.get_mut(topic) {
+                of_topic[partition.get() as usize] = None;
+            }
+            self.replaced.push(slot);
+            slot = self.slot(topic, partition);
+        }
+        self.queues[slot.0].topic_id = Some(id);
+        slot
+    }
+
+    /// Frees and returns the slots of replaced topics, unless they have queued records or are used.
+    pub(super) fn free_replaced(&mut self, is_used: impl Fn(&Slot) -> bool) -> Vec<Slot> {
+        let slots: Vec<Slot> =
+            self.replaced.extract_if(.., |slot| !self.filled.contains(slot) && !is_used(slot)).collect();
+        self.free.extend(&slots);
+        slots
+    }
+
+    pub(super) fn topic_id(&self, slot: Slot) -> Option<TopicId> {
+        self.queues[slot.0].topic_id
+    }
+
     pub(super) fn partition(&self, slot: Slot) -> (&TopicName, PartitionId) {
         let queue = &self.queues[slot.0];
         (&queue.topic, queue.partition)
@@ -193,7 +231,7 @@ impl<T: Default> Accumulator<T> {
         now: impl FnOnce() -> Duration,
         join: impl FnOnce(&mut T) -> J,
     ) -> Result<(J, bool), SendError> {
-        let PartitionQueue { topic, partition, batches, last_batch_bytes } = &mut self.queues[slot.0];
+        let PartitionQueue { topic, partition, batches, last_batch_bytes, .. } = &mut self.queues[slot.0];
         let buffer_bytes = self.settings.buffer_bytes;
         if self.buffered_bytes.saturating_add(bytes) > buffer_bytes {
             return Err(SendError::BufferFull { topic: topic.clone(), buffer_bytes, waited: Duration::ZERO });

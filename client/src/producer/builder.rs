@@ -59,6 +59,7 @@ pub struct ProducerBuilder {
     sending: SendSettings,
     max_block: Duration,
     partitioning: Partitioning,
+    sends_by_id: bool,
 }
 
 impl ProducerBuilder {
@@ -84,7 +85,7 @@ impl ProducerBuilder {
             outlasts_full_disks: false,
         };
         let (max_block, partitioning) = (Duration::from_secs(60), Partitioning::KeyHash);
-        Self { cluster, batches, sending, max_block, partitioning }
+        Self { cluster, batches, sending, max_block, partitioning, sends_by_id: false }
     }
 
     setters! {
@@ -143,6 +144,11 @@ impl ProducerBuilder {
         self
     }
 
+    pub(crate) const fn sending_by_id(mut self) -> Self {
+        self.sends_by_id = true;
+        self
+    }
+
     pub(crate) const fn failing_when_full(mut self) -> Self {
         self.sending.waits_for_room = false;
         self
@@ -178,7 +184,9 @@ impl ProducerBuilder {
             Partitioning::Manual => None,
             Partitioning::Own(own) => Some(own),
         };
-        Ok(Producer::start(self.cluster, self.batches, partitioner, self.sending, self.max_block))
+        let producer = Producer::start(self.cluster, self.batches, partitioner, self.sending, self.max_block);
+        producer.gathering.state.lock().sends_by_id = self.sends_by_id;
+        Ok(producer)
     }
 }
 

@@ -115,6 +115,9 @@ impl<T: Default> Dispatcher<T> {
         round: &mut Round<'_, T>,
     ) -> Vec<GatheredBatch<T>> {
         let (settings, mut gathered) = (self.settings, Vec::new());
+        for slot in accumulator.free_replaced(|slot| self.windows.contains_key(slot)) {
+            self.idle.remove(&slot);
+        }
         for slot in accumulator.filled().collect::<Vec<_>>() {
             let (topic, partition) = accumulator.partition(slot);
             let is_transactional = self.transactional_id.is_some();
@@ -128,6 +131,7 @@ impl<T: Default> Dispatcher<T> {
                 ))
             };
             let window = self.windows.entry(slot).or_insert_with(|| self.idle.remove(&slot).unwrap_or_else(new));
+            window.topic_id = accumulator.topic_id(slot);
             let wants_identity = window.wants_identity() && self.identity.is_none();
             round.wants_identity |= wants_identity;
             if round.metadata.route(topic, partition).is_none() {
@@ -218,6 +222,9 @@ impl<T: Default> Dispatcher<T> {
                 round.unrouted.insert(window.topic.clone());
                 return;
             };
+            if window.topic_id.is_some_and(|id| id != route.topic_id) {
+                return;
+            }
             let Some(stream) = open(&route) else { return };
             if window.stream.is_some_and(|current| current != stream) {
                 // The leader has changed. To keep the order, send nothing to the new leader until the batches in flight

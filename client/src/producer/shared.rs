@@ -13,6 +13,7 @@ use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
 use super::accumulator::{Accumulator, BatchSettings};
+use super::batch::Slot;
 use super::delivery::BatchDeliveries;
 use super::unreported::Unreported;
 use crate::connection::backoff::Moment;
@@ -48,13 +49,15 @@ pub(super) struct GatheringState {
     /// `None` if records must name their partition.
     pub(super) partitioner: Option<Box<dyn Partitioner>>,
     pub(super) is_closed: bool,
+    /// Whether a record goes only to the topic that had its name when the record was accepted.
+    pub(super) sends_by_id: bool,
 }
 
 impl ProducerShared {
     pub(super) fn new(batches: BatchSettings, partitioner: Option<Box<dyn Partitioner>>) -> Self {
         let accumulator = Accumulator::new(batches);
         Self {
-            state: Mutex::new(GatheringState { accumulator, partitioner, is_closed: false }),
+            state: Mutex::new(GatheringState { accumulator, partitioner, is_closed: false, sends_by_id: false }),
             room: Semaphore::new(batches.buffer_bytes),
             wake: Notify::new(),
             started: Instant::now(),
@@ -96,8 +99,7 @@ impl ProducerShared {
             let bytes = record.buffered_bytes();
             let partition = state.partition(topic, record, bytes)?;
             let known = last.filter(|(other, _)| *other == partition);
-            let (_, slot) =
-                *last.insert(known.unwrap_or_else(|| (partition, state.accumulator.slot(&topic.name, partition))));
+            let (_, slot) = *last.insert(known.unwrap_or_else(|| (partition, state.slot(topic, partition))));
             let timestamp = record.timestamp_ms.unwrap_or(now_ms);
             let new = NewRecord { timestamp, key: record.key, value: record.value, headers: record.headers };
             let join = |waiting: &mut BatchDeliveries| join(waiting, partition, timestamp);
@@ -115,6 +117,14 @@ impl ProducerShared {
 }
 
 impl GatheringState {
+    fn slot(&mut self, topic: &Topic, partition: PartitionId) -> Slot {
+        if self.sends_by_id {
+            self.accumulator.slot_by_id(&topic.name, topic.id, partition)
+        } else {
+            self.accumulator.slot(&topic.name, partition)
+        }
+    }
+
     /// Returns the partition of a record, chosen by the partitioner unless the record names one.
     fn partition(
         &mut self,

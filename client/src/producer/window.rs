@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tidelog_proto::batch::ProducerStamp;
 use tidelog_proto::error_code::ErrorCode;
-use tidelog_proto::ids::{BrokerId, PartitionId, ProducerEpoch, ProducerId, Sequence, TopicName};
+use tidelog_proto::ids::{BrokerId, PartitionId, ProducerEpoch, ProducerId, Sequence, TopicId, TopicName};
 
 use super::batch::{Appended, Batch, BatchNumber, Completion};
 use crate::connection::backoff::{Backoff, Moment};
@@ -33,6 +33,8 @@ enum Reset {
 #[derive(Debug)]
 pub(super) struct Window<T> {
     pub(super) topic: TopicName,
+    /// Set if the batches must not reach a later topic with the same name.
+    pub(super) topic_id: Option<TopicId>,
     pub(super) partition: PartitionId,
     is_idempotent: bool,
     /// Whether the batches belong to a transaction. Its epoch names it, so the window never raises the epoch. After a
@@ -73,6 +75,7 @@ impl<T: Default> Window<T> {
     ) -> Self {
         Self {
             topic,
+            topic_id: None,
             partition,
             is_idempotent,
             is_transactional,
