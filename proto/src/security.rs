@@ -15,7 +15,10 @@ mod secret;
 mod settings;
 
 pub use name::{Grantee, JWT_PREFIX, Name, ParseError, is_jwt_subject};
-pub use rule::{Effect, Operation, Pattern, Resource, ResourcePattern, Rule, TRANSACTION_PREFIX};
+pub use rule::{
+    Effect, Operation, Pattern, Resource, ResourcePattern, Rule, TRANSACTION_PREFIX, VIRTUAL_HOST_PREFIX,
+    virtual_host_group,
+};
 pub use secret::{Secret, SecretFile, SecretFileError};
 pub use settings::{AccessMode, Quota};
 

@@ -6,6 +6,8 @@ mod brokers;
 mod client;
 mod cluster;
 mod endings;
+mod letters;
 mod native;
 mod permissions;
 mod queues;
+mod virtual_hosts;

@@ -15,6 +15,16 @@ const INTERNAL: &str = "__";
 /// kinds of resources. Only a rule that has the whole prefix applies to such a name.
 pub const TRANSACTION_PREFIX: &str = "__transaction:";
 
+/// The same for `vhost:NAME`, a virtual host of AMQP.
+pub const VIRTUAL_HOST_PREFIX: &str = "__vhost:";
+
+/// Returns the group that stands for a virtual host in rules. `shop` and `/shop` are the same virtual host.
+#[must_use]
+pub fn virtual_host_group(virtual_host: &str) -> String {
+    let name = virtual_host.trim_start_matches('/');
+    [VIRTUAL_HOST_PREFIX, if name.is_empty() { "/" } else { name }].concat()
+}
+
 /// An operation that a rule allows or denies. Names and meanings are Kafka's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Operation {
@@ -61,7 +71,7 @@ pub enum Pattern {
     Prefix(String),
 }
 
-/// The resources that a rule applies to: `topic:orders`, `topic:team-a.*`, `group:*`, `transaction:*`,
+/// The resources that a rule applies to: `topic:orders`, `topic:team-a.*`, `group:*`, `transaction:*`, `vhost:shop`,
 /// `cluster` or `security`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ResourcePattern {
@@ -150,8 +160,8 @@ impl Rule {
                 pattern.matches(name) && (!is_guarded || pattern.text().starts_with(INTERNAL))
             }
             (ResourcePattern::Group(pattern), Resource::Group(name)) => {
-                pattern.matches(name)
-                    && name.starts_with(TRANSACTION_PREFIX) == pattern.text().starts_with(TRANSACTION_PREFIX)
+                let is_same_kind = |prefix| name.starts_with(prefix) == pattern.text().starts_with(prefix);
+                pattern.matches(name) && is_same_kind(TRANSACTION_PREFIX) && is_same_kind(VIRTUAL_HOST_PREFIX)
             }
             (ResourcePattern::Cluster, Resource::Cluster) | (ResourcePattern::Security, Resource::Security) => true,
             _ => false,
@@ -225,12 +235,13 @@ impl FromStr for ResourcePattern {
             ("topic", Some(name)) => Pattern::parse(name, |name| TopicName::new(name).is_ok()).map(Self::Topic),
             ("group" | "queue", Some(name)) => Pattern::parse(name, |name| GroupId::new(name).is_ok()).map(Self::Group),
             ("transaction", Some(name)) if !name.is_empty() => format!("group:{TRANSACTION_PREFIX}{name}").parse().ok(),
+            ("vhost", Some(name)) if !name.is_empty() => format!("group:{}", virtual_host_group(name)).parse().ok(),
             ("cluster", None) => Some(Self::Cluster),
             ("security", None) => Some(Self::Security),
             _ => None,
         };
-        let expected = "a resource: topic:NAME, group:NAME, transaction:NAME, cluster or security; a name that ends \
-                        in * is a prefix";
+        let expected = "a resource: topic:NAME, group:NAME, transaction:NAME, vhost:NAME, cluster or security; a name \
+                        that ends in * is a prefix";
         parsed.ok_or_else(|| ParseError::new(text, expected))
     }
 }
@@ -245,6 +256,7 @@ impl fmt::Display for Resource<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Topic(name) => write!(f, "topic:{name}"),
+            Self::Group(name) if let Some(host) = name.strip_prefix(VIRTUAL_HOST_PREFIX) => write!(f, "vhost:{host}"),
             Self::Group(name) => match name.strip_prefix(TRANSACTION_PREFIX) {
                 Some(id) => write!(f, "transaction:{id}"),
                 None => write!(f, "group:{name}"),
@@ -281,9 +293,12 @@ impl fmt::Display for Rule {
 
 impl From<&Rule> for v1::Rule {
     fn from(rule: &Rule) -> Self {
-        let (operation, resource) = (rule.operation.to_string(), rule.resource.to_string());
-        let as_group = resource.strip_prefix("transaction:").map(|id| format!("group:{TRANSACTION_PREFIX}{id}"));
-        let resource = as_group.unwrap_or(resource);
+        let operation = rule.operation.to_string();
+        let resource = match &rule.resource {
+            ResourcePattern::Group(Pattern::Exact(name)) => format!("group:{name}"),
+            ResourcePattern::Group(Pattern::Prefix(prefix)) => format!("group:{prefix}*"),
+            other => other.to_string(),
+        };
         Self { deny: rule.effect == Effect::Deny, operation, resource }
     }
 }
@@ -328,6 +343,16 @@ mod tests {
         }
         assert_eq!(all_ids.resource.to_string(), "transaction:*");
         assert_eq!(v1::Rule::from(&all_ids).resource, "group:__transaction:*", "released clients must parse it");
+    }
+
+    #[test]
+    fn groups_and_virtual_hosts_share_no_rules() {
+        let shop = rule(Allow, "all", "vhost:/shop");
+        assert!(shop.applies(Read, Resource::Group("__vhost:shop")));
+        assert!(!shop.applies(Read, Resource::Group("__vhost:shop.eu")));
+        assert!(!rule(Allow, "all", "group:*").applies(Read, Resource::Group("__vhost:shop")));
+        assert_eq!(shop.resource.to_string(), "vhost:shop");
+        assert_eq!(v1::Rule::from(&shop).resource, "group:__vhost:shop", "released clients must parse it");
     }
 
     #[test]

@@ -82,6 +82,8 @@ pub(crate) struct Channel {
     rules_changed: Mutex<BoxFuture<'static, ()>>,
     /// The exchange or the topic that the last message was allowed to go to.
     writable: String,
+    /// Whether the rules of the virtual host counted for that.
+    is_writable_in_host: bool,
 }
 
 impl Channel {
@@ -102,6 +104,7 @@ impl Channel {
             rights_version: session.rights.version(),
             rules_changed: Mutex::new(session.rights.rules_changed()),
             writable: String::new(),
+            is_writable_in_host: false,
             hub,
             session,
         }

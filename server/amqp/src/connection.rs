@@ -80,6 +80,7 @@ pub(crate) async fn serve(
                     Err(end) = reader.run() => end,
                     fault = cut_off(&hub, &session) => fault.into(),
                     fault = session.rights.ended() => fault.into(),
+                    fault = hub.expelled(&session) => fault.into(),
                     () = ended(&mut stopping) => fault!(ConnectionForced, "broker shutdown").into(),
                 };
                 Box::pin(close(&hub, &session, &mut reader, end)).await;

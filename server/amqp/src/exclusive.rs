@@ -5,7 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tidelog_broker::clock::now_ms;
+use tidelog_broker::metrics::Removals;
+use tidelog_broker::removal::Removal;
+use tidelog_broker::replicas::Node;
+use tidelog_raft::{ClusterClock, ConfirmedTime};
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 
@@ -22,6 +25,9 @@ const BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// A queue of this size stays when all queues together exceed `queue_memory_bytes_max`, until they have twice that.
 const SPARED_BYTES: u64 = 256 * 1024;
 
+/// The longest sleep of a queue with a timer. The time of the cluster may be confirmed or corrected meanwhile.
+const SLEEP_MS_MAX: i64 = 5_000;
+
 /// A dead letter, its queue, and the reason. It counts as memory of its queue until it is routed.
 pub(crate) type Dead = (Arc<ExclusiveQueue>, Item, &'static str);
 
@@ -31,7 +37,17 @@ pub(crate) struct ExclusiveQueue {
     pub(crate) session: Arc<Session>,
     meter: Arc<Meter>,
     dead_letters: mpsc::UnboundedSender<Dead>,
+    letters: Mutex<Letters>,
+    clock: ClusterClock,
+    removals: Removals,
     state: Mutex<State>,
+}
+
+/// How many dead letters a queue has had, and how many of them have left it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Letters {
+    pub(crate) dead: u64,
+    pub(crate) forwarded: u64,
 }
 
 /// A message of the queue.
@@ -53,6 +69,7 @@ struct State {
     last_number: u64,
     /// In the order of their next turn.
     consumers: VecDeque<Consumer>,
+    /// The last use, or when the last delayed message is due.
     used_ms: i64,
     /// The task that advances the queue at a time.
     timer: Option<(i64, AbortHandle)>,
@@ -74,9 +91,12 @@ impl ExclusiveQueue {
         session: Arc<Session>,
         meter: Arc<Meter>,
         dead_letters: mpsc::UnboundedSender<Dead>,
+        node: &Node,
     ) -> Arc<Self> {
-        let state = Mutex::new(State { used_ms: now_ms(), ..State::default() });
-        Arc::new(Self { declared, session, meter, dead_letters, state })
+        let clock = node.clock().clone();
+        let removals = node.plane.metrics.removals();
+        let state = Mutex::new(State { used_ms: clock.now_ms(), ..State::default() });
+        Arc::new(Self { declared, session, meter, dead_letters, letters: Mutex::default(), clock, removals, state })
     }
 
     /// Adds a message. Returns `false` if the queue refuses it.
@@ -94,7 +114,11 @@ impl ExclusiveQueue {
             return false;
         }
         state.last_number += 1;
-        let (number, due_ms) = (state.last_number, now_ms() + i64::from(message.delay_ms));
+        let number = state.last_number;
+        let due_ms = self.clock.now_ms() + message.delay_ms;
+        if message.delay_ms > 0 {
+            state.used_ms = state.used_ms.max(due_ms);
+        }
         let item = Item {
             message: message.detached(),
             is_redelivered: false,
@@ -118,9 +142,28 @@ impl ExclusiveQueue {
 
     pub(crate) fn discard(self: &Arc<Self>, item: Item, reason: &'static str) {
         if self.declared.options.next_exchange.is_some() {
+            self.letters.lock().dead += 1;
             // Sending fails only while the broker stops.
-            drop(self.dead_letters.send((Arc::clone(self), item, reason)));
+            return drop(self.dead_letters.send((Arc::clone(self), item, reason)));
         }
+        let removal = match reason {
+            death::EXPIRED => Removal::AmqpExpired,
+            death::OVERFLOW => Removal::AmqpOverflow,
+            _ => Removal::AmqpRejected,
+        };
+        self.removals.count(removal, 1);
+    }
+
+    pub(crate) fn letters(&self) -> Letters {
+        *self.letters.lock()
+    }
+
+    pub(crate) fn note_forwarded(&self) {
+        self.letters.lock().forwarded += 1;
+    }
+
+    pub(crate) fn delayed(&self) -> u64 {
+        self.state.lock().delayed.len() as u64
     }
 
     pub(crate) fn take(self: &Arc<Self>) -> Option<Item> {
@@ -156,7 +199,7 @@ impl ExclusiveQueue {
     /// Returns the numbers of ready messages and of consumers. The call counts as a use of the queue.
     pub(crate) fn counts(self: &Arc<Self>) -> (u64, u64) {
         let mut state = self.state.lock();
-        state.used_ms = now_ms();
+        state.used_ms = state.used_ms.max(self.clock.now_ms());
         self.advance(&mut state);
         (state.ready.len() as u64, state.consumers.len() as u64)
     }
@@ -166,14 +209,25 @@ impl ExclusiveQueue {
     }
 
     pub(crate) fn has_expired(&self) -> bool {
-        let is_unused = |ms, state: &State| state.consumers.is_empty() && state.used_ms + ms < now_ms();
+        let is_unused = |ms, state: &State| {
+            state.consumers.is_empty() && self.clock.confirmed().is_some_and(|now| state.used_ms + ms < now.ms())
+        };
         self.declared.options.expires_ms.is_some_and(|ms| is_unused(ms, &self.state.lock()))
     }
 
-    pub(crate) fn delete(&self) {
+    /// Drops the messages. Those that have expired behind others become dead letters.
+    pub(crate) fn delete(self: &Arc<Self>) {
         let state = std::mem::replace(&mut *self.state.lock(), State { is_deleted: true, ..State::default() });
         state.timer.iter().for_each(|(_, task)| task.abort());
         self.session.exclusive_queues.lock().remove(&self.declared.id);
+        let now_ms = self.clock.now_ms();
+        for item in state.ready.into_values().chain(state.delayed.into_values()) {
+            if item.expires_ms.is_some_and(|at| at <= now_ms) {
+                self.discard(item, death::EXPIRED);
+            } else {
+                self.removals.count(Removal::AmqpQueueDeleted, 1);
+            }
+        }
     }
 
     fn is_too_long(&self, length: usize) -> bool {
@@ -185,13 +239,15 @@ impl ExclusiveQueue {
         if state.is_deleted {
             return;
         }
-        let (options, now_ms) = (&self.declared.options, now_ms());
+        let options = &self.declared.options;
+        let now_ms = self.clock.now_ms();
+        let confirmed_ms = self.clock.confirmed().map(ConfirmedTime::ms);
         while let Some(due) = state.delayed.first_entry().filter(|first| first.key().0 <= now_ms) {
             state.ready.insert(due.get().place, due.remove());
         }
         while let (length, Some(first)) = (state.ready.len(), state.ready.first_entry()) {
             let active = if options.has_single_consumer { 1 } else { usize::MAX };
-            if first.get().expires_ms.is_some_and(|at| at <= now_ms) {
+            if first.get().expires_ms.zip(confirmed_ms).is_some_and(|(at, confirmed_ms)| at <= confirmed_ms) {
                 self.discard(first.remove(), death::EXPIRED);
             } else if let Some(turn) = state.consumers.iter().take(active).position(|consumer| consumer.credit > 0) {
                 state.consumers[turn].credit -= 1;
@@ -205,7 +261,9 @@ impl ExclusiveQueue {
             }
         }
         let expiry = state.ready.values().next().and_then(|first| first.expires_ms);
+        let expiry = expiry.map(|at| confirmed_ms.map_or(i64::MAX, |confirmed_ms| now_ms + (at - confirmed_ms)));
         let next = expiry.into_iter().chain(state.delayed.keys().next().map(|(due_ms, _)| *due_ms)).min();
+        let next = next.map(|at| at.min(now_ms + SLEEP_MS_MAX));
         if let Some(at) = next.filter(|at| state.timer.as_ref().is_none_or(|(armed, _)| at < armed)) {
             let queue = Arc::downgrade(self);
             let task = crate::spawn(Box::pin(async move {

@@ -3,9 +3,13 @@
 //! - `log`: reads and writes the topology
 //! - `exchanges`, `queues`: find and change its entries; `storage`: the native queues behind them
 //! - `send`, `length`, `relay`, `transactions`: take messages to their queues
+//! - `virtual_hosts`: which of them a user may open
 //! - `dead_letters`, `sweep`, `history`: work without a connection
+//! - `endings`: deletes stored queues; `backlog`: what they still have to forward
 
-pub(crate) mod dead_letters;
+mod backlog;
+mod dead_letters;
+mod endings;
 mod exchanges;
 mod history;
 mod length;
@@ -16,23 +20,27 @@ pub(crate) mod send;
 mod storage;
 mod sweep;
 mod transactions;
+mod virtual_hosts;
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
 use parking_lot::{Mutex, RwLock};
 use tidelog_broker::connections::Attempts;
 use tidelog_broker::connections::origin::Origin;
+use tidelog_broker::finding::Finding;
+use tidelog_broker::queues::owner::SelfContained;
+use tidelog_broker::removal::Removal;
 use tidelog_broker::replicas::Node;
 use tidelog_client::{Client, Producer, ProducerBuilder, embedded};
 use tidelog_link::Home;
 use tidelog_log::LogIdentity;
 use tidelog_proto::ids::{BrokerId, PartitionId, TopicId};
 use tidelog_raft::metadata::MetadataState;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 
 use crate::errors::unavailable;
 use crate::exclusive::{Dead, ExclusiveQueue};
@@ -60,6 +68,10 @@ pub(crate) struct Hub {
     /// The consumers and exclusive queues of this broker. The sweep removes its entries that are not here.
     live: Mutex<HashMap<Id, Live>>,
     dead: mpsc::UnboundedSender<Dead>,
+    stuck: dead_letters::Stuck,
+    /// Wakes the sweep when a queue has ended.
+    ended: Notify,
+    started_ms: i64,
     closings: Attempts,
     failures: Attempts,
 }
@@ -83,13 +95,28 @@ pub(crate) struct Lease {
     hub: Arc<Hub>,
 }
 
+/// Returns the alerts of the listener.
+pub fn findings(node: &Node) -> Vec<Finding> {
+    Hub::of(node).map(|hub| hub.stuck_letters()).unwrap_or_default()
+}
+
+/// Returns a warning, with its remedy, if a rule reaches into a virtual host that it does not name.
+pub fn rules_warning(node: &Node) -> Option<String> {
+    Hub::of(node)?.overlapping_rule()
+}
+
 impl Hub {
+    fn of(node: &Node) -> Option<Arc<Self>> {
+        node.plane.extensions.get::<Weak<Self>>()?.upgrade()
+    }
+
     pub(crate) async fn start(home: Arc<Home>, metrics: Arc<Metrics>) -> Result<Arc<Self>> {
         let builder = Client::builder(home.node.address.as_str()).allow_auto_create_topics(false).retries_max(u32::MAX);
         let client = embedded::client(builder, home.links())?;
         let (dead, of_exclusive_queues) = mpsc::unbounded_channel();
         let hub = Arc::new(Self {
             metadata: home.node.metadata.state(),
+            started_ms: home.node.clock().now_ms(),
             home,
             metrics,
             topology: RwLock::default(),
@@ -100,8 +127,15 @@ impl Hub {
             transactions: transactions::Pool::default(),
             live: Mutex::default(),
             dead,
+            stuck: dead_letters::Stuck::default(),
+            ended: Notify::new(),
             closings: Attempts::default(),
             failures: Attempts::default(),
+        });
+        let extensions = &hub.node().plane.extensions;
+        let weak = extensions.get_or_init(|| Arc::downgrade(&hub)).clone();
+        extensions.get_or_init(|| {
+            SelfContained(Box::new(move |native| weak.upgrade().is_some_and(|hub| hub.is_self_contained(native))))
         });
         hub.home.spawn(Box::pin(Arc::clone(&hub).follow()));
         hub.home.spawn(Box::pin(Arc::clone(&hub).sweep()));
@@ -148,8 +182,23 @@ impl Hub {
         Lease { id, hub: Arc::clone(self) }
     }
 
+    pub(crate) fn count(&self, reason: Removal, removed: u64) {
+        if removed > 0 {
+            self.node().plane.metrics.removed(reason, removed);
+        }
+    }
+
+    fn now_ms(&self) -> i64 {
+        self.node().clock().now_ms()
+    }
+
     fn metadata(&self) -> MetadataState {
         self.metadata.borrow().clone()
+    }
+
+    /// Checks whether this broker leads `__amqp`.
+    fn leads_topology(&self) -> bool {
+        self.log_topic().and_then(|topic_id| self.leader(topic_id, 0)) == Ok(self.me())
     }
 
     fn leader(&self, topic_id: TopicId, partition: u32) -> Result<BrokerId> {
@@ -161,7 +210,8 @@ impl Hub {
 /// Returns a producer whose buffer never fills, so that a queue without a leader stops no other. Connections limit
 /// what they publish.
 fn producer(client: &Client) -> ProducerBuilder {
-    let builder = client.producer().batch_bytes_max(BATCH_BYTES_MAX).buffer_bytes(u32::MAX as usize);
+    let builder =
+        embedded::sending_by_id(client.producer()).batch_bytes_max(BATCH_BYTES_MAX).buffer_bytes(u32::MAX as usize);
     builder.delivery_timeout(Duration::from_secs(120))
 }
 

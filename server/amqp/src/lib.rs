@@ -36,7 +36,7 @@ mod tests;
 mod topology;
 pub mod wire;
 
-pub use hub::dead_letters::findings;
+pub use hub::{findings, rules_warning};
 pub use server::start;
 
 /// Starts a task. Tokio compiles its task code for each type of future, so there is only this one.

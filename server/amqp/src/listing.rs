@@ -20,7 +20,7 @@ pub struct Listed {
     pub native: String,
     /// `None` for a queue.
     pub exchange_type: Option<String>,
-    /// Of `durable`, `auto-delete`, `internal` and `exclusive`.
+    /// Of `durable`, `auto-delete`, `internal` and `exclusive`; `deleted` while the last dead letters are forwarded.
     pub flags: Vec<&'static str>,
     /// A JSON object.
     pub arguments: String,
@@ -53,8 +53,8 @@ impl Listing {
     }
 
     fn listed(&self, it: &Declared) -> Listed {
-        let flags = ["durable", "auto-delete", "internal", "exclusive"];
-        let flags = flags.into_iter().zip([it.durable, it.auto_delete, it.internal, it.exclusive]);
+        let flags = ["durable", "auto-delete", "internal", "exclusive", "deleted"];
+        let flags = flags.into_iter().zip([it.durable, it.auto_delete, it.internal, it.exclusive, it.has_ended()]);
         let binding = |binding: &Declared| ListedBinding {
             exchange: self.0.get(binding.source).map(|source| source.name.clone()).unwrap_or_default(),
             key: String::from_utf8_lossy(&binding.key).into_owned(),

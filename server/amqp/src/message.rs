@@ -18,6 +18,9 @@ pub(crate) const BODY_BYTES_MAX: usize = 8_000_000;
 /// The longest time to live: ten years, as in RabbitMQ.
 pub(crate) const TTL_MS_MAX: i64 = 315_360_000_000;
 
+/// The longest delay: nine years, for which a queue holds its messages.
+const DELAY_MS_MAX: i64 = TTL_MS_MAX / 10 * 9;
+
 /// The memory that a message or a method takes beside its bytes.
 pub(crate) const OVERHEAD_BYTES: usize = 256;
 
@@ -32,7 +35,7 @@ pub(crate) struct Message {
     pub(crate) properties: Bytes,
     pub(crate) body: Bytes,
     /// Set by a delaying exchange.
-    pub(crate) delay_ms: u32,
+    pub(crate) delay_ms: i64,
     /// How often it has been a dead letter since a client published it.
     pub(crate) deaths: u32,
 }
@@ -59,6 +62,15 @@ impl Message {
             keys.extend(copies.items().filter_map(Value::string).filter(|key| key.len() <= 255));
         }
         keys
+    }
+
+    /// Returns the header `x-delay`, which may be any kind of number, or text.
+    pub(crate) fn wanted_delay_ms(&self) -> i64 {
+        let Some(delay) = self.properties().headers().get("x-delay") else { return 0 };
+        let real = delay.real().or_else(|| delay.text()?.trim().parse().ok());
+        #[expect(clippy::cast_possible_truncation, reason = "the cast saturates, and fractions do not count")]
+        let whole = delay.integer().or(real.map(|ms| ms as i64));
+        whole.unwrap_or(0).clamp(0, DELAY_MS_MAX)
     }
 
     /// Sets or removes a header.

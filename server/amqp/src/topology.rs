@@ -2,12 +2,15 @@
 //!
 //! Brokers append without a lock. The state depends only on the entries that exist and on their order, so compaction
 //! does not change it:
-//! - An exchange or a queue has a random ID, and is never rewritten. Of several with one name, the first counts.
+//! - An exchange or a queue has a random ID, and is never rewritten. Of several with one name in one virtual host, the
+//!   first counts that has not ended. A queue must also be the first with its native name.
 //! - Every other entry names the IDs that it depends on. Without them it is an *orphan*, and has no effect.
 //!
-//! `entry` is the stored form, `arguments` and `names` read declarations, and `routing` finds the queues of a message.
+//! `entry` is the stored form, `arguments` and `names` read declarations, `directory` finds entries by name, and
+//! `routing` finds the queues of a message.
 
 pub(crate) mod arguments;
+mod directory;
 pub(crate) mod entry;
 pub(crate) mod names;
 pub(crate) mod routing;
@@ -16,8 +19,8 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use directory::Directory;
 use entry::{Declared, Id, Kind};
-use tidelog_proto::ids::TopicName;
 
 /// Stands for the parent of all entries.
 const ROOT: Id = 0;
@@ -31,8 +34,8 @@ const ORPHANS: u64 = 101;
 #[derive(Debug, Default)]
 pub(crate) struct Topology {
     entries: HashMap<Id, Arc<Declared>>,
-    /// The exchanges and the queues with each native name, in the order of the log.
-    names: [HashMap<TopicName, Vec<Id>>; 2],
+    exchanges: Directory,
+    queues: Directory,
     /// `[parent, list, position, ID]`.
     index: BTreeSet<[u64; 4]>,
     counts: [usize; Kind::COUNT],
@@ -41,7 +44,7 @@ pub(crate) struct Topology {
 }
 
 impl Topology {
-    /// Applies a record. Returns the entries that it has removed, and the consumers that may have become active.
+    /// Applies a record. Returns the entries that it has removed, and the consumers that have news.
     pub(crate) fn apply(&mut self, offset: u64, key: Option<&[u8]>, value: Option<&[u8]>) -> Vec<Id> {
         let mut touched = Vec::new();
         let Some(id) = key.and_then(entry::id_of_key).filter(|id| *id != ROOT) else { return touched };
@@ -56,8 +59,12 @@ impl Topology {
             self.index.insert([ROOT, ORPHANS, 0, id]);
             return touched;
         }
-        if let Some(names) = self.names_of(new.kind()) {
-            names.entry(new.native.clone()).or_default().push(id);
+        if let Some(directory) = self.directory_mut(new.kind()) {
+            directory.add(&new);
+        }
+        if let Some(queue) = self.get(new.target).filter(|_| new.kind() == Kind::Deleting) {
+            queue.is_ended.store(true, Ordering::Relaxed);
+            touched.extend(self.of(queue.id, Kind::Consumer).map(|consumer| consumer.id));
         }
         self.index.extend(self.places(&new));
         self.counts[new.kind() as usize] += 1;
@@ -69,9 +76,22 @@ impl Topology {
         self.entries.get(&id)
     }
 
-    /// Returns the exchange or the queue with a native name.
-    pub(crate) fn named(&self, kind: Kind, native: &str) -> Option<&Arc<Declared>> {
-        self.get(*self.names[usize::from(kind == Kind::Queue)].get(native)?.first()?)
+    /// Returns the exchange or the queue with a name in a virtual host.
+    pub(crate) fn named(&self, kind: Kind, virtual_host: &str, name: &str) -> Option<&Arc<Declared>> {
+        let directory = self.directory(kind);
+        let first =
+            directory.named(virtual_host, name).iter().filter_map(|id| self.get(*id)).find(|it| !it.has_ended())?;
+        (kind != Kind::Queue || directory.holder(first.native.as_str()) == Some(first.id)).then_some(first)
+    }
+
+    /// Returns the first exchange or queue with a native name, in any virtual host, even if it has ended.
+    pub(crate) fn holder(&self, kind: Kind, native: &str) -> Option<&Arc<Declared>> {
+        self.get(self.directory(kind).holder(native)?)
+    }
+
+    /// Lists the virtual hosts that have an exchange or a queue, as [`names::host`] spells them. Some come twice.
+    pub(crate) fn hosts(&self) -> impl Iterator<Item = &str> {
+        self.exchanges.hosts().chain(self.queues.hosts())
     }
 
     pub(crate) fn count(&self, kind: Kind) -> usize {
@@ -114,10 +134,9 @@ impl Topology {
         queue.is_adopted && !self.is_in_use(queue.id) && self.of(queue.id, Kind::Binding).next().is_none()
     }
 
-    /// Returns when a queue was last known to be used.
-    pub(crate) fn used_ms(&self, queue: &Declared) -> i64 {
-        let mark = self.mark(queue.id, Kind::Used).or(self.mark(queue.id, Kind::Created));
-        mark.map_or(queue.time_ms, |mark| mark.time_ms)
+    /// Returns the entry that records the last known use of a queue.
+    pub(crate) fn last_use<'a>(&'a self, queue: &'a Declared) -> &'a Declared {
+        self.mark(queue.id, Kind::Used).or(self.mark(queue.id, Kind::Created)).map_or(queue, Arc::as_ref)
     }
 
     pub(crate) fn orphans(&self) -> impl Iterator<Item = Id> {
@@ -142,11 +161,8 @@ impl Topology {
         for place in self.places(&old) {
             self.index.remove(&place);
         }
-        if let Some(names) = self.names_of(old.kind())
-            && let Some(mut ids) = names.remove(&old.native).filter(|ids| ids.len() > 1)
-        {
-            ids.retain(|other| *other != id);
-            names.insert(old.native.clone(), ids);
+        if let Some(directory) = self.directory_mut(old.kind()) {
+            directory.remove(&old);
         }
         self.entries.remove(&id);
         self.counts[old.kind() as usize] -= 1;
@@ -163,7 +179,15 @@ impl Topology {
         [below(ROOT), below(entry.target), self.get(entry.source).map_or(below(ROOT), route)]
     }
 
-    fn names_of(&mut self, kind: Kind) -> Option<&mut HashMap<TopicName, Vec<Id>>> {
-        matches!(kind, Kind::Exchange | Kind::Queue).then(|| &mut self.names[usize::from(kind == Kind::Queue)])
+    fn directory(&self, kind: Kind) -> &Directory {
+        if kind == Kind::Queue { &self.queues } else { &self.exchanges }
+    }
+
+    const fn directory_mut(&mut self, kind: Kind) -> Option<&mut Directory> {
+        match kind {
+            Kind::Exchange => Some(&mut self.exchanges),
+            Kind::Queue => Some(&mut self.queues),
+            _ => None,
+        }
     }
 }

@@ -60,6 +60,16 @@ removals! {
     DeadLetterDropped = "dead-letter", "no-topic", "Its queue has no dead-letter topic";
 
     // AMQP
+    AmqpQueueDeleted = "amqp-message", "queue-deleted", "In its queue or on the way there when the queue ended";
+    AmqpPurged = "amqp-message", "purged", "Removed by `queue.purge`";
+    AmqpExpired = "amqp-message", "expired", "Expired in an exclusive queue without a dead-letter exchange";
+    AmqpOverflow = "amqp-message", "overflow", "Beyond `x-max-length` of an exclusive queue without a dead-letter exchange";
+    AmqpRejected = "amqp-message", "rejected", "Rejected in an exclusive queue without a dead-letter exchange";
+    AmqpUnroutable = "amqp-message", "dead-letter-dropped", "A dead letter without a route, room or permission, or in a circle";
+    AmqpQueueExpired = "amqp-queue", "expired", "Unused for `x-expires`";
+    AmqpQueueAbandoned = "amqp-queue", "auto-delete", "A stored queue that has lost its last consumer";
+    AmqpQueueLost = "amqp-queue", "broker-lost", "An exclusive queue whose broker was offline or has restarted";
+    AmqpQueueUnfinished = "amqp-queue", "unfinished", "Its creation was interrupted, and not repeated for a day";
 
     // Transactions
     TransactionTimedOut = "transaction", "timeout", "Aborted after the timeout that its producer has set";

@@ -172,3 +172,19 @@ async fn a_broker_that_is_cut_off_delays_no_other_and_misses_no_binding() {
     cluster.brokers.heal();
     assert_eq!(cut.count("new").await, Ok(1));
 }
+
+/// The publisher got nacks until the queue was removed, and each of its retries was stored in the other queues.
+#[tokio::test]
+async fn an_exclusive_queue_of_a_lost_broker_causes_no_nack() {
+    let mut cluster = Cluster::start(3).await;
+    let mut publisher = cluster.client(1).await;
+    let mut listener = cluster.client(3).await;
+    publisher.run(&[queue("q", "", &[]), bind("q", "amq.fanout", ""), Method::ConfirmSelect { no_wait: false }]).await;
+    listener.run(&[queue("own", "exclusive", &[]), bind("own", "amq.fanout", "")]).await;
+    cluster.brokers.kill(3).unwrap();
+    until("the broker knows", async || !cluster.broker(1).node().is_up(BrokerId::new(3))).await;
+    publisher.publish("amq.fanout", "", "m").await;
+    assert_eq!(publisher.answer().await, Ok(Method::Ack { tag: 1, multiple: false }));
+    assert_eq!(publisher.count("own").await, Err(404));
+    assert_eq!(publisher.drain("q").await, ["m"]);
+}

@@ -49,6 +49,10 @@ impl Client {
     }
 
     pub(super) async fn log_in(broker: &Broker, password: &str) -> Answer<Self> {
+        Self::open(broker, password, "/").await
+    }
+
+    pub(super) async fn open(broker: &Broker, password: &str, virtual_host: &str) -> Answer<Self> {
         let mut client = Self::greet(broker, &PROTOCOL_HEADER).await;
         client.answer().await?;
         let properties = table(&[("capabilities", table(&[("consumer_cancel_notify", Value::TRUE)]).value())]);
@@ -56,7 +60,7 @@ impl Client {
         client.write(&framed(0, &Method::StartOk { properties, mechanism, response, locale: short("") })).await;
         client.answer().await?;
         client.write(&framed(0, &Method::TuneOk { channel_max: 9, frame_max: 0, heartbeat: 0 })).await;
-        let open = Method::Open { virtual_host: "/".into(), capabilities: short(""), insist: false };
+        let open = Method::Open { virtual_host: virtual_host.into(), capabilities: short(""), insist: false };
         client.write(&framed(0, &open)).await;
         client.answer().await?;
         client.call(Method::ChannelOpen).await.map(|_| client)

@@ -1,13 +1,17 @@
 //! A cluster with its users, and the native calls that the tests need.
 
+use std::sync::Arc;
+
 use tempfile::TempDir;
 use tidelog_broker::access::Access;
 use tidelog_broker::cluster::create_topics::create_topics;
 use tidelog_broker::queues::calls::definition::put_queue;
+use tidelog_log::environment::RealEnvironment;
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::broker_client::BrokerClient;
-use tidelog_proto::ids::Offset;
-use tidelog_raft::metadata::MetadataState;
+use tidelog_proto::ids::{BrokerId, Offset};
+use tidelog_raft::metadata::{ClusterVersion, MetadataCommand, MetadataState};
+use tidelog_raft::{Host, HostConfig};
 use tonic::transport::{Channel, Endpoint};
 
 use super::client::Client;
@@ -31,6 +35,21 @@ impl Cluster {
     pub(super) async fn start_in(dir: TempDir, count: u32, configs: &[(&str, &str)]) -> Self {
         let brokers = TestCluster::start_in(dir.path(), count, configs).await.unwrap();
         Self { brokers, admin: String::new(), ana: String::new(), _dir: dir }
+    }
+
+    /// Starts one broker of a cluster that is not upgraded yet.
+    pub(super) async fn of_version(cluster_version: ClusterVersion) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let environment = Arc::new(RealEnvironment::new());
+        let host =
+            Host::open(environment, &dir.path().join("broker-1"), BrokerId::new(1), HostConfig::default()).unwrap();
+        let metadata = host.open_metadata().await.unwrap();
+        let cluster_id = host.me().identity.cluster_id;
+        metadata.propose(&MetadataCommand::FormatCluster { cluster_id, cluster_version }).await.unwrap();
+        metadata.close().await.unwrap();
+        drop(metadata);
+        tokio::task::spawn_blocking(move || host.shutdown()).await.unwrap().unwrap();
+        Self::start_in(dir, 1, &[]).await
     }
 
     /// Starts a cluster with a secret and logins, in which `ana` may use all topics and queues.

@@ -23,6 +23,7 @@ async fn dead_letters_are_forwarded_before_their_queue_is_deleted() {
     client.run(&[get("q")]).await;
     client.send(Method::Reject { tag: 1, requeue: false }).await;
     client.run(&[delete("q")]).await;
+    until("the storage is deleted", async || cluster.state().queues().len() == 1).await;
     assert_eq!(client.count("dead").await, Ok(1));
 }
 
@@ -109,4 +110,34 @@ async fn a_letter_that_must_arrive_raises_an_alert_and_waits_for_a_route() {
     until("the alert is due", async || tidelog_amqp::findings(cluster.broker(1).node()).len() == 1).await;
     client.run(&[queue("dead", "", &[]), bind("dead", "amq.fanout", ""), consume("dead", "")]).await;
     assert_eq!(client.next().await.body, "letter");
+}
+
+/// The copy stayed in the broker's producer, which sent it to the next topic of that name.
+#[tokio::test]
+async fn a_copy_that_waits_for_a_deleted_queue_does_not_reach_its_successor() {
+    let cluster = Cluster::start(1).await;
+    let plane = &cluster.broker(1).node().plane;
+    let mut client = cluster.client(1).await;
+    let mut publisher = cluster.client(1).await;
+    client.run(&[queue("q", "", &[])]).await;
+    let stay_full = async {
+        loop {
+            plane.set_disk_shortage(Some(DiskShortage { free_bytes: 0, reserve_bytes: 1 }));
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    let delete_behind_publish = async {
+        publisher.publish("", "q", "old").await;
+        publisher.run(&[PROBE]).await;
+        client.run(&[delete("q")]).await;
+    };
+    tokio::select! {
+        biased;
+        () = stay_full => {}
+        () = delete_behind_publish => {}
+    }
+    plane.set_disk_shortage(None);
+    client.run(&[queue("q", "", &[])]).await;
+    client.publish("", "q", "new").await;
+    assert_eq!(client.drain("q").await, ["new"]);
 }

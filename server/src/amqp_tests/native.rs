@@ -1,19 +1,14 @@
 //! AMQP beside the native protocol, and brokers that do not serve it.
 
-use std::sync::Arc;
-
 use tidelog_amqp::wire::frame::PROTOCOL_HEADER;
 use tidelog_amqp::wire::method::Method;
 use tidelog_amqp::wire::properties::{Properties, Property};
 use tidelog_amqp::wire::table::Value;
-use tidelog_log::environment::RealEnvironment;
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::admin_client::AdminClient;
 use tidelog_proto::api::v1::broker_client::BrokerClient;
 use tidelog_proto::api::v1::queues_client::QueuesClient;
-use tidelog_proto::ids::BrokerId;
-use tidelog_raft::metadata::{ClusterVersion, MetadataCommand};
-use tidelog_raft::{Host, HostConfig};
+use tidelog_raft::metadata::ClusterVersion;
 use tokio::io::AsyncReadExt as _;
 use tokio::time::timeout;
 
@@ -89,15 +84,7 @@ async fn a_queue_holds_its_messages_also_on_the_topic_that_a_native_deletion_has
 
 #[tokio::test]
 async fn cluster_version_2_is_refused_until_the_upgrade() {
-    let (dir, environment) = (tempfile::tempdir().unwrap(), Arc::new(RealEnvironment::new()));
-    let host = Host::open(environment, &dir.path().join("broker-1"), BrokerId::new(1), HostConfig::default()).unwrap();
-    let metadata = host.open_metadata().await.unwrap();
-    let (cluster_id, cluster_version) = (host.me().identity.cluster_id, ClusterVersion::SECOND);
-    metadata.propose(&MetadataCommand::FormatCluster { cluster_id, cluster_version }).await.unwrap();
-    metadata.close().await.unwrap();
-    drop(metadata);
-    tokio::task::spawn_blocking(move || host.shutdown()).await.unwrap().unwrap();
-    let cluster = Cluster::start_in(dir, 1, &[]).await;
+    let cluster = Cluster::of_version(ClusterVersion::SECOND).await;
     assert_eq!((Client::log_in(cluster.broker(1), "").await.err(), cluster.state().topic_count()), (Some(540), 0));
     AdminClient::new(cluster.channel(1).await).upgrade_cluster(v1::UpgradeClusterRequest {}).await.unwrap();
     cluster.client(1).await.run(&[queue("q", "", &[])]).await;

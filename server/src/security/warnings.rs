@@ -36,7 +36,7 @@ pub(super) fn list(node: &Node, access: &Access) -> Vec<String> {
             )
         }));
         let verb = if security.mode == AccessMode::Login { "are" } else { "would be" };
-        warnings.extend(queues(&state, access, |queue| owner::lacking(&state, queue).is_some()).map(|names| {
+        warnings.extend(queues(&state, access, |queue| owner::lacking(node, &state, queue).is_some()).map(|names| {
             format!(
                 "queues {verb} suspended because their owners lack permissions ({names}); restore these, or {remedy}"
             )
@@ -60,6 +60,7 @@ pub(super) fn list(node: &Node, access: &Access) -> Vec<String> {
     warnings.extend(listed(outlasting.iter().map(|id| (id.as_str(), sees_users))).map(|ids| {
         format!("tokens last longer than token_lifetime_max_ms ({ids}); replace each, and run: tidelog token revoke ID")
     }));
+    warnings.extend(sees_users.then(|| tidelog_amqp::rules_warning(node)).flatten());
     warnings.extend(node.plane.gate.jwt.problem());
     warnings.extend(extra_listeners::warnings(&state, &node.config));
     warnings.extend(layout::warnings(&state));

@@ -82,7 +82,7 @@ pub(crate) struct Rules {
     /// by commas.
     #[arg(value_parser = operations)]
     operations: std::vec::Vec<Operation>,
-    /// topic:NAME, group:NAME, transaction:NAME, cluster or security. A name that ends in * is a prefix.
+    /// topic:NAME, group:NAME, transaction:NAME, vhost:NAME, cluster or security. A name that ends in * is a prefix.
     /// Queues count as groups.
     #[arg(required = true)]
     resources: Vec<ResourcePattern>,

@@ -14,6 +14,7 @@ pub(crate) enum RoleCommand {
     /// Create a role: a set of rules that several users can share.
     #[command(after_help = "Examples:
   tidelog role create team-a --prefix team-a.
+  tidelog role create shop --vhost shop
   tidelog role create auditor
   tidelog acl allow role:auditor read topic:__audit")]
     Create {
@@ -22,6 +23,9 @@ pub(crate) enum RoleCommand {
         /// Allow everything on the topics, groups and queues whose names start with this text.
         #[arg(long, value_name = "TEXT", value_parser = prefix)]
         prefix: Option<[ResourcePattern; 2]>,
+        /// Allow AMQP clients everything in this virtual host, such as shop or /.
+        #[arg(long, value_name = "NAME", value_parser = virtual_host)]
+        vhost: Option<ResourcePattern>,
         #[command(flatten)]
         connection: Connection,
     },
@@ -44,6 +48,11 @@ fn prefix(text: &str) -> Result<[ResourcePattern; 2], String> {
     Ok([pattern("topic")?, pattern("group")?])
 }
 
+fn virtual_host(name: &str) -> Result<ResourcePattern, &'static str> {
+    let pattern = format!("vhost:{name}").parse::<ResourcePattern>().ok();
+    pattern.filter(|it| it.exact().is_some()).ok_or("expected the name of one virtual host, such as shop or /")
+}
+
 impl RoleCommand {
     pub(crate) fn run(self, options: Options) -> Result<Outcome, CommandError> {
         let done = |kind: &str, name: &Name| {
@@ -51,9 +60,9 @@ impl RoleCommand {
         };
         running::run(async {
             match self {
-                Self::Create { name, prefix, connection } => {
+                Self::Create { name, prefix, vhost, connection } => {
                     let rule = |resource| Rule { effect: Effect::Allow, resource, operation: Operation::All };
-                    let rules: Vec<Rule> = prefix.into_iter().flatten().map(rule).collect();
+                    let rules: Vec<Rule> = prefix.into_iter().flatten().chain(vhost).map(rule).collect();
                     let admin = connection.admin().await?;
                     admin.create_role(&name, &rules).await?;
                     if !rules.is_empty() {

@@ -14,7 +14,7 @@ use super::settle::Verdict;
 use super::source::{AckTimeout, Consumer, Delivery, Feed, Role, Source, Unacked, no_wait};
 use crate::metrics::Counted;
 use crate::session::outbox::DELIVERIES_BYTES;
-use crate::session::rights::{on_queue, on_topic};
+use crate::session::rights::{access_to, on_queue, on_topic};
 use crate::topology::entry::{Declared, Entry, Id, Kind, key_of, new_id};
 use crate::topology::names::REPLY_TO;
 use crate::wire::fault::{Result, ensure, fault};
@@ -309,7 +309,7 @@ impl Channel {
             };
             let first = topology.of(source.queue.id, Kind::Consumer).next().map(|first| first.id);
             *is_active = !source.queue.options.has_single_consumer || first == Some(lease.id);
-            if topology.get(source.queue.id).is_none() {
+            if topology.get(source.queue.id).is_none_or(|queue| queue.has_ended()) {
                 source.end();
             } else if topology.get(lease.id).is_none() {
                 return Err(fault!(ConnectionForced, "the broker was offline, and has lost the consumer '{tag}'"));
@@ -361,6 +361,7 @@ impl Channel {
 }
 
 fn may_read(access: &Access, queue: &Declared) -> Result<()> {
+    let access = &access_to(access, queue);
     on_queue::<ReadGroup>(access, &queue.native)?;
     on_topic::<ReadTopic>(access, queue.topic()).map(drop)
 }

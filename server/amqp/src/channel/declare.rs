@@ -8,12 +8,14 @@ use tidelog_broker::access::permission::{
     AlterGroup, AlterTopic, CreateTopic, DeleteGroup, DeleteTopic, DescribeGroup, DescribeTopic, ReadGroup, ReadTopic,
     SeekGroup, WriteTopic,
 };
+use tidelog_broker::removal::Removal;
 use tidelog_proto::ids::TopicName;
+use tidelog_proto::security::{Operation, Resource};
 
 use super::{Channel, unexpected};
 use crate::errors::{Retries, unavailable};
 use crate::hub::send::reply_queue;
-use crate::session::rights::{on_queue, on_topic};
+use crate::session::rights::{access_to, on_queue, on_topic};
 use crate::topology::arguments::{Matching, Options};
 use crate::topology::entry::{Declared, Entry, Kind, key_of, new_id};
 use crate::topology::names::{self, REPLY_TO};
@@ -39,11 +41,11 @@ impl Channel {
             Method::ExchangeDeclare { name, kind, passive, durable, auto_delete, internal, no_wait, arguments } => {
                 let (named, arguments) = (self.session.named(Kind::Exchange, name), arguments.bytes().to_vec());
                 let wanted = Entry { exchange_type: kind, durable, auto_delete, internal, arguments, ..named };
-                self.declare_exchange(access, wanted, passive).await?;
+                self.declare_exchange(&self.in_host(access), wanted, passive).await?;
                 return Ok((no_wait, Method::ExchangeDeclareOk));
             }
             Method::ExchangeDelete { name, if_unused, no_wait } => {
-                self.delete_exchange(access, name, if_unused).await?;
+                self.delete_exchange(&self.in_host(access), name, if_unused).await?;
                 return Ok((no_wait, Method::ExchangeDeleteOk));
             }
             Method::QueueDeclare { name, passive, durable, exclusive, auto_delete, no_wait, arguments } => {
@@ -54,9 +56,12 @@ impl Channel {
             Method::QueuePurge { name, no_wait } => {
                 self.barrier().await?;
                 let queue = self.queue(access, name).await?;
+                let access = &access_to(access, &queue);
                 on_queue::<SeekGroup>(access, &queue.native)?;
                 on_topic::<ReadTopic>(access, queue.topic())?;
-                return Ok((no_wait, Method::QueuePurgeOk { messages: capped(self.hub.purge(&queue).await?) }));
+                let purged = self.hub.purge(&queue).await?;
+                self.hub.count(Removal::AmqpPurged, purged);
+                return Ok((no_wait, Method::QueuePurgeOk { messages: capped(purged) }));
             }
             Method::QueueDelete { name, if_unused, if_empty, no_wait } => {
                 let messages = capped(or_missing(self.delete_queue(access, name, if_unused, if_empty).await)?);
@@ -91,7 +96,7 @@ impl Channel {
             let name = if name.is_empty() { self.last_queue.clone() } else { Some(name) };
             let name = name.ok_or_else(|| fault!(NotFound, "no previously declared queue"))?;
             let wanted = self.session.named(Kind::Queue, name);
-            on_queue::<DescribeGroup>(access, &native(&wanted))?;
+            self.may_describe(access, &wanted).await?;
             let queue = self.hub.find_queue(&wanted).await?.ok_or_else(|| fault!(NotFound, "no {wanted}"))?;
             self.check_owner(&queue, queue.exclusive).map(|()| queue)
         })
@@ -101,7 +106,7 @@ impl Channel {
         Box::pin(async move {
             ensure!(!name.is_empty(), AccessRefused, "operation not permitted on the default exchange");
             let wanted = self.session.named(Kind::Exchange, name);
-            on_topic::<DescribeTopic>(access, &native(&wanted))?;
+            on_topic::<DescribeTopic>(&self.in_host(access), &wanted.native())?;
             self.hub.find_exchange(&wanted).await?.ok_or_else(|| fault!(NotFound, "no {wanted}"))
         })
     }
@@ -114,18 +119,19 @@ impl Channel {
                 found => return wanted.check_same(&*found?),
             }
             check_name(&wanted)?;
-            on_topic::<CreateTopic>(access, &native(&wanted))?;
-            may_pass_on(access, &wanted, &Options::of(&wanted)?)?;
+            on_topic::<CreateTopic>(access, &wanted.native())?;
+            self.may_pass_on(access, &wanted, &Options::of(&wanted)?)?;
             self.hub.claim(new_id(), wanted.clone(), None).await?;
         }
     }
 
-    async fn delete_exchange(&self, access: &Access, name: String, if_unused: bool) -> Result<()> {
+    async fn delete_exchange(&mut self, access: &Access, name: String, if_unused: bool) -> Result<()> {
         ensure!(!name.starts_with("amq."), AccessRefused, "deletion of system exchange '{name}' not allowed");
         let Some(exchange) = or_missing(self.exchange(access, name).await.map(Some))? else { return Ok(()) };
         on_topic::<DeleteTopic>(access, &exchange.native)?;
         let is_in_use = self.hub.topology.read().is_in_use(exchange.id);
         ensure!(!(if_unused && is_in_use), PreconditionFailed, "{exchange} in use");
+        self.await_letters(&exchange).await?;
         self.hub.remove(vec![exchange.id]).await
     }
 
@@ -169,15 +175,18 @@ impl Channel {
 
     /// Returns the queue that a declaration asks for, and creates it if it is missing.
     async fn create_queue(&self, access: &Access, wanted: &mut Entry) -> Result<Arc<Declared>> {
-        let (hub, native, options) = (&self.hub, native(wanted), Options::of(wanted)?);
-        on_queue::<DescribeGroup>(access, &native)?;
+        let hub = &self.hub;
+        let options = Options::of(wanted)?;
+        self.may_describe(access, wanted).await?;
+        let retries = Retries::new();
         let mut is_permitted = false;
         loop {
-            match hub.entry_of_queue(&native).await? {
+            match hub.entry_of_queue(wanted).await? {
                 // A client that has lost its broker declares its queue again at another one.
                 Some(queue) if queue.exclusive && !hub.node().is_up(queue.broker()) => {
-                    on_queue::<AlterGroup>(access, &native)?;
+                    on_queue::<AlterGroup>(&self.in_host(access), &queue.native)?;
                     hub.remove(vec![queue.id]).await?;
+                    hub.count(Removal::AmqpQueueLost, 1);
                 }
                 // After a restore, a publisher may use a queue before its application declares the arguments.
                 Some(queue)
@@ -185,6 +194,8 @@ impl Channel {
                         && wanted.check_same(&queue).is_err()
                         && hub.topology.read().is_replaceable(&queue) =>
                 {
+                    wanted.native_name.clone_from(&queue.native_name);
+                    wanted.creates_topic = false;
                     self.may_create(access, wanted, &options)?;
                     hub.remove(vec![queue.id]).await?;
                 }
@@ -195,10 +206,17 @@ impl Channel {
                         // A failed creation removes the entry, which another user may have written.
                         (!is_permitted).then(|| self.may_create(access, &queue, &options)).transpose()?;
                         hub.create_queue(access, &queue).await?;
+                    } else if hub.depends_on_other_user(access, &queue) {
+                        self.take_over(access, &queue).await?;
                     }
                     return Ok(queue);
                 }
                 None => {
+                    if let Err(fault) = hub.choose_native_name(access, wanted).await {
+                        retries.after(fault).await?;
+                        continue;
+                    }
+                    let native = wanted.native();
                     let is_native = hub.native_queue(&native).is_some();
                     ensure!(!(is_native && wanted.exclusive), ResourceLocked, "{wanted} is not exclusive");
                     wanted.creates_topic = !wanted.exclusive && !is_native && !hub.has_topic(&native);
@@ -212,9 +230,51 @@ impl Channel {
         }
     }
 
-    fn may_create(&self, access: &Access, wanted: &Entry, options: &Options) -> Result<()> {
-        let (native, ends_by_itself) = (native(wanted), wanted.auto_delete || options.expires_ms.is_some());
+    /// Makes the user of a repeated declaration the owner of the queue, if it could have made the first.
+    async fn take_over(&self, access: &Access, queue: &Declared) -> Result<()> {
+        let to_queue = access_to(access, queue);
+        // Most users that cannot are sorted out without an event in the audit log.
+        if !to_queue.may(Operation::Alter, Resource::Group(queue.native.as_str()))
+            || self.may_create(access, queue, &queue.options).is_err()
+        {
+            return Ok(());
+        }
+        self.hub
+            .take_over(&to_queue, queue)
+            .await
+            .or_else(|fault| if fault.code == Code::AccessRefused { Ok(()) } else { Err(fault) })
+    }
+
+    /// Authorizes the use of a queue's name, whether the queue exists or not.
+    async fn may_describe(&self, access: &Access, wanted: &Entry) -> Result<()> {
+        if self.hub.known(wanted).is_none() {
+            self.hub.catch_up().await?;
+        }
+        let native = self.native_name(&wanted.name);
+        on_queue::<DescribeGroup>(&self.to_queue(access, &wanted.name), &native).map(drop)
+    }
+
+    /// Authorizes an alternate or a dead-letter exchange. For the default exchange without a key, each letter is checked.
+    fn may_pass_on(&self, access: &Access, wanted: &Entry, options: &Options) -> Result<()> {
+        let Some(exchange) = &options.next_exchange else { return Ok(()) };
+        on_topic::<ReadTopic>(&self.in_host(access), &wanted.native())?;
+        if !exchange.is_empty() {
+            on_topic::<WriteTopic>(&self.in_host(access), &names::topic(&wanted.virtual_host, exchange))?;
+        } else if let Some(name) = &options.dead_letter_key {
+            on_topic::<WriteTopic>(&self.to_queue(access, name), &self.native_name(name))?;
+        }
+        Ok(())
+    }
+
+    fn may_create(&self, caller: &Access, wanted: &Entry, options: &Options) -> Result<()> {
+        let (native, ends_by_itself) = (wanted.native(), wanted.auto_delete || options.expires_ms.is_some());
         let is_native = self.hub.native_queue(&native).is_some();
+        // The rules of the virtual host grant no topic that was there before.
+        let reuses_letters = options.next_exchange.is_some()
+            && !self.hub.has_topic(&native)
+            && self.hub.has_topic(&names::dead_letters(&native));
+        let is_in_host = wanted.exclusive || wanted.creates_topic && !reuses_letters;
+        let access = &if is_in_host { self.in_host(caller) } else { caller.clone() };
         if !is_native || *options != (Options { counts_deliveries: options.counts_deliveries, ..Options::default() }) {
             on_queue::<AlterGroup>(access, &native)?;
         }
@@ -244,12 +304,13 @@ impl Channel {
         } else if is_native && ends_by_itself {
             on_queue::<DeleteGroup>(access, &native)?;
         }
-        may_pass_on(access, wanted, options)
+        self.may_pass_on(caller, wanted, options)
     }
 
     async fn delete_queue(&mut self, access: &Access, name: String, if_unused: bool, if_empty: bool) -> Result<u64> {
         self.barrier().await?;
         let queue = self.queue(access, name).await?;
+        let access = &access_to(access, &queue);
         on_queue::<DeleteGroup>(access, &queue.native)?;
         if queue.storage.get().is_some_and(|storage| storage.is_own) {
             on_topic::<DeleteTopic>(access, queue.topic())?;
@@ -257,7 +318,7 @@ impl Channel {
         self.hub.delete_checked(&queue, if_unused, if_empty).await
     }
 
-    async fn change_binding(&self, access: &Access, binding: Binding, is_added: bool) -> Result<()> {
+    async fn change_binding(&mut self, access: &Access, binding: Binding, is_added: bool) -> Result<()> {
         let Binding { source, target: (kind, name), key, arguments } = binding;
         let is_key_implied = name.is_empty() && key.0.is_empty();
         let source = self.exchange(access, source).await?;
@@ -273,16 +334,39 @@ impl Channel {
         if self.hub.topology.read().get(entry.binding_id()).is_some() == is_added {
             return Ok(());
         }
+        let to_target = &access_to(access, &target);
         match kind {
-            Kind::Queue => drop(on_queue::<AlterGroup>(access, &target.native)?),
-            _ => drop(on_topic::<AlterTopic>(access, &target.native)?),
+            Kind::Queue => drop(on_queue::<AlterGroup>(to_target, &target.native)?),
+            _ => drop(on_topic::<AlterTopic>(to_target, &target.native)?),
         }
         if !is_added {
+            self.await_letters(&source).await?;
             return self.hub.remove(vec![entry.binding_id()]).await;
         }
-        on_topic::<ReadTopic>(access, &source.native)?;
-        on_topic::<WriteTopic>(access, target.topic())?;
+        on_topic::<ReadTopic>(&self.in_host(access), &source.native)?;
+        on_topic::<WriteTopic>(to_target, target.topic())?;
         self.hub.bind(source, target, entry).await
+    }
+
+    /// Lets the messages that were rejected so far take the present routes of an exchange.
+    async fn await_letters(&mut self, exchange: &Declared) -> Result<()> {
+        self.settled().await?;
+        Box::pin(self.hub.await_letters_through(exchange)).await
+    }
+
+    fn in_host(&self, access: &Access) -> Access {
+        access.in_virtual_host(&self.session.virtual_host)
+    }
+
+    /// Returns the access to the queue with a name, which need not exist.
+    fn to_queue(&self, access: &Access, name: &str) -> Access {
+        if self.hub.is_foreign(&self.session.virtual_host, name) { access.clone() } else { self.in_host(access) }
+    }
+
+    /// Returns the native name that a queue has, or else its usual one.
+    fn native_name(&self, name: &str) -> TopicName {
+        let wanted = self.session.named(Kind::Queue, name.to_owned());
+        self.hub.known(&wanted).map_or_else(|| wanted.native(), |queue| queue.native.clone())
     }
 
     fn check_owner(&self, queue: &Declared, is_exclusive: bool) -> Result<()> {
@@ -313,14 +397,6 @@ pub(super) fn summary(method: &Method) -> String {
     }
 }
 
-/// Authorizes an alternate or a dead-letter exchange. For the default exchange, each letter is checked too.
-fn may_pass_on(access: &Access, wanted: &Entry, options: &Options) -> Result<()> {
-    let Some(exchange) = &options.next_exchange else { return Ok(()) };
-    on_topic::<ReadTopic>(access, &native(wanted))?;
-    let next = if exchange.is_empty() { options.dead_letter_key.as_ref() } else { Some(exchange) };
-    next.map_or(Ok(()), |name| on_topic::<WriteTopic>(access, &names::topic(&wanted.virtual_host, name)).map(drop))
-}
-
 fn check_name(wanted: &Entry) -> Result<()> {
     ensure!(!wanted.name.starts_with("amq."), AccessRefused, "the name of {wanted} contains reserved prefix 'amq.*'");
     Ok(())
@@ -329,10 +405,6 @@ fn check_name(wanted: &Entry) -> Result<()> {
 /// As in RabbitMQ, deleting what is missing succeeds.
 fn or_missing<T: Default>(result: Result<T>) -> Result<T> {
     result.or_else(|fault| if fault.code == Code::NotFound { Ok(T::default()) } else { Err(fault) })
-}
-
-fn native(entry: &Entry) -> TopicName {
-    names::topic(&entry.virtual_host, &entry.name)
 }
 
 fn capped(count: u64) -> u32 {

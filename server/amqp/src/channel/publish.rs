@@ -78,32 +78,44 @@ impl Channel {
     /// Checks that the user may write to the exchange, or through the default exchange to each queue.
     pub(super) fn authorize(&mut self, message: &Message, targets: &Targets) -> Result<()> {
         if !message.exchange.is_empty() {
-            return self.check_write(&names::native(&self.session.virtual_host, &message.exchange));
+            return self.check_write(&names::native(&self.session.virtual_host, &message.exchange), true);
         }
-        targets.iter().filter(|it| !it.is_for_replies()).try_for_each(|queue| self.check_write(queue.topic().as_str()))
+        targets
+            .iter()
+            .filter(|it| !it.is_for_replies())
+            .try_for_each(|queue| self.check_write(queue.topic().as_str(), queue.belongs_to_host()))
     }
 
     /// Checks the same before routing, which shows whether a name exists.
     fn authorize_names(&mut self, message: &Message) -> Result<()> {
         if !message.exchange.is_empty() {
             let native = names::native(&self.session.virtual_host, &message.exchange);
-            self.check_write(&native)?;
-            let internal = self.hub.known(Kind::Exchange, &native).filter(|exchange| exchange.internal);
+            self.check_write(&native, true)?;
+            let topology = self.hub.topology.read();
+            let internal = topology
+                .named(Kind::Exchange, &self.session.virtual_host, &message.exchange)
+                .filter(|exchange| exchange.internal);
             return internal.map_or(Ok(()), |it| Err(fault!(AccessRefused, "cannot publish to internal {it}")));
         }
         for name in message.keys().into_iter().filter_map(|key| str::from_utf8(key).ok()) {
-            let is_checked = names::native(&self.session.virtual_host, name) == self.writable;
-            if !is_checked && !name.is_empty() && reply_queue(name).is_none() {
-                self.check_write(self.hub.topic_of(names::topic(&self.session.virtual_host, name)).as_str())?;
+            let virtual_host = &self.session.virtual_host;
+            // A known queue is checked after the routing.
+            let is_known = self.hub.topology.read().named(Kind::Queue, virtual_host, name).is_some();
+            if !is_known && !name.is_empty() && reply_queue(name).is_none() {
+                let topic = self.hub.topic_of(names::topic(virtual_host, name));
+                self.check_write(topic.as_str(), !self.hub.is_foreign(virtual_host, name))?;
             }
         }
         Ok(())
     }
 
-    fn check_write(&mut self, topic: &str) -> Result<()> {
-        if self.writable != topic {
+    fn check_write(&mut self, topic: &str, is_in_host: bool) -> Result<()> {
+        if self.writable != topic || self.is_writable_in_host != is_in_host {
             let name = TopicName::new(topic).map_err(|error| Code::AccessRefused.because(&error))?;
-            on_topic::<WriteTopic>(&self.session.rights.access("basic.publish"), &name)?;
+            let access = self.session.rights.access("basic.publish");
+            let access = if is_in_host { access.in_virtual_host(&self.session.virtual_host) } else { access };
+            on_topic::<WriteTopic>(&access, &name)?;
+            self.is_writable_in_host = is_in_host;
             topic.clone_into(&mut self.writable);
         }
         Ok(())

@@ -26,6 +26,9 @@ const HEARTBEAT_SECONDS: u16 = 60;
 /// The smallest `frame_max` of the specification.
 const FRAME_MIN: u32 = 4096;
 
+/// The class and the method of `connection.open`.
+const OPEN: (u16, u16) = (10, 40);
+
 const CAPABILITIES: [&str; 8] = [
     "authentication_failure_close",
     "basic.nack",
@@ -76,6 +79,7 @@ pub(super) async fn open(
         other => return Err(unexpected(&other, "connection.open")),
     };
     hub.prepare().await?;
+    hub.open_virtual_host(&rights, &virtual_host).await.map_err(|fault| Fault { method: OPEN, ..fault })?;
     send(output, &Method::OpenOk).await?;
     let (outbox, [pending, held]) = (Outbox::new(input.frame_max), [&hub.metrics.pending_bytes; 2].map(Meter::new));
     let (exclusive_queues, consumers, failure, is_closing) = Default::default();

@@ -2,6 +2,9 @@
 //!
 //! A stored queue writes them to its dead-letter topic. The leader of that topic forwards them, at least once. Letters
 //! that cannot be forwarded stay there, where `tidelog queue dlq` and the alerts show them.
+//!
+//! Like a binding, a dead-letter exchange is authorized when it is declared, and outlasts its author. Only letters whose
+//! way the declaration has not fixed within the virtual host need the current rights of the queue's owner.
 
 use std::collections::HashSet;
 use std::future::poll_fn;
@@ -11,29 +14,31 @@ use std::time::Duration;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use parking_lot::Mutex;
-use tidelog_broker::clock::now_ms;
+use tidelog_broker::access::Access;
 use tidelog_broker::connections::Attempts;
 use tidelog_broker::finding::{AlertRule, Finding};
+use tidelog_broker::queues::calls::definition::put_queue;
 use tidelog_broker::queues::owner::barred_from;
-use tidelog_broker::replicas::Node;
+use tidelog_broker::removal::Removal;
 use tidelog_client::{Job, Operation, Resource, embedded};
 use tidelog_proto::api::v1::{self, settlement};
 use tidelog_proto::ids::{TopicId, TopicName};
 use tidelog_proto::queue::{DLQ_CAUSE, DLQ_INCOMPLETE};
+use tidelog_proto::security::AccessMode;
 use tidelog_proto::sorted_map::SortedMap;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::Hub;
 
 use super::send::{Outcome, Sending};
-use crate::errors::unavailable;
+use crate::errors::{PATIENCE, unavailable};
 use crate::exclusive::Dead;
 use crate::message::record::header;
 use crate::message::{Message, death};
 use crate::topology::entry::{Declared, Kind};
 use crate::topology::names;
-use crate::wire::fault::{Code, Result, ensure, fault};
+use crate::wire::fault::{Code, Result, ensure};
 
 /// How often a broker looks which dead-letter topics it leads.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -44,28 +49,52 @@ const BATCH: usize = 256;
 /// The wait of a letter that was not forwarded.
 const RETRY_MS: u32 = 5_000;
 
-/// How long the deletion of a queue waits for its letters.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
-
 /// The size that the properties of another producer's record may have.
 const FRAME_MAX: usize = 64 * 1024;
 
-/// Returns why the user of a queue may not write to a topic, if that is so.
-type Barred<'a> = &'a (dyn Fn(&TopicName) -> Option<String> + Sync);
+/// Returns why the user of a queue may not write to a topic, if that is so. Also takes the virtual host that the topic
+/// belongs to, if any.
+type Barred<'a> = &'a (dyn Fn(&TopicName, Option<&str>) -> Option<String> + Sync);
 
 /// The last failure of each queue, and its time.
 #[derive(Default)]
-struct Stuck(Mutex<SortedMap<String, (Instant, String)>>);
-
-/// Returns an alert for each queue whose dead letters this broker has just failed to forward.
-pub fn findings(node: &Node) -> Vec<Finding> {
-    let mut stuck = node.plane.extensions.get_or_init(Stuck::default).0.lock();
-    stuck.retain(|_, (at, _)| at.elapsed() < 3 * Duration::from_millis(RETRY_MS.into()));
-    let rule = AlertRule::QueueDeadLettersStuck;
-    stuck.iter().map(|(queue, (_, text))| Finding { rule, group: Some(queue.clone()), message: text.clone() }).collect()
-}
+pub(super) struct Stuck(Mutex<SortedMap<String, (Instant, String)>>);
 
 impl Hub {
+    /// Returns an alert for each queue whose dead letters this broker has just failed to forward.
+    pub(super) fn stuck_letters(&self) -> Vec<Finding> {
+        let mut stuck = self.stuck.0.lock();
+        stuck.retain(|_, (at, _)| at.elapsed() < 3 * Duration::from_millis(RETRY_MS.into()));
+        let rule = AlertRule::QueueDeadLettersStuck;
+        stuck
+            .iter()
+            .map(|(queue, (_, text))| Finding { rule, group: Some(queue.clone()), message: text.clone() })
+            .collect()
+    }
+
+    /// Checks whether the letters of a queue depend on the rights of another user than the caller.
+    pub(crate) fn depends_on_other_user(&self, access: &Access, queue: &Declared) -> bool {
+        let Some(native) = queue.options.next_exchange.as_ref().and_then(|_| self.native_of(queue)) else {
+            return false;
+        };
+        let is_other = native
+            .owner
+            .as_ref()
+            .zip(access.identity().user())
+            .is_some_and(|(owner, user)| owner.is_deleted || owner.user != *user);
+        let key = queue.options.dead_letter_key.as_ref().filter(|_| queue.options.next_exchange.as_deref() == Some(""));
+        let leaves_host = key.is_some_and(|name| self.is_foreign(&queue.virtual_host, name));
+        is_other && (leaves_host || !has_fixed_way(queue) || !self.is_self_contained(&native))
+    }
+
+    /// Makes the caller the owner of a queue.
+    pub(crate) async fn take_over(&self, access: &Access, queue: &Declared) -> Result<()> {
+        let owner = access.identity().user().map(ToString::to_string);
+        let request = v1::PutQueueRequest { name: queue.native.to_string(), owner, ..Default::default() };
+        timeout(PATIENCE, Box::pin(put_queue(self.node(), access, request))).await??;
+        Ok(())
+    }
+
     /// Forwards the letters of the dead-letter topics that this broker leads.
     pub(super) async fn supervise_dead_letters(self: Arc<Self>) {
         let (hub, failures) = (&self, &Attempts::default());
@@ -92,44 +121,41 @@ impl Hub {
         }
     }
 
-    /// Forwards the letters of exclusive queues, at most once.
+    /// Forwards the letters of exclusive queues. One that fails is repeated while the broker runs, unless its user lacks
+    /// the permission.
     pub(super) async fn forward_exclusive(self: Arc<Self>, mut dead: mpsc::UnboundedReceiver<Dead>) {
-        let (mut letters, failures) = (Vec::new(), Attempts::default());
-        while dead.recv_many(&mut letters, BATCH).await > 0 {
+        let failures = Attempts::default();
+        let mut letters = Vec::new();
+        let mut failed = Vec::new();
+        let mut retry_at = Instant::now();
+        loop {
+            tokio::select! {
+                _ = dead.recv_many(&mut letters, BATCH) => {}
+                () = sleep_until(retry_at), if !failed.is_empty() => letters.append(&mut failed),
+            }
             let mut sent = Vec::new();
             for (queue, item, reason) in &letters {
                 let access = queue.session.rights.access("basic.publish");
-                let barred = |topic: &TopicName| {
+                let barred = |topic: &TopicName, virtual_host: Option<&str>| {
+                    let access = virtual_host.map_or_else(|| access.clone(), |it| access.in_virtual_host(it));
                     let may_write = access.may(Operation::Write, Resource::Topic(topic.as_str()));
                     (!may_write).then(|| format!("its user is not authorized to write topic:{topic}"))
                 };
                 sent.push(self.forward(&queue.declared, item.message.clone(), reason, &barred).await);
             }
-            for ((queue, ..), copies) in letters.drain(..).zip(sent) {
-                self.has_arrived(&queue.declared, copies, &failures).await;
+            if failed.is_empty() {
+                retry_at = Instant::now() + Duration::from_millis(RETRY_MS.into());
             }
-        }
-    }
-
-    /// Waits until the letters of a queue are forwarded. Returns `false` if some are left.
-    pub(super) async fn await_dead_letters(&self, queue: &Declared) -> bool {
-        let steps = [(self.native_of(queue), false), (self.native_queue(&names::dead_letters(&queue.native)), true)];
-        let deadline = Instant::now() + DRAIN_TIMEOUT;
-        for (native, are_letters) in steps {
-            let Some(native) = native else { continue };
-            let left = |it: &v1::QueuePartition| match are_letters {
-                true => it.undelivered + it.available + it.acquired + it.backoff + it.delayed,
-                false => it.dead,
-            };
-            loop {
-                match timeout_at(deadline, sleep(INTERVAL / 25).then(|()| self.describe(&native))).await {
-                    Ok(Ok(described)) if described.partitions.iter().any(|it| left(it) > 0) => {}
-                    Ok(_) => break,
-                    Err(_) => return false,
+            for ((queue, item, reason), copies) in letters.drain(..).zip(sent) {
+                let is_barred = copies.as_ref().is_err_and(|fault| fault.code == Code::AccessRefused);
+                self.count(Removal::AmqpUnroutable, is_barred.into());
+                if self.has_arrived(&queue.declared, copies, &failures).await || is_barred {
+                    queue.note_forwarded();
+                } else {
+                    failed.push((queue, item, reason));
                 }
             }
         }
-        true
     }
 
     /// Reports a queue of this broker whose dead-letter topic an operator has deleted.
@@ -143,10 +169,9 @@ impl Hub {
         }
     }
 
-    fn report(&self, queue: &Declared, problem: &str) {
+    pub(super) fn report(&self, queue: &Declared, problem: &str) {
         let message = format!("the dead letters of queue {} do not reach their exchange: {problem}", queue.native);
-        let stuck = self.node().plane.extensions.get_or_init(Stuck::default);
-        stuck.0.lock().insert(queue.native.to_string(), (Instant::now(), message));
+        self.stuck.0.lock().insert(queue.native.to_string(), (Instant::now(), message));
     }
 
     fn with_dead_letter_exchange(&self) -> Vec<Arc<Declared>> {
@@ -157,7 +182,7 @@ impl Hub {
 
     /// Returns the dead-letter topic of a queue, if this broker leads it.
     fn led_letters(&self, queue: &Declared) -> Option<TopicId> {
-        self.native_of(queue)?.dead_letter_topic.filter(|topic_id| self.leader(*topic_id, 0) == Ok(self.me()))
+        Some(self.letters_of(queue)?.topic_id).filter(|topic_id| self.leader(*topic_id, 0) == Ok(self.me()))
     }
 
     async fn forward_stored(self: &Arc<Self>, queue: &Declared, failures: &Attempts) -> Result<()> {
@@ -198,8 +223,15 @@ impl Hub {
             Some(b"retry" | b"timeout" | b"member_lost" | b"aborted") => death::DELIVERY_LIMIT,
             _ => death::REJECTED,
         };
-        let native = self.native_queue(&queue.native).ok_or_else(|| fault!(NotFound, "no {queue}"))?;
-        let barred = |topic: &TopicName| barred_from(&self.metadata(), native.owner.as_ref(), topic);
+        let native = self.native_of(queue);
+        let is_authorized = has_fixed_way(queue) && native.as_ref().is_none_or(|native| self.is_self_contained(native));
+        let barred = |topic: &TopicName, virtual_host: Option<&str>| match &native {
+            _ if is_authorized && virtual_host.is_some() => None,
+            Some(native) => barred_from(&self.metadata(), native.owner.as_ref(), topic, virtual_host),
+            None => {
+                (self.metadata().security().mode == AccessMode::Login).then(|| "it has no owner any more".to_owned())
+            }
+        };
         self.forward(queue, Message::of_record(record, &queue.name, FRAME_MAX), reason, &barred).await
     }
 
@@ -211,7 +243,7 @@ impl Hub {
         reason: &str,
         barred: Barred<'_>,
     ) -> Result<Vec<Sending>> {
-        message.record_death(&queue.name, reason, now_ms());
+        message.record_death(&queue.name, reason, self.now_ms());
         (message.exchange, message.delay_ms) = (queue.options.next_exchange.clone().unwrap_or_default(), 0);
         if let Some(key) = &queue.options.dead_letter_key {
             message.key = key.clone().into();
@@ -228,8 +260,10 @@ impl Hub {
         ensure!(!(keeps && targets.is_empty()), NotFound, "no queue is bound for them");
         targets.retain(|target| !message.would_circle(&target.name));
         let refusal = match &*message.exchange {
-            "" => targets.iter().find_map(|target| barred(target.topic())),
-            name => barred(&names::topic(&queue.virtual_host, name)),
+            "" => targets
+                .iter()
+                .find_map(|target| barred(target.topic(), target.belongs_to_host().then_some(&queue.virtual_host))),
+            name => barred(&names::topic(&queue.virtual_host, name), Some(&queue.virtual_host)),
         };
         refusal.map_or(Ok(()), |reason| Err(Code::AccessRefused.because(&reason)))?;
         let mut with_room = Vec::new();
@@ -238,6 +272,7 @@ impl Hub {
             ensure!(has_room || !keeps, PreconditionFailed, "{target} is full");
             with_room.extend(has_room.then_some(target));
         }
+        self.count(Removal::AmqpUnroutable, with_room.is_empty().into());
         Ok(with_room.into_iter().map(|target| self.send(target, &message)).collect())
     }
 
@@ -262,4 +297,10 @@ impl Hub {
         }
         false
     }
+}
+
+/// Checks whether the declaration of a queue names the exchange or the queue that gets its letters. Otherwise their
+/// routing keys can name any queue.
+fn has_fixed_way(queue: &Declared) -> bool {
+    queue.options.next_exchange.as_deref() != Some("") || queue.options.dead_letter_key.is_some()
 }

@@ -13,14 +13,18 @@ use crate::wire::fault::{Result, ensure, fault};
 const UNWRITTEN: Id = Id::MAX;
 
 impl Hub {
-    pub(crate) fn known(&self, kind: Kind, native: &str) -> Option<Arc<Declared>> {
-        self.topology.read().named(kind, native).cloned()
+    /// Returns the exchange or the queue with the name of `wanted`, as far as this broker has read.
+    pub(crate) fn known(&self, wanted: &Entry) -> Option<Arc<Declared>> {
+        self.topology.read().named(wanted.kind(), &wanted.virtual_host, &wanted.name).cloned()
+    }
+
+    pub(super) fn holder(&self, kind: Kind, native: &str) -> Option<Arc<Declared>> {
+        self.topology.read().holder(kind, native).cloned()
     }
 
     /// Returns the exchange with the name of `wanted`.
     pub(crate) async fn find_exchange(&self, wanted: &Entry) -> Result<Option<Arc<Declared>>> {
-        let native = names::native(&wanted.virtual_host, &wanted.name);
-        if self.known(Kind::Exchange, &native).is_none() {
+        if self.known(wanted).is_none() {
             self.catch_up().await?;
         }
         let built_in = || {
@@ -29,30 +33,42 @@ impl Hub {
             let entry = Entry { virtual_host, name, exchange_type, durable: true, ..Kind::Exchange.entry() };
             Some(Arc::new(Declared::new(UNWRITTEN, entry)))
         };
-        Ok(self.known(Kind::Exchange, &native).or_else(built_in))
+        Ok(self.known(wanted).or_else(built_in))
     }
 
     /// Writes a new exchange or queue, perhaps with a mark. Removes it again if another has taken its name first.
     pub(crate) fn claim(&self, id: Id, entry: Entry, mark: Option<Change>) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let (kind, native) = (entry.kind(), names::topic(&entry.virtual_host, &entry.name));
+            if entry.kind() == Kind::Exchange
+                && self.holder(Kind::Exchange, entry.native().as_str()).is_some_and(|it| !it.is_named_like(&entry))
+            {
+                self.check_separation(&entry)?;
+            }
             self.add(id, entry, mark).await?;
-            if self.known(kind, native.as_str()).is_none_or(|first| first.id != id) {
+            if self.has_lost(id) {
                 self.remove(vec![id]).await?;
             }
             Ok(())
         })
     }
 
+    /// Checks whether another exchange or queue has taken the name of an entry first.
+    pub(super) fn has_lost(&self, id: Id) -> bool {
+        let topology = self.topology.read();
+        let is_first =
+            |it: &Declared| topology.named(it.kind(), &it.virtual_host, &it.name).is_some_and(|it| it.id == id);
+        topology.get(id).is_none_or(|entry| !entry.has_ended() && !is_first(entry))
+    }
+
     pub(crate) async fn bind(&self, source: Arc<Declared>, target: Arc<Declared>, binding: Entry) -> Result<()> {
         let mut ends = [source, target];
         for end in ends.iter_mut().filter(|end| end.id == UNWRITTEN) {
             self.claim(new_id(), Entry::clone(end), None).await?;
-            *end = self.known(Kind::Exchange, end.native.as_str()).ok_or_else(|| fault!(NotFound, "no {end}"))?;
+            *end = self.known(end).ok_or_else(|| fault!(NotFound, "no {end}"))?;
         }
         let binding = Entry { source: ends[0].id, target: ends[1].id, ..binding };
         self.add(binding.binding_id(), binding, self.first_use(&ends[0])).await?;
-        let deleted = ends.iter().find(|end| self.topology.read().get(end.id).is_none());
+        let deleted = ends.iter().find(|end| end.has_ended() || self.topology.read().get(end.id).is_none());
         deleted.map_or(Ok(()), |end| Err(fault!(NotFound, "no {end}")))
     }
 

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use prost::Message as _;
-use tidelog_broker::clock::now_ms;
 use tidelog_broker::cluster::create_topics::create_internal;
 use tidelog_broker::replicas::Node;
 use tidelog_client::{AppendError, Client, Offset, OutOfRange, Position, Producer, RecordRef, embedded};
@@ -25,7 +24,7 @@ use super::storage::CALL_TIMEOUT;
 use super::{Hub, Live};
 use crate::errors::{PATIENCE, Retries, unavailable};
 use crate::topology::Topology;
-use crate::topology::entry::{Change, Entry, key_of, new_id};
+use crate::topology::entry::{Change, Entry, Kind, key_of, new_id};
 use crate::wire::fault::{Result, ensure, fault};
 
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -151,7 +150,10 @@ impl Hub {
 
     fn encode(&self, (id, entry): Change) -> (String, Option<Vec<u8>>) {
         let (broker_id, metadata_version) = (self.me().get(), self.metadata.borrow().metadata_version().get());
-        (key_of(id), entry.map(|it| Entry { broker_id, time_ms: now_ms(), metadata_version, ..it }.encode_to_vec()))
+        (
+            key_of(id),
+            entry.map(|it| Entry { broker_id, time_ms: self.now_ms(), metadata_version, ..it }.encode_to_vec()),
+        )
     }
 
     fn announce(&self, topology_end: u64) -> BoxFuture<'_, Result<()>> {
@@ -203,7 +205,13 @@ impl Hub {
     }
 
     fn apply(&self, record: &tidelog_client::ConsumedRecord) {
-        let touched = self.topology.write().apply(record.offset.get(), record.key.as_deref(), record.value.as_deref());
+        let mut topology = self.topology.write();
+        let ended = topology.count(Kind::Deleting);
+        let touched = topology.apply(record.offset.get(), record.key.as_deref(), record.value.as_deref());
+        if topology.count(Kind::Deleting) > ended {
+            self.ended.notify_one();
+        }
+        drop(topology);
         for id in touched {
             match self.live.lock().get(&id) {
                 Some(Live::Consumer(signal)) => signal.raise(),

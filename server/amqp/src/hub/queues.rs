@@ -6,10 +6,11 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tidelog_broker::access::Access;
-use tidelog_broker::clock::now_ms;
+use tidelog_broker::removal::Removal;
 use tidelog_client::embedded;
 use tidelog_proto::ids::TopicName;
 use tidelog_raft::metadata::Queue;
@@ -21,7 +22,7 @@ use crate::exclusive::ExclusiveQueue;
 use crate::session::Session;
 use crate::session::meter::Meter;
 use crate::topology::entry::{Change, Declared, Entry, Id, Kind, Storage, new_id};
-use crate::topology::{Topology, names};
+use crate::topology::names;
 use crate::wire::fault::{Code, Result, ensure, fault};
 
 /// How the entry of a stored queue relates to the metadata.
@@ -36,14 +37,15 @@ pub(super) enum Phase {
 }
 
 impl Hub {
-    /// Returns the queue with a native name. A queue that another protocol has created gets an entry.
+    /// Returns the queue with the name of `wanted`. A queue that another protocol has created gets an entry.
     pub(crate) fn find_queue<'a>(&'a self, wanted: &'a Entry) -> BoxFuture<'a, Result<Option<Arc<Declared>>>> {
         Box::pin(async {
-            let native = names::topic(&wanted.virtual_host, &wanted.name);
-            if let Some(queue) = self.entry_of_queue(&native).await? {
+            if let Some(queue) = self.entry_of_queue(wanted).await? {
                 return Ok(self.open(&queue).await?.then_some(queue));
             }
-            let Some(number) = self.native_queue(&native).map(|queue| queue.number.get()) else { return Ok(None) };
+            let Some(number) = self.adoptable(&wanted.native()).map(|queue| queue.number.get()) else {
+                return Ok(None);
+            };
             let (id, virtual_host, name) = (new_id(), wanted.virtual_host.clone(), wanted.name.clone());
             let entry = Entry { virtual_host, name, durable: true, is_adopted: true, ..Kind::Queue.entry() };
             self.claim(id, entry, Some(created(id, number, Vec::new()))).await?;
@@ -51,21 +53,49 @@ impl Hub {
         })
     }
 
-    /// Returns the entry with a native name, which may still be created. Removes those of queues that have ended.
-    pub(crate) async fn entry_of_queue(&self, native: &TopicName) -> Result<Option<Arc<Declared>>> {
-        let known = self.known(Kind::Queue, native.as_str());
+    /// Returns a native queue that no virtual host has.
+    pub(crate) fn adoptable(&self, native: &TopicName) -> Option<Arc<Queue>> {
+        self.native_queue(native).filter(|_| self.holder(Kind::Queue, native.as_str()).is_none())
+    }
+
+    /// Returns the entry of a queue, which may still be created. Ends one that another protocol has deleted.
+    pub(crate) async fn entry_of_queue(&self, wanted: &Entry) -> Result<Option<Arc<Declared>>> {
+        let known = self.known(wanted);
         if known.as_ref().is_some_and(|queue| queue.exclusive || matches!(self.phase(queue), Phase::Ready(_))) {
             return Ok(known);
         }
         loop {
             self.catch_up().await?;
-            let Some(queue) = self.known(Kind::Queue, native.as_str()) else { return Ok(None) };
+            let Some(queue) = self.known(wanted) else { return Ok(None) };
             match self.phase(&queue) {
-                Phase::Deleting => self.delete_queue(&queue).await?,
-                Phase::Stale => self.remove(vec![queue.id]).await?,
+                Phase::Deleting => {}
+                Phase::Stale => self.end_stale(&queue).await?,
                 _ => return Ok(Some(queue)),
             }
         }
+    }
+
+    /// Gives a new queue a native name that no other entry has. After `Unavailable`, the caller looks for the queue
+    /// again.
+    pub(crate) async fn choose_native_name(&self, access: &Access, wanted: &mut Entry) -> Result<()> {
+        let mut number = 0;
+        wanted.native_name.clear();
+        while let Some(holder) = self.holder(Kind::Queue, wanted.native().as_str()) {
+            let has_ended = holder.has_ended();
+            let is_outdated =
+                if has_ended { self.await_deletion(&holder).await? } else { holder.is_named_like(wanted) };
+            ensure!(!is_outdated, Unavailable, "other clients keep replacing {wanted}");
+            number += 1;
+            wanted.native_name = names::spare(&wanted.virtual_host, &wanted.name, number);
+            if !holder.is_named_like(wanted) {
+                self.check_separation(wanted)?;
+            } else {
+                let is_permitted = access.in_virtual_host(&wanted.virtual_host).sees_group(&wanted.native_name);
+                let may_rename = is_permitted && self.check_separation(wanted).is_ok();
+                ensure!(may_rename, Unavailable, "the deleted {wanted} still forwards its dead letters");
+            }
+        }
+        Ok(())
     }
 
     /// Prepares this broker to use a queue. Returns `false` if it does not exist yet, or no longer.
@@ -99,7 +129,7 @@ impl Hub {
         if seen_in.load(Ordering::Relaxed) < version && matches!(self.phase(queue), Phase::Ready(_)) {
             seen_in.fetch_max(version, Ordering::Relaxed);
         }
-        seen_in.load(Ordering::Relaxed) >= version
+        seen_in.load(Ordering::Relaxed) >= version && !queue.has_ended()
     }
 
     /// Creates what is missing of a stored queue.
@@ -123,49 +153,6 @@ impl Hub {
         Ok(())
     }
 
-    pub(crate) fn delete_queue<'a>(&'a self, queue: &'a Declared) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async {
-            if !queue.exclusive {
-                self.write(vec![Kind::Deleting.on(queue.id)]).await?;
-                self.delete_storage(queue).await?;
-                // The mark now names metadata without the queue, so no broker adopts the queue from older metadata.
-                self.write(vec![Kind::Deleting.on(queue.id)]).await?;
-            }
-            self.remove(vec![queue.id]).await
-        })
-    }
-
-    /// Deletes a stored queue, unless a consumer or a use comes first.
-    pub(super) async fn delete_if(
-        &self,
-        queue: &Declared,
-        is_unused: &(dyn Fn(&Topology) -> bool + Sync),
-    ) -> Result<()> {
-        if self.write_if(is_unused, Kind::Deleting.on(queue.id)).await? {
-            self.delete_queue(queue).await
-        } else {
-            Ok(())
-        }
-    }
-
-    /// Deletes a queue for a client, and returns the number of its messages.
-    pub(crate) async fn delete_checked(&self, queue: &Declared, if_unused: bool, if_empty: bool) -> Result<u64> {
-        let check = |(messages, consumers): (u64, u64)| {
-            ensure!(!if_unused || consumers == 0, PreconditionFailed, "{queue} in use");
-            ensure!(!if_empty || messages == 0, PreconditionFailed, "{queue} not empty");
-            Ok(messages)
-        };
-        let messages = check(self.counts(queue).await?)?;
-        if if_empty && !queue.exclusive {
-            // A publish is either confirmed before the mark, and counted now, or not confirmed.
-            self.write(vec![Kind::Closing.on(queue.id)]).await?;
-            if let Err(fault) = self.counts(queue).await.and_then(check) {
-                return self.remove(vec![Kind::Closing.mark_of(queue.id)]).await.and(Err(fault));
-            }
-        }
-        self.delete_queue(queue).await.map(|()| messages)
-    }
-
     /// Returns the native queue of an entry, also during its deletion.
     pub(super) fn native_of(&self, queue: &Declared) -> Option<Arc<Queue>> {
         let number = self.topology.read().mark(queue.id, Kind::Created)?.queue_number;
@@ -175,7 +162,8 @@ impl Hub {
     /// Creates an exclusive queue in memory. Other connections find it only after it is [claimed](Self::claim).
     pub(crate) fn open_exclusive(&self, session: &Arc<Session>, entry: Entry) -> Arc<ExclusiveQueue> {
         let (id, meter) = (new_id(), Meter::new(&self.metrics.exclusive_bytes));
-        let queue = ExclusiveQueue::new(Declared::new(id, entry), Arc::clone(session), meter, self.dead.clone());
+        let queue =
+            ExclusiveQueue::new(Declared::new(id, entry), Arc::clone(session), meter, self.dead.clone(), self.node());
         self.live.lock().insert(id, Live::Queue(Arc::clone(&queue)));
         session.exclusive_queues.lock().insert(id);
         queue
@@ -225,7 +213,8 @@ impl Hub {
             }
             self.write(changes).await?;
             for queue in queues {
-                self.delete_if(&queue, &|topology| topology.is_abandoned(queue.id)).await?;
+                self.delete_if(&queue, Removal::AmqpQueueAbandoned, &|topology| topology.is_abandoned(queue.id))
+                    .await?;
             }
             Ok(())
         })
@@ -233,7 +222,12 @@ impl Hub {
 
     /// Postpones the expiry of a stored queue, at most four times within its `x-expires`.
     pub(crate) async fn touch(&self, queue: &Declared) -> Result<()> {
-        let is_due = |ms| self.topology.read().used_ms(queue) + ms / 4 < now_ms();
+        let is_due = |ms: i64| {
+            let topology = self.topology.read();
+            let used = topology.last_use(queue);
+            used.time_ms + ms / 4 < self.now_ms()
+                || used.read_at.elapsed() > Duration::from_millis(ms.unsigned_abs() / 4)
+        };
         let is_due = !queue.exclusive && queue.options.expires_ms.is_some_and(is_due);
         if is_due { self.write(vec![Kind::Used.on(queue.id)]).await } else { Ok(()) }
     }

@@ -1,10 +1,14 @@
 //! Takes messages to the exclusive queues of other brokers, once and in order. They are never stored.
+//!
+//! While such a broker is offline, its messages wait until it is back, or the sweep has removed its queues. A nack would
+//! make the publisher repeat a message that its other queues have.
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use tidelog_broker::removal::Removal;
 use tidelog_client::embedded;
 use tidelog_proto::api::peer::amqp_server::Amqp;
 use tidelog_proto::api::peer::{RelayRequest, RelayResponse, RelayedMessage, amqp_client};
@@ -19,7 +23,7 @@ use super::send::Outcome;
 use super::storage::CALL_TIMEOUT;
 use crate::errors::PATIENCE;
 use crate::message::{Message, OVERHEAD_BYTES};
-use crate::topology::entry::{Declared, new_id};
+use crate::topology::entry::{Declared, Id, new_id};
 use crate::wire::properties::Properties;
 
 /// A request takes no further message at this size, so that it has room for the largest one.
@@ -27,7 +31,16 @@ const REQUEST_BYTES: usize = 200 * 1024;
 
 const RETRY: Duration = Duration::from_millis(10);
 
-type Waiting = (RelayedMessage, oneshot::Sender<Outcome>);
+/// The sender of a message that is on its way.
+struct Waiter {
+    queue_id: Id,
+    /// When the message is refused, if its queue is neither reached nor removed.
+    deadline: Instant,
+    /// Dropping it refuses the message.
+    reply: oneshot::Sender<Outcome>,
+}
+
+type Waiting = (RelayedMessage, Waiter);
 
 #[derive(Default)]
 pub(super) struct Relay {
@@ -44,6 +57,8 @@ pub(crate) struct RelayService(pub(crate) Arc<OnceLock<Weak<Hub>>>);
 impl Hub {
     pub(super) fn relay(self: &Arc<Self>, queue: &Declared, message: &Message) -> oneshot::Receiver<Outcome> {
         let (Message { exchange, key, properties, body, delay_ms, deaths }, to) = (message.clone(), queue.broker());
+        // The receiver reads a longer delay from the headers.
+        let delay_ms = delay_ms.try_into().unwrap_or(u32::MAX);
         let message =
             RelayedMessage { queue_id: queue.id, exchange, routing_key: key, properties, body, delay_ms, deaths };
         let start = || {
@@ -51,10 +66,13 @@ impl Hub {
             self.home.spawn(Box::pin(Arc::clone(self).relay_all(to, waiting)));
             sender
         };
-        // Dropping the reply refuses the message.
         let (reply, outcome) = oneshot::channel();
-        if self.node().is_up(to) {
-            drop(self.relay.senders.lock().get_or_insert_with(to, start).send((message, reply)));
+        if queue.is_for_replies() && !self.node().is_up(to) {
+            // A direct reply is delivered at most once.
+            drop(reply.send(self.missed(queue)));
+        } else {
+            let waiter = Waiter { queue_id: queue.id, deadline: Instant::now() + PATIENCE, reply };
+            drop(self.relay.senders.lock().get_or_insert_with(to, start).send((message, waiter)));
         }
         outcome
     }
@@ -89,10 +107,29 @@ impl Hub {
                 replies.push(reply);
                 next = (bytes < REQUEST_BYTES).then(|| waiting.try_recv().ok()).flatten();
             }
-            let Some(response) = self.call_relay(to, &request, PATIENCE).await else { continue };
-            for (_, reply) in (0..).zip(replies).filter(|(place, _)| !response.refused.contains(place)) {
-                drop(reply.send(Outcome::Done));
+            self.relay_request(to, &request, replies).await;
+        }
+    }
+
+    async fn relay_request(&self, to: BrokerId, request: &RelayRequest, waiters: Vec<Waiter>) {
+        let mut waiters: Vec<(u32, Waiter)> = (0..).zip(waiters).collect();
+        loop {
+            if let Some(response) = self.call_relay(to, request, CALL_TIMEOUT).await {
+                for (_, waiter) in waiters.into_iter().filter(|(place, _)| !response.refused.contains(place)) {
+                    drop(waiter.reply.send(Outcome::Done));
+                }
+                return;
             }
+            let is_lost = |it: &Waiter| !self.node().is_up(to) && self.topology.read().get(it.queue_id).is_none();
+            for (_, waiter) in waiters.extract_if(.., |(_, waiter)| is_lost(waiter)) {
+                self.count(Removal::AmqpQueueDeleted, 1);
+                drop(waiter.reply.send(Outcome::Done));
+            }
+            waiters.retain(|(_, waiter)| Instant::now() < waiter.deadline);
+            if waiters.is_empty() {
+                return;
+            }
+            sleep(RETRY).await;
         }
     }
 
@@ -105,7 +142,11 @@ impl Hub {
                 let RelayedMessage { queue_id, exchange, routing_key: key, properties, body, delay_ms, deaths } =
                     message;
                 let is_valid = Properties::are_valid(&properties);
-                if !(is_valid && self.push(queue_id, &Message { exchange, key, properties, body, delay_ms, deaths })) {
+                let mut message = Message { exchange, key, properties, body, delay_ms: delay_ms.into(), deaths };
+                if delay_ms == u32::MAX {
+                    message.delay_ms = message.wanted_delay_ms();
+                }
+                if !(is_valid && self.push(queue_id, &message)) {
                     response.refused.push(place);
                 }
             }

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 
 use futures_util::FutureExt;
-use tidelog_broker::clock::now_ms;
+use tidelog_broker::removal::Removal;
 use tidelog_client::{Delivery, embedded};
 use tokio::sync::oneshot;
 
@@ -14,7 +14,7 @@ use crate::message::Message;
 use crate::message::record::{Headers, Terms};
 use crate::metrics::Counted;
 use crate::topology::entry::{Declared, Entry, Id, Kind, id_of_key, key_of};
-use crate::topology::names::{self, REPLY_TO};
+use crate::topology::names::REPLY_TO;
 use crate::wire::fault::{Result, fault};
 
 /// The queues of a message.
@@ -26,7 +26,7 @@ pub(crate) enum Outcome {
     /// The queue has it, or was deleted.
     #[default]
     Done,
-    /// The queue is full, closing, or exclusive on a broker that does not answer.
+    /// The queue is full, closing, or exclusive on a broker that only this one cannot reach.
     Refused,
     /// The copy may or may not be stored.
     Failed(String),
@@ -58,13 +58,16 @@ impl Hub {
         if queue.exclusive {
             return Sending::Ended(if self.push(queue.id, message) { Outcome::Done } else { Outcome::Refused });
         }
+        if !self.is_open(&queue) && self.is_deleted(&queue) {
+            return Sending::Ended(self.missed(&queue));
+        }
         let _counted = queue.storage.get().map(|storage| Counted::new(&storage.unconfirmed));
-        let headers = record_headers(&queue, message);
+        let headers = record_headers(&queue, message, self.now_ms());
         let failure =
             match embedded::try_send(&self.producer, queue.topic().as_str(), &message.record(&headers.borrowed())) {
                 Some(Ok(delivery)) => return Sending::Stored { delivery, queue: Arc::clone(&queue), _counted },
                 Some(Err(error)) => error.to_string(),
-                None if !self.has_topic(queue.topic()) => return Sending::Ended(stored_in(&queue)),
+                None if self.is_deleted(&queue) => return Sending::Ended(self.missed(&queue)),
                 None => "its topic was replaced, or too many messages wait".to_owned(),
             };
         Sending::Ended(Outcome::Failed(format!("{queue} has not stored a message: {failure}")))
@@ -77,18 +80,32 @@ impl Hub {
 
     /// Adds a message to an exclusive queue of this broker. Returns `false` if that refuses it.
     pub(super) fn push(&self, id: Id, message: &Message) -> bool {
-        self.exclusive(id).is_none_or(|queue| queue.push(message))
+        let queue = self.exclusive(id);
+        self.count(Removal::AmqpQueueDeleted, queue.is_none().into());
+        queue.is_none_or(|queue| queue.push(message))
+    }
+
+    /// Checks whether a stored queue has ended or has lost its topic, even if another has its name by now.
+    pub(super) fn is_deleted(&self, queue: &Declared) -> bool {
+        queue.has_ended() || queue.storage.get().is_some_and(|it| self.metadata.borrow().topic(it.topic_id).is_none())
+    }
+
+    /// Counts a copy whose queue was deleted after the routing, and returns its outcome.
+    pub(super) fn missed(&self, queue: &Declared) -> Outcome {
+        let outcome = stored_in(queue);
+        self.count(Removal::AmqpQueueDeleted, (outcome == Outcome::Done).into());
+        outcome
     }
 
     fn known_route(&self, virtual_host: &str, message: &mut Message) -> Option<Targets> {
         let topology = self.topology.read();
         if !message.exchange.is_empty() {
             self.is_caught_up().then_some(())?;
-            let exchange = topology.named(Kind::Exchange, &names::native(virtual_host, &message.exchange))?;
+            let exchange = topology.named(Kind::Exchange, virtual_host, &message.exchange)?;
             return Some(topology.route(exchange, message));
         }
         let [key] = message.keys()[..] else { return None };
-        Some(vec![Arc::clone(topology.named(Kind::Queue, &names::native(virtual_host, str::from_utf8(key).ok()?))?)])
+        Some(vec![Arc::clone(topology.named(Kind::Queue, virtual_host, str::from_utf8(key).ok()?)?)])
     }
 
     async fn find_route(&self, virtual_host: &str, message: &mut Message) -> Result<Targets> {
@@ -129,12 +146,12 @@ impl Sending {
         })
     }
 
-    /// Stops waiting if the queue's topic is deleted. The producer would wait for a new one.
+    /// Stops waiting if the queue is deleted. The producer would wait until its timeout.
     pub(crate) fn end_if_deleted(&mut self, hub: &Hub) {
         if let Self::Stored { queue, .. } = self
-            && !hub.has_topic(queue.topic())
+            && hub.is_deleted(queue)
         {
-            *self = Self::Ended(stored_in(queue));
+            *self = Self::Ended(hub.missed(queue));
         }
     }
 }
@@ -147,10 +164,10 @@ pub(crate) fn reply_queue(name: &str) -> Option<Arc<Declared>> {
     Some(Arc::new(Declared::new(id_of_key(id.as_bytes())?, entry)))
 }
 
-pub(super) fn record_headers<'a>(queue: &'a Declared, message: &'a Message) -> Headers<'a> {
+pub(super) fn record_headers<'a>(queue: &'a Declared, message: &'a Message, now_ms: i64) -> Headers<'a> {
     let only_for = (*queue.topic() != queue.native).then(|| queue.native.as_str());
     let (ttl_ms, priority_max) = (queue.options.ttl_ms, queue.options.priority_max);
-    message.record_headers(&Terms { ttl_ms, priority_max, only_for, now_ms: now_ms() })
+    message.record_headers(&Terms { ttl_ms, priority_max, only_for, now_ms })
 }
 
 /// A deletion with `if-empty` may not have counted the message.

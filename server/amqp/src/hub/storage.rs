@@ -47,6 +47,13 @@ const QUEUE_CONFIGS: [(&str, &str); 4] =
 /// Keeps unsettled messages of a queue's own topic, whatever its retention.
 const HOLD: [(&str, &str); 2] = [("on_disk_low", "hold"), ("retention_hold_ms", "315360000000")];
 
+/// The messages and consumers of a queue.
+pub(super) struct Counts {
+    pub(super) ready: u64,
+    pub(super) delayed: u64,
+    pub(super) consumers: u64,
+}
+
 impl Hub {
     pub(crate) fn native_queue(&self, native: &TopicName) -> Option<Arc<Queue>> {
         self.metadata().queue(&names::group(native)).cloned()
@@ -81,16 +88,23 @@ impl Hub {
 
     /// Returns the numbers of ready messages and of consumers.
     pub(crate) fn counts<'a>(&'a self, queue: &'a Declared) -> BoxFuture<'a, Result<(u64, u64)>> {
+        Box::pin(async { self.all_counts(queue).await.map(|counts| (counts.ready, counts.consumers)) })
+    }
+
+    pub(super) fn all_counts<'a>(&'a self, queue: &'a Declared) -> BoxFuture<'a, Result<Counts>> {
         Box::pin(async {
             if let Some(exclusive) = self.exclusive(queue.id) {
-                return Ok(exclusive.counts());
+                let delayed = exclusive.delayed();
+                let (ready, consumers) = exclusive.counts();
+                return Ok(Counts { ready, delayed, consumers });
             }
             let native = self.ready(queue)?;
             let described = self.describe(&native).await?;
             let length_max = length_max(queue, &native);
             let messages = described.partitions.iter().map(|partition| ready(partition).min(length_max)).sum();
             let native = described.members.iter().filter(|member| !member.client_id.starts_with(MEMBER_PREFIX));
-            Ok((messages, (native.count() + self.topology.read().of(queue.id, Kind::Consumer).count()) as u64))
+            let consumers = (native.count() + self.topology.read().of(queue.id, Kind::Consumer).count()) as u64;
+            Ok(Counts { ready: messages, delayed: described.partitions.iter().map(|it| it.delayed).sum(), consumers })
         })
     }
 
@@ -131,10 +145,12 @@ impl Hub {
         let (existing, letters) = (self.native_queue(&queue.native), names::dead_letters(&queue.native));
         let lacks_letters = existing.as_ref().is_none_or(|it| it.dead_letter_topic.is_none());
         let wants_letters = queue.options.next_exchange.is_some() && lacks_letters;
+        let in_host = &access.in_virtual_host(&queue.virtual_host);
         if queue.creates_topic {
-            self.create_topics(access, &[&queue.native, &letters][..1 + usize::from(wants_letters)]).await?;
+            self.create_topics(in_host, &[&queue.native, &letters][..1 + usize::from(wants_letters)]).await?;
         }
         let own = self.new_topics(queue);
+        let access = if own.len() > usize::from(queue.options.next_exchange.is_some()) { in_host } else { access };
         let mut configs = Vec::new();
         if existing.is_none() {
             configs =
@@ -150,7 +166,7 @@ impl Hub {
             start: (!own.is_empty()).then_some(v1::QueueStart::Earliest.into()),
             dead_letter_topic: (!wants_letters).then(String::new),
             attach_dead_letter_topic: wants_letters,
-            // Letters are published with the rights of the owner, which must be the user that names the exchange.
+            // Some letters need the rights of the owner, which must be the user that names the exchange.
             owner: queue.options.next_exchange.as_ref().and(access.identity().user()).map(ToString::to_string),
             configs,
             ..Default::default()
@@ -184,42 +200,64 @@ impl Hub {
         self.topology.read().mark(queue.id, Kind::Created).map(|mark| mark.own_topics()).unwrap_or_default()
     }
 
-    /// Deletes the native queue, and those of its own topics that no other queue reads.
-    pub(super) async fn delete_storage(&self, queue: &Declared) -> Result<()> {
+    /// Checks whether all topics of a native queue were created for it by a declaration.
+    pub(super) fn is_self_contained(&self, native: &Queue) -> bool {
+        let own =
+            self.holder(Kind::Queue, native.name.as_str()).map(|queue| self.own_topics(&queue)).unwrap_or_default();
+        own.contains(&native.topic_id) && native.dead_letter_topic.is_none_or(|topic_id| own.contains(&topic_id))
+    }
+
+    /// Returns the native queue that holds the letters for a queue's dead-letter exchange.
+    pub(super) fn letters_of(&self, queue: &Declared) -> Option<Arc<Queue>> {
+        queue.options.next_exchange.as_ref()?;
+        let letters = self.native_queue(&names::dead_letters(&queue.native))?;
+        let is_own = match self.native_of(queue) {
+            Some(native) => native.dead_letter_topic == Some(letters.topic_id),
+            None => self.native_queue(&queue.native).is_none() && self.own_topics(queue).contains(&letters.topic_id),
+        };
+        is_own.then_some(letters)
+    }
+
+    /// Deletes the native queue, and those of its own topics that no other queue reads. Returns whether it was this call
+    /// that deleted the queue.
+    pub(super) async fn delete_storage(&self, queue: &Declared) -> Result<bool> {
         self.catch_up().await?;
-        let (mut topics, letters) = (self.own_topics(queue), names::dead_letters(&queue.native));
-        if queue.options.next_exchange.is_some() && !self.await_dead_letters(queue).await {
-            tracing::warn!(queue = queue.name, topic = %letters, "deleted queue leaves dead letters in their topic");
-            topics.truncate(1);
-        }
+        let mut topics = self.own_topics(queue);
+        let letters = names::dead_letters(&queue.native);
         for other in self.metadata().queues() {
             if ![queue.native.as_str(), letters.as_str()].contains(&other.name.as_str()) {
                 topics.retain(|id| *id != other.topic_id && Some(*id) != other.dead_letter_topic);
             }
         }
         // A topic takes its queues with it, and unlike them it is named by an ID that no successor has.
-        self.delete_topics(topics).await?;
+        let mut has_deleted = self.delete_topics(topics).await?;
 
         let (access, retries) = (Access::own(&self.node().plane.gate), Retries::new());
         while self.native_of(queue).is_some() {
             if let Err(error) = timeout(PATIENCE, delete_queue(self.node(), &access, queue.native.as_str())).await? {
                 retries.after(unavailable(error.message)).await?;
+            } else {
+                has_deleted = true;
             }
         }
-        Ok(())
+        Ok(has_deleted)
     }
 
-    pub(super) async fn delete_topics(&self, topics: Vec<TopicId>) -> Result<()> {
+    /// Returns whether it was this call that deleted one of the topics.
+    pub(super) async fn delete_topics(&self, topics: Vec<TopicId>) -> Result<bool> {
+        let mut has_deleted = false;
         let retries = Retries::new();
         for topic_id in topics {
             while self.metadata().topic(topic_id).is_some() {
                 let command = MetadataCommand::DeleteTopic { topic_id };
                 if let Err(error) = timeout(PATIENCE, self.node().metadata.propose(&command)).await? {
                     retries.after(unavailable(propose_error(&error).message)).await?;
+                } else {
+                    has_deleted = true;
                 }
             }
         }
-        Ok(())
+        Ok(has_deleted)
     }
 
     /// Calls the leader of a partition once.
@@ -262,16 +300,23 @@ impl Hub {
         if let Phase::Ready(native) = self.phase(queue) { Ok(native) } else { Err(fault!(NotFound, "no {queue}")) }
     }
 
+    /// Checks that a native queue is neither deleted nor replaced.
+    pub(super) fn check_exists(&self, native: &Queue) -> Result<()> {
+        let name = &native.name;
+        ensure!(
+            self.metadata().queue(name).is_some_and(|it| it.number == native.number),
+            NotFound,
+            "no queue '{name}'"
+        );
+        Ok(())
+    }
+
     /// Describes all partitions.
     pub(super) async fn describe(&self, native: &Queue) -> Result<v1::DescribeQueueResponse> {
         let (mut all, retries) = (v1::DescribeQueueResponse::default(), Retries::new());
         loop {
             let name = &native.name;
-            ensure!(
-                self.metadata().queue(name).is_some_and(|it| it.number == native.number),
-                NotFound,
-                "no queue '{name}'"
-            );
+            self.check_exists(native)?;
             let count = self.metadata().topic(native.topic_id).map_or(0, |topic| topic.partition_count());
             let next = u32::try_from(all.partitions.len()).unwrap_or(u32::MAX);
             if next >= count {
@@ -324,12 +369,16 @@ impl Hub {
 }
 
 /// Returns the most that a partition counts as ready. The leader drops the excess a moment after it is stored.
-fn length_max(queue: &Declared, native: &Queue) -> u64 {
+pub(super) fn length_max(queue: &Declared, native: &Queue) -> u64 {
     let config = native.configs.iter().find(|(key, _)| *key == "length_max" && queue.options.length_max.is_some());
     config.and_then(|(_, value)| value.parse().ok()).unwrap_or(u64::MAX)
 }
 
-const fn ready(partition: &v1::QueuePartition) -> u64 {
+pub(super) const fn unsettled(partition: &v1::QueuePartition) -> u64 {
+    ready(partition) + partition.delayed + partition.acquired
+}
+
+pub(super) const fn ready(partition: &v1::QueuePartition) -> u64 {
     partition.undelivered + partition.available + partition.backoff + partition.blocked
 }
 

@@ -1,18 +1,25 @@
 //! Removes what has ended without a method. Each broker removes its own entries that no connection holds, such as
 //! those from before a restart. The leader of `__amqp` does the rest.
+//!
+//! A time has passed only if the cluster confirms that, and the leader has watched it pass.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_broker::clock::now_ms;
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use tidelog_broker::removal::Removal;
 use tidelog_proto::ids::BrokerId;
 use tidelog_proto::sorted_map::SortedMap;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::queues::Phase;
 use super::{Hub, Live};
 use crate::topology::Topology;
-use crate::topology::entry::{Declared, Kind};
+use crate::topology::entry::{Declared, Entry, Id, Kind};
 use crate::wire::fault::Result;
 
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -28,29 +35,46 @@ const CREATION_MS: i64 = 24 * 60 * 60 * 1000;
 /// After this time, the broker that was counting a queue for its deletion has given up or is lost.
 const CLOSING_MS: i64 = 60_000;
 
+/// A deletion that takes longer raises an alert.
+const SLOW_DELETION: Duration = Duration::from_secs(300);
+
+/// The time for which this broker has led `__amqp` without a gap, and so would have seen every use of a queue.
+#[derive(Clone, Copy)]
+struct Watched {
+    since: Instant,
+    until: Instant,
+}
+
 impl Hub {
     pub(super) async fn sweep(self: Arc<Self>) {
-        let (mut last_up, mut leads_since_ms) = (SortedMap::<BrokerId, Instant>::new(), now_ms());
+        let (sender, watched) = watch::channel(None);
+        tokio::join!(self.sweep_entries(&sender), self.supervise_endings(watched));
+    }
+
+    async fn sweep_entries(&self, watched: &watch::Sender<Option<Watched>>) {
+        let mut last_up = SortedMap::<BrokerId, Instant>::new();
+        let mut since = Instant::now();
+        let mut until = since;
         loop {
-            let began = Instant::now();
             sleep(INTERVAL).await;
-            let is_leader = self.log_topic().and_then(|topic_id| self.leader(topic_id, 0)) == Ok(self.me());
-            let is_leader = is_leader && self.catch_up().await.is_ok();
+            let is_leader = self.leads_topology() && self.catch_up().await.is_ok();
             // After a pause or an outage, this broker does not know who was away, and clients could use no queue.
-            let has_watched = is_leader && began.elapsed() < OFFLINE / 2;
+            let has_watched = is_leader && until.elapsed() < OFFLINE / 2;
+            until = Instant::now();
             if !has_watched {
-                leads_since_ms = now_ms();
+                since = until;
             }
-            let since = |id| last_up.get(&id).copied().filter(|_| has_watched && !self.node().is_up(id));
-            last_up = self.metadata().brokers().map(|(id, _)| (id, since(id).unwrap_or_else(Instant::now))).collect();
+            watched.send_replace(is_leader.then_some(Watched { since, until }));
+            let down_since = |id| last_up.get(&id).copied().filter(|_| has_watched && !self.node().is_up(id));
+            last_up = self.metadata().brokers().map(|(id, _)| (id, down_since(id).unwrap_or(until))).collect();
             let is_lost =
-                |id| is_leader && last_up.get(&id).map_or(!self.node().is_up(id), |up| up.elapsed() >= OFFLINE);
+                |id| is_leader && last_up.get(&id).map_or(!self.node().is_up(id), |up| until - *up >= OFFLINE);
             let mut result = self.sweep_connections(&is_lost).await;
             if is_leader {
-                result = result.and(self.sweep_unused(leads_since_ms).await);
+                result = result.and(self.sweep_unused().await);
             }
             if let Err(fault) = result {
-                leads_since_ms = now_ms();
+                since = Instant::now();
                 tracing::warn!(error = fault.text, "failed to remove unused AMQP entries, will retry");
             }
         }
@@ -67,42 +91,119 @@ impl Hub {
             let temporary = topology.all(kind).filter(|entry| kind == Kind::Consumer || entry.exclusive);
             temporary.filter(|entry| has_ended(entry)).map(|entry| entry.id).collect()
         };
-        self.remove(ended(Kind::Queue)).await?;
+        let queues = ended(Kind::Queue);
+        let expired = queues.iter().filter(|id| self.exclusive(**id).is_some()).count();
+        // A connection of this process may be removing its queue just now.
+        let is_foreign = |it: &Arc<Declared>| it.broker() != self.me() || it.time_ms < self.started_ms;
+        let lost = queues.iter().filter(|id| self.topology.read().get(**id).is_some_and(is_foreign)).count();
+        self.count(Removal::AmqpQueueExpired, expired as u64);
+        self.remove(queues).await?;
+        self.count(Removal::AmqpQueueLost, lost as u64);
         self.detach(ended(Kind::Consumer)).await
     }
 
-    async fn sweep_unused(&self, since_ms: i64) -> Result<()> {
-        let (entries, orphans): (Vec<_>, _) = {
-            let topology = self.topology.read();
-            let entries = [Kind::Exchange, Kind::Queue, Kind::Closing].into_iter().flat_map(|kind| topology.all(kind));
-            (entries.filter(|it| !it.exclusive).cloned().collect(), topology.orphans().map(|id| (id, None)).collect())
-        };
+    async fn sweep_unused(&self) -> Result<()> {
+        let orphans = self.topology.read().orphans().map(|id| (id, None)).collect();
         self.write(orphans).await?;
-        let began_ms = now_ms();
-        for entry in entries {
-            // The writer of an entry that has lost its name may have failed before it removed that.
-            let has_lost = || self.known(entry.kind(), entry.native.as_str()).is_some_and(|first| first.id != entry.id);
-            let is_unused = |topology: &Topology| {
-                // A use in the first quarter of `x-expires` is not recorded.
-                let has_expired = |ms| since_ms.max(topology.used_ms(&entry)) + ms + ms / 4 < began_ms;
-                topology.is_abandoned(entry.id)
-                    || entry.options.expires_ms.is_some_and(has_expired) && !topology.is_in_use(entry.id)
-            };
+        for entry in [Kind::Exchange, Kind::Queue, Kind::Closing].into_iter().flat_map(|kind| self.lasting(kind)) {
             let is_ended = match (entry.kind() == Kind::Queue).then(|| self.phase(&entry)) {
-                None if entry.kind() == Kind::Closing => entry.time_ms + CLOSING_MS < began_ms,
-                _ if has_lost() => true,
-                Some(Phase::Stale) => true,
-                Some(Phase::Unknown) => false,
-                Some(Phase::Creating) => entry.time_ms + CREATION_MS < began_ms,
-                Some(Phase::Deleting) => self.delete_queue(&entry).await.map(|()| false)?,
-                _ if !is_unused(&self.topology.read()) => false,
-                Some(Phase::Ready(_)) => self.delete_if(&entry, &is_unused).await.map(|()| false)?,
-                None => self.remove_abandoned(vec![entry.id]).await.map(|()| false)?,
+                None if entry.kind() == Kind::Closing => self.is_older(&entry, CLOSING_MS, Instant::now()),
+                // The writer of an entry that has lost its name may have failed before it removed that.
+                _ if self.has_lost(entry.id) => true,
+                Some(Phase::Stale) => self.end_stale(&entry).await.map(|()| false)?,
+                Some(Phase::Creating) if self.is_older(&entry, CREATION_MS, Instant::now()) => {
+                    self.count(Removal::AmqpQueueUnfinished, 1);
+                    true
+                }
+                None if self.topology.read().is_abandoned(entry.id) => {
+                    self.remove_abandoned(vec![entry.id]).await.map(|()| false)?
+                }
+                _ => false,
             };
             if is_ended {
                 self.remove(vec![entry.id]).await?;
             }
         }
         Ok(())
+    }
+
+    /// Ends unused queues and deletes ended ones, each on its own, so that a slow one delays no other.
+    async fn supervise_endings(&self, mut changes: watch::Receiver<Option<Watched>>) {
+        let mut running = HashSet::new();
+        let mut endings = FuturesUnordered::<BoxFuture<'_, Id>>::new();
+        loop {
+            tokio::select! {
+                Some(id) = endings.next() => {
+                    running.remove(&id);
+                    continue;
+                }
+                _ = changes.changed() => {}
+                () = self.ended.notified() => {}
+            }
+            let Some(watched) = changes.borrow().filter(|_| self.leads_topology()) else {
+                running.clear();
+                endings.clear();
+                continue;
+            };
+            for queue in self.lasting(Kind::Queue) {
+                let topology = self.topology.read();
+                if topology.mark(queue.id, Kind::Deleting).is_some_and(|mark| mark.read_at.elapsed() > SLOW_DELETION) {
+                    self.report(&queue, "the queue is deleted, and keeps its topics until they are forwarded");
+                }
+                let may_end = queue.has_ended()
+                    || topology.is_abandoned(queue.id)
+                    || self.has_expired(&topology, &queue, watched);
+                if may_end && running.insert(queue.id) {
+                    endings.push(Box::pin(async move {
+                        if let Err(fault) = self.end_unused(&queue, watched).await {
+                            tracing::warn!(
+                                queue = queue.name,
+                                error = fault.text,
+                                "failed to delete an AMQP queue, will retry"
+                            );
+                        }
+                        queue.id
+                    }));
+                }
+            }
+        }
+    }
+
+    async fn end_unused(&self, queue: &Declared, watched: Watched) -> Result<()> {
+        if let Phase::Ready(native) = self.phase(queue) {
+            if self.topology.read().is_abandoned(queue.id) {
+                self.delete_if(queue, Removal::AmqpQueueAbandoned, &|topology| topology.is_abandoned(queue.id)).await?;
+            } else if self.has_delayed(&native).await? {
+                let mark = Entry { target: queue.id, has_delayed: true, ..Kind::Used.entry() };
+                self.write(vec![(Kind::Used.mark_of(queue.id), Some(mark))]).await?;
+            } else if self.topology.read().last_use(queue).has_delayed {
+                // The last delayed message may have become due just now.
+                self.write(vec![Kind::Used.on(queue.id)]).await?;
+            } else {
+                self.delete_if(queue, Removal::AmqpQueueExpired, &|topology| {
+                    self.has_expired(topology, queue, watched)
+                })
+                .await?;
+            }
+        }
+        self.finish_deletion(queue).await
+    }
+
+    fn has_expired(&self, topology: &Topology, queue: &Declared, watched: Watched) -> bool {
+        // A use in the first quarter of `x-expires` is not recorded.
+        let Some(ms) = queue.options.expires_ms.map(|ms| ms + ms / 4) else { return false };
+        !topology.is_in_use(queue.id)
+            && watched.until - watched.since > Duration::from_millis(ms.unsigned_abs())
+            && self.is_older(topology.last_use(queue), ms, watched.until)
+    }
+
+    fn is_older(&self, entry: &Declared, ms: i64, at: Instant) -> bool {
+        at.saturating_duration_since(entry.read_at) > Duration::from_millis(ms.unsigned_abs())
+            && self.node().clock().confirmed().is_some_and(|now| entry.time_ms + ms < now.ms())
+    }
+
+    /// Lists the entries of a kind that belong to no connection.
+    fn lasting(&self, kind: Kind) -> Vec<Arc<Declared>> {
+        self.topology.read().all(kind).filter(|entry| !entry.exclusive).cloned().collect()
     }
 }

@@ -67,8 +67,12 @@ impl Hub {
         };
         let transaction = producer.begin().await?;
         for (message, targets) in messages {
-            for queue in targets.iter().filter(|queue| !queue.exclusive && self.has_topic(queue.topic())) {
-                let headers = record_headers(queue, message);
+            for queue in targets.iter().filter(|queue| !queue.exclusive) {
+                if self.is_deleted(queue) {
+                    self.missed(queue);
+                    continue;
+                }
+                let headers = record_headers(queue, message, self.now_ms());
                 drop(transaction.send_all(queue.topic().as_str(), &[message.record(&headers.borrowed())]).await?);
             }
         }

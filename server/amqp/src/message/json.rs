@@ -5,13 +5,10 @@ use crate::wire::table::Value;
 /// Returns the JSON of a valid value. Bytes that are not UTF-8 are replaced.
 pub(crate) fn json(value: Value<'_>) -> String {
     let string = |bytes| serde_json::Value::from(String::from_utf8_lossy(bytes)).to_string();
-    let real = |number: f64| serde_json::Value::from(number).to_string();
     match (value.0, value.1) {
         (b'S' | b'x', bytes) => string(bytes),
         (b't', bytes) => (bytes != [0]).to_string(),
-        (b'f', &[a, b, c, d]) => real(f32::from_be_bytes([a, b, c, d]).into()),
-        (b'd', bytes) => real(f64::from_be_bytes(bytes.try_into().unwrap_or_default())),
-        (b'D', &[scale, a, b, c, d]) => real(f64::from(i32::from_be_bytes([a, b, c, d])) / 10_f64.powi(scale.into())),
+        (b'f' | b'd' | b'D', _) => serde_json::Value::from(value.real()).to_string(),
         (b'A', _) => format!("[{}]", value.items().map(json).collect::<Vec<_>>().join(",")),
         (b'F', _) => {
             let entries = value.entries().map(|(key, value)| format!("{}:{}", string(key), json(value)));

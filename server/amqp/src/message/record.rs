@@ -64,7 +64,7 @@ impl Message {
     }
 
     pub(crate) fn record_headers<'a>(&'a self, terms: &Terms<'a>) -> Headers<'a> {
-        let (properties, due_ms) = (self.properties(), terms.now_ms + i64::from(self.delay_ms));
+        let (properties, due_ms) = (self.properties(), terms.now_ms + self.delay_ms);
         let mut headers = Vec::with_capacity(4);
         let mut add = |key, value: Option<Cow<'a, [u8]>>| headers.extend(value.map(|value| (key, value)));
         let number = |number: i64| Cow::Owned(number.to_string().into_bytes());

@@ -19,6 +19,7 @@ use tidelog_proto::security::Name;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
+use crate::topology::entry::Declared;
 use crate::topology::names;
 use crate::wire::fault::{Code, Fault, Result};
 
@@ -97,6 +98,11 @@ impl Rights {
             }
         }
     }
+}
+
+/// Returns the access to an exchange, or to a queue that is open.
+pub(crate) fn access_to(access: &Access, entry: &Declared) -> Access {
+    if entry.belongs_to_host() { access.in_virtual_host(&entry.virtual_host) } else { access.clone() }
 }
 
 /// Authorizes an operation on a topic, or on the exchange with its name.

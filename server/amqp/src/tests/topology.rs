@@ -107,6 +107,29 @@ fn cycles_copies_and_alternate_exchanges_reach_each_queue_once() {
     assert_eq!(routed(&topology, 1, "b", &table(&[("BCC", Value(b'A', b"S\0\0\0\x01a"))])), [7, 8]);
 }
 
+#[test]
+fn a_delay_is_any_kind_of_number() {
+    let arguments = table(&[("x-delayed-type", Value::of_text("fanout"))]);
+    let topology = applied([(0, exchange(1, "x-delayed-message", &arguments))]);
+    let year_ms = 31_536_000_000_i64;
+    for (delay, expected) in [
+        (Value(b'd', &600_000.5_f64.to_be_bytes()), 600_000),
+        (Value(b'f', &1500.5_f32.to_be_bytes()), 1500),
+        (Value(b'D', &[1, 0, 0, 0, 255]), 25),
+        (Value::of_text("70.9"), 70),
+        (Value(b'l', &year_ms.to_be_bytes()), year_ms),
+        (Value(b'd', &f64::INFINITY.to_be_bytes()), 9 * year_ms),
+        (Value(b'd', &f64::NAN.to_be_bytes()), 0),
+        (Value(b'b', &[255]), 0),
+    ] {
+        let headers = table(&[("x-delay", delay)]);
+        let properties = Properties::default().with(Property::Headers, Some(headers.bytes())).encode();
+        let mut message = Message { properties, ..Message::default() };
+        topology.route(topology.get(1).unwrap(), &mut message);
+        assert_eq!(message.delay_ms, expected, "{delay:?}");
+    }
+}
+
 /// Returns the log of brokers that lag: they reuse names, and refer to entries that are removed.
 fn random_log(random: &mut Random) -> Vec<Change> {
     let (mut exchanges, mut queues, none) = (vec![16], vec![32], Table::default());
@@ -132,7 +155,7 @@ fn described(topology: &Topology) -> Vec<String> {
     for kind in [Kind::Exchange, Kind::Queue, Kind::Binding, Kind::Consumer, Kind::Created, Kind::Attached] {
         assert_eq!(topology.all(kind).count(), topology.count(kind));
         lines.extend(topology.all(kind).map(|it| {
-            let first = topology.named(kind, &it.name).map(|first| first.id);
+            let first = topology.named(kind, "/", &it.name).map(|first| first.id);
             let consumers = Vec::from_iter(topology.of(it.id, Kind::Consumer).map(|consumer| consumer.id));
             let queues = routed(topology, it.id, "a", &Table::default());
             format!("{:?}", (it.id, it.offset, first, consumers, queues, topology.is_abandoned(it.id)))
@@ -163,11 +186,13 @@ fn an_entry_and_its_ids_have_their_golden_bytes() {
         kind: Kind::Queue.into(), virtual_host: "/".into(), name: "q".into(), exchange_type: "t".into(), durable: true,
         auto_delete: true, internal: true, exclusive: true, arguments: hex("016b 6207"), source: 1, target: 2,
         key: "k".into(), broker_id: 3, time_ms: 4, metadata_version: 5, creates_topic: true, queue_number: 6,
-        topic_ids: vec![7; 16], is_adopted: true,
+        topic_ids: vec![7; 16], is_adopted: true, native_name: String::new(), grace_ms: 0, has_delayed: false,
     };
     let golden = hex("0802 12012f 1a0171 220174 2801 3001 3801 4001 4a04016b6207 510100000000000000 590200000000000000 \
         62016b 6803 7004 7805 800101 880106 920110 07070707070707070707070707070707 980101");
     assert_eq!((entry.encode_to_vec(), Entry::decode(&*golden).as_ref()), (golden.clone(), Ok(&entry)));
+    let later = Entry { native_name: "n".into(), grace_ms: 8, has_delayed: true, ..Entry::default() };
+    assert_eq!(later.encode_to_vec(), hex("a201016e a80108 b00101"));
     assert_eq!([entry.binding_id(), Kind::Created.mark_of(0xa1)].map(key_of), ["86946d387d31c145", "00000000000000a4"]);
     use Kind::*;
     let kinds = [Exchange, Queue, Binding, Consumer, Created, Deleting, Used, Attached];

@@ -2,7 +2,7 @@
 
 use std::ops::Deref;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use prometheus_client::metrics::gauge::Gauge;
 use prost::Message as _;
@@ -32,7 +32,7 @@ pub(crate) enum Kind {
     Consumer = 4,
     /// The native queue exists.
     Created = 5,
-    /// The deletion of the native queue has begun. Any broker may finish it.
+    /// The queue has ended for clients. Any broker may delete its storage once its dead letters are forwarded.
     Deleting = 6,
     /// A queue with `x-expires` was used.
     Used = 7,
@@ -76,7 +76,7 @@ pub(crate) struct Entry {
     /// The writer. It serves the connection of a consumer or of an exclusive queue.
     #[prost(uint32, tag = "13")]
     pub(crate) broker_id: u32,
-    /// The writer's clock.
+    /// The cluster's time, as the writer knew it.
     #[prost(int64, tag = "14")]
     pub(crate) time_ms: i64,
     /// The writer's metadata.
@@ -94,6 +94,15 @@ pub(crate) struct Entry {
     /// Of a queue: another protocol has created it, and no client has given it arguments.
     #[prost(bool, tag = "19")]
     pub(crate) is_adopted: bool,
+    /// Of a queue: its native name, if another queue had the usual one. Needs cluster version 4.
+    #[prost(string, tag = "20")]
+    pub(crate) native_name: String,
+    /// Of `Deleting`: messages that expire within this time after the mark still become dead letters.
+    #[prost(int64, tag = "21")]
+    pub(crate) grace_ms: i64,
+    /// Of `Used`: the use is a delayed message, which was not due yet.
+    #[prost(bool, tag = "22")]
+    pub(crate) has_delayed: bool,
 }
 
 /// An entry of the log, with what is derived from it.
@@ -108,6 +117,10 @@ pub(crate) struct Declared {
     pub(crate) storage: OnceLock<Storage>,
     /// Whether the queue has the mark `Closing`, or was removed with it.
     pub(crate) is_closing: AtomicBool,
+    /// Whether the queue has the mark `Deleting`, or was removed with it.
+    pub(super) is_ended: AtomicBool,
+    /// When this broker has read the entry. No wrong clock of the writer can make it seem older than that.
+    pub(crate) read_at: Instant,
     entry: Entry,
 }
 
@@ -161,6 +174,18 @@ impl Entry {
         Entries(&self.arguments)
     }
 
+    /// Returns the name in rules, and for other protocols.
+    pub(crate) fn native(&self) -> TopicName {
+        match &*self.native_name {
+            "" => names::topic(&self.virtual_host, &self.name),
+            given => names::topic("/", given),
+        }
+    }
+
+    pub(crate) fn is_named_like(&self, other: &Self) -> bool {
+        self.name == other.name && names::host(&self.virtual_host) == names::host(&other.virtual_host)
+    }
+
     pub(crate) fn is_for_replies(&self) -> bool {
         self.exclusive && self.name == names::REPLY_TO
     }
@@ -195,7 +220,8 @@ impl std::fmt::Display for Entry {
 
 impl Declared {
     pub(crate) fn new(id: Id, entry: Entry) -> Self {
-        let (native, options) = (names::topic(&entry.virtual_host, &entry.name), Options::of(&entry));
+        let native = entry.native();
+        let options = Options::of(&entry);
         Self {
             id,
             offset: 0,
@@ -203,6 +229,8 @@ impl Declared {
             options: options.unwrap_or_default(),
             storage: OnceLock::new(),
             is_closing: false.into(),
+            is_ended: false.into(),
+            read_at: Instant::now(),
             entry,
         }
     }
@@ -210,6 +238,15 @@ impl Declared {
     pub(super) fn read(id: Id, offset: u64, value: &[u8]) -> Option<Self> {
         let entry = Entry::decode(value).ok().filter(|entry| Table::new(&entry.arguments).is_some())?;
         Some(Self { offset, ..Self::new(id, entry) })
+    }
+
+    pub(crate) fn has_ended(&self) -> bool {
+        self.is_ended.load(Ordering::Relaxed)
+    }
+
+    /// Checks whether the rules of the virtual host apply. They grant nothing that another protocol has created.
+    pub(crate) fn belongs_to_host(&self) -> bool {
+        self.kind() == Kind::Exchange || self.exclusive || self.storage.get().is_some_and(|storage| storage.is_own)
     }
 
     /// Returns the topic whose rules apply to the messages of a queue.

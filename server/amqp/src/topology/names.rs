@@ -16,17 +16,33 @@ const BYTES_MAX: usize = 245;
 
 /// Returns the native name: the name behind its virtual host, with a hash if that is no valid name of a queue.
 pub(crate) fn native<'a>(virtual_host: &str, name: &'a str) -> Cow<'a, str> {
-    let full = match virtual_host.trim_start_matches('/') {
+    let full = match host(virtual_host) {
         "" => Cow::Borrowed(name),
         host => Cow::Owned(format!("{host}.{name}")),
     };
-    let is_plain = |it: char| it.is_ascii_alphanumeric() || matches!(it, '.' | '-' | '_');
     let is_reserved = matches!(&*full, "" | "." | "..") || full.starts_with("__") || full.ends_with(DLQ_SUFFIX);
     if !is_reserved && full.len() <= BYTES_MAX && full.bytes().all(|byte| is_plain(byte.into())) {
         return full;
     }
-    let plain: String = full.chars().take(BYTES_MAX - 17).map(|it| if is_plain(it) { it } else { '_' }).collect();
-    format!("{plain}_{:016x}", digest(full.as_bytes())).into()
+    hashed(&full, &full).into()
+}
+
+/// Returns one of the native names for a queue whose usual one is taken. It starts like that, so prefix rules apply.
+pub(crate) fn spare(virtual_host: &str, name: &str, number: u32) -> String {
+    hashed(&native(virtual_host, name), &format!("{number}\0{}\0{name}", host(virtual_host)))
+}
+
+/// Returns what identifies a virtual host: its name without leading slashes, so nothing for `/`.
+pub(crate) fn host(virtual_host: &str) -> &str {
+    virtual_host.trim_start_matches('/')
+}
+
+/// Returns the beginning of all native names of a virtual host.
+pub(crate) fn prefix(virtual_host: &str) -> String {
+    match host(virtual_host) {
+        "" => String::new(),
+        host => plain(&format!("{host}.")),
+    }
 }
 
 pub(crate) fn topic(virtual_host: &str, name: &str) -> TopicName {
@@ -48,4 +64,17 @@ pub(crate) fn built_in(name: &str) -> Option<&str> {
         kind @ ("direct" | "fanout" | "topic" | "headers") => Some(kind),
         kind => (kind == "match").then_some("headers"),
     }
+}
+
+fn hashed(name: &str, identity: &str) -> String {
+    format!("{}_{:016x}", plain(name), digest(identity.as_bytes()))
+}
+
+/// Replaces invalid characters, and leaves room for a hash.
+fn plain(name: &str) -> String {
+    name.chars().take(BYTES_MAX - 17).map(|it| if is_plain(it) { it } else { '_' }).collect()
+}
+
+const fn is_plain(character: char) -> bool {
+    character.is_ascii_alphanumeric() || matches!(character, '.' | '-' | '_')
 }

@@ -8,8 +8,8 @@ use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;
 
 use super::arguments::Matching;
-use super::entry::{Declared, Kind};
-use super::{ROUTES, Topology, names};
+use super::entry::{Declared, Id, Kind};
+use super::{ROUTES, Topology};
 use crate::message::Message;
 use crate::wire::table::{Entries, Value};
 
@@ -26,20 +26,38 @@ impl Topology {
             return vec![Arc::clone(queue)];
         }
         let (mut left, mut seen, mut queues) = (vec![first], HashSet::from([first.id]), Vec::new());
-        let mut delay = None;
+        let mut is_delayed = false;
         while let Some(exchange) = left.pop() {
-            delay = delay.or_else(|| exchange.options.is_delaying.then(|| headers.get("x-delay")).flatten());
+            is_delayed |= exchange.options.is_delaying;
             let mut targets = matched.take().unwrap_or_else(|| self.matches(exchange, &keys, &headers));
-            if let Some(alternate) = exchange.options.next_exchange.as_ref().filter(|_| targets.is_empty()) {
-                targets.extend(self.named(Kind::Exchange, &names::native(&exchange.virtual_host, alternate)));
+            if targets.is_empty() {
+                targets.extend(self.next_exchange(exchange));
             }
             for target in targets.into_iter().filter(|target| seen.insert(target.id)) {
                 if target.kind() == Kind::Queue { queues.push(Arc::clone(target)) } else { left.push(target) }
             }
         }
-        let delay_ms = delay.and_then(|delay| delay.integer().or_else(|| delay.text()?.parse().ok()));
-        message.delay_ms = delay_ms.map_or(0, |ms| ms.max(0).try_into().unwrap_or(u32::MAX));
+        message.delay_ms = if is_delayed { message.wanted_delay_ms() } else { 0 };
         queues
+    }
+
+    /// Returns an exchange, and those from which bindings or alternate exchanges lead to it.
+    pub(crate) fn leading_to(&self, exchange: Id) -> HashSet<Id> {
+        let alternates: Vec<_> =
+            self.all(Kind::Exchange).filter_map(|it| Some((it.id, self.next_exchange(it)?.id))).collect();
+        let mut found = HashSet::from([exchange]);
+        let mut left = vec![exchange];
+        while let Some(id) = left.pop() {
+            let bound = self.of(id, Kind::Binding).map(|binding| binding.source);
+            let falling_back = alternates.iter().filter(|(_, to)| *to == id).map(|(from, _)| *from);
+            left.extend(bound.chain(falling_back).filter(|source| found.insert(*source)));
+        }
+        found
+    }
+
+    /// Returns the alternate exchange of an exchange, or the dead-letter exchange of a queue.
+    pub(crate) fn next_exchange(&self, of: &Declared) -> Option<&Arc<Declared>> {
+        self.named(Kind::Exchange, &of.virtual_host, of.options.next_exchange.as_ref()?)
     }
 
     fn matches(&self, exchange: &Declared, keys: &[&[u8]], headers: &Entries<'_>) -> Vec<&Arc<Declared>> {
@@ -49,7 +67,7 @@ impl Topology {
             targets.extend(
                 bindings
                     .filter(|it| is_match(it) && (keys.len() == 1 || found.insert(it.target)))
-                    .filter_map(|it| self.get(it.target)),
+                    .filter_map(|it| self.get(it.target).filter(|target| !target.has_ended())),
             );
         };
         match exchange.options.matching {

@@ -84,6 +84,18 @@ impl<'a> Value<'a> {
         Some(self.1.iter().fold(sign, |number, byte| number << 8 | i64::from(*byte)))
     }
 
+    /// Returns a float, a double or a decimal.
+    pub(crate) fn real(self) -> Option<f64> {
+        match (self.0, self.1) {
+            (b'f', &[a, b, c, d]) => Some(f32::from_be_bytes([a, b, c, d]).into()),
+            (b'd', bytes) => Some(f64::from_be_bytes(bytes.try_into().ok()?)),
+            (b'D', &[scale, a, b, c, d]) => {
+                Some(f64::from(i32::from_be_bytes([a, b, c, d])) / 10_f64.powi(scale.into()))
+            }
+            _ => None,
+        }
+    }
+
     pub fn string(self) -> Option<&'a [u8]> {
         matches!(self.0, b'S' | b'x').then_some(self.1)
     }

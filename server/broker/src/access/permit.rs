@@ -12,7 +12,7 @@ use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::error_code::{ErrorCode, ExtendedErrorCode};
 use tidelog_proto::group::TransactionalId;
 use tidelog_proto::ids::TopicName;
-use tidelog_proto::security::{AccessMode, Effect, Name, Operation, Resource};
+use tidelog_proto::security::{AccessMode, Effect, Name, Operation, Resource, virtual_host_group};
 use tidelog_raft::metadata::security::{Roles, Security};
 use tokio::time::{sleep, timeout};
 
@@ -43,6 +43,8 @@ pub struct Access {
     detail: Option<Arc<str>>,
     /// The listener of the caller's connection; `None` for the main port.
     listener: Option<Arc<ExtraListener>>,
+    /// The group that stands for a virtual host, if the rules of that apply too.
+    virtual_host: Option<String>,
 }
 
 #[derive(Debug)]
@@ -103,7 +105,7 @@ impl Access {
     pub fn new(gate: &Arc<Gate>, authenticated: Authenticated, address: Option<IpAddr>, call: &'static str) -> Self {
         let caller =
             Arc::new(Caller { authenticated, address, call, subject: OnceLock::new(), changes: Mutex::default() });
-        Self { gate: Arc::clone(gate), caller, detail: None, listener: None }
+        Self { gate: Arc::clone(gate), caller, detail: None, listener: None, virtual_host: None }
     }
 
     /// Returns the access of the broker itself, for its background tasks.
@@ -129,6 +131,11 @@ impl Access {
     /// Adds the listener of the caller's connection.
     pub fn through(self, origin: &Origin) -> Self {
         Self { listener: origin.listener.clone(), ..self }
+    }
+
+    /// Returns the access to topics and queues that belong to a virtual host of AMQP, whose rules apply beside their own.
+    pub fn in_virtual_host(&self, virtual_host: &str) -> Self {
+        Self { virtual_host: Some(virtual_host_group(virtual_host)), ..self.clone() }
     }
 
     /// Returns the listener whose addresses the caller needs; `None` if it needs the main addresses.
@@ -171,7 +178,7 @@ impl Access {
         let (mode, security) = self.gate.settings();
         let identity = self.identity();
         mode != AccessMode::Login
-            || !identity.is_revoked(&security) && identity.effect(&security, operation, resource) == Some(Effect::Allow)
+            || !identity.is_revoked(&security) && self.effect(&security, operation, resource) == Some(Effect::Allow)
     }
 
     pub fn sees_topic(&self, name: &str) -> bool {
@@ -320,7 +327,7 @@ impl Access {
         if mode == AccessMode::Open {
             return Ok(security.version);
         }
-        match (identity.effect(&security, operation, resource), mode) {
+        match (self.effect(&security, operation, resource), mode) {
             (Some(Effect::Allow), _) => {}
             (effect, AccessMode::Login) => {
                 self.record_refusal(operation, resource);
@@ -335,6 +342,13 @@ impl Access {
             }
         }
         Ok(security.version)
+    }
+
+    fn effect(&self, security: &Security, operation: Operation, resource: Resource<'_>) -> Option<Effect> {
+        let host = self.virtual_host.as_deref().filter(|_| matches!(resource, Resource::Topic(_) | Resource::Group(_)));
+        let resources = [resource].into_iter().chain(host.map(Resource::Group));
+        // A rule that denies sorts first.
+        resources.filter_map(|resource| self.identity().effect(security, operation, resource)).min()
     }
 
     /// Returns the topic as an error may name it.

@@ -106,6 +106,9 @@ broker_configs! {
         "Address of the HTTP port, which serves the console, metrics and health checks.";
     Kafka kafka: bool = "kafka", (Kind::Flag, None), Some("true"),
         "Also serve Kafka clients, on the port of gRPC.";
+    AmqpAutoCreateVirtualHosts amqp_auto_create_virtual_hosts: bool = "amqp_auto_create_virtual_hosts",
+        (Kind::Flag, None), Some("true"),
+        "Let an AMQP client open a virtual host that has no exchange, queue or rule yet, if its permissions allow that.";
     Amqp amqp: bool = "amqp", (Kind::Flag, None), Some("true"),
         "Also serve AMQP 0-9-1 clients, on the port of gRPC.";
     AmqpHistoryBytes amqp_history_bytes: u64 = "amqp_history_bytes", bytes(MIB, 1024 * GIB), Some("1073741824"),

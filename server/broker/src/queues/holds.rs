@@ -89,7 +89,7 @@ pub fn list(node: &Node, access: &Access, topic: &Topic) -> Vec<v1::RetentionHol
             owner: queue.owner.as_ref().filter(|_| is_named).map(|owner| owner.user.to_string()),
             hold_ms: millis(within(hold, limit)).unsigned_abs(),
             hold_max_ms: millis(limit.unwrap_or_else(|| unasked_end(hold) + GRACE)).unsigned_abs(),
-            is_suspended: owner::suspension(&state, queue).is_some(),
+            is_suspended: owner::suspension(node, &state, queue).is_some(),
         }
     };
     let queues = state.queues().filter(|queue| queue.topic_id == topic.id);

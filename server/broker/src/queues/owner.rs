@@ -2,6 +2,9 @@
 //!
 //! While the owner lacks them, the queue is *suspended*: it keeps its dead records, and writes none to the dead-letter
 //! topic. Deliveries continue, because each member has permissions of its own.
+//!
+//! A queue whose topics exist only for it, as those of AMQP do, moves no record out of its own storage, and is never
+//! suspended.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +14,7 @@ use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{PartitionId, TopicName};
 use tidelog_proto::queue::DLQ_SUFFIX;
-use tidelog_proto::security::{AccessMode, Effect, Grantee, Name, Operation, Resource};
+use tidelog_proto::security::{AccessMode, Effect, Grantee, Name, Operation, Resource, virtual_host_group};
 use tidelog_raft::ReplicatedLog as _;
 use tidelog_raft::metadata::security::{Roles, Security};
 use tidelog_raft::metadata::{ClusterVersion, MetadataState, Queue, QueueOwner, Schedule};
@@ -32,22 +35,27 @@ pub(super) struct Topics {
     written: Option<TopicName>,
 }
 
+/// Tells whether a protocol has created all topics of a queue for that queue. The protocol stores it as an extension.
+pub struct SelfContained(pub Box<dyn Fn(&Queue) -> bool + Send + Sync>);
+
 /// Returns why a queue is suspended, if it is.
-pub(crate) fn suspension(state: &MetadataState, queue: &Queue) -> Option<String> {
-    (state.security().mode == AccessMode::Login).then(|| lacking(state, queue))?
+pub(crate) fn suspension(node: &Node, state: &MetadataState, queue: &Queue) -> Option<String> {
+    (state.security().mode == AccessMode::Login).then(|| lacking(node, state, queue))?
 }
 
 /// Returns what the owner of a queue lacks, whatever the access mode.
-pub fn lacking(state: &MetadataState, queue: &Queue) -> Option<String> {
+pub fn lacking(node: &Node, state: &MetadataState, queue: &Queue) -> Option<String> {
     let owner = queue.owner.as_ref()?;
-    Topics::of(state, queue)?.lacking(state.security(), owner)
+    let reason = Topics::of(state, queue)?.lacking(state.security(), owner, None)?;
+    let is_self_contained = node.plane.extensions.get::<SelfContained>().is_some_and(|it| it.0(queue));
+    (!is_self_contained).then_some(reason)
 }
 
 /// Checks whether a queue may write dead letters now. A broker whose metadata may be outdated cannot tell.
 pub(super) fn may_write(node: &Node, name: &GroupId) -> bool {
     let (gate, state) = (&node.plane.gate, node.metadata.state().borrow().clone());
     let is_known = gate.is_current() || gate.requirement() != Requirement::Login;
-    is_known && state.queue(name).is_some_and(|queue| suspension(&state, queue).is_none())
+    is_known && state.queue(name).is_some_and(|queue| suspension(node, &state, queue).is_none())
 }
 
 /// Returns the caller as the owner of a schedule that writes to a topic; `None` without a login.
@@ -57,20 +65,26 @@ pub fn of_schedule(state: &MetadataState, access: &Access, topic: &TopicName) ->
 
 /// Returns why a schedule may not write to its topic, if that is so.
 pub fn schedule_suspension(state: &MetadataState, schedule: &Schedule, topic: &TopicName) -> Option<String> {
-    barred_from(state, schedule.owner.as_ref(), topic)
+    barred_from(state, schedule.owner.as_ref(), topic, None)
 }
 
-/// Returns why the broker may not write to a topic for an owner, if that is so.
-pub fn barred_from(state: &MetadataState, owner: Option<&QueueOwner>, topic: &TopicName) -> Option<String> {
+/// Returns why the broker may not write to a topic for an owner, if that is so. If the topic belongs to a virtual host
+/// of AMQP, the rules of that apply too.
+pub fn barred_from(
+    state: &MetadataState,
+    owner: Option<&QueueOwner>,
+    topic: &TopicName,
+    virtual_host: Option<&str>,
+) -> Option<String> {
     let owner = owner.filter(|_| state.security().mode == AccessMode::Login)?;
-    Topics { read: None, written: Some(topic.clone()) }.lacking(state.security(), owner)
+    Topics { read: None, written: Some(topic.clone()) }.lacking(state.security(), owner, virtual_host)
 }
 
 /// Returns a finding for each suspended queue whose first partition this broker leads.
 pub fn findings(node: &Node) -> Vec<Finding> {
     let state = node.metadata.state().borrow().clone();
     let finding = |queue: &Queue| {
-        let (name, reason) = (&queue.name, suspension(&state, queue)?);
+        let (name, reason) = (&queue.name, suspension(node, &state, queue)?);
         let first = LogIdentity { topic_id: queue.topic_id, partition: PartitionId::new(0) };
         node.partitions().get(&first).filter(|open| open.group.leadership().borrow().is_serving)?;
         let message = format!(
@@ -133,7 +147,7 @@ impl Topics {
         access.permit::<AlterSecurity>(())?;
         // The metadata rejects an unknown user.
         let is_checked = security.mode == AccessMode::Login && security.users.contains_key(&owner.user);
-        let lacking = self.lacking(security, owner).filter(|_| is_checked);
+        let lacking = self.lacking(security, owner, None).filter(|_| is_checked);
         lacking.map_or(Ok(()), |reason| Err(invalid(format!("the queue would be suspended: {reason}"))))
     }
 
@@ -157,7 +171,7 @@ impl Topics {
         self.read.iter().map(|topic| (Operation::Read, Resource::Topic(topic.as_str()))).chain(write)
     }
 
-    fn lacking(&self, security: &Security, owner: &QueueOwner) -> Option<String> {
+    fn lacking(&self, security: &Security, owner: &QueueOwner, virtual_host: Option<&str>) -> Option<String> {
         let linked = owner.jwt_subject.as_deref().and_then(|subject| security.user_of_jwt(subject));
         // A stored user remains the owner when its link ends, but the roles were those of the subject.
         let (user, roles) = if owner.is_linked && linked != Some(&owner.user) {
@@ -172,8 +186,12 @@ impl Topics {
             }
             Some(stored) if !stored.enabled => "is disabled".to_owned(),
             _ => {
-                let effect =
-                    |operation, topic| security.decide(user, &roles, operation, topic).map(|it| it.rule.effect);
+                let host = virtual_host.map(virtual_host_group);
+                let effect = |operation, topic| {
+                    let resources = [topic].into_iter().chain(host.as_deref().map(Resource::Group));
+                    // A rule that denies sorts first.
+                    resources.filter_map(|it| Some(security.decide(user, &roles, operation, it)?.rule.effect)).min()
+                };
                 let (operation, topic) = self.needs().find(|need| effect(need.0, need.1) != Some(Effect::Allow))?;
                 format!("is not authorized to {operation} {topic}")
             }

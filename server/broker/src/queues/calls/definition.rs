@@ -156,7 +156,8 @@ pub async fn put_queue(
     let mut policy = queue.configs.policy();
     policy.retention_hold = holds::within(policy.retention_hold, holds::limit(node, &topic));
     let delay_max_ms = u64::try_from(delay_max(retention, &policy).as_millis()).ok();
-    let queue = Some(listing(&node.metadata.state().borrow(), &queue));
+    let state = node.metadata.state().borrow().clone();
+    let queue = Some(listing(node, &state, &queue));
     Ok(v1::PutQueueResponse { queue, created, skipped, delay_max_ms })
 }
 
@@ -250,7 +251,7 @@ pub fn list_queues(node: &Node, access: &Access) -> v1::ListQueuesResponse {
         queues: state
             .queues()
             .filter(|queue| access.sees_group(queue.name.as_str()))
-            .map(|queue| listing(&state, queue))
+            .map(|queue| listing(node, &state, queue))
             .collect(),
     }
 }
@@ -418,7 +419,7 @@ fn leader_of(node: &Node, partition: LogIdentity) -> Option<BrokerId> {
     here.or_else(|| node.peers().leader(partition)?.leader)
 }
 
-fn listing(state: &MetadataState, queue: &Queue) -> v1::QueueListing {
+fn listing(node: &Node, state: &MetadataState, queue: &Queue) -> v1::QueueListing {
     let topic = |topic_id: TopicId| state.topic(topic_id).map(|topic| topic.name.to_string());
     let config = |key: &QueueConfigKey| v1::QueueConfig {
         key: key.name.to_owned(),
@@ -431,6 +432,6 @@ fn listing(state: &MetadataState, queue: &Queue) -> v1::QueueListing {
         dead_letter_topic: queue.dead_letter_topic.and_then(topic),
         configs: QUEUE_CONFIGS.iter().map(config).collect(),
         owner: queue.owner.as_ref().map(|owner| owner.user.to_string()),
-        suspension: owner::suspension(state, queue),
+        suspension: owner::suspension(node, state, queue),
     }
 }

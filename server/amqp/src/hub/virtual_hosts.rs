@@ -1,0 +1,179 @@
+//! Decides which virtual hosts a user may open.
+//!
+//! A rule for `vhost:NAME` names one. A rule for topics or groups opens those that its text names: `shop.*` opens `shop`,
+//! but neither `shop.eu` nor `/`, although native names of these can match it.
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::ops::Bound;
+
+use tidelog_broker::access::identity::Identity;
+use tidelog_proto::security::{
+    AccessMode, Effect, Grantee, Operation, Pattern, RESERVED_TOPICS, Resource, ResourcePattern, Rule,
+    TRANSACTION_PREFIX, VIRTUAL_HOST_PREFIX, virtual_host_group,
+};
+use tidelog_raft::metadata::ClusterVersion;
+use tidelog_raft::metadata::security::{Roles, Security};
+
+use super::Hub;
+use crate::session::Session;
+use crate::session::rights::Rights;
+use crate::topology::entry::{Entry, Kind};
+use crate::topology::names;
+use crate::wire::fault::{Fault, Result, ensure};
+
+impl Hub {
+    /// Checks that a virtual host exists or may be created, and that the user may open it.
+    pub(crate) async fn open_virtual_host(&self, rights: &Rights, virtual_host: &str) -> Result<()> {
+        self.admit(rights, virtual_host)?;
+        if !self.node().config.amqp_auto_create_virtual_hosts && !self.has_virtual_host(virtual_host) {
+            self.catch_up().await?;
+            ensure!(self.has_virtual_host(virtual_host), NotAllowed, "vhost {virtual_host} not found");
+        }
+        Ok(())
+    }
+
+    /// Waits until the rules no longer admit a connection to its virtual host.
+    pub(crate) async fn expelled(&self, session: &Session) -> Fault {
+        loop {
+            let changed = session.rights.rules_changed();
+            match self.admit(&session.rights, &session.virtual_host) {
+                Ok(()) => changed.await,
+                Err(fault) => return fault,
+            }
+        }
+    }
+
+    /// Checks whether a name stands for a queue whose topic no declaration has created.
+    pub(crate) fn is_foreign(&self, virtual_host: &str, name: &str) -> bool {
+        let known = self.topology.read().named(Kind::Queue, virtual_host, name).cloned();
+        match known {
+            Some(queue) => !queue.exclusive && !queue.creates_topic,
+            None => self.adoptable(&names::topic(virtual_host, name)).is_some(),
+        }
+    }
+
+    /// Checks that all brokers can tell an entry from another whose usual native name is the same.
+    pub(super) fn check_separation(&self, wanted: &Entry) -> Result<()> {
+        ensure!(
+            self.metadata().cluster_version() >= Some(ClusterVersion::FOURTH),
+            PreconditionFailed,
+            "another virtual host has the native name of {wanted}; to have both needs cluster version 4; run: tidelog \
+             cluster upgrade"
+        );
+        Ok(())
+    }
+
+    /// Returns a warning if a prefix rule matches a stored queue of a virtual host that its holder cannot open.
+    pub(super) fn overlapping_rule(&self) -> Option<String> {
+        let state = self.metadata();
+        if state.security().mode == AccessMode::Open {
+            return None;
+        }
+        let prefixes = self.prefixes();
+        let stored: Vec<_> = self.topology.read().all(Kind::Queue).filter(|it| it.creates_topic).cloned().collect();
+        let queues: BTreeMap<&str, _> = stored.iter().map(|queue| (queue.native.as_str(), queue)).collect();
+        for (grantee, rules) in all_rules(state.security()) {
+            let is_meant = |virtual_host: &str| {
+                let group = virtual_host_group(virtual_host);
+                rules.iter().any(|rule| {
+                    rule.effect == Effect::Allow && rule.applies(Operation::Describe, Resource::Group(&group))
+                }) || rules.iter().filter_map(allowed).any(|pattern| opens(pattern, virtual_host, &prefixes))
+            };
+            for rule in rules.iter().filter(|rule| rule.effect == Effect::Allow) {
+                let ResourcePattern::Topic(Pattern::Prefix(text)) = &rule.resource else { continue };
+                let from_text = queues.range::<str, _>((Bound::Included(text.as_str()), Bound::Unbounded));
+                let mut matched = from_text.take_while(|(native, _)| native.starts_with(text)).map(|(_, queue)| queue);
+                let mut seen = HashSet::new();
+                if let Some(queue) = matched.find(|it| seen.insert(&it.virtual_host) && !is_meant(&it.virtual_host)) {
+                    let message = format!(
+                        "the rule \"{rule}\" of {grantee} does not open the virtual host of {queue}, but other protocols \
+                         can reach that queue by it; replace it by a rule for vhost:NAME, or allow it describe on that \
+                         virtual host"
+                    );
+                    return Some(message);
+                }
+            }
+        }
+        None
+    }
+
+    fn admit(&self, rights: &Rights, virtual_host: &str) -> Result<()> {
+        let (mode, security) = rights.gate.settings();
+        let access = rights.access("connection.open");
+        let identity = access.identity();
+        let Identity::User { name, roles, .. } = identity else { return Ok(()) };
+        // The end of credentials has a reply code of its own.
+        if mode != AccessMode::Login || identity.is_revoked(&security) {
+            return Ok(());
+        }
+        let group = virtual_host_group(virtual_host);
+        let resource = Resource::Group(&group);
+        let is_admitted = match identity.effect(&security, Operation::Describe, resource) {
+            Some(effect) => effect == Effect::Allow,
+            None => {
+                let own = security.users.get(name).map(|user| &user.rules).into_iter().chain([&security.common_rules]);
+                let own = own.filter(|_| !matches!(roles, Roles::Only(_)));
+                let allowing = security.roles_of(name, roles).filter(|(_, allows)| *allows);
+                let of_roles = allowing.filter_map(|(role, _)| Some(&security.role(role)?.rules));
+                let mut patterns = own.chain(of_roles).flatten().filter_map(allowed).peekable();
+                let prefixes = self.prefixes();
+                // A user without rules learns from each refused method which one it lacks.
+                patterns.peek().is_none() && names::host(virtual_host).is_empty()
+                    || patterns.any(|pattern| opens(pattern, virtual_host, &prefixes))
+            }
+        };
+        if !is_admitted {
+            access.record_refusal(Operation::Describe, resource);
+        }
+        ensure!(
+            is_admitted,
+            NotAllowed,
+            "access to vhost '{virtual_host}' refused for user '{name}': it needs a rule for {resource}"
+        );
+        Ok(())
+    }
+
+    fn has_virtual_host(&self, virtual_host: &str) -> bool {
+        let host = names::host(virtual_host);
+        let has_entries = self.topology.read().hosts().any(|other| other == host);
+        let named = ResourcePattern::Group(Pattern::Exact(virtual_host_group(host)));
+        let state = self.metadata();
+        host.is_empty()
+            || has_entries
+            || all_rules(state.security()).flat_map(|(_, rules)| rules).any(|rule| rule.resource == named)
+    }
+
+    /// Returns the prefixes of the virtual hosts in use, other than `/`.
+    fn prefixes(&self) -> HashSet<String> {
+        self.topology.read().hosts().filter(|host| !host.is_empty()).map(names::prefix).collect()
+    }
+}
+
+/// Checks whether a pattern of topics or groups names a virtual host. `prefixes` are those of the hosts in use.
+fn opens(pattern: &Pattern, virtual_host: &str, prefixes: &HashSet<String>) -> bool {
+    let text = pattern.text();
+    let prefix = names::prefix(virtual_host);
+    if text.is_empty() || text == prefix {
+        return true;
+    }
+    if text.starts_with(VIRTUAL_HOST_PREFIX) || prefixes.contains(text) {
+        return false;
+    }
+    // `team-*` names `team-a`, but no wildcard stands for a further part of a name.
+    let completes_word = |rest: &str| !text.ends_with('.') && rest.matches('.').count() <= 1;
+    text.starts_with(&prefix)
+        || matches!(pattern, Pattern::Prefix(_)) && prefix.strip_prefix(text).is_some_and(completes_word)
+}
+
+/// Returns the topics, groups or virtual hosts on which a rule allows something, unless they are internal.
+fn allowed(rule: &Rule) -> Option<&Pattern> {
+    let (ResourcePattern::Topic(pattern) | ResourcePattern::Group(pattern)) = &rule.resource else { return None };
+    let is_internal = pattern.text().starts_with(TRANSACTION_PREFIX) || RESERVED_TOPICS.contains(&pattern.text());
+    (rule.effect == Effect::Allow && !is_internal).then_some(pattern)
+}
+
+fn all_rules(security: &Security) -> impl Iterator<Item = (Grantee, &BTreeSet<Rule>)> {
+    let of_users = security.users.iter().map(|(name, user)| (Grantee::User(name.clone()), &user.rules));
+    let of_roles = security.roles.iter().map(|(name, role)| (Grantee::Role(name.clone()), &role.rules));
+    of_users.chain(of_roles).chain([(Grantee::all_users(), &security.common_rules)])
+}

@@ -1,0 +1,179 @@
+//! Dead letters and delayed messages outlast the end of their queue, their author and their binding.
+
+use tidelog_amqp::wire::method::Method;
+use tidelog_amqp::wire::properties::{Properties, Property};
+use tidelog_amqp::wire::table::Value;
+use tidelog_raft::metadata::security::{SecurityCommand, UserChange};
+
+use super::client::*;
+use super::cluster::Cluster;
+use crate::testing::users::{ana, until};
+
+type Argument = (&'static str, Value<'static>);
+
+const TO_FANOUT: Argument = ("x-dead-letter-exchange", Value::of_text("amq.fanout"));
+const TO_DEFAULT: Argument = ("x-dead-letter-exchange", Value::of_text(""));
+const AT_LEAST_ONCE: Argument = ("x-dead-letter-strategy", Value::of_text("at-least-once"));
+const SHORT_TTL: Argument = ("x-message-ttl", Value(b'b', &[1]));
+const EXPIRES: Argument = ("x-expires", Value(b's', &2000_i16.to_be_bytes()));
+
+/// Ends the consumer of a queue.
+fn cancel(queue: &str) -> Method {
+    Method::Cancel { consumer: queue.into(), no_wait: false }
+}
+
+async fn publish_expiring(client: &mut Client, queue: &str, body: &str) {
+    let properties = Properties::default().with(Property::Expiration, Some(b"1"));
+    client.write(&message(&publish("", queue), &properties, body)).await;
+}
+
+/// Waits until a queue is gone, without using it.
+async fn await_end(client: &mut Client, queue: &str) {
+    until("the queue ends", async || client.call(bind(queue, "amq.direct", "")).await == Err(404)).await;
+}
+
+/// A queue waited 10 s for its letters, and was then deleted without them.
+#[tokio::test]
+async fn every_end_of_a_queue_forwards_its_letters_however_long_that_takes() {
+    let mut cluster = Cluster::start(1).await;
+    let mut client = cluster.client(1).await;
+    // The letters wait, because no queue is bound for them yet.
+    let arguments = [TO_FANOUT, AT_LEAST_ONCE, EXPIRES];
+    for (name, flag, count) in [("abandoned", "auto-delete", 2), ("expired", "", 3), ("deleted", "", 2)] {
+        client.run(&[queue(name, flag, &arguments[..count]), consume(name, "")]).await;
+        client.publish("", name, name).await;
+        client.next().await;
+        client.send(Method::Nack { tag: 0, multiple: true, requeue: false }).await;
+        client.run(&[cancel(name)]).await;
+    }
+    let mut watcher = cluster.client(1).await;
+    watcher.run(&[consume("deleted", "")]).await;
+    client.run(&[delete("deleted")]).await;
+    assert!(matches!(watcher.next().await.method, Method::Cancel { .. }));
+    await_end(&mut client, "abandoned").await;
+    await_end(&mut client, "expired").await;
+    // The name is free meanwhile.
+    client.run(&[queue("deleted", "", &[])]).await;
+    client.publish("", "deleted", "successor").await;
+    assert_eq!(client.count("deleted").await, Ok(1));
+
+    cluster.brokers.restart(1).await.unwrap();
+    let mut client = cluster.client(1).await;
+    client.run(&[queue("dead", "", &[]), bind("dead", "amq.fanout", "")]).await;
+    until("only two queues are left", async || cluster.state().queues().len() == 2).await;
+    let mut letters = client.drain("dead").await;
+    letters.sort_unstable();
+    assert_eq!(letters, ["abandoned", "deleted", "expired"]);
+    assert_eq!(client.drain("deleted").await, ["successor"]);
+}
+
+/// The deletion ignored expired messages that the queue had not reached.
+#[tokio::test]
+async fn a_deletion_forwards_the_expired_messages_behind_others_and_only_those() {
+    let cluster = Cluster::start(1).await;
+    let mut client = cluster.client(1).await;
+    client.run(&[queue("dead", "", &[]), bind("dead", "amq.fanout", ""), queue("timer", "", &[])]).await;
+    for (flag, backlog) in [("", 2500), ("exclusive", 1)] {
+        client.run(&[queue("q", flag, &[TO_FANOUT])]).await;
+        client.write(&message(&publish("", "q"), &Properties::default(), "lasting").repeat(backlog)).await;
+        publish_expiring(&mut client, "q", "expired").await;
+        client.count("q").await.unwrap();
+        publish_expiring(&mut client, "timer", "").await;
+        until("the time to live has passed", async || client.count("timer").await == Ok(0)).await;
+        client.run(&[delete("q")]).await;
+        until("the letter arrives", async || client.count("dead").await != Ok(0)).await;
+        until("the queue is removed", async || cluster.state().queues().len() == 2).await;
+        assert_eq!(client.drain("dead").await, ["expired"]);
+    }
+    assert_eq!(cluster.metric(r#"what="amqp-message",reason="queue-deleted""#), 2501.0);
+}
+
+/// Retries stopped when the user that had first declared their queue was replaced.
+#[tokio::test]
+async fn dead_letters_outlast_the_user_that_declared_their_queue() {
+    let cluster = Cluster::secured(1).await;
+    let to_work = [TO_DEFAULT, ("x-dead-letter-routing-key", Value::of_text("work")), SHORT_TTL];
+    let mut author = cluster.as_ana().await;
+    author.run(&[queue("work", "", &[]), bind("work", "amq.fanout", "")]).await;
+    author.run(&[queue("by-key", "", &to_work), queue("by-exchange", "", &[TO_FANOUT, SHORT_TTL])]).await;
+    // The letters of this queue can reach any other, so they need the rights of a user.
+    let anywhere = queue("anywhere", "", &[TO_DEFAULT, SHORT_TTL]);
+    author.run(&[anywhere.clone(), bind("anywhere", "amq.direct", "work")]).await;
+    let disabled = UserChange { enabled: Some(false), ..UserChange::new(ana()) };
+    cluster.brokers.change(SecurityCommand::AlterUser(disabled)).await;
+
+    let mut successor = cluster.client(1).await;
+    successor.run(&[consume("work", "no-ack")]).await;
+    for name in ["by-key", "by-exchange"] {
+        successor.publish("", name, name).await;
+        assert_eq!(successor.next().await.body, name);
+    }
+    let node = cluster.broker(1).node();
+    assert_eq!(tidelog_broker::queues::owner::findings(node), []);
+    successor.publish("amq.direct", "work", "withheld").await;
+    let is_withheld = async || tidelog_amqp::findings(node).iter().any(|it| it.message.contains("ana is disabled"));
+    until("the letter is withheld", is_withheld).await;
+    successor.run(&[anywhere]).await;
+    assert_eq!(successor.next().await.body, "withheld");
+}
+
+/// Letters were routed after the unbind, and sorted by their offsets.
+#[tokio::test]
+async fn letters_keep_the_order_and_the_bindings_of_their_rejects() {
+    let cluster = Cluster::start(1).await;
+    for (name, flag) in [("stored", ""), ("own", "exclusive")] {
+        let mut client = cluster.client(1).await;
+        client.run(&[queue("dead", "", &[]), bind("dead", "amq.fanout", ""), queue(name, flag, &[TO_FANOUT])]).await;
+        client.run(&[consume(name, "")]).await;
+        for body in ["1", "2", "3"] {
+            client.publish("", name, body).await;
+            client.next().await;
+        }
+        client.write(&[3, 1, 2].map(|tag| framed(1, &Method::Reject { tag, requeue: false })).concat()).await;
+        let source = "amq.fanout".into();
+        client
+            .run(&[Method::QueueUnbind { target: "dead".into(), source, key: short(""), arguments: table(&[]) }])
+            .await;
+        assert_eq!(client.drain("dead").await, ["3", "1", "2"], "{name}");
+    }
+}
+
+#[tokio::test]
+async fn a_queue_with_a_delayed_message_is_neither_empty_nor_unused() {
+    let cluster = Cluster::start(1).await;
+    let mut client = cluster.client(1).await;
+    client.run(&[exchange("later", "x-delayed-message", &[("x-delayed-type", Value::of_text("direct"))])]).await;
+    let headers = table(&[("x-delay", Value(b'I', &3_600_000_i32.to_be_bytes()))]);
+    let delayed = Properties::default().with(Property::Headers, Some(headers.bytes()));
+    for (name, flag) in [("stored", ""), ("own", "exclusive")] {
+        client.run(&[queue(name, flag, &[EXPIRES]), consume(name, ""), bind(name, "later", name)]).await;
+        client.write(&message(&publish("later", name), &delayed, "m")).await;
+        until("the queue has read it", async || client.count(name).await == Ok(0)).await;
+        let if_empty = Method::QueueDelete { name: name.into(), if_unused: false, if_empty: true, no_wait: false };
+        assert_eq!(client.call(if_empty).await, Err(406), "{name}");
+    }
+    client.run(&[queue("timer", "", &[("x-expires", Value(b's', &3000_i16.to_be_bytes()))])]).await;
+    await_end(&mut client, "timer").await;
+    for name in ["stored", "own"] {
+        assert_eq!(client.call(delete(name)).await, Ok(Method::QueueDeleteOk { messages: 1 }), "{name}");
+    }
+}
+
+/// Copies were sent by the name of their topic.
+#[tokio::test]
+async fn a_new_queue_gets_no_message_of_its_deleted_predecessor() {
+    let cluster = Cluster::start(1).await;
+    let mut client = cluster.client(1).await;
+    // One message is sent as it is, and two in a transaction.
+    for count in [1, 2] {
+        let mut publisher = cluster.client(1).await;
+        publisher.run(&[queue("q", "", &[]), Method::TxSelect]).await;
+        publisher.write(&message(&publish("", "q"), &Properties::default(), "old").repeat(count)).await;
+        publisher.run(&[PROBE]).await;
+        client.run(&[delete("q"), queue("q", "", &[])]).await;
+        client.publish("", "q", "new").await;
+        client.count("q").await.unwrap();
+        publisher.run(&[Method::TxCommit]).await;
+        assert_eq!(client.drain("q").await, ["new"]);
+    }
+}
