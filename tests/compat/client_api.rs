@@ -2,7 +2,7 @@
 //!
 //! If this file does not compile, a change breaks released programs: see `tests/compat/README.md`.
 
-#![allow(dead_code, deprecated, clippy::all, clippy::pedantic, reason = "generated; only the compiler uses it")]
+#![allow(dead_code, deprecated, unused_parens, clippy::all, clippy::pedantic, reason = "generated; only the compiler uses it")]
 
 use std::marker::PhantomData as Is;
 
@@ -11,6 +11,21 @@ use tidelog_client as c;
 /// Returns the exact type of a value, without coercions.
 fn of<T>(_: T) -> Is<T> { Is }
 fn is_send(_: impl Send) {}
+
+mod abort_cause {
+    use super::*;
+    fn shape(it: &c::AbortCause) { match it {
+        c::AbortCause::Send(f0) => { let _: Is<(&c::SendError,)> = of((f0,)); }
+        c::AbortCause::Produce(f0) => { let _: Is<(&c::ProduceError,)> = of((f0,)); }
+        c::AbortCause::Offsets(f0) => { let _: Is<(&c::CommitError,)> = of((f0,)); }
+        c::AbortCause::Accept(f0) => { let _: Is<(&c::SettleError,)> = of((f0,)); }
+        c::AbortCause::Coordinator(f0) => { let _: Is<(&c::BrokerError,)> = of((f0,)); }
+        c::AbortCause::Cancelled => {  }
+        _ => {}
+    } }
+    fn traits_0(it: c::AbortCause) -> impl Clone + Eq + PartialEq + std::error::Error + std::fmt::Debug + std::fmt::Display + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+    fn traits_1(it: c::TransactionError) -> impl From<c::AbortCause> { it }
+}
 
 mod access_description {
     use super::*;
@@ -67,6 +82,8 @@ mod admin {
     fn send_set_brokers_authenticate<'this>(a0: &'this c::Admin, a1: bool) { is_send(<c::Admin>::set_brokers_authenticate(a0, a1)) }
     async fn call_describe_access<'this>(a0: &'this c::Admin, a1: c::BrokerId) -> Result<c::AccessDescription, c::AdminError> { <c::Admin>::describe_access(a0, a1).await }
     fn send_describe_access<'this>(a0: &'this c::Admin, a1: c::BrokerId) { is_send(<c::Admin>::describe_access(a0, a1)) }
+    async fn call_security_warnings<'this>(a0: &'this c::Admin, a1: c::BrokerId) -> Result<Vec<String>, c::AdminError> { <c::Admin>::security_warnings(a0, a1).await }
+    fn send_security_warnings<'this>(a0: &'this c::Admin, a1: c::BrokerId) { is_send(<c::Admin>::security_warnings(a0, a1)) }
     async fn call_set_quota<'this>(a0: &'this c::Admin, a1: Option<&c::Name>, a2: Option<c::Quota>) -> Result<(), c::AdminError> { <c::Admin>::set_quota(a0, a1, a2).await }
     fn send_set_quota<'this>(a0: &'this c::Admin, a1: Option<&c::Name>, a2: Option<c::Quota>) { is_send(<c::Admin>::set_quota(a0, a1, a2)) }
     async fn call_describe_cluster<'this>(a0: &'this c::Admin) -> Result<c::ClusterDescription, c::AdminError> { <c::Admin>::describe_cluster(a0).await }
@@ -75,6 +92,8 @@ mod admin {
     fn send_upgrade_cluster<'this>(a0: &'this c::Admin) { is_send(<c::Admin>::upgrade_cluster(a0)) }
     async fn call_describe_broker<'this>(a0: &'this c::Admin, a1: c::BrokerId) -> Result<c::BrokerStatus, c::AdminError> { <c::Admin>::describe_broker(a0, a1).await }
     fn send_describe_broker<'this>(a0: &'this c::Admin, a1: c::BrokerId) { is_send(<c::Admin>::describe_broker(a0, a1)) }
+    async fn call_check_broker<'this>(a0: &'this c::Admin, a1: c::BrokerId) -> Result<(c::BrokerStatus, c::DiskCheck), c::AdminError> { <c::Admin>::check_broker(a0, a1).await }
+    fn send_check_broker<'this>(a0: &'this c::Admin, a1: c::BrokerId) { is_send(<c::Admin>::check_broker(a0, a1)) }
     async fn call_transfer_leadership<'this>(a0: &'this c::Admin, a1: &str, a2: u32, a3: Option<c::BrokerId>) -> Result<c::BrokerId, c::AdminError> { <c::Admin>::transfer_leadership(a0, a1, a2, a3).await }
     fn send_transfer_leadership<'this>(a0: &'this c::Admin, a1: &str, a2: u32, a3: Option<c::BrokerId>) { is_send(<c::Admin>::transfer_leadership(a0, a1, a2, a3)) }
     async fn call_assign_replicas<'this>(a0: &'this c::Admin, a1: &str, a2: u32, a3: &[c::BrokerId]) -> Result<(), c::AdminError> { <c::Admin>::assign_replicas(a0, a1, a2, a3).await }
@@ -107,6 +126,8 @@ mod admin {
     fn send_commit_checked_offsets<'this>(a0: &'this c::Admin, a1: &str, a2: &[c::CheckedOffset]) { is_send(<c::Admin>::commit_checked_offsets(a0, a1, a2)) }
     async fn call_delete_group<'this>(a0: &'this c::Admin, a1: &str) -> Result<(), c::AdminError> { <c::Admin>::delete_group(a0, a1).await }
     fn send_delete_group<'this>(a0: &'this c::Admin, a1: &str) { is_send(<c::Admin>::delete_group(a0, a1)) }
+    async fn call_retention_holds<'this>(a0: &'this c::Admin, a1: &str) -> Result<Vec<c::RetentionHold>, c::AdminError> { <c::Admin>::retention_holds(a0, a1).await }
+    fn send_retention_holds<'this>(a0: &'this c::Admin, a1: &str) { is_send(<c::Admin>::retention_holds(a0, a1)) }
     async fn call_offset_range<'this>(a0: &'this c::Admin, a1: &str, a2: u32) -> Result<c::OffsetRange, c::AdminError> { <c::Admin>::offset_range(a0, a1, a2).await }
     fn send_offset_range<'this>(a0: &'this c::Admin, a1: &str, a2: u32) { is_send(<c::Admin>::offset_range(a0, a1, a2)) }
     async fn call_reader_place<'this>(a0: &'this c::Admin, a1: &str, a2: u32, a3: c::Offset) -> Result<c::ReaderPlace, c::AdminError> { <c::Admin>::reader_place(a0, a1, a2, a3).await }
@@ -125,6 +146,8 @@ mod admin {
     fn send_delete_all_records<'this>(a0: &'this c::Admin, a1: &str, a2: u32) { is_send(<c::Admin>::delete_all_records(a0, a1, a2)) }
     async fn call_create_topic<'this>(a0: &'this c::Admin, a1: c::NewTopic) -> Result<c::CreatedTopic, c::AdminError> { <c::Admin>::create_topic(a0, a1).await }
     fn send_create_topic<'this>(a0: &'this c::Admin, a1: c::NewTopic) { is_send(<c::Admin>::create_topic(a0, a1)) }
+    async fn call_create_topic_if_missing<'this>(a0: &'this c::Admin, a1: c::NewTopic) -> Result<Option<c::CreatedTopic>, c::AdminError> { <c::Admin>::create_topic_if_missing(a0, a1).await }
+    fn send_create_topic_if_missing<'this>(a0: &'this c::Admin, a1: c::NewTopic) { is_send(<c::Admin>::create_topic_if_missing(a0, a1)) }
     async fn call_check_topic<'this>(a0: &'this c::Admin, a1: c::NewTopic) -> Result<c::CreatedTopic, c::AdminError> { <c::Admin>::check_topic(a0, a1).await }
     fn send_check_topic<'this>(a0: &'this c::Admin, a1: c::NewTopic) { is_send(<c::Admin>::check_topic(a0, a1)) }
     async fn call_list_topics<'this>(a0: &'this c::Admin, a1: bool) -> Result<Vec<c::TopicListing>, c::AdminError> { <c::Admin>::list_topics(a0, a1).await }
@@ -139,6 +162,20 @@ mod admin {
     fn send_create_partitions<'this>(a0: &'this c::Admin, a1: &str, a2: u32) { is_send(<c::Admin>::create_partitions(a0, a1, a2)) }
     async fn call_delete_topic<'this>(a0: &'this c::Admin, a1: &str) -> Result<(), c::AdminError> { <c::Admin>::delete_topic(a0, a1).await }
     fn send_delete_topic<'this>(a0: &'this c::Admin, a1: &str) { is_send(<c::Admin>::delete_topic(a0, a1)) }
+    async fn call_list_transactions<'this>(a0: &'this c::Admin) -> Result<Vec<c::TransactionDescription>, c::AdminError> { <c::Admin>::list_transactions(a0).await }
+    fn send_list_transactions<'this>(a0: &'this c::Admin) { is_send(<c::Admin>::list_transactions(a0)) }
+    async fn call_describe_transaction<'this>(a0: &'this c::Admin, a1: &str) -> Result<c::TransactionDescription, c::AdminError> { <c::Admin>::describe_transaction(a0, a1).await }
+    fn send_describe_transaction<'this>(a0: &'this c::Admin, a1: &str) { is_send(<c::Admin>::describe_transaction(a0, a1)) }
+    async fn call_abort_transaction<'this>(a0: &'this c::Admin, a1: &str) -> Result<bool, c::AdminError> { <c::Admin>::abort_transaction(a0, a1).await }
+    fn send_abort_transaction<'this>(a0: &'this c::Admin, a1: &str) { is_send(<c::Admin>::abort_transaction(a0, a1)) }
+    async fn call_delete_transactional_id<'this>(a0: &'this c::Admin, a1: &str) -> Result<(), c::AdminError> { <c::Admin>::delete_transactional_id(a0, a1).await }
+    fn send_delete_transactional_id<'this>(a0: &'this c::Admin, a1: &str) { is_send(<c::Admin>::delete_transactional_id(a0, a1)) }
+    async fn call_open_transactions<'this>(a0: &'this c::Admin, a1: &str, a2: u32) -> Result<Vec<c::OpenTransaction>, c::AdminError> { <c::Admin>::open_transactions(a0, a1, a2).await }
+    fn send_open_transactions<'this>(a0: &'this c::Admin, a1: &str, a2: u32) { is_send(<c::Admin>::open_transactions(a0, a1, a2)) }
+    async fn call_open_transactions_at<'this>(a0: &'this c::Admin, a1: c::BrokerId) -> Result<Vec<c::OpenTransaction>, c::AdminError> { <c::Admin>::open_transactions_at(a0, a1).await }
+    fn send_open_transactions_at<'this>(a0: &'this c::Admin, a1: c::BrokerId) { is_send(<c::Admin>::open_transactions_at(a0, a1)) }
+    async fn call_end_orphaned_transaction<'this>(a0: &'this c::Admin, a1: &str, a2: u32, a3: u64, a4: bool) -> Result<(), c::AdminError> { <c::Admin>::end_orphaned_transaction(a0, a1, a2, a3, a4).await }
+    fn send_end_orphaned_transaction<'this>(a0: &'this c::Admin, a1: &str, a2: u32, a3: u64, a4: bool) { is_send(<c::Admin>::end_orphaned_transaction(a0, a1, a2, a3, a4)) }
     async fn call_create_user<'this>(a0: &'this c::Admin, a1: &c::Name, a2: &[c::Name], a3: Option<&c::NewPassword>) -> Result<(), c::AdminError> { <c::Admin>::create_user(a0, a1, a2, a3).await }
     fn send_create_user<'this>(a0: &'this c::Admin, a1: &c::Name, a2: &[c::Name], a3: Option<&c::NewPassword>) { is_send(<c::Admin>::create_user(a0, a1, a2, a3)) }
     async fn call_alter_user<'this>(a0: &'this c::Admin, a1: &c::Name, a2: impl IntoIterator<Item = c::UserChange>) -> Result<(), c::AdminError> { <c::Admin>::alter_user(a0, a1, a2).await }
@@ -147,6 +184,8 @@ mod admin {
     fn send_delete_user<'this>(a0: &'this c::Admin, a1: &c::Name) { is_send(<c::Admin>::delete_user(a0, a1)) }
     async fn call_list_users<'this>(a0: &'this c::Admin) -> Result<c::UserList, c::AdminError> { <c::Admin>::list_users(a0).await }
     fn send_list_users<'this>(a0: &'this c::Admin) { is_send(<c::Admin>::list_users(a0)) }
+    async fn call_list_common_rules<'this>(a0: &'this c::Admin) -> Result<Vec<c::Rule>, c::AdminError> { <c::Admin>::list_common_rules(a0).await }
+    fn send_list_common_rules<'this>(a0: &'this c::Admin) { is_send(<c::Admin>::list_common_rules(a0)) }
     async fn call_create_role<'this>(a0: &'this c::Admin, a1: &c::Name, a2: &[c::Rule]) -> Result<(), c::AdminError> { <c::Admin>::create_role(a0, a1, a2).await }
     fn send_create_role<'this>(a0: &'this c::Admin, a1: &c::Name, a2: &[c::Rule]) { is_send(<c::Admin>::create_role(a0, a1, a2)) }
     async fn call_delete_role<'this>(a0: &'this c::Admin, a1: &c::Name) -> Result<(), c::AdminError> { <c::Admin>::delete_role(a0, a1).await }
@@ -177,6 +216,21 @@ mod alert {
     use super::*;
     fn shape(it: &c::Alert) { let c::Alert { rule, group_id, message, since_ms } = it; let _: Is<(&String, &Option<String>, &String, &i64,)> = of((rule, group_id, message, since_ms,)); }
     fn traits_0(it: c::Alert) -> impl Clone + Eq + PartialEq + From<tidelog_proto::api::v1::Alert> + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
+mod append_error {
+    use super::*;
+    fn shape(it: &c::AppendError) { match it {
+        c::AppendError::Mismatch { expected, end, .. } => { let _: Is<(&c::Offset, &c::Offset,)> = of((expected, end,)); }
+        c::AppendError::ClusterVersion { version, .. } => { let _: Is<(&u32,)> = of((version,)); }
+        c::AppendError::Unacknowledged => {  }
+        c::AppendError::Call(f0) => { let _: Is<(&c::CallError,)> = of((f0,)); }
+        c::AppendError::Send(f0) => { let _: Is<(&c::SendError,)> = of((f0,)); }
+        c::AppendError::Produce(f0) => { let _: Is<(&c::ProduceError,)> = of((f0,)); }
+        _ => {}
+    } }
+    fn call_is_retriable<'this>(a0: &'this c::AppendError) -> bool { <c::AppendError>::is_retriable(a0) }
+    fn traits_0(it: c::AppendError) -> impl Clone + Eq + PartialEq + From<c::SendError> + std::error::Error + std::fmt::Debug + std::fmt::Display + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
 }
 
 mod assigned_partition {
@@ -229,6 +283,8 @@ mod broker_description {
 mod broker_error {
     use super::*;
     fn shape(it: &c::BrokerError) { let c::BrokerError { code, code_number, message, retry_after, .. } = it; let _: Is<(&Option<c::ErrorCode>, &i32, &String, &Option<std::time::Duration>,)> = of((code, code_number, message, retry_after,)); }
+    fn call_extended_code<'this>(a0: &'this c::BrokerError) -> Option<c::ExtendedErrorCode> { <c::BrokerError>::extended_code(a0) }
+    fn call_code_name<'this>(a0: &'this c::BrokerError) -> Option<&'static str> { <c::BrokerError>::code_name(a0) }
     fn call_is_retriable<'this>(a0: &'this c::BrokerError) -> bool { <c::BrokerError>::is_retriable(a0) }
     fn call_leader<'this>(a0: &'this c::BrokerError) -> Option<&'this c::Leader> { <c::BrokerError>::leader(a0) }
     fn call_offset_range<'this>(a0: &'this c::BrokerError) -> Option<c::OffsetRange> { <c::BrokerError>::offset_range(a0) }
@@ -314,9 +370,13 @@ mod client {
     fn call_queue<'this>(a0: &'this c::Client, a1: impl Into<String>) -> c::QueueBuilder { <c::Client>::queue(a0, a1) }
     async fn call_queues<'this>(a0: &'this c::Client) -> Result<Vec<c::QueueListing>, c::CallError> { <c::Client>::queues(a0).await }
     fn send_queues<'this>(a0: &'this c::Client) { is_send(<c::Client>::queues(a0)) }
+    async fn call_queues_with_owners<'this>(a0: &'this c::Client) -> Result<Vec<(c::QueueListing, Option<c::QueueOwner>)>, c::CallError> { <c::Client>::queues_with_owners(a0).await }
+    fn send_queues_with_owners<'this>(a0: &'this c::Client) { is_send(<c::Client>::queues_with_owners(a0)) }
     fn call_listed_queue<'this>(a0: &'this c::Client, a1: c::QueueListing) -> Result<c::Queue, c::QueueError> { <c::Client>::listed_queue(a0, a1) }
     fn call_admin<'this>(a0: &'this c::Client) -> c::Admin { <c::Client>::admin(a0) }
     fn call_cluster_id<'this>(a0: &'this c::Client) -> String { <c::Client>::cluster_id(a0) }
+    async fn call_table<'this>(a0: &'this c::Client, a1: &str) -> Result<c::Table, c::TableError> { <c::Client>::table(a0, a1).await }
+    fn send_table<'this>(a0: &'this c::Client, a1: &str) { is_send(<c::Client>::table(a0, a1)) }
     fn traits_0(it: c::Client) -> impl Clone + std::fmt::Debug + Send + Sync + Unpin { it }
 }
 
@@ -451,6 +511,9 @@ mod consumed_batch {
 mod consumed_record {
     use super::*;
     fn shape(it: &c::ConsumedRecord) { let c::ConsumedRecord { topic, partition, offset, leader_epoch, timestamp_ms, timestamp_type, key, value, headers } = it; let _: Is<(&std::sync::Arc<c::TopicName>, &c::PartitionId, &c::Offset, &Option<c::LeaderEpoch>, &i64, &c::TimestampType, &Option<bytes::Bytes>, &Option<bytes::Bytes>, &c::Headers,)> = of((topic, partition, offset, leader_epoch, timestamp_ms, timestamp_type, key, value, headers,)); }
+    fn call_json<'a, T: serde::de::Deserialize<'a>>(a0: &'a c::ConsumedRecord) -> Result<T, c::ValueError> { <c::ConsumedRecord>::json::<T>(a0) }
+    fn call_protobuf<'this, T: prost::Message + Default>(a0: &'this c::ConsumedRecord) -> Result<T, c::ValueError> { <c::ConsumedRecord>::protobuf::<T>(a0) }
+    fn call_schema_id<'this>(a0: &'this c::ConsumedRecord) -> Option<u32> { <c::ConsumedRecord>::schema_id(a0) }
     fn traits_0(it: c::ConsumedRecord) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
     fn traits_1(it: c::DeadLetter) -> impl From<c::ConsumedRecord> { it }
 }
@@ -481,9 +544,13 @@ mod consumer {
     fn send_commit<'this>(a0: &'this mut c::Consumer) { is_send(<c::Consumer>::commit(a0)) }
     async fn call_commit_offsets<'this>(a0: &'this c::Consumer, a1: Vec<c::OffsetCommit>) -> Result<(), c::CommitError> { <c::Consumer>::commit_offsets(a0, a1).await }
     fn send_commit_offsets<'this>(a0: &'this c::Consumer, a1: Vec<c::OffsetCommit>) { is_send(<c::Consumer>::commit_offsets(a0, a1)) }
+    async fn call_rewind<'this>(a0: &'this mut c::Consumer) -> Result<(), c::CommitError> { <c::Consumer>::rewind(a0).await }
+    fn send_rewind<'this>(a0: &'this mut c::Consumer) { is_send(<c::Consumer>::rewind(a0)) }
     fn call_mark_processed<'this>(a0: &'this c::Consumer, a1: &c::ConsumedRecord) { <c::Consumer>::mark_processed(a0, a1) }
     async fn call_close(a0: c::Consumer) -> Result<(), c::CallError> { <c::Consumer>::close(a0).await }
     fn send_close(a0: c::Consumer) { is_send(<c::Consumer>::close(a0)) }
+    async fn call_close_after_failure(a0: c::Consumer) -> Result<(), c::CallError> { <c::Consumer>::close_after_failure(a0).await }
+    fn send_close_after_failure(a0: c::Consumer) { is_send(<c::Consumer>::close_after_failure(a0)) }
     fn traits_0(it: c::Consumer) -> impl futures_util::Stream<Item = Result<c::ConsumedRecord, c::ConsumeError>> + std::fmt::Debug + Send + Sync + Unpin { it }
 }
 
@@ -509,6 +576,8 @@ mod consumer_builder {
     const fn call_rebalance_timeout(a0: c::ConsumerBuilder, a1: std::time::Duration) -> c::ConsumerBuilder { <c::ConsumerBuilder>::rebalance_timeout(a0, a1) }
     const fn call_auto_commit(a0: c::ConsumerBuilder, a1: c::AutoCommit, a2: std::time::Duration) -> c::ConsumerBuilder { <c::ConsumerBuilder>::auto_commit(a0, a1, a2) }
     fn call_assign<T: Into<String>>(a0: c::ConsumerBuilder, a1: impl IntoIterator<Item = (T, u32, c::Position)>) -> c::ConsumerBuilder { <c::ConsumerBuilder>::assign::<T>(a0, a1) }
+    fn call_assign_topic(a0: c::ConsumerBuilder, a1: impl Into<String>, a2: c::Position) -> c::ConsumerBuilder { <c::ConsumerBuilder>::assign_topic(a0, a1, a2) }
+    fn call_replay(a0: c::ConsumerBuilder, a1: impl Into<String>, a2: c::Position) -> c::ConsumerBuilder { <c::ConsumerBuilder>::replay(a0, a1, a2) }
     fn call_assign_until(a0: c::ConsumerBuilder, a1: impl Into<String>, a2: u32, a3: c::Position, a4: c::Offset) -> c::ConsumerBuilder { <c::ConsumerBuilder>::assign_until(a0, a1, a2, a3, a4) }
     const fn call_isolation_level(a0: c::ConsumerBuilder, a1: c::IsolationLevel) -> c::ConsumerBuilder { <c::ConsumerBuilder>::isolation_level(a0, a1) }
     const fn call_out_of_range(a0: c::ConsumerBuilder, a1: c::OutOfRange) -> c::ConsumerBuilder { <c::ConsumerBuilder>::out_of_range(a0, a1) }
@@ -612,6 +681,19 @@ mod delivery {
     use super::*;
     fn shape(it: &c::Delivery) { let c::Delivery { .. } = it;  }
     fn traits_0(it: c::Delivery) -> impl std::fmt::Debug + Future<Output = Result<c::RecordMetadata, c::ProduceError>> + Send + Sync + Unpin { it }
+}
+
+mod delivery_state {
+    use super::*;
+    fn shape(it: &c::DeliveryState) { let c::DeliveryState { read_offset, records, .. } = it; let _: Is<(&u64, &Vec<c::SavedRecord>,)> = of((read_offset, records,)); }
+    fn traits_0(it: c::DeliveryState) -> impl serde::ser::Serialize + Clone + Eq + PartialEq + Default + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+    fn traits_1<'de>(it: c::DeliveryState) -> impl serde::de::Deserialize<'de> { it }
+}
+
+mod disk_check {
+    use super::*;
+    fn shape(it: &c::DiskCheck) { let c::DiskCheck { is_checked, is_full, write_error, .. } = it; let _: Is<(&bool, &bool, &Option<String>,)> = of((is_checked, is_full, write_error,)); }
+    fn traits_0(it: c::DiskCheck) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
 }
 
 mod effect {
@@ -749,11 +831,11 @@ mod error_code {
     const _: () = assert!(c::ErrorCode::SessionEnded as i64 == 1005);
     const _: &[c::ErrorCode] = <c::ErrorCode>::ALL;
     const fn call_from_number(a0: u16) -> Option<c::ErrorCode> { <c::ErrorCode>::from_number(a0) }
+    const fn call_number(a0: c::ErrorCode) -> u16 { <c::ErrorCode>::number(a0) }
     const fn call_name(a0: c::ErrorCode) -> &'static str { <c::ErrorCode>::name(a0) }
     const fn call_retriable(a0: c::ErrorCode) -> bool { <c::ErrorCode>::retriable(a0) }
     const fn call_meaning(a0: c::ErrorCode) -> &'static str { <c::ErrorCode>::meaning(a0) }
     const fn call_advice(a0: c::ErrorCode) -> &'static str { <c::ErrorCode>::advice(a0) }
-    const fn call_number(a0: c::ErrorCode) -> u16 { <c::ErrorCode>::number(a0) }
     const fn call_stored(a0: c::ErrorCode) -> tidelog_proto::error_code::Stored { <c::ErrorCode>::stored(a0) }
     const fn call_leaves_open(a0: c::ErrorCode) -> bool { <c::ErrorCode>::leaves_open(a0) }
     fn traits_0(it: c::ErrorCode) -> impl Clone + Eq + PartialEq + std::fmt::Debug + std::fmt::Display + std::hash::Hash + Copy + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
@@ -765,10 +847,49 @@ mod exceeded_limit {
     fn traits_0(it: c::ExceededLimit) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
 }
 
+mod extended_error_code {
+    use super::*;
+    fn shape(it: &c::ExtendedErrorCode) { match it {
+        c::ExtendedErrorCode::InvalidProducerIdMapping => {  }
+        c::ExtendedErrorCode::InvalidTransactionTimeout => {  }
+        c::ExtendedErrorCode::ConcurrentTransactions => {  }
+        c::ExtendedErrorCode::TransactionalIdAuthorizationFailed => {  }
+        c::ExtendedErrorCode::UnstableOffsetCommit => {  }
+        c::ExtendedErrorCode::ProducerFenced => {  }
+        c::ExtendedErrorCode::TransactionalIdNotFound => {  }
+        c::ExtendedErrorCode::TransactionAbortable => {  }
+        c::ExtendedErrorCode::OffsetMismatch => {  }
+        _ => {}
+    } }
+    const _: () = assert!(c::ExtendedErrorCode::InvalidProducerIdMapping as i64 == 49);
+    const _: () = assert!(c::ExtendedErrorCode::InvalidTransactionTimeout as i64 == 50);
+    const _: () = assert!(c::ExtendedErrorCode::ConcurrentTransactions as i64 == 51);
+    const _: () = assert!(c::ExtendedErrorCode::TransactionalIdAuthorizationFailed as i64 == 53);
+    const _: () = assert!(c::ExtendedErrorCode::UnstableOffsetCommit as i64 == 88);
+    const _: () = assert!(c::ExtendedErrorCode::ProducerFenced as i64 == 90);
+    const _: () = assert!(c::ExtendedErrorCode::TransactionalIdNotFound as i64 == 105);
+    const _: () = assert!(c::ExtendedErrorCode::TransactionAbortable as i64 == 120);
+    const _: () = assert!(c::ExtendedErrorCode::OffsetMismatch as i64 == 1006);
+    const _: &[c::ExtendedErrorCode] = <c::ExtendedErrorCode>::ALL;
+    const fn call_from_number(a0: u16) -> Option<c::ExtendedErrorCode> { <c::ExtendedErrorCode>::from_number(a0) }
+    const fn call_number(a0: c::ExtendedErrorCode) -> u16 { <c::ExtendedErrorCode>::number(a0) }
+    const fn call_name(a0: c::ExtendedErrorCode) -> &'static str { <c::ExtendedErrorCode>::name(a0) }
+    const fn call_retriable(a0: c::ExtendedErrorCode) -> bool { <c::ExtendedErrorCode>::retriable(a0) }
+    const fn call_meaning(a0: c::ExtendedErrorCode) -> &'static str { <c::ExtendedErrorCode>::meaning(a0) }
+    const fn call_advice(a0: c::ExtendedErrorCode) -> &'static str { <c::ExtendedErrorCode>::advice(a0) }
+    fn traits_0(it: c::ExtendedErrorCode) -> impl Clone + Eq + PartialEq + std::fmt::Debug + std::fmt::Display + std::hash::Hash + Copy + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
 mod failed_attempt {
     use super::*;
     fn shape(it: &c::FailedAttempt) { let c::FailedAttempt { time_ms, member, cause, reason } = it; let _: Is<(&i64, &String, &String, &String,)> = of((time_ms, member, cause, reason,)); }
     fn traits_0(it: c::FailedAttempt) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
+mod failed_records {
+    use super::*;
+    fn shape(it: &c::FailedRecords) { let c::FailedRecords { count, uncertain_count, first_error, .. } = it; let _: Is<(&u64, &u64, &c::ProduceError,)> = of((count, uncertain_count, first_error,)); }
+    fn traits_0(it: c::FailedRecords) -> impl Clone + Eq + PartialEq + std::fmt::Debug + std::fmt::Display + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
 }
 
 mod failure {
@@ -776,9 +897,10 @@ mod failure {
     fn shape(it: &c::Failure) { let c::Failure { .. } = it;  }
     fn call_retry(a0: impl std::string::ToString) -> c::Failure { <c::Failure>::retry(a0) }
     fn call_reject(a0: impl std::string::ToString) -> c::Failure { <c::Failure>::reject(a0) }
+    fn call_snooze(a0: std::time::Duration) -> c::Failure { <c::Failure>::snooze(a0) }
     const fn call_after(a0: c::Failure, a1: std::time::Duration) -> c::Failure { <c::Failure>::after(a0, a1) }
     fn traits_0(it: c::Failure) -> impl Clone + Eq + PartialEq + std::fmt::Debug + std::fmt::Display + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
-    fn traits_1<E: std::error::Error>(it: c::Failure) -> impl From<E> { it }
+    fn traits_1<'a, E: Into<Box<dyn std::error::Error + 'a>>>(it: c::Failure) -> impl From<E> { it }
 }
 
 mod filter {
@@ -811,6 +933,8 @@ mod grantee {
         c::Grantee::User(f0) => { let _: Is<(&c::Name,)> = of((f0,)); }
         c::Grantee::Role(f0) => { let _: Is<(&c::Name,)> = of((f0,)); }
     } }
+    fn call_all_users() -> c::Grantee { <c::Grantee>::all_users() }
+    fn call_is_all_users<'this>(a0: &'this c::Grantee) -> bool { <c::Grantee>::is_all_users(a0) }
     fn traits_0(it: c::Grantee) -> impl Clone + Eq + Ord + PartialEq + PartialOrd + std::fmt::Debug + std::fmt::Display + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe + std::str::FromStr<Err = tidelog_proto::security::ParseError> { it }
 }
 
@@ -849,6 +973,7 @@ mod headers {
     fn shape(it: &c::Headers) { let c::Headers { .. } = it;  }
     const fn call_len<'this>(a0: &'this c::Headers) -> usize { <c::Headers>::len(a0) }
     const fn call_is_empty<'this>(a0: &'this c::Headers) -> bool { <c::Headers>::is_empty(a0) }
+    fn call_get<'this>(a0: &'this c::Headers, a1: &str) -> Option<&'this [u8]> { <c::Headers>::get(a0, a1) }
     fn call_iter<'this>(a0: &'this c::Headers) -> tidelog_proto::batch::HeadersIter<'this> { <c::Headers>::iter(a0) }
     fn traits_0(it: c::Headers) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
     fn traits_1<'a>(it: c::Headers) -> impl std::iter::FromIterator<c::RecordHeader<'a>> { it }
@@ -899,6 +1024,8 @@ mod job {
     fn send_retry_after(a0: c::Job, a1: std::time::Duration, a2: impl std::string::ToString + Send + Sync) { is_send(<c::Job>::retry_after(a0, a1, a2)) }
     async fn call_release(a0: c::Job) -> Result<(), c::SettleError> { <c::Job>::release(a0).await }
     fn send_release(a0: c::Job) { is_send(<c::Job>::release(a0)) }
+    async fn call_snooze(a0: c::Job, a1: std::time::Duration) -> Result<(), c::SettleError> { <c::Job>::snooze(a0, a1).await }
+    fn send_snooze(a0: c::Job, a1: std::time::Duration) { is_send(<c::Job>::snooze(a0, a1)) }
     async fn call_reject(a0: c::Job, a1: impl std::string::ToString) -> Result<(), c::SettleError> { <c::Job>::reject(a0, a1).await }
     fn send_reject(a0: c::Job, a1: impl std::string::ToString + Send + Sync) { is_send(<c::Job>::reject(a0, a1)) }
     async fn call_fail(a0: c::Job, a1: c::Failure) -> Result<(), c::SettleError> { <c::Job>::fail(a0, a1).await }
@@ -930,6 +1057,7 @@ mod job_context {
     fn call_record<'this>(a0: &'this c::JobContext) -> &'this c::ConsumedRecord { <c::JobContext>::record(a0) }
     fn call_value<'this>(a0: &'this c::JobContext) -> &'this [u8] { <c::JobContext>::value(a0) }
     fn call_json<'a, T: serde::de::Deserialize<'a>>(a0: &'a c::JobContext) -> Result<T, c::Failure> { <c::JobContext>::json::<T>(a0) }
+    fn call_protobuf<'this, T: prost::Message + Default>(a0: &'this c::JobContext) -> Result<T, c::Failure> { <c::JobContext>::protobuf::<T>(a0) }
     fn call_lock_id<'this>(a0: &'this c::JobContext) -> u64 { <c::JobContext>::lock_id(a0) }
     fn call_lock_duration<'this>(a0: &'this c::JobContext) -> std::time::Duration { <c::JobContext>::lock_duration(a0) }
     fn call_attempt<'this>(a0: &'this c::JobContext) -> u32 { <c::JobContext>::attempt(a0) }
@@ -1074,6 +1202,12 @@ mod offset_spec {
     fn traits_0(it: c::OffsetSpec) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Copy + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
 }
 
+mod open_transaction {
+    use super::*;
+    fn shape(it: &c::OpenTransaction) { let c::OpenTransaction { topic, partition, id, producer_id, first_offset, began_ms, is_orphaned, .. } = it; let _: Is<(&String, &u32, &Option<String>, &u64, &Option<c::Offset>, &i64, &bool,)> = of((topic, partition, id, producer_id, first_offset, began_ms, is_orphaned,)); }
+    fn traits_0(it: c::OpenTransaction) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
 mod opened_queue {
     use super::*;
     fn shape(it: &c::OpenedQueue) { let c::OpenedQueue { queue, created, skipped } = it; let _: Is<(&c::Queue, &bool, &u64,)> = of((queue, created, skipped,)); }
@@ -1183,6 +1317,8 @@ mod produce_error {
 mod producer {
     use super::*;
     fn shape(it: &c::Producer) { let c::Producer { .. } = it;  }
+    async fn call_append_at<'this>(a0: &'this c::Producer, a1: &str, a2: u32, a3: c::Offset, a4: &[c::RecordRef<'_>]) -> Result<c::Offset, c::AppendError> { <c::Producer>::append_at(a0, a1, a2, a3, a4).await }
+    fn send_append_at<'this>(a0: &'this c::Producer, a1: &str, a2: u32, a3: c::Offset, a4: &[c::RecordRef<'_>]) { is_send(<c::Producer>::append_at(a0, a1, a2, a3, a4)) }
     async fn call_send<'this>(a0: &'this c::Producer, a1: c::Record) -> Result<c::Delivery, c::SendError> { <c::Producer>::send(a0, a1).await }
     fn send_send<'this>(a0: &'this c::Producer, a1: c::Record) { is_send(<c::Producer>::send(a0, a1)) }
     async fn call_send_all<'this>(a0: &'this c::Producer, a1: &str, a2: &[c::RecordRef<'_>]) -> Result<c::Deliveries, c::SendAllError> { <c::Producer>::send_all(a0, a1, a2).await }
@@ -1210,6 +1346,7 @@ mod producer_builder {
     fn call_partitioning(a0: c::ProducerBuilder, a1: c::Partitioning) -> c::ProducerBuilder { <c::ProducerBuilder>::partitioning(a0, a1) }
     async fn call_build(a0: c::ProducerBuilder) -> Result<c::Producer, c::ProducerConfigError> { <c::ProducerBuilder>::build(a0).await }
     fn send_build(a0: c::ProducerBuilder) { is_send(<c::ProducerBuilder>::build(a0)) }
+    fn call_transactional(a0: c::ProducerBuilder, a1: impl Into<String>) -> c::TransactionalProducerBuilder { <c::ProducerBuilder>::transactional(a0, a1) }
     fn traits_0(it: c::ProducerBuilder) -> impl std::fmt::Debug + Send + Unpin { it }
 }
 
@@ -1236,8 +1373,15 @@ mod queue {
     fn send_resume<'this>(a0: &'this c::Queue) { is_send(<c::Queue>::resume(a0)) }
     async fn call_delete(a0: c::Queue) -> Result<(), c::QueueError> { <c::Queue>::delete(a0).await }
     fn send_delete(a0: c::Queue) { is_send(<c::Queue>::delete(a0)) }
+    async fn call_attach_dead_letter_topic<'this>(a0: &'this c::Queue, a1: &str) -> Result<c::Queue, c::QueueError> { <c::Queue>::attach_dead_letter_topic(a0, a1).await }
+    fn send_attach_dead_letter_topic<'this>(a0: &'this c::Queue, a1: &str) { is_send(<c::Queue>::attach_dead_letter_topic(a0, a1)) }
     async fn call_describe<'this>(a0: &'this c::Queue) -> Result<c::QueueDescription, c::QueueError> { <c::Queue>::describe(a0).await }
     fn send_describe<'this>(a0: &'this c::Queue) { is_send(<c::Queue>::describe(a0)) }
+    fn call_missing_partitions<'this>(a0: &'this c::Queue, a1: &c::QueueDescription) -> Result<Vec<u32>, c::QueueError> { <c::Queue>::missing_partitions(a0, a1) }
+    async fn call_owner<'this>(a0: &'this c::Queue) -> Result<Option<c::QueueOwner>, c::QueueError> { <c::Queue>::owner(a0).await }
+    fn send_owner<'this>(a0: &'this c::Queue) { is_send(<c::Queue>::owner(a0)) }
+    async fn call_set_owner<'this>(a0: &'this c::Queue, a1: &c::Name) -> Result<(), c::QueueError> { <c::Queue>::set_owner(a0, a1).await }
+    fn send_set_owner<'this>(a0: &'this c::Queue, a1: &c::Name) { is_send(<c::Queue>::set_owner(a0, a1)) }
     async fn call_change_records<'this>(a0: &'this c::Queue, a1: u32, a2: &[u64], a3: c::RecordAction) -> Result<c::ChangedRecords, c::QueueError> { <c::Queue>::change_records(a0, a1, a2, a3).await }
     fn send_change_records<'this>(a0: &'this c::Queue, a1: u32, a2: &[u64], a3: c::RecordAction) { is_send(<c::Queue>::change_records(a0, a1, a2, a3)) }
     async fn call_change_selected<'this>(a0: &'this c::Queue, a1: c::RecordSelection, a2: c::RecordAction, a3: c::Pace) -> Result<c::ChangeSummary, c::QueueError> { <c::Queue>::change_selected(a0, a1, a2, a3).await }
@@ -1253,6 +1397,16 @@ mod queue {
     fn send_offsets_at<'this>(a0: &'this c::Queue, a1: c::Position) { is_send(<c::Queue>::offsets_at(a0, a1)) }
     async fn call_dead_letters<'this>(a0: &'this c::Queue) -> Result<c::DeadLetters, c::QueueError> { <c::Queue>::dead_letters(a0).await }
     fn send_dead_letters<'this>(a0: &'this c::Queue) { is_send(<c::Queue>::dead_letters(a0)) }
+    async fn call_export_state<'this>(a0: &'this c::Queue, a1: u32) -> Result<c::DeliveryState, c::QueueError> { <c::Queue>::export_state(a0, a1).await }
+    fn send_export_state<'this>(a0: &'this c::Queue, a1: u32) { is_send(<c::Queue>::export_state(a0, a1)) }
+    async fn call_import_state<'this>(a0: &'this c::Queue, a1: u32, a2: &c::DeliveryState) -> Result<(), c::QueueError> { <c::Queue>::import_state(a0, a1, a2).await }
+    fn send_import_state<'this>(a0: &'this c::Queue, a1: u32, a2: &c::DeliveryState) { is_send(<c::Queue>::import_state(a0, a1, a2)) }
+    async fn call_put_schedule<'this>(a0: &'this c::Queue, a1: c::Schedule) -> Result<c::ScheduleListing, c::QueueError> { <c::Queue>::put_schedule(a0, a1).await }
+    fn send_put_schedule<'this>(a0: &'this c::Queue, a1: c::Schedule) { is_send(<c::Queue>::put_schedule(a0, a1)) }
+    async fn call_delete_schedule<'this>(a0: &'this c::Queue, a1: &str) -> Result<(), c::QueueError> { <c::Queue>::delete_schedule(a0, a1).await }
+    fn send_delete_schedule<'this>(a0: &'this c::Queue, a1: &str) { is_send(<c::Queue>::delete_schedule(a0, a1)) }
+    async fn call_schedules<'this>(a0: &'this c::Queue) -> Result<Vec<c::ScheduleListing>, c::QueueError> { <c::Queue>::schedules(a0).await }
+    fn send_schedules<'this>(a0: &'this c::Queue) { is_send(<c::Queue>::schedules(a0)) }
     async fn call_submit<'this>(a0: &'this c::Queue, a1: c::Record) -> Result<c::Task, c::QueueError> { <c::Queue>::submit(a0, a1).await }
     fn send_submit<'this>(a0: &'this c::Queue, a1: c::Record) { is_send(<c::Queue>::submit(a0, a1)) }
     fn call_task<'this>(a0: &'this c::Queue, a1: &c::TaskId) -> Result<c::Task, c::QueueError> { <c::Queue>::task(a0, a1) }
@@ -1290,6 +1444,8 @@ mod queue_consumer {
     fn send_next_batch<'this>(a0: &'this mut c::QueueConsumer, a1: usize, a2: std::time::Duration) { is_send(<c::QueueConsumer>::next_batch(a0, a1, a2)) }
     async fn call_close(a0: c::QueueConsumer) { <c::QueueConsumer>::close(a0).await }
     fn send_close(a0: c::QueueConsumer) { is_send(<c::QueueConsumer>::close(a0)) }
+    async fn call_close_checked(a0: c::QueueConsumer) -> Result<(), c::QueueError> { <c::QueueConsumer>::close_checked(a0).await }
+    fn send_close_checked(a0: c::QueueConsumer) { is_send(<c::QueueConsumer>::close_checked(a0)) }
     fn traits_0(it: c::QueueConsumer) -> impl std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
 }
 
@@ -1326,6 +1482,11 @@ mod queue_error {
         c::QueueError::NoCommittedOffsets { group, topic } => { let _: Is<(&String, &String,)> = of((group, topic,)); }
         c::QueueError::NothingUnroutable { queue } => { let _: Is<(&String,)> = of((queue,)); }
         c::QueueError::DelayTooLong { delay, max } => { let _: Is<(&std::time::Duration, &std::time::Duration,)> = of((delay, max,)); }
+        c::QueueError::DelayBeyondRetention { delay, max, .. } => { let _: Is<(&std::time::Duration, &std::time::Duration,)> = of((delay, max,)); }
+        c::QueueError::DelayBeyondTtl { delay, ttl, .. } => { let _: Is<(&std::time::Duration, &std::time::Duration,)> = of((delay, ttl,)); }
+        c::QueueError::ExpiredWhenDue => {  }
+        c::QueueError::InvalidHeader { header, expected, .. } => { let _: Is<(&&'static str, &&'static str,)> = of((header, expected,)); }
+        c::QueueError::Unconfirmed { count, .. } => { let _: Is<(&usize,)> = of((count,)); }
         c::QueueError::InvalidRate => {  }
         c::QueueError::ForeignTask { id, queue } => { let _: Is<(&c::TaskId, &String,)> = of((id, queue,)); }
         c::QueueError::TaskFailed { id, status } => { let _: Is<(&c::TaskId, &Box<c::RecordStatus>,)> = of((id, status,)); }
@@ -1350,9 +1511,16 @@ mod queue_member {
     fn traits_0(it: c::QueueMember) -> impl Clone + Eq + PartialEq + Default + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
 }
 
+mod queue_owner {
+    use super::*;
+    fn shape(it: &c::QueueOwner) { let c::QueueOwner { user, suspension, .. } = it; let _: Is<(&String, &Option<String>,)> = of((user, suspension,)); }
+    fn traits_0(it: c::QueueOwner) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
 mod queue_partition {
     use super::*;
     fn shape(it: &c::QueuePartition) { let c::QueuePartition { partition, undelivered, available, acquired, backoff, dead, dead_letters, delayed, blocked, unread, accepted, expired, cancelled, duplicates, missed, compacted, first_unsettled_offset, end_offset, oldest_age_ms, state_bytes, is_full, next_due_ms } = it; let _: Is<(&u32, &u64, &u64, &u64, &u64, &u64, &u64, &u64, &u64, &u64, &u64, &u64, &u64, &u64, &u64, &u64, &u64, &u64, &Option<u64>, &u64, &bool, &Option<i64>,)> = of((partition, undelivered, available, acquired, backoff, dead, dead_letters, delayed, blocked, unread, accepted, expired, cancelled, duplicates, missed, compacted, first_unsettled_offset, end_offset, oldest_age_ms, state_bytes, is_full, next_due_ms,)); }
+    const fn call_ready<'this>(a0: &'this c::QueuePartition) -> u64 { <c::QueuePartition>::ready(a0) }
     fn traits_0(it: c::QueuePartition) -> impl Clone + Eq + PartialEq + From<tidelog_proto::api::v1::QueuePartition> + Default + std::fmt::Debug + Copy + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
 }
 
@@ -1412,6 +1580,10 @@ mod record {
     fn call_task(a0: impl Into<bytes::Bytes>) -> c::Record { <c::Record>::task(a0) }
     fn call_key(a0: c::Record, a1: impl Into<bytes::Bytes>) -> c::Record { <c::Record>::key(a0, a1) }
     fn call_value(a0: c::Record, a1: impl Into<bytes::Bytes>) -> c::Record { <c::Record>::value(a0, a1) }
+    fn call_key_from(a0: c::Record, a1: impl AsRef<[u8]>) -> c::Record { <c::Record>::key_from(a0, a1) }
+    fn call_value_from(a0: c::Record, a1: impl AsRef<[u8]>) -> c::Record { <c::Record>::value_from(a0, a1) }
+    fn call_json(a0: c::Record, a1: &(impl serde::ser::Serialize + ?std::marker::Sized)) -> Result<c::Record, c::ValueError> { <c::Record>::json(a0, a1) }
+    fn call_protobuf(a0: c::Record, a1: &(impl prost::Message)) -> c::Record { <c::Record>::protobuf(a0, a1) }
     fn call_header(a0: c::Record, a1: impl Into<String>, a2: impl Into<bytes::Bytes>) -> c::Record { <c::Record>::header(a0, a1, a2) }
     fn call_null_header(a0: c::Record, a1: impl Into<String>) -> c::Record { <c::Record>::null_header(a0, a1) }
     const fn call_partition(a0: c::Record, a1: u32) -> c::Record { <c::Record>::partition(a0, a1) }
@@ -1529,6 +1701,8 @@ mod record_status {
 mod record_view {
     use super::*;
     fn shape<'a>(it: &c::RecordView<'a>) { let c::RecordView { offset, timestamp, key, value, headers } = it; let _: Is<(&c::Offset, &i64, &Option<&'a [u8]>, &Option<&'a [u8]>, &tidelog_proto::batch::HeadersIter<'a>,)> = of((offset, timestamp, key, value, headers,)); }
+    fn call_json<'this, 'a, T: serde::de::Deserialize<'a>>(a0: &'this c::RecordView<'a>) -> Result<T, c::ValueError> { <c::RecordView<'a>>::json::<T>(a0) }
+    fn call_protobuf<'this, 'a, T: prost::Message + Default>(a0: &'this c::RecordView<'a>) -> Result<T, c::ValueError> { <c::RecordView<'a>>::protobuf::<T>(a0) }
     fn traits_0<'a>(it: c::RecordView<'a>) -> impl Clone + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
 }
 
@@ -1562,6 +1736,12 @@ mod resource_pattern {
     fn traits_0(it: c::ResourcePattern) -> impl Clone + Eq + Ord + PartialEq + PartialOrd + std::fmt::Debug + std::fmt::Display + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe + std::str::FromStr<Err = tidelog_proto::security::ParseError> { it }
 }
 
+mod retention_hold {
+    use super::*;
+    fn shape(it: &c::RetentionHold) { let c::RetentionHold { queue, owner, duration, is_suspended, duration_max, .. } = it; let _: Is<(&Option<String>, &Option<String>, &std::time::Duration, &bool, &std::time::Duration,)> = of((queue, owner, duration, is_suspended, duration_max,)); }
+    fn traits_0(it: c::RetentionHold) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
 mod revocation {
     use super::*;
     fn shape(it: &c::Revocation) { let c::Revocation { .. } = it;  }
@@ -1583,6 +1763,27 @@ mod rule {
     fn call_applies<'this>(a0: &'this c::Rule, a1: c::Operation, a2: c::Resource<'_>) -> bool { <c::Rule>::applies(a0, a1, a2) }
     fn traits_0(it: c::Rule) -> impl for<'each> std::convert::TryFrom<&'each tidelog_proto::api::v1::Rule, Error = tidelog_proto::security::ParseError> + Clone + Eq + Ord + PartialEq + PartialOrd + std::fmt::Debug + std::fmt::Display + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
     fn traits_1(it: tidelog_proto::api::v1::Rule) -> impl for<'each> From<&'each c::Rule> { it }
+}
+
+mod saved_record {
+    use super::*;
+    fn shape(it: &c::SavedRecord) { let c::SavedRecord { offset, is_settled, attempts, due_ms, is_reset, .. } = it; let _: Is<(&u64, &bool, &u32, &Option<i64>, &bool,)> = of((offset, is_settled, attempts, due_ms, is_reset,)); }
+    fn traits_0(it: c::SavedRecord) -> impl serde::ser::Serialize + Clone + Eq + PartialEq + Default + std::fmt::Debug + Copy + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+    fn traits_1<'de>(it: c::SavedRecord) -> impl serde::de::Deserialize<'de> { it }
+}
+
+mod schedule {
+    use super::*;
+    fn shape(it: &c::Schedule) { let c::Schedule { name, cron, time_zone, key, value, headers, .. } = it; let _: Is<(&String, &String, &String, &Option<bytes::Bytes>, &Option<bytes::Bytes>, &Vec<(String, Option<bytes::Bytes>)>,)> = of((name, cron, time_zone, key, value, headers,)); }
+    fn call_new(a0: impl Into<String>, a1: impl Into<String>, a2: c::Record) -> c::Schedule { <c::Schedule>::new(a0, a1, a2) }
+    fn call_time_zone(a0: c::Schedule, a1: impl Into<String>) -> c::Schedule { <c::Schedule>::time_zone(a0, a1) }
+    fn traits_0(it: c::Schedule) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
+mod schedule_listing {
+    use super::*;
+    fn shape(it: &c::ScheduleListing) { let c::ScheduleListing { schedule, has_task, next_ms, last_ms, owner, suspension, .. } = it; let _: Is<(&c::Schedule, &bool, &Option<i64>, &Option<i64>, &Option<String>, &Option<String>,)> = of((schedule, has_task, next_ms, last_ms, owner, suspension,)); }
+    fn traits_0(it: c::ScheduleListing) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
 }
 
 mod secret {
@@ -1611,9 +1812,11 @@ mod send_error {
         c::SendError::BufferFull { topic, buffer_bytes, waited } => { let _: Is<(&c::TopicName, &usize, &std::time::Duration,)> = of((topic, buffer_bytes, waited,)); }
         c::SendError::Closed => {  }
     } }
+    fn call_failed_records<'this>(a0: &'this c::SendError) -> Option<&'this c::FailedRecords> { <c::SendError>::failed_records(a0) }
     fn call_is_retriable<'this>(a0: &'this c::SendError) -> bool { <c::SendError>::is_retriable(a0) }
     fn traits_0(it: c::SendError) -> impl Clone + Eq + PartialEq + std::error::Error + std::fmt::Debug + std::fmt::Display + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
-    fn traits_1(it: c::QueueError) -> impl From<c::SendError> { it }
+    fn traits_1(it: c::AppendError) -> impl From<c::SendError> { it }
+    fn traits_2(it: c::QueueError) -> impl From<c::SendError> { it }
 }
 
 mod settle_error {
@@ -1637,6 +1840,47 @@ mod subject {
         c::Subject::Group(f0) => { let _: Is<(&String,)> = of((f0,)); }
     } }
     fn traits_0(it: c::Subject) -> impl Clone + Eq + PartialEq + std::fmt::Debug + std::fmt::Display + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
+mod table {
+    use super::*;
+    fn shape(it: &c::Table) { let c::Table { .. } = it;  }
+    fn call_get<'this>(a0: &'this c::Table, a1: impl AsRef<[u8]>) -> Result<Option<bytes::Bytes>, c::TableError> { <c::Table>::get(a0, a1) }
+    fn call_prefix<'this>(a0: &'this c::Table, a1: impl AsRef<[u8]>) -> Result<Vec<(bytes::Bytes, bytes::Bytes)>, c::TableError> { <c::Table>::prefix(a0, a1) }
+    fn call_changes<'this>(a0: &'this c::Table) -> c::TableChanges { <c::Table>::changes(a0) }
+    async fn call_sync<'this>(a0: &'this c::Table) -> Result<(), c::TableError> { <c::Table>::sync(a0).await }
+    fn send_sync<'this>(a0: &'this c::Table) { is_send(<c::Table>::sync(a0)) }
+    fn traits_0(it: c::Table) -> impl Clone + std::fmt::Debug + Send + Sync + Unpin { it }
+}
+
+mod table_change {
+    use super::*;
+    fn shape(it: &c::TableChange) { let c::TableChange { key, value, .. } = it; let _: Is<(&bytes::Bytes, &Option<bytes::Bytes>,)> = of((key, value,)); }
+    fn traits_0(it: c::TableChange) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
+mod table_changes {
+    use super::*;
+    fn shape(it: &c::TableChanges) { let c::TableChanges { .. } = it;  }
+    async fn call_next<'this>(a0: &'this mut c::TableChanges) -> Result<c::TableChange, c::TableError> { <c::TableChanges>::next(a0).await }
+    fn send_next<'this>(a0: &'this mut c::TableChanges) { is_send(<c::TableChanges>::next(a0)) }
+    fn traits_0(it: c::TableChanges) -> impl std::fmt::Debug + Send + Sync + Unpin { it }
+}
+
+mod table_error {
+    use super::*;
+    fn shape(it: &c::TableError) { match it {
+        c::TableError::Open(f0) => { let _: Is<(&c::ConsumerConfigError,)> = of((f0,)); }
+        c::TableError::Lookup(f0) => { let _: Is<(&c::AdminError,)> = of((f0,)); }
+        c::TableError::Stale(f0, f1) => { let _: Is<(&c::TopicName, &std::time::Duration,)> = of((f0, f1,)); }
+        c::TableError::Lagged(f0) => { let _: Is<(&c::TopicName,)> = of((f0,)); }
+        c::TableError::Stopped(f0) => { let _: Is<(&c::ConsumeError,)> = of((f0,)); }
+        c::TableError::Deleted(f0) => { let _: Is<(&c::TopicName,)> = of((f0,)); }
+        c::TableError::Expired(f0) => { let _: Is<(&c::TopicName,)> = of((f0,)); }
+        _ => {}
+    } }
+    fn call_is_retriable<'this>(a0: &'this c::TableError) -> bool { <c::TableError>::is_retriable(a0) }
+    fn traits_0(it: c::TableError) -> impl Clone + Eq + PartialEq + std::error::Error + std::fmt::Debug + std::fmt::Display + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
 }
 
 mod task {
@@ -1761,9 +2005,102 @@ mod traffic {
     fn traits_0(it: c::Traffic) -> impl Clone + Eq + PartialEq + From<tidelog_proto::api::v1::Traffic> + Default + std::fmt::Debug + Copy + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
 }
 
+mod transaction {
+    use super::*;
+    fn shape<'a>(it: &c::Transaction<'a>) { let c::Transaction { .. } = it;  }
+    async fn call_send<'this, 'a>(a0: &'this c::Transaction<'a>, a1: c::Record) -> Result<(), c::TransactionError> { <c::Transaction<'a>>::send(a0, a1).await }
+    fn send_send<'this, 'a>(a0: &'this c::Transaction<'a>, a1: c::Record) { is_send(<c::Transaction<'a>>::send(a0, a1)) }
+    async fn call_send_with_delivery<'this, 'a>(a0: &'this c::Transaction<'a>, a1: c::Record) -> Result<c::Delivery, c::TransactionError> { <c::Transaction<'a>>::send_with_delivery(a0, a1).await }
+    fn send_send_with_delivery<'this, 'a>(a0: &'this c::Transaction<'a>, a1: c::Record) { is_send(<c::Transaction<'a>>::send_with_delivery(a0, a1)) }
+    async fn call_send_all<'this, 'a>(a0: &'this c::Transaction<'a>, a1: &str, a2: &[c::RecordRef<'_>]) -> Result<c::Deliveries, c::TransactionError> { <c::Transaction<'a>>::send_all(a0, a1, a2).await }
+    fn send_send_all<'this, 'a>(a0: &'this c::Transaction<'a>, a1: &str, a2: &[c::RecordRef<'_>]) { is_send(<c::Transaction<'a>>::send_all(a0, a1, a2)) }
+    async fn call_send_offsets<'this, 'a>(a0: &'this c::Transaction<'a>, a1: &c::Consumer) -> Result<(), c::TransactionError> { <c::Transaction<'a>>::send_offsets(a0, a1).await }
+    fn send_send_offsets<'this, 'a>(a0: &'this c::Transaction<'a>, a1: &c::Consumer) { is_send(<c::Transaction<'a>>::send_offsets(a0, a1)) }
+    async fn call_accept<'this, 'a>(a0: &'this c::Transaction<'a>, a1: c::Job) -> Result<(), c::TransactionError> { <c::Transaction<'a>>::accept(a0, a1).await }
+    fn send_accept<'this, 'a>(a0: &'this c::Transaction<'a>, a1: c::Job) { is_send(<c::Transaction<'a>>::accept(a0, a1)) }
+    async fn call_accept_all<'this, 'a>(a0: &'this c::Transaction<'a>, a1: c::JobBatch) -> Result<(), c::TransactionError> { <c::Transaction<'a>>::accept_all(a0, a1).await }
+    fn send_accept_all<'this, 'a>(a0: &'this c::Transaction<'a>, a1: c::JobBatch) { is_send(<c::Transaction<'a>>::accept_all(a0, a1)) }
+    async fn call_commit<'a>(a0: c::Transaction<'a>) -> Result<(), c::TransactionError> { <c::Transaction<'a>>::commit(a0).await }
+    fn send_commit<'a>(a0: c::Transaction<'a>) { is_send(<c::Transaction<'a>>::commit(a0)) }
+    async fn call_abort<'a>(a0: c::Transaction<'a>) -> Result<(), c::TransactionError> { <c::Transaction<'a>>::abort(a0).await }
+    fn send_abort<'a>(a0: c::Transaction<'a>) { is_send(<c::Transaction<'a>>::abort(a0)) }
+    fn traits_0<'a>(it: c::Transaction<'a>) -> impl std::fmt::Debug + Send + Sync + Unpin { it }
+}
+
+mod transaction_description {
+    use super::*;
+    fn shape(it: &c::TransactionDescription) { let c::TransactionDescription { id, producer_id, producer_epoch, coordinator, state, timeout_ms, began_ms, updated_ms, partitions, partition_count, abort_reason, .. } = it; let _: Is<(&String, &u64, &u32, &c::BrokerId, &c::TransactionState, &u32, &Option<i64>, &i64, &Vec<(String, Vec<u32>)>, &u32, &Option<String>,)> = of((id, producer_id, producer_epoch, coordinator, state, timeout_ms, began_ms, updated_ms, partitions, partition_count, abort_reason,)); }
+    fn traits_0(it: c::TransactionDescription) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
+mod transaction_error {
+    use super::*;
+    fn shape(it: &c::TransactionError) { match it {
+        c::TransactionError::Aborted(f0) => { let _: Is<(&Box<c::AbortCause>,)> = of((f0,)); }
+        c::TransactionError::Fenced { error, may_be_committed, .. } => { let _: Is<(&c::BrokerError, &bool,)> = of((error, may_be_committed,)); }
+        c::TransactionError::OutcomeUnknown(f0) => { let _: Is<(&c::CallError,)> = of((f0,)); }
+        c::TransactionError::Call(f0) => { let _: Is<(&c::CallError,)> = of((f0,)); }
+        c::TransactionError::Id(f0) => { let _: Is<(&tidelog_proto::group::GroupNameError,)> = of((f0,)); }
+        c::TransactionError::Config(f0) => { let _: Is<(&c::ProducerConfigError,)> = of((f0,)); }
+        c::TransactionError::NotIdempotent => {  }
+        _ => {}
+    } }
+    const fn call_is_aborted<'this>(a0: &'this c::TransactionError) -> bool { <c::TransactionError>::is_aborted(a0) }
+    const fn call_is_fenced<'this>(a0: &'this c::TransactionError) -> bool { <c::TransactionError>::is_fenced(a0) }
+    const fn call_is_outcome_unknown<'this>(a0: &'this c::TransactionError) -> bool { <c::TransactionError>::is_outcome_unknown(a0) }
+    fn call_is_retriable<'this>(a0: &'this c::TransactionError) -> bool { <c::TransactionError>::is_retriable(a0) }
+    fn call_broker_error<'this>(a0: &'this c::TransactionError) -> Option<&'this c::BrokerError> { <c::TransactionError>::broker_error(a0) }
+    fn traits_0(it: c::TransactionError) -> impl Clone + Eq + PartialEq + From<c::AbortCause> + std::error::Error + std::fmt::Debug + std::fmt::Display + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
+mod transaction_state {
+    use super::*;
+    fn shape(it: &c::TransactionState) { match it {
+        c::TransactionState::Empty => {  }
+        c::TransactionState::Open => {  }
+        c::TransactionState::Committing => {  }
+        c::TransactionState::Aborting => {  }
+        c::TransactionState::Committed => {  }
+        c::TransactionState::Aborted => {  }
+        c::TransactionState::Unknown => {  }
+        _ => {}
+    } }
+    const _: () = assert!(c::TransactionState::Empty as i64 == 0);
+    const _: () = assert!(c::TransactionState::Open as i64 == 1);
+    const _: () = assert!(c::TransactionState::Committing as i64 == 2);
+    const _: () = assert!(c::TransactionState::Aborting as i64 == 3);
+    const _: () = assert!(c::TransactionState::Committed as i64 == 4);
+    const _: () = assert!(c::TransactionState::Aborted as i64 == 5);
+    const _: () = assert!(c::TransactionState::Unknown as i64 == 6);
+    fn traits_0(it: c::TransactionState) -> impl Clone + Eq + PartialEq + std::fmt::Debug + std::fmt::Display + Copy + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
+mod transactional_producer {
+    use super::*;
+    fn shape(it: &c::TransactionalProducer) { let c::TransactionalProducer { .. } = it;  }
+    fn call_id<'this>(a0: &'this c::TransactionalProducer) -> &'this str { <c::TransactionalProducer>::id(a0) }
+    async fn call_begin<'this>(a0: &'this mut c::TransactionalProducer) -> Result<c::Transaction<'this>, c::TransactionError> { <c::TransactionalProducer>::begin(a0).await }
+    fn send_begin<'this>(a0: &'this mut c::TransactionalProducer) { is_send(<c::TransactionalProducer>::begin(a0)) }
+    async fn call_resolve<'this>(a0: &'this mut c::TransactionalProducer) -> Result<bool, c::TransactionError> { <c::TransactionalProducer>::resolve(a0).await }
+    fn send_resolve<'this>(a0: &'this mut c::TransactionalProducer) { is_send(<c::TransactionalProducer>::resolve(a0)) }
+    async fn call_close(a0: c::TransactionalProducer) -> Result<(), c::TransactionError> { <c::TransactionalProducer>::close(a0).await }
+    fn send_close(a0: c::TransactionalProducer) { is_send(<c::TransactionalProducer>::close(a0)) }
+    fn traits_0(it: c::TransactionalProducer) -> impl std::fmt::Debug + Send + Sync + Unpin { it }
+}
+
+mod transactional_producer_builder {
+    use super::*;
+    fn shape(it: &c::TransactionalProducerBuilder) { let c::TransactionalProducerBuilder { .. } = it;  }
+    const fn call_timeout(a0: c::TransactionalProducerBuilder, a1: std::time::Duration) -> c::TransactionalProducerBuilder { <c::TransactionalProducerBuilder>::timeout(a0, a1) }
+    async fn call_build(a0: c::TransactionalProducerBuilder) -> Result<c::TransactionalProducer, c::TransactionError> { <c::TransactionalProducerBuilder>::build(a0).await }
+    fn send_build(a0: c::TransactionalProducerBuilder) { is_send(<c::TransactionalProducerBuilder>::build(a0)) }
+    fn traits_0(it: c::TransactionalProducerBuilder) -> impl std::fmt::Debug + Send + Unpin { it }
+}
+
 mod troubled_partition {
     use super::*;
     fn shape(it: &c::TroubledPartition) { let c::TroubledPartition { topic, partition, is_without_leader, missing } = it; let _: Is<(&String, &c::PartitionId, &bool, &Vec<c::BrokerId>,)> = of((topic, partition, is_without_leader, missing,)); }
+    fn call_is_metadata<'this>(a0: &'this c::TroubledPartition) -> bool { <c::TroubledPartition>::is_metadata(a0) }
     fn traits_0(it: c::TroubledPartition) -> impl Clone + Eq + PartialEq + From<tidelog_proto::api::v1::TroubledPartition> + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
 }
 
@@ -1783,6 +2120,8 @@ mod user_change {
         c::UserChange::AddCertificate(f0) => { let _: Is<(&String,)> = of((f0,)); }
         c::UserChange::RemoveCertificate(f0) => { let _: Is<(&String,)> = of((f0,)); }
         c::UserChange::EndSessions => {  }
+        c::UserChange::AddJwt(f0) => { let _: Is<(&String,)> = of((f0,)); }
+        c::UserChange::RemoveJwt(f0) => { let _: Is<(&String,)> = of((f0,)); }
         _ => {}
     } }
     fn traits_0(it: c::UserChange) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
@@ -1798,6 +2137,17 @@ mod user_listing {
     use super::*;
     fn shape(it: &c::UserListing) { let c::UserListing { name, roles, is_enabled, has_password, certificate_names, rules, quota } = it; let _: Is<(&String, &Vec<String>, &bool, &bool, &Vec<String>, &Vec<c::Rule>, &Option<c::Quota>,)> = of((name, roles, is_enabled, has_password, certificate_names, rules, quota,)); }
     fn traits_0(it: c::UserListing) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
+mod value_error {
+    use super::*;
+    fn shape(it: &c::ValueError) { match it {
+        c::ValueError::Null => {  }
+        c::ValueError::Json(f0) => { let _: Is<(&serde_json::Error,)> = of((f0,)); }
+        c::ValueError::Protobuf(f0) => { let _: Is<(&prost::DecodeError,)> = of((f0,)); }
+        _ => {}
+    } }
+    fn traits_0(it: c::ValueError) -> impl std::error::Error + std::fmt::Debug + std::fmt::Display + Send + Sync + Unpin { it }
 }
 
 mod worker {

@@ -20,3 +20,6 @@ mod promises;
 mod release_examples;
 mod running;
 mod security;
+#[path = "../compat/server_paths.rs"]
+#[rustfmt::skip]
+mod server_paths;

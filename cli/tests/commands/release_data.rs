@@ -24,5 +24,11 @@ fn data_of_every_release_is_readable() {
 
 #[test]
 fn queues_users_and_codecs_of_every_release_are_readable() {
-    check("features", &["check"], "cluster-2 killed");
+    check("features", &["check"], "cluster-3 killed");
+}
+
+#[test]
+#[ignore = "slow; `just slow` runs it"]
+fn transactions_amqp_schedules_and_backups_of_every_release_continue() {
+    check("protocols", &["check"], "cluster-3 killed");
 }
