@@ -17,9 +17,11 @@
 //! | `grounds` | decides whether a history holds enough to judge |
 //! | `anomalies` | the rules, and their violations |
 //! | `verdict` | combines all checks |
+//! | `accounts` | checks a history of another kind, in which rules remove records |
 
 #![forbid(unsafe_code)]
 
+mod accounts;
 mod anomalies;
 mod contents;
 mod ends;
@@ -39,6 +41,7 @@ mod verdict;
 
 use std::io::BufRead;
 
+pub use crate::accounts::{AccountsError, Statement, check_accounts};
 use crate::history::History;
 pub use crate::history::HistoryError;
 pub use crate::verdict::{Status, Verdict};

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Parser;
-use tidelog_checker::{Status, check};
+use tidelog_checker::{Status, check, check_accounts};
 
 /// Checks a recorded history of client operations, with one JSON object per line.
 ///
@@ -23,6 +23,9 @@ struct Arguments {
     /// Prints the verdict as JSON.
     #[arg(long)]
     json: bool,
+    /// Checks a history of `prove --accounts` or `simulate --accounts`.
+    #[arg(long, conflicts_with = "json")]
+    accounts: bool,
 }
 
 fn main() -> ExitCode {
@@ -39,8 +42,14 @@ fn main() -> ExitCode {
 }
 
 fn judge(arguments: &Arguments) -> Result<Status, Box<dyn Error>> {
-    let verdict = check(BufReader::new(File::open(&arguments.file)?))?;
+    let history = BufReader::new(File::open(&arguments.file)?);
     let mut stdout = std::io::stdout().lock();
+    if arguments.accounts {
+        let statement = check_accounts(history)?;
+        write!(stdout, "{statement}")?;
+        return Ok(statement.status());
+    }
+    let verdict = check(history)?;
     match arguments.json {
         true => writeln!(stdout, "{}", verdict.to_json())?,
         false => write!(stdout, "{verdict}")?,

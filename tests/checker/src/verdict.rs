@@ -86,7 +86,7 @@ impl Verdict {
 }
 
 impl Status {
-    const fn name(self) -> &'static str {
+    pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Valid => "valid",
             Self::Invalid => "invalid",

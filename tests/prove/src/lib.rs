@@ -5,6 +5,7 @@
 
 #![forbid(unsafe_code)]
 
+mod accounts;
 mod clients;
 mod link;
 mod load;
@@ -16,6 +17,7 @@ mod seeds;
 mod transactions;
 mod until;
 
+pub use accounts::{Account, Accounts, Books, Entry, Rules, persist};
 pub use clients::{COORDINATOR_COUNT, COORDINATORS, Clients, Connect, PARTITIONS, TOPIC, rack};
 pub use link::{Dial, Socket, dial};
 pub use load::{LOAD_TOPIC, Load};

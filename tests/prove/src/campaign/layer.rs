@@ -39,6 +39,10 @@ pub(crate) enum Layer {
     Transactions,
     /// Simulates clusters with transactions, one per seed.
     TransactionSeeds,
+    /// Injects pairs of faults, such as wrong clocks and configs, and accounts for the records of five clients.
+    Accounts,
+    /// Simulates clusters with accounts, one per seed.
+    AccountSeeds,
     /// Crashes a single log on a simulated disk, with one run per seed.
     StorageSeeds,
     /// Runs coverage-guided fuzzing on all code that parses untrusted bytes.
@@ -89,6 +93,8 @@ impl Layer {
             Self::QueueSeeds => cluster_seeds(&["--queues"], seeds_done),
             Self::Transactions => prove(&["--transactions", "--faults", "30"]),
             Self::TransactionSeeds => cluster_seeds(&["--transactions"], seeds_done),
+            Self::Accounts => prove(&["--accounts", "--faults", "30"]),
+            Self::AccountSeeds => cluster_seeds(&["--accounts"], seeds_done),
             Self::StorageSeeds => storage_seeds(seeds_done),
             Self::Fuzz => {
                 let targets = said(&Command::new(FUZZ).arg("targets").output()?);

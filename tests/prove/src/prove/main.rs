@@ -8,12 +8,14 @@
 //! | `injection` | failures and delays of system calls |
 //! | `audit` | checks that answers wait for their syncs |
 //! | `healing` | checks that the cluster recovers from failed system calls by itself, and that its health is true |
+//! | `account_run` | a run in which rules remove records, with clients of all protocols; also an upgrade |
 //! | `queue_run` | a run with members of queues |
 //! | `transaction_run` | a run with transactions |
-//! | `clients`, `member`, `queues`, `transactions`, `recorder` | the library: clients, and the history that they record |
+//! | `accounts`, `clients`, `member`, `queues`, `transactions`, `recorder` | the library: clients, and the history that they record |
 
 #![forbid(unsafe_code)]
 
+mod account_run;
 mod audit;
 mod disk;
 mod healing;
@@ -40,6 +42,7 @@ use tokio::sync::watch;
 use tokio::task::{JoinError, JoinHandle};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::account_run::AccountRun;
 use crate::disk::Disk;
 use crate::healing::Healing;
 use crate::injection::Injection;
@@ -82,6 +85,8 @@ struct Arguments {
     transaction_run: TransactionRun,
     #[command(flatten)]
     healing: Healing,
+    #[command(flatten)]
+    account_run: AccountRun,
     /// The first of the ports on which brokers listen; each takes two [default: random ports from 20000 to 31999].
     #[arg(long, value_name = "PORT")]
     first_port: Option<u16>,
@@ -143,6 +148,14 @@ async fn prove(arguments: &Arguments) -> Result<Option<Status>, Box<dyn Error>> 
     let seed = arguments.seed.unwrap_or_else(|| fastrand::u64(..));
     fastrand::seed(seed);
     println!("seed {seed}");
+    if arguments.account_run.accounts {
+        let launch = launch(arguments)?;
+        let verdict = arguments.account_run.run(&launch, dir, arguments.brokers, arguments.faults, seed).await;
+        if !matches!(verdict, Ok(Status::Valid)) && arguments.keep.is_none() {
+            println!("history: {}", temporary.keep().join(HISTORY).display());
+        }
+        return verdict.map(Some);
+    }
     if arguments.healing.heal.is_some() {
         let verdict = arguments.healing.run(&launch(arguments)?, dir, seed).await?;
         if verdict == Some(Status::Invalid) && arguments.keep.is_none() {

@@ -1,10 +1,12 @@
 //! Broker processes.
 
+use std::collections::BTreeMap;
 use std::error::Error;
+use std::ffi::OsString;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 use tidelog_client::Client;
@@ -21,6 +23,15 @@ pub(crate) struct Launch {
 }
 
 impl Launch {
+    /// Prepares a broker with its ports. Ids start at 1.
+    pub(crate) fn prepare(&self, id: u32, dir: &Path, data_dir: PathBuf) -> Result<Broker, Box<dyn Error>> {
+        let mut broker = Broker::new(&self.program, dir, data_dir, id)?;
+        if let Some(first) = self.first_port {
+            broker.addresses = addresses(u16::try_from(u32::from(first) + 2 * (id - 1))?);
+        }
+        Ok(broker)
+    }
+
     /// Starts `count` brokers. The Nth broker keeps its data on the Nth of `disks`, if there is such a disk.
     pub(crate) async fn start(
         &self,
@@ -31,10 +42,7 @@ impl Launch {
         let mut brokers: Vec<Broker> = Vec::new();
         for (place, id) in (1..=count).enumerate() {
             let data_dir = disks.get(place).map_or_else(|| dir.join(id.to_string()), |disk| disk.path.join("data"));
-            let mut broker = Broker::new(&self.program, dir, data_dir, id)?;
-            if let Some(first) = self.first_port {
-                broker.addresses = addresses(u16::try_from(usize::from(first) + 2 * place)?);
-            }
+            let mut broker = self.prepare(id, dir, data_dir)?;
             broker.join = brokers.first().map(|first| first.address().to_owned());
             broker.start()?;
             brokers.push(broker);
@@ -50,7 +58,10 @@ impl Launch {
 #[derive(Debug)]
 pub(crate) struct Broker {
     pub(crate) id: u32,
-    program: PathBuf,
+    /// The program, the config file and further variables of the next start.
+    pub(crate) program: PathBuf,
+    pub(crate) config: Option<PathBuf>,
+    pub(crate) environment: BTreeMap<&'static str, OsString>,
     data_dir: PathBuf,
     /// Two listen addresses: the current one, and a spare. The spare is used after an address change, or by the broker
     /// that replaces this one.
@@ -73,6 +84,8 @@ impl Broker {
         Ok(Self {
             id,
             program: program.to_owned(),
+            config: None,
+            environment: BTreeMap::new(),
             data_dir,
             addresses,
             join: None,
@@ -117,14 +130,30 @@ impl Broker {
 
     /// Starts the process, and waits until it is ready.
     pub(crate) fn start(&mut self) -> io::Result<()> {
-        let (id, address, rack) = (self.id, self.address(), &self.rack);
+        let started = BrokerProcess::start(&mut self.serve()?);
+        self.child = Some(started.map_err(|error| io::Error::other(format!("broker {}: {error}", self.id)))?.process);
+        Ok(())
+    }
+
+    /// Kills the process if it runs, and starts a new one. Does not wait, since the cluster may lack a majority.
+    pub(crate) fn respawn(&mut self) -> io::Result<()> {
+        self.kill()?;
+        self.child = Some(Process(self.serve()?.stdout(Stdio::null()).spawn()?));
+        Ok(())
+    }
+
+    fn serve(&self) -> io::Result<Command> {
+        let Self { id, rack, .. } = self;
+        let address = self.address();
         let configs =
             format!("node_id={id} listen={address} rack={rack} allow_link_cuts=true cleanup_interval_ms=1000");
         let mut command = serve(self.command(), &self.data_dir, &configs);
         command.args(self.join.iter().flat_map(|join| ["--join", join])).stderr(self.log.try_clone()?);
-        let started = BrokerProcess::start(&mut command);
-        self.child = Some(started.map_err(|error| io::Error::other(format!("broker {id}: {error}")))?.process);
-        Ok(())
+        if let Some(config) = &self.config {
+            command.arg("--config").arg(config);
+        }
+        command.envs(&self.environment);
+        Ok(command)
     }
 
     /// Kills the process, and waits for it to exit.
@@ -165,7 +194,7 @@ impl Broker {
         pid.ok_or(io::ErrorKind::NotFound.into())
     }
 
-    fn signal(&self, signal: Signal) -> io::Result<()> {
+    pub(crate) fn signal(&self, signal: Signal) -> io::Result<()> {
         Ok(kill_process(self.pid()?, signal)?)
     }
 }

@@ -1,0 +1,51 @@
+//! The lines of a history of accounts.
+
+use std::collections::BTreeSet;
+
+use serde::Deserialize;
+
+#[derive(Debug, Deserialize)]
+pub(super) struct Event {
+    /// Nanoseconds since the start of the history.
+    pub(super) time: u64,
+    #[serde(flatten)]
+    pub(super) action: Action,
+}
+
+/// What has happened. A `record` is a number that is unique in the history.
+#[derive(Debug, Deserialize)]
+#[serde(tag = "action", rename_all = "snake_case")]
+pub(super) enum Action {
+    /// A topic or queue exists with these rules.
+    Open { account: String, rules: Rules },
+    /// A client is about to send a record.
+    Send { account: String, record: u64, key: String, client: String },
+    /// The client has reported the record as stored.
+    Confirm { record: u64 },
+    /// A member has received the record, and is about to accept it.
+    Accept { record: u64 },
+    /// A member has received the record, and is about to reject it.
+    Reject { record: u64 },
+    /// A reader has found the record as a dead letter.
+    DeadLetter { record: u64, cause: String },
+    /// A reader is about to read a whole topic, or all dead letters of a queue.
+    BeginAudit { account: String },
+    /// The last audit that began has found these records. Before the final one, members have emptied the queue.
+    Audit { account: String, records: BTreeSet<u64>, is_final: bool },
+    /// A fault has `begun`, `acted` or `healed`.
+    Fault { name: String, state: String },
+}
+
+/// The rules by which an account may lose records.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct Rules {
+    pub(super) is_queue: bool,
+    pub(super) retention_ms: Option<u64>,
+    pub(super) is_compacted: bool,
+    pub(super) ttl_ms: Option<u64>,
+    /// Whether an expired record leaves no dead letter.
+    pub(super) drops_expired: bool,
+    /// Beyond this length, the oldest records become dead letters.
+    pub(super) length_max: Option<usize>,
+}

@@ -1,0 +1,195 @@
+//! Follows each record through the events, and decides whether its removal was due.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::events::{Action, Event, Rules};
+use super::statement::Statement;
+
+/// How much too early a rule may apply. Brokers compare their clocks by messages, which take time.
+const TOLERANCE: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(super) struct Ledger {
+    accounts: BTreeMap<String, Account>,
+    /// The account of each record.
+    homes: BTreeMap<u64, String>,
+    /// The last faults that were active together.
+    faults: Vec<String>,
+    active_faults: usize,
+    statement: Statement,
+}
+
+#[derive(Default)]
+struct Account {
+    rules: Rules,
+    records: BTreeMap<u64, Record>,
+    audit_begun: Option<Duration>,
+    is_closed: bool,
+}
+
+#[derive(Default)]
+struct Record {
+    key: String,
+    client: String,
+    sent: Duration,
+    confirmed: Option<Duration>,
+    is_accepted: bool,
+    is_rejected: bool,
+    dead_letter_cause: Option<String>,
+    /// Whether the statement has a violation for this record already.
+    is_reported: bool,
+}
+
+struct Audit {
+    begun: Duration,
+    ended: Duration,
+    found: BTreeSet<u64>,
+    is_final: bool,
+}
+
+impl Ledger {
+    /// Applies an event. Returns `None` if it refers to an event that is missing.
+    pub(super) fn apply(&mut self, event: Event) -> Option<()> {
+        let now = Duration::from_nanos(event.time);
+        match event.action {
+            Action::Open { account, rules } => {
+                self.accounts.insert(account, Account { rules, ..Account::default() });
+            }
+            Action::Send { account, record, key, client } => {
+                self.statement.confirmed.entry(client.clone()).or_default();
+                let sent = Record { key, client, sent: now, ..Record::default() };
+                self.accounts.get_mut(&account)?.records.insert(record, sent);
+                self.homes.insert(record, account);
+            }
+            Action::Accept { record } | Action::Reject { record } | Action::DeadLetter { record, .. }
+                if !self.homes.contains_key(&record) =>
+            {
+                self.statement.report("never-sent", "a queue", format!("record {record}"));
+            }
+            Action::Confirm { record } => self.record(record)?.confirmed = Some(now),
+            Action::Accept { record } => self.record(record)?.is_accepted = true,
+            Action::Reject { record } => self.record(record)?.is_rejected = true,
+            Action::DeadLetter { record, cause } => self.dead_letter(record, cause, now)?,
+            Action::BeginAudit { account } => self.accounts.get_mut(&account)?.audit_begun = Some(now),
+            Action::Audit { account, records, is_final } => {
+                let begun = self.accounts.get_mut(&account)?.audit_begun.take()?;
+                self.audit(&account, &Audit { begun, ended: now, found: records, is_final })?;
+            }
+            Action::Fault { name, state } => self.fault(name, &state),
+        }
+        Some(())
+    }
+
+    pub(super) fn finish(mut self) -> Statement {
+        let open = self.accounts.into_iter().filter(|(_, account)| !account.is_closed);
+        self.statement.unaudited = open.map(|(name, _)| name).collect();
+        self.statement
+    }
+
+    fn record(&mut self, id: u64) -> Option<&mut Record> {
+        self.accounts.get_mut(self.homes.get(&id)?)?.records.get_mut(&id)
+    }
+
+    fn fault(&mut self, name: String, state: &str) {
+        if state == "begun" {
+            if self.active_faults == 0 {
+                self.faults.clear();
+            }
+            self.faults.push(name);
+            self.active_faults += 1;
+            self.statement.faults += 1;
+        } else if state == "healed" {
+            self.active_faults = self.active_faults.saturating_sub(1);
+        }
+    }
+
+    fn dead_letter(&mut self, id: u64, cause: String, now: Duration) -> Option<()> {
+        let account = self.accounts.get(self.homes.get(&id)?)?;
+        let record = account.records.get(&id)?;
+        let is_due = match cause.as_str() {
+            "expired" => record.has_outlived(account.rules.ttl_ms, now),
+            "overflow" => account.rules.length_max.is_some_and(|max| account.successors(id, record).count() >= max),
+            "rejected" => record.is_rejected,
+            _ => false,
+        };
+        self.record(id)?.dead_letter_cause = Some(cause);
+        if is_due { Some(()) } else { self.report("undue-dead-letter", id, now) }
+    }
+
+    fn audit(&mut self, name: &str, audit: &Audit) -> Option<()> {
+        let account = self.accounts.get_mut(name)?;
+        account.is_closed = audit.is_final;
+        for id in audit.found.iter().filter(|id| !account.records.contains_key(id)) {
+            self.statement.report("never-sent", name, format!("record {id}"));
+        }
+        if account.rules.is_queue && !audit.is_final {
+            return Some(());
+        }
+        let mut lost = Vec::new();
+        for (id, record) in account.records.iter().filter(|(_, record)| record.is_confirmed_before(audit.begun)) {
+            let fate = account.fate(*id, record, audit);
+            if fate.is_none() {
+                lost.push(*id);
+            }
+            if audit.is_final {
+                self.statement.count(&record.client, fate.unwrap_or("lost"));
+            }
+        }
+        lost.into_iter().try_for_each(|id| self.report("lost", id, audit.ended))
+    }
+
+    fn report(&mut self, violation: &str, id: u64, now: Duration) -> Option<()> {
+        let faults = self.faults.join(" + ");
+        let record = self.record(id)?;
+        if !std::mem::replace(&mut record.is_reported, true) {
+            let Record { client, sent, dead_letter_cause, .. } = record;
+            let cause = dead_letter_cause.as_ref().map(|cause| format!(" ({cause})")).unwrap_or_default();
+            let example = format!("record {id} of {client}{cause}, sent at {sent:.1?}, noticed at {now:.1?}");
+            let place = format!("{}, after {faults}", self.homes.get(&id)?);
+            self.statement.report(violation, &place, example);
+        }
+        Some(())
+    }
+}
+
+impl Account {
+    /// Returns what has become of a confirmed record, or `None` if nothing explains its absence.
+    fn fate<'a>(&self, id: u64, record: &'a Record, audit: &Audit) -> Option<&'a str> {
+        let cause = record.dead_letter_cause.as_deref();
+        if audit.found.contains(&id) {
+            Some(cause.unwrap_or("readable"))
+        } else if record.is_accepted {
+            Some(cause.unwrap_or("accepted"))
+        } else if record.has_outlived(self.rules.retention_ms, audit.ended) {
+            Some("past retention")
+        } else if self.rules.drops_expired && record.has_outlived(self.rules.ttl_ms, audit.ended) {
+            Some("expired")
+        } else {
+            (self.rules.is_compacted && self.is_superseded(id, record, audit)).then_some("compacted")
+        }
+    }
+
+    /// Checks for a later record of the same key. While clients write, it may lie beyond the end of the audit.
+    fn is_superseded(&self, id: u64, record: &Record, audit: &Audit) -> bool {
+        self.successors(id, record).any(|(later_id, later)| {
+            let may_be_unread = !audit.is_final && !later.is_confirmed_before(audit.begun);
+            later.key == record.key && (may_be_unread || audit.found.contains(later_id))
+        })
+    }
+
+    /// Returns the records that the log may have after this one.
+    fn successors(&self, id: u64, record: &Record) -> impl Iterator<Item = (&u64, &Record)> {
+        self.records.iter().filter(move |(other_id, other)| **other_id != id && !other.is_confirmed_before(record.sent))
+    }
+}
+
+impl Record {
+    fn is_confirmed_before(&self, time: Duration) -> bool {
+        self.confirmed.is_some_and(|confirmed| confirmed < time)
+    }
+
+    fn has_outlived(&self, limit_ms: Option<u64>, now: Duration) -> bool {
+        limit_ms.is_some_and(|limit_ms| self.sent + Duration::from_millis(limit_ms) <= now + TOLERANCE)
+    }
+}
