@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
+use fastrand::Rng;
 use futures_util::future::pending;
 use tidelog_log::environment::Environment as _;
 use tidelog_log::environment::simulated::{FaultTarget, SimulatedEnvironment};
@@ -14,6 +15,7 @@ use tidelog_server::{Broker, Platform};
 use tokio::time::sleep;
 use turmoil::Sim;
 
+use crate::clock::Clock;
 use crate::{disk, network};
 
 /// The data directory of a broker.
@@ -31,10 +33,6 @@ const LEFT_BYTES_MAX: u64 = 128 * 1024;
 /// How long to wait before restarting a broker that failed to start on a full disk.
 const RESTART_AFTER: Duration = Duration::from_secs(1);
 
-/// Largest jump of a wall clock. It is small because a jump backwards suspends time-based segment rolls until the clock
-/// has caught up with the last entry's timestamp.
-const CLOCK_JUMP_MS_MAX: i64 = 10_000;
-
 /// The boxed error type that the simulator requires from its hosts and clients.
 pub(crate) type AnyError = Box<dyn Error>;
 
@@ -50,6 +48,8 @@ struct SimulatedMachine {
     /// The broker's simulated disk and clocks. If the broker is down, it uses them at its next start.
     life: RefCell<SimulatedEnvironment>,
     slowness: Rc<Cell<Duration>>,
+    clock: Rc<Clock>,
+    has_other_config: Cell<bool>,
     /// Whether the cluster has ever accepted the broker.
     has_joined: Cell<bool>,
     /// Whether a sync is to fail before the next restart.
@@ -67,7 +67,7 @@ pub(crate) fn address(id: u32) -> String {
 
 impl Cluster {
     /// Starts `count` brokers with empty disks. A fourth broker, if any, stays down until `restart` starts it.
-    pub(crate) fn start(sim: &mut Sim<'_>, count: u32, is_traced: bool) -> Result<Self, AnyError> {
+    pub(crate) fn start(sim: &mut Sim<'_>, count: u32, epoch: Duration, is_traced: bool) -> Result<Self, AnyError> {
         tidelog_raft::block_in_place_on_this_thread();
         let mut machines = Vec::new();
         for id in 1..=count {
@@ -78,6 +78,8 @@ impl Cluster {
             let machine = Rc::new(SimulatedMachine {
                 life: RefCell::new(environment),
                 slowness: Rc::default(),
+                clock: Rc::new(Clock { epoch, ahead_ms: Cell::new(0) }),
+                has_other_config: Cell::new(false),
                 has_joined: Cell::new(false),
                 fails_a_sync: Cell::new(false),
             });
@@ -89,13 +91,6 @@ impl Cluster {
             }
         }
         Ok(Self { machines, is_traced })
-    }
-
-    /// Sets each machine's clock back to 1970, where the simulated system clock starts. The two must agree: log entries
-    /// get their timestamps from the machine's clock, and queues compare the times in record headers with both clocks.
-    pub(crate) fn align_clocks(&self) {
-        // Start slightly after 1970, so that backward clock jumps cannot make the time negative.
-        self.machines.iter().for_each(|machine| machine.life.borrow().set_now_ms(4 * CLOCK_JUMP_MS_MAX));
     }
 
     pub(crate) fn brokers(&self) -> std::ops::RangeInclusive<u32> {
@@ -116,18 +111,12 @@ impl Cluster {
     }
 
     /// Kills a broker and removes its disk. The next start uses an empty disk.
-    pub(crate) fn take_disk(&self, sim: &mut Sim<'_>, id: u32) {
-        let seed = fastrand::u64(..);
-        self.end(sim, id, |life| {
-            let next = SimulatedEnvironment::new(seed);
-            next.set_now_ms(life.now_ms());
-            next
-        });
+    pub(crate) fn take_disk(&self, sim: &mut Sim<'_>, id: u32, seed: u64) {
+        self.end(sim, id, |_| SimulatedEnvironment::new(seed));
     }
 
     /// Cuts the power of a broker's machine. Unsynced data may be lost in whole or in part.
-    pub(crate) fn cut_power(&self, sim: &mut Sim<'_>, id: u32) {
-        let seed = fastrand::u64(..);
+    pub(crate) fn cut_power(&self, sim: &mut Sim<'_>, id: u32, seed: u64) {
         self.end(sim, id, |life| life.crash(seed));
     }
 
@@ -155,12 +144,12 @@ impl Cluster {
     }
 
     /// Fills a disk, except for a little space.
-    pub(crate) fn fill_disk(&self, id: u32) {
+    pub(crate) fn fill_disk(&self, id: u32, random: &mut Rng) {
         let life = self.machine(id).life.borrow();
         let space =
             life.total_bytes(Path::new(DATA_DIR)).and_then(|total| Ok((total, life.free_bytes(Path::new(DATA_DIR))?)));
         let (total_bytes, free_bytes) = space.unwrap_or((DISK_BYTES, DISK_BYTES));
-        life.set_capacity_bytes(total_bytes - free_bytes + fastrand::u64(..LEFT_BYTES_MAX));
+        life.set_capacity_bytes(total_bytes - free_bytes + random.u64(..LEFT_BYTES_MAX));
     }
 
     /// Frees the space of a disk.
@@ -169,31 +158,37 @@ impl Cluster {
     }
 
     /// Makes one of the next syncs fail.
-    pub(crate) fn fail_sync(&self, id: u32) {
-        let which = fastrand::u64(..10);
+    pub(crate) fn fail_sync(&self, id: u32, random: &mut Rng) {
+        let which = random.u64(..10);
         self.machine(id).life.borrow().fail(FaultTarget::Sync, which..which + 1);
         self.machine(id).fails_a_sync.set(true);
     }
 
-    /// Moves the wall clock of a machine by up to ten seconds, forwards or backwards.
-    pub(crate) fn jump_clock(&self, id: u32) {
-        let life = self.machine(id).life.borrow();
-        life.set_now_ms(life.now_ms() + fastrand::i64(-CLOCK_JUMP_MS_MAX..CLOCK_JUMP_MS_MAX));
+    /// Sets how far the wall clock of a machine is ahead of the true time.
+    pub(crate) fn set_clock(&self, id: u32, ahead_ms: i64) {
+        self.machine(id).clock.ahead_ms.set(ahead_ms);
+    }
+
+    /// Restarts a broker, with the usual config or with one whose default retention is very short.
+    pub(crate) fn reconfigure(&self, sim: &mut Sim<'_>, id: u32, has_other_config: bool) {
+        self.kill(sim, id);
+        self.machine(id).has_other_config.set(has_other_config);
+        self.restart(sim, id);
     }
 
     /// Flips some bits in a sealed segment. Returns `false` if the broker has no sealed segment. The last segment is
     /// left out: a broker cannot distinguish damage at the end of the log from an incomplete write.
-    pub(crate) fn rot(&self, id: u32) -> bool {
+    pub(crate) fn rot(&self, id: u32, random: &mut Rng) -> bool {
         let life = self.machine(id).life.borrow();
         let logs: Vec<PathBuf> =
             life.files().into_iter().filter(|path| path.extension().is_some_and(|ending| ending == "log")).collect();
         let sealed: Vec<&PathBuf> =
             logs.windows(2).filter(|pair| pair[0].parent() == pair[1].parent()).map(|pair| &pair[0]).collect();
-        let Some(path) = fastrand::choice(sealed) else { return false };
+        let Some(path) = random.choice(sealed) else { return false };
         let len_bytes = life.read_contents(path).map_or(0, |contents| contents.len() as u64);
-        for _ in 0..fastrand::u32(1..4) {
+        for _ in 0..random.u32(1..4) {
             if len_bytes > 0 {
-                life.flip_bit(path, fastrand::u64(..len_bytes), fastrand::u8(..8));
+                life.flip_bit(path, random.u64(..len_bytes), random.u8(..8));
             }
         }
         len_bytes > 0
@@ -211,10 +206,13 @@ impl Cluster {
 }
 
 /// Runs a broker until its host stops.
-async fn serve(machine: Rc<SimulatedMachine>, settings: Settings) -> Result<(), AnyError> {
+async fn serve(machine: Rc<SimulatedMachine>, mut settings: Settings) -> Result<(), AnyError> {
+    if machine.has_other_config.get() {
+        settings.set_flag("topic.retention_ms", "300")?;
+    }
     let environment = machine.life.borrow().clone();
     tokio::task::spawn_local(disk::work(environment.clone(), Rc::clone(&machine.slowness)));
-    tokio::task::spawn_local(disk::keep_time(environment.clone()));
+    Rc::clone(&machine.clock).drive(environment.clone());
     let broker = loop {
         let (disk, connector) = (std::sync::Arc::new(environment.clone()), network::connector());
         let platform = Platform { environment: disk, listen: network::listen, connector };

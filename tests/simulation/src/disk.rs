@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tidelog_log::environment::simulated::SimulatedEnvironment;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 /// Maximum duration of one step of the simulated write and sync threads on a healthy disk, in milliseconds.
 const STEP_MS_MAX: u64 = 2;
@@ -22,16 +22,5 @@ pub(crate) async fn work(environment: SimulatedEnvironment, slowness: Rc<Cell<Du
             sleep(Duration::from_millis(step_ms)).await;
         }
         environment.run_one();
-    }
-}
-
-/// Keeps the machine's clocks in step with the simulated time.
-pub(crate) async fn keep_time(environment: SimulatedEnvironment) {
-    const TICK: Duration = Duration::from_millis(5);
-    let mut last = Instant::now();
-    loop {
-        sleep(TICK).await;
-        environment.advance(last.elapsed());
-        last = Instant::now();
     }
 }

@@ -7,14 +7,18 @@
 //! |---|---|
 //! | `cluster` | brokers on simulated machines, and the faults that can affect them |
 //! | `faults` | chooses and schedules the faults |
+//! | `clock` | the wall clocks of machines |
 //! | `disk` | runs simulated disks in simulated time |
 //! | `network` | connects brokers and clients through the simulated network |
 //! | `queues` | a short run with members of queues |
 //! | `transactions` | a short run with transactions |
+//! | `accounts` | a run in which rules remove records, with wrong clocks and configs |
 //! | `replicas` | compares the replicas on all disks at the end |
 
 #![forbid(unsafe_code)]
 
+mod accounts;
+mod clock;
 mod cluster;
 mod disk;
 mod faults;
@@ -37,7 +41,7 @@ use clap::Parser;
 use mad_turmoil::time::SimClocksGuard;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use tidelog_checker::{Status, check};
+use tidelog_checker::{Status, check, check_accounts};
 use tidelog_client::{BrokerId, Client};
 use tidelog_prove::{Clients, Recorder, Simulated, simulate_seeds};
 use tokio::sync::watch;
@@ -63,6 +67,9 @@ struct Arguments {
     /// Tests transactions instead of consumer groups, in a shorter run.
     #[arg(long, conflicts_with = "queues")]
     transactions: bool,
+    /// Checks that each confirmed record is readable, settled, or removed by a rule that was due.
+    #[arg(long, conflicts_with_all = ["queues", "transactions"])]
+    accounts: bool,
     /// Runs COUNT consecutive seeds, starting at SEED, in parallel on all cores. Prints the seeds that fail.
     #[arg(long, value_name = "COUNT", conflicts_with_all = ["history", "trace", "log"])]
     seeds: Option<u64>,
@@ -120,13 +127,14 @@ fn main() -> ExitCode {
 /// process.
 fn simulate_range(arguments: &Arguments) -> Result<Status, AnyError> {
     let (count, dir) = (arguments.seeds.unwrap_or(1), tempfile::tempdir()?);
-    let options: &[&str] = match (arguments.queues, arguments.transactions) {
-        (true, _) => &["--queues"],
-        (_, true) => &["--transactions"],
-        _ => &[],
-    };
+    let modes = [
+        (arguments.queues, "--queues"),
+        (arguments.transactions, "--transactions"),
+        (arguments.accounts, "--accounts"),
+    ];
+    let options: Vec<&str> = modes.into_iter().filter_map(|(is_chosen, option)| is_chosen.then_some(option)).collect();
     let seeds = arguments.seed..arguments.seed.saturating_add(count);
-    let Simulated { idle, failed } = simulate_seeds(&std::env::current_exe()?, options, dir.path(), seeds)?;
+    let Simulated { idle, failed } = simulate_seeds(&std::env::current_exe()?, &options, dir.path(), seeds)?;
     for (seed, output) in &failed {
         println!("seed {seed} failed: {output}");
     }
@@ -140,10 +148,11 @@ fn simulate_range(arguments: &Arguments) -> Result<Status, AnyError> {
 
 fn simulate(arguments: &Arguments, history: &Path) -> Result<Status, AnyError> {
     let is_short = arguments.queues || arguments.transactions;
+    let mut of_faults = fastrand::Rng::with_seed(fastrand::u64(..));
     let network_seed = fastrand::u64(..);
     // The tick is the simulation's time step, and so the minimum latency of a message. Shorter ticks cost more CPU
     // time.
-    let tick = Duration::from_millis(fastrand::u64(if is_short { 4..=10 } else { 1..=10 }));
+    let tick = Duration::from_millis(fastrand::u64(if is_short || arguments.accounts { 4..=10 } else { 1..=10 }));
     let latency = Duration::from_millis(fastrand::u64(1..20));
     let mut sim = turmoil::Builder::new()
         .rng_seed(network_seed)
@@ -156,7 +165,9 @@ fn simulate(arguments: &Arguments, history: &Path) -> Result<Status, AnyError> {
     // A fourth broker allows moves, but makes a run longer.
     let has_three = arguments.queues || arguments.transactions && fastrand::bool();
     let brokers = if has_three { FOUNDERS } else { fastrand::u32(3..=4) };
-    let cluster = Cluster::start(&mut sim, brokers, arguments.trace.is_some())?;
+    // The clients of queues compare the times of brokers with their own system time.
+    let epoch = if arguments.queues { Duration::ZERO } else { clock::EPOCH };
+    let cluster = Cluster::start(&mut sim, brokers, epoch, arguments.trace.is_some())?;
     let now = Arc::new(AtomicU64::new(0));
     let clock = Arc::clone(&now);
     let clock = move || turmoil::sim_elapsed().unwrap_or(Duration::from_micros(clock.load(Ordering::Relaxed)));
@@ -167,18 +178,19 @@ fn simulate(arguments: &Arguments, history: &Path) -> Result<Status, AnyError> {
     let replacements = Replacements::default();
     let clients = connect(of_clients, addresses.clone(), replacements.clone(), until);
     let victim = Rc::new(Cell::new(None));
-    let (mut faults, calm) = if is_short {
-        cluster.align_clocks();
+    let (mut faults, calm) = if is_short || arguments.accounts {
         let victim = Rc::clone(&victim);
         if arguments.queues {
             sim.client(CLIENTS, async move { queues::run(clients.await?, addresses, tick + latency, victim).await });
+        } else if arguments.accounts {
+            sim.client(CLIENTS, async move { accounts::run(clients.await?, brokers, victim).await });
         } else {
             sim.client(CLIENTS, async move { transactions::run(clients.await?, addresses, brokers, victim).await });
         }
         (None, SHORT_CALM)
     } else {
         sim.client(CLIENTS, async { use_cluster(clients.await?).await });
-        (Some(Faults::new(CALM, &cluster, replacements.clone())), CALM)
+        (Some(Faults::new(CALM, &cluster, replacements.clone(), of_faults.fork())), CALM)
     };
 
     let mut trace = arguments.trace.as_ref().map(File::create).transpose()?.map(BufWriter::new);
@@ -193,7 +205,8 @@ fn simulate(arguments: &Arguments, history: &Path) -> Result<Status, AnyError> {
             break;
         }
         if let Some(leader) = victim.take() {
-            faults = Some(Faults::short(leader, &cluster, replacements.clone()));
+            let schedule = if is_short { Faults::short } else { Faults::paired };
+            faults = Some(schedule(leader, &cluster, replacements.clone(), of_faults.fork()));
         }
         let Some(faults) = &mut faults else { continue };
         faults.act(&mut sim, &cluster, &recorder);
@@ -202,12 +215,23 @@ fn simulate(arguments: &Arguments, history: &Path) -> Result<Status, AnyError> {
         }
     }
     recorder.finish()?;
-    let compared = replicas::compare(&cluster.end_all())?;
-    if compared == 0 {
+    judge(arguments, history, &cluster, sim.elapsed())
+}
+
+/// Compares the replicas, checks the history, and prints the verdict.
+fn judge(arguments: &Arguments, history: &Path, cluster: &Cluster, elapsed: Duration) -> Result<Status, AnyError> {
+    if replicas::compare(&cluster.end_all())? == 0 {
         return Err("no entry is on two replicas".into());
     }
-    let verdict = check(BufReader::new(File::open(history)?))?;
-    print!("seed {}, {:.1} s: {verdict}", arguments.seed, sim.elapsed().as_secs_f64());
+    let history = BufReader::new(File::open(history)?);
+    print!("seed {}, {:.1} s: ", arguments.seed, elapsed.as_secs_f64());
+    if arguments.accounts {
+        let statement = check_accounts(history)?;
+        print!("{statement}");
+        return Ok(statement.status());
+    }
+    let verdict = check(history)?;
+    print!("{verdict}");
     Ok(verdict.status())
 }
 

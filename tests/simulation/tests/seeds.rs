@@ -16,6 +16,8 @@ const SEEDS: u64 = 2;
 /// Number of seeds that run twice and must produce the same output.
 const REPEATED: u64 = 1;
 
+const MODES: [&[&str]; 4] = [&[], &["--queues"], &["--transactions"], &["--accounts"]];
+
 fn simulate(seed: u64, options: &[&str], dir: &Path, name: &str) {
     let file = |kind: &str| dir.join(format!("{seed}-{name}.{kind}"));
     let output = Command::new(env!("CARGO_BIN_EXE_simulate"))
@@ -27,9 +29,8 @@ fn simulate(seed: u64, options: &[&str], dir: &Path, name: &str) {
         .arg(file("trace"))
         .output()
         .unwrap();
-    // Status 2 means that the history holds too little to judge.
     let said = [&output.stdout, &output.stderr].map(|said| String::from_utf8_lossy(said)).concat();
-    assert!(matches!(output.status.code(), Some(0 | 2)), "seed {seed} {options:?}: {said}");
+    assert!(output.status.success(), "seed {seed} {options:?}: {said}");
 }
 
 fn number(variable: &str) -> Option<u64> {
@@ -70,8 +71,7 @@ fn simulated_queues_keep_all_guarantees_under_faults() {
 fn a_seed_keeps_all_guarantees_and_reproduces_its_history_and_trace() {
     let dir = tempfile::tempdir().unwrap();
     let seeds = 0..number("TIDELOG_CLUSTER_REPEATED").unwrap_or(REPEATED);
-    for (seed, options) in seeds.flat_map(|seed| [(seed, &[][..]), (seed, &["--queues"]), (seed, &["--transactions"])])
-    {
+    for (seed, options) in seeds.flat_map(|seed| MODES.map(|options| (seed, options))) {
         simulate(seed, options, dir.path(), "first");
         simulate(seed, options, dir.path(), "second");
         for kind in ["history", "trace"] {
