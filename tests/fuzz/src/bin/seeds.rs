@@ -31,6 +31,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Seeds::new(&corpus, "batch_decode")?.write_batches()?;
     Seeds::new(&corpus, "frame_scan")?.write_frames()?;
     Seeds::new(&corpus, "index_load")?.write_indexes()?;
+    Seeds::new(&corpus, "kafka_request")?.write_kafka_requests()?;
     Seeds::new(&corpus, "messages")?.write_messages()?;
     Seeds::new(&corpus, "segment_recovery")?.write_segments()?;
     Seeds::new(&corpus, "state_machines")?.write_commands()
@@ -54,6 +55,15 @@ impl Seeds {
 
     fn write(&self, name: &str, parts: &[&[u8]]) -> Result<(), Box<dyn Error>> {
         Ok(fs::write(self.folder.join(name), parts.concat())?)
+    }
+
+    /// Writes requests with plain and with compact lengths. The filler of the last two decodes as most APIs.
+    fn write_kafka_requests(&self) -> Result<(), Box<dyn Error>> {
+        let header = |key: u8, version: u8| [0, key, 0, version, 0, 0, 0, 7, 0, 1, b'c'];
+        self.write("api_versions", &[&header(18, 3), b"\0\x02a\x021\x01\x05\x01x"])?;
+        self.write("metadata", &[&header(3, 1), b"\0\0\0\x01\0\x01t"])?;
+        self.write("zeros", &[&header(1, 4), &[0; 64]])?;
+        self.write("twos", &[&header(0, 9), &[2; 256]])
     }
 
     /// Writes tables with every type and with the deepest nesting: alone, in properties, in methods and in frames.
