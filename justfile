@@ -28,11 +28,12 @@ slow:
 long:
     tests/prove/long
 
-# Simulate N clusters with consumer groups, N with queues, and N with transactions
+# Simulate N clusters with consumer groups, and N each with queues, transactions and accounts
 simulate N='100':
     cargo run --release --locked -p tidelog-simulation -- 0 --seeds {{ N }}
     cargo run --release --locked -p tidelog-simulation -- 0 --seeds {{ N }} --queues
     cargo run --release --locked -p tidelog-simulation -- 0 --seeds {{ N }} --transactions
+    cargo run --release --locked -p tidelog-simulation -- 0 --seeds {{ N }} --accounts
 
 # Compare N random runs of a log with its model, and print failing seeds
 model-cases N='100000':
@@ -54,6 +55,15 @@ prove MINUTES='60' *ARGS:
 # Run the short campaigns that every change must pass
 prove-slice:
     tests/prove/slice
+
+# Inject FAULTS in pairs, and account for every confirmed record of five clients; 156 faults are all pairs
+accounts FAULTS='156' *ARGS:
+    cargo build --release --locked -p tidelog -p tidelog-prove
+    "${CARGO_TARGET_DIR:-target}/release/prove" --accounts --faults {{ FAULTS }} {{ ARGS }}
+
+# Run the last release and this checkout in one cluster under load, with a rollback and the upgrade
+upgrade *ARGS:
+    tests/compat/upgrade {{ ARGS }}
 
 # Add known bugs, and check that the tests detect them
 planted *NAMES:
@@ -170,3 +180,8 @@ promises:
 client-api:
     RUSTC_BOOTSTRAP=1 RUSTDOCFLAGS='-Z unstable-options --output-format json' cargo doc --no-deps --all-features -p tidelog-client -p tidelog-proto
     tests/compat/freeze_api "${CARGO_TARGET_DIR:-target}/doc" tests/compat/client_api.rs
+
+# Freeze the public paths of tidelog-server in tests/compat/server_paths.rs; only for a release
+server-paths:
+    RUSTC_BOOTSTRAP=1 RUSTDOCFLAGS='-Z unstable-options --output-format json' cargo doc --no-deps --all-features -p tidelog-server -p tidelog-broker -p tidelog-grpc -p tidelog-kafka
+    tests/compat/freeze_paths "${CARGO_TARGET_DIR:-target}/doc" tests/compat/server_paths.rs
