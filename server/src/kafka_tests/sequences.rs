@@ -11,7 +11,7 @@ pub(super) async fn send(client: &mut Client, producer_id: u64, sequence: u32) -
     let stamp = ProducerStamp { id: ProducerId::new(producer_id), epoch: ProducerEpoch::new(0), base_sequence };
     let mut builder = BatchBuilder::new(Compression::None).producer(stamp);
     builder.push(&NewRecord::default()).unwrap();
-    let response = client.call(produce("t", 0, builder.finish().unwrap().into_bytes())).await;
+    let response = client.call_in(11, produce("t", 0, builder.finish().unwrap().into_bytes())).await;
     let answer = &response.responses[0].partition_responses[0];
     if answer.error_code == 0 { Ok(answer.base_offset) } else { Err(answer.error_code) }
 }

@@ -31,7 +31,7 @@ async fn positions_exist_behind_an_open_transaction_and_count_back_from_the_last
     let page = http.read("from=2").await;
     let later = http.read("from=@2200-01-01T00:00").await;
     assert_eq!(http.read(&page.onward()).await.text, "");
-    let mut events = http.follow("from=2", "cursor live").await;
+    let mut events = http.follow("from=2", "live").await;
     for _ in 0..5 {
         transaction.send_with_delivery(Record::to("t").value("last")).await.unwrap().await.unwrap();
     }

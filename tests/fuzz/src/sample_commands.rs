@@ -8,7 +8,7 @@ use tidelog_log::LogIdentity;
 use tidelog_proto::group::{GroupId, MemberId};
 use tidelog_proto::ids::{BrokerId, Offset, PartitionId, ProducerId, RaftIndex, TopicId, TopicName};
 use tidelog_state::coordinator::{
-    CommittedOffset, Committer, CoordinatorCommand, CoordinatorState, GroupChange, GroupEpoch, Member, Transfer,
+    ClassicMember, ClassicRole, Generation, StagedBy, CommittedOffset, Committer, CoordinatorCommand, CoordinatorState, GroupChange, GroupEpoch, Member, Transfer,
 };
 use tidelog_state::metadata::{
     Address, Assignment, BootId, ClusterId, ClusterVersion, ConfigChange, CreateTopic, DirectoryId, MetadataCommand,
@@ -98,6 +98,30 @@ pub fn coordinator() -> Result<Commands, Box<dyn Error>> {
         partition_counts: BTreeMap::from([(TOPIC, 1)]),
     };
     let committer = Committer { member_id: first.clone(), epoch: GroupEpoch::new(RaftIndex::new(2)) };
+    let role = ClassicRole { generation: 1, protocol: "range".to_owned() };
+    let generation = Generation {
+        number: role.generation,
+        protocol_type: "consumer".to_owned(),
+        protocol: role.protocol.clone(),
+        leader: second.clone(),
+        members: BTreeMap::from([(first.clone(), ClassicMember::default())]),
+    };
+    let classic = Member { classic: Some(role), ..member.clone() };
+    let mixed = [
+        GroupChange::JoinLarge { member_id: first.clone(), member: classic.clone() },
+        GroupChange::Downgrade { epoch: GroupEpoch::new(RaftIndex::new(10)), generation },
+        GroupChange::Upgrade {
+            generation: 1,
+            members: BTreeMap::from([(first.clone(), classic)]),
+            transfers: vec![Transfer { partition, from: None, to: Some(first.clone()) }],
+            partition_counts: BTreeMap::from([(TOPIC, 1)]),
+        },
+        GroupChange::CommitLatest {
+            by: StagedBy::CurrentMember(first.clone()),
+            offsets: BTreeMap::from([(partition, reached.clone())]),
+            keeps_higher: true,
+        },
+    ];
     let changes = [
         GroupChange::Join { member_id: first.clone(), member: member.clone() },
         transfer(None, &first),
@@ -110,7 +134,7 @@ pub fn coordinator() -> Result<Commands, Box<dyn Error>> {
         GroupChange::Delete { inactive_since_ms: Some(10) },
     ];
     let mut encoded = Vec::new();
-    for (index, change) in (1..).zip(changes) {
+    for (index, change) in (1..).zip(changes.into_iter().chain(mixed)) {
         let command = CoordinatorCommand { group_id: GroupId::new("g")?, change };
         let _ = state.apply(RaftIndex::new(index), &command);
         encoded.push((command.encode()?, state.encode()));
