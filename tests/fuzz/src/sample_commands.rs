@@ -8,7 +8,8 @@ use tidelog_log::LogIdentity;
 use tidelog_proto::group::{GroupId, MemberId};
 use tidelog_proto::ids::{BrokerId, Offset, PartitionId, ProducerId, RaftIndex, TopicId, TopicName};
 use tidelog_state::coordinator::{
-    ClassicMember, ClassicRole, Generation, StagedBy, CommittedOffset, Committer, CoordinatorCommand, CoordinatorState, GroupChange, GroupEpoch, Member, Transfer,
+    ClassicMember, ClassicRole, CommittedOffset, Committer, CoordinatorCommand, CoordinatorState, Generation,
+    GroupChange, GroupEpoch, Member, StagedBy, Transfer,
 };
 use tidelog_state::metadata::{
     Address, Assignment, BootId, ClusterId, ClusterVersion, ConfigChange, CreateTopic, DirectoryId, MetadataCommand,
