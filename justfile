@@ -142,6 +142,7 @@ recipes PYTHON='python3':
     cargo build --locked -p tidelog
     {{ PYTHON }} packaging/recipes/check "${CARGO_TARGET_DIR:-target}/debug/tidelog"
     {{ PYTHON }} packaging/recipes/pages "${CARGO_TARGET_DIR:-target}/debug/tidelog"
+    packaging/recipes/image
 
 # Check the licences, sources and known vulnerabilities of all dependencies
 deny:

@@ -148,7 +148,7 @@ async fn calls_for_any_broker_go_to_the_one_that_has_answered() {
 async fn deleted_topics_are_forgotten_and_their_sequences_never_reused() {
     let (client, script) = start().await;
     let producer = producer(&client).await;
-    for number in 0..200 {
+    for number in 0..5000 {
         let topic = format!("temporary-{number}");
         script.lock().unwrap().other_topics = vec![topic.clone()];
         producer.send(Record::to(topic)).await.unwrap().await.unwrap();

@@ -1,5 +1,8 @@
 //! Routes under the rules and quotas of a user.
 
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+
 use tidelog_testkit::poll;
 
 use super::{secured, token};
@@ -62,6 +65,7 @@ fn a_route_names_the_rights_that_it_lacks() {
 fn a_mirror_that_may_not_change_its_target_prints_the_commands() {
     let (target, admin) = secured("");
     let token = target.file("ana.token", token(&admin, "ana"));
+    fs::set_permissions(&token, Permissions::from_mode(0o600)).unwrap();
     admin.done("acl allow ana write topic:t");
     let source = Broker::start();
     source.done("topic create t -p 3 -c cleanup_policy=compact");
