@@ -18,6 +18,7 @@ use super::responsive::Responsive;
 use crate::connection::backoff::Backoff;
 use crate::connection::pool::Connections;
 use crate::metadata::{Errors, Metadata, Topic};
+use crate::security::credentials::LOGIN_TIMEOUT;
 use crate::spawn::spawn;
 use crate::{BrokerError, CallError, Leader};
 
@@ -99,6 +100,7 @@ impl MetadataCache {
             snapshot: Arc::clone(&snapshot),
             requests: receiver,
             last_refresh: None,
+            has_failed: false,
             last_sweep: Instant::now(),
             sweep_topics: SWEEP_TOPICS_MIN,
             responsive: Arc::clone(&responsive),
@@ -230,6 +232,8 @@ struct RefreshTask {
     requests: mpsc::Receiver<RefreshRequest>,
     /// When the last refresh ended; `None` before the first.
     last_refresh: Option<Instant>,
+    /// Whether no broker has answered the last refresh.
+    has_failed: bool,
     /// When all cached topics were last refreshed.
     last_sweep: Instant,
     /// The number of cached topics at which the next sweep starts early.
@@ -267,6 +271,7 @@ impl RefreshTask {
             }
             let result = self.refresh(&combined).await;
             self.last_refresh = Some(Instant::now());
+            self.has_failed = result.is_err();
             for reply in combined.replies {
                 // The caller may have stopped waiting.
                 let _ = reply.send(result.clone());
@@ -322,7 +327,14 @@ impl RefreshTask {
             candidates.insert(0, preferred);
         }
         let count = u32::try_from(candidates.len()).unwrap_or(u32::MAX).max(1);
-        let timeout_max = if request.allow_auto_topic_creation { CREATION_TIMEOUT_MAX } else { BROKER_TIMEOUT_MAX };
+        let timeout_max = if self.has_failed && self.connections.is_login_due() {
+            // A login on a busy machine takes longer than a lookup, and each try starts it again.
+            LOGIN_TIMEOUT
+        } else if request.allow_auto_topic_creation {
+            CREATION_TIMEOUT_MAX
+        } else {
+            BROKER_TIMEOUT_MAX
+        };
         let broker_timeout = (self.settings.request_timeout / count).min(timeout_max);
         for address in candidates {
             match self.call(&address, request.clone(), broker_timeout).await {

@@ -77,6 +77,10 @@ impl Connections {
         }
     }
 
+    pub(crate) fn is_login_due(&self) -> bool {
+        self.connector.credentials.is_login_due()
+    }
+
     /// Returns the connection to the broker at `host:port`.
     pub(crate) fn channel(&self, address: &str) -> Result<Channel, CallError> {
         let mut by_address = self.by_address.lock();

@@ -18,7 +18,7 @@ use crate::spawn::blocking;
 /// How long the content of a token file is used before the file is read again.
 const FILE_AGE_MAX: Duration = Duration::from_secs(1);
 
-const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How a client authenticates. The default sends no token; a client certificate may still identify the client.
 ///
@@ -81,6 +81,11 @@ impl Credentials {
 
     fn of(source: Source) -> Self {
         Self(Some(Arc::new(Shared { source, cached: Mutex::new(None), renewing: tokio::sync::Mutex::new(()) })))
+    }
+
+    /// Checks whether the next call must log in first.
+    pub(crate) fn is_login_due(&self) -> bool {
+        self.0.as_ref().is_some_and(|shared| matches!(shared.source, Source::Password(..)) && shared.fresh().is_none())
     }
 
     /// Returns the token for a call. If a login is due, it uses `channel`.

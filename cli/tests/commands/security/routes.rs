@@ -1,11 +1,8 @@
 //! Routes under the rules and quotas of a user.
 
-use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt as _;
-
 use tidelog_testkit::poll;
 
-use super::{secured, token};
+use super::{private, secured, token};
 use crate::broker::Broker;
 use crate::routes::random_text;
 use crate::shell::Shell;
@@ -64,8 +61,7 @@ fn a_route_names_the_rights_that_it_lacks() {
 #[test]
 fn a_mirror_that_may_not_change_its_target_prints_the_commands() {
     let (target, admin) = secured("");
-    let token = target.file("ana.token", token(&admin, "ana"));
-    fs::set_permissions(&token, Permissions::from_mode(0o600)).unwrap();
+    let token = private(target.dir.path(), "ana.token", token(&admin, "ana"));
     admin.done("acl allow ana write topic:t");
     let source = Broker::start();
     source.done("topic create t -p 3 -c cleanup_policy=compact");
