@@ -41,7 +41,8 @@ fn tokens_last_no_longer_than_the_broker_allows() {
 #[test]
 fn an_export_restores_users_roles_and_rules_in_another_cluster() {
     let ((_first, admin), (second, other)) = (secured(""), secured(""));
-    admin.done("role create team --prefix team.");
+    admin.done("role create team --prefix team. --vhost prod/eu");
+    assert!(admin.done("role list").contains("allow all vhost:prod/eu"));
     token(&admin, "ana --role team");
     admin.done("user alter ana --disable --add-certificate dns:ana --add-jwt a|1");
     for line in ["acl deny ana read topic:team.x", "acl allow * describe cluster", "quota set ana --requests 9"] {

@@ -18,7 +18,7 @@ use super::storage::{length_max, ready};
 use crate::errors::{PATIENCE, Retries};
 use crate::message::record::header;
 use crate::topology::entry::{Declared, Kind};
-use crate::wire::fault::{Code, Result, fault};
+use crate::wire::fault::{Code, Result, ensure, fault};
 
 const WAITING: [RecordState; 4] =
     [RecordState::Available, RecordState::Delayed, RecordState::Blocked, RecordState::Backoff];
@@ -36,6 +36,10 @@ impl Hub {
             loop {
                 let drained = async {
                     self.catch_up().await?;
+                    // Storage that this broker does not know yet would count as deleted.
+                    let number = self.topology.read().mark(queue.id, Kind::Created).map(|mark| mark.queue_number);
+                    let is_known = number <= Some(self.metadata().last_queue().get());
+                    ensure!(is_known, Unavailable, "the metadata of this broker lags behind");
                     self.await_expiry(queue, mark.time_ms + mark.grace_ms).await?;
                     self.await_letters(queue).await
                 };
