@@ -187,7 +187,7 @@ fn a_cluster_without_a_majority_recovers_when_data_loss_is_accepted() {
     let recovered = cluster.done(&format!("cluster recover --data-dir {} --accept-loss", dir.display()));
     assert!(recovered.contains("broker 1 is now the only voter"), "{recovered}");
     cluster.done("dev restart 1");
-    let recovered = cluster.done("cluster recover t/0 --accept-loss");
+    let recovered = cluster.recover("t/0");
     assert!(recovered.contains("continues with the replica of broker 1"), "{recovered}");
     check(&cluster, RECORDS);
     for broker in [2, 3] {

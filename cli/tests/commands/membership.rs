@@ -130,6 +130,23 @@ fn a_broker_with_a_duplicate_id_does_not_start() {
     first.wait_until_healthy(3);
 }
 
+/// Regression test: the new broker exited, and advised the replacement that had just been made.
+#[test]
+fn a_replaced_broker_waits_for_a_leader_if_only_a_stale_broker_answers() {
+    let dir = tempfile::tempdir().unwrap();
+    let [one, two, three] = &free_addresses::<3>();
+    let [first, second, third] = [start(&dir, 1, one, ""), start(&dir, 2, two, one), start(&dir, 3, three, one)];
+    first.wait_until_healthy(3);
+    second.end();
+    poll("broker 3 is replaced", || (first.run("cluster replace 3").code == 0).then_some(()));
+    drop([first, third]);
+
+    let _stale = start(&dir, 2, two, one);
+    let new = start_on(&dir.path().join("new"), 3, three, two);
+    poll("the new broker waits", || new.log().contains("waiting for a metadata leader").then_some(()));
+    start(&dir, 1, one, "").wait_until_healthy(3);
+}
+
 #[test]
 fn brokers_that_all_join_each_other_explain_that_one_must_start_without_join() {
     let dir = tempfile::tempdir().unwrap();
@@ -200,7 +217,7 @@ fn every_partition_with_a_remaining_replica_can_be_recovered() {
     let early = first.run("cluster replace 2");
     assert!(early.code == 0 && early.stderr.contains("and 9 more without a leader"), "{early:?}");
     // `--all` must also recover the internal partitions, without which no consumer group could resume.
-    let rest = first.done("cluster recover --all --accept-loss");
+    let rest = first.recover("--all");
     assert!(["t/1", "t/2", "__coordinator/7"].iter().all(|partition| rest.contains(partition)), "{rest}");
     assert!(!rest.contains("t/0") && rest.lines().count() == 10, "{rest}");
     assert_eq!(first.done("consume t --group g -n 2").lines().count(), 2);

@@ -115,6 +115,15 @@ impl Shell {
         self.run(line).is_refused(message);
     }
 
+    /// Runs a recovery, which must succeed and note nothing but its candidates. Returns its output.
+    #[track_caller]
+    pub(crate) fn recover(&self, partitions: &str) -> String {
+        let run = self.run(&format!("cluster recover {partitions} --accept-loss"));
+        let is_candidate = |line: &str| line.ends_with(" chosen") || line.ends_with(" would be lost");
+        assert!(run.code == 0 && run.stderr.lines().all(is_candidate), "{run:?}");
+        run.stdout
+    }
+
     /// Starts a command. Its output is piped.
     pub(crate) fn spawn(&self, line: &str) -> Process {
         Process::spawn(self.command(line).stdout(Stdio::piped()).stderr(Stdio::piped()))

@@ -61,7 +61,7 @@ fn a_broker_from_a_snapshot_is_rejected_by_one_that_has_seen_it_later() {
     assert_eq!(start(&cluster, 3).wait(), 1);
     assert!(log_of(&cluster, 3).contains("is an older copy"));
     let _first = start(&cluster, 1);
-    assert_eq!(eventually(&cluster, "consume t -o :end").lines().count(), 6);
+    assert_eq!(eventually(&Shell::at(&cluster.bootstrap()), "consume t -o :end").lines().count(), 6);
 }
 
 /// Regression: the only broker with the records truncated them, and the cluster was healthy.
@@ -99,7 +99,7 @@ fn lost_brokers_that_return_after_a_forced_recovery_are_fenced() {
     cluster.done(&format!("cluster recover --data-dir {} --accept-loss", dir_of(&cluster, 1).display()));
     // Broker 1 may have entries that were never committed, so the others get well ahead of it.
     for number in 0..3 {
-        eventually(&cluster, &format!("topic create unknown-{number} -r 2"));
+        eventually(&Shell::at(&cluster.bootstrap()), &format!("topic create unknown-{number} -r 2"));
     }
 
     let _first = start(&cluster, 1);

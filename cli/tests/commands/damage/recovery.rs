@@ -47,6 +47,6 @@ fn commands_name_the_partitions_that_a_lost_broker_blocks() {
     let mut removal = Process::spawn(cluster.command("cluster remove 3").stderr(File::create(&notes).unwrap()));
     let is_noted = || fs::read_to_string(&notes).unwrap().contains("t/0 cannot move without a leader").then_some(());
     poll("the command names the obstacle", is_noted);
-    cluster.done("cluster recover --all --accept-loss");
+    cluster.recover("--all");
     assert_eq!(removal.wait(), 0);
 }
