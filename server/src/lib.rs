@@ -56,6 +56,8 @@ pub use tidelog_amqp::listing as amqp_listing;
 pub use broker::local_link::LocalLink;
 pub use released::*;
 pub use tidelog_broker::connections::ByteStream;
+#[doc(hidden)]
+pub use tidelog_broker::removal::Removal;
 pub use tidelog_grpc::platform::{Platform, Port};
 /// The former name of [`Platform`].
 #[deprecated = "use `Platform`"]

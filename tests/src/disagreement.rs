@@ -158,7 +158,7 @@ async fn one_config_file_deletes_nothing_before_and_after_the_cluster_upgrade() 
     stop(brokers.split_off(2)).await;
     brokers.push(machines[2].start(&short).await);
     assert_eq!(kept_by(&client, 3).await, ["new"]);
-    let mismatch = async || problem(&client, &[1, 2, 3], "config-mismatch").await;
+    let mismatch = async || client.admin().security_warnings(BrokerId::new(3)).await.unwrap().pop();
     let names_all = |message: &String| message.contains("retention_ms (1 on broker 3; 604800000 on broker 1, 2)");
     until("the files are reported", async || mismatch().await.filter(names_all)).await;
 
@@ -183,4 +183,17 @@ async fn internal_partitions_spread_when_a_third_rack_joins() {
     until("the internal ones move", async || warns("(2 in all, 0 internal); run: tidelog cluster rebalance").await)
         .await;
     stop(brokers).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_broker_that_has_founded_a_second_cluster_reports_the_first() {
+    let mut machines = Machine::several(2);
+    let first = machines[0].start(&[]).await;
+    let second = machines[1].start(&[]).await;
+    first.stop().await.unwrap();
+    machines[0].dir = tempfile::tempdir().unwrap();
+    let alone = machines[0].start(&[]).await;
+    let client = Client::connect(&machines[0].address).await.unwrap();
+    until("the other cluster is reported", async || problem(&client, &[1], "foreign-cluster").await).await;
+    stop(vec![alone, second]).await;
 }

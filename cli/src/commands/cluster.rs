@@ -2,6 +2,7 @@
 
 mod blocked_moves;
 mod bundle;
+mod config;
 mod health;
 mod leaders;
 mod members;
@@ -15,6 +16,7 @@ mod upgrade;
 use clap::Subcommand;
 
 use self::bundle::Bundle;
+use self::config::ConfigCommand;
 use self::health::Health;
 use self::leaders::TransferLeader;
 use self::moves::{Broker, Reassign};
@@ -39,6 +41,9 @@ pub(crate) enum ClusterCommand {
     OkToStop(OkToStop),
     /// List the brokers of the cluster and their state.
     Members(Connection),
+    /// Show or change the defaults of topics and groups for the whole cluster.
+    #[command(subcommand)]
+    Config(ConfigCommand),
     /// Move a share of each topic to a broker that has joined the cluster.
     #[command(after_help = "Example:
   tidelog serve --node-id 4 --data-dir DIR --join BROKER1:7420
@@ -102,6 +107,7 @@ impl ClusterCommand {
             Self::Health(health) => running::run(health.run(options)),
             Self::OkToStop(check) => running::run(check.run(options)),
             Self::Members(connection) => running::run(members::list(connection, options)),
+            Self::Config(command) => running::run(command.run(options)),
             Self::Add(broker) => running::run_moves(async move || broker.add(options).await),
             Self::Remove(broker) => running::run_moves(async move || broker.remove(options).await),
             Self::Replace(broker) => running::run(broker.replace(options)),

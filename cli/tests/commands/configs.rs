@@ -71,3 +71,27 @@ fn config_check_writes_json_values_with_their_types() {
     assert_eq!(values["topic"], json!({ "retention_ms": 604_800_000 }));
     assert!(!checked.stdout.contains("sesame"), "{}", checked.stdout);
 }
+
+#[test]
+fn cluster_config_shows_what_it_would_delete_and_outlasts_a_restart() {
+    let broker = Broker::with("topic_retention_ms=none");
+    broker.done("topic create plain");
+    broker.done("topic create own -c retention_ms=1d");
+    for topic in ["plain", "own"] {
+        broker.produce(topic, "a\nb\n");
+    }
+    let retention = |broker: &Broker| {
+        let configs = broker.json("cluster config list", "config");
+        configs.into_iter().find(|config| config["key"] == "retention_ms").unwrap()["value"].clone()
+    };
+    let preview = broker.done("cluster config set retention_ms=0 --dry-run");
+    assert_eq!(preview, "topic plain loses 2 records to retention_ms\nnothing was changed: this was a dry run\n");
+    broker.refuses("cluster config set retention_ms=1h segment_ms=soon", "soon");
+    assert_eq!(retention(&broker), "none");
+
+    broker.done("cluster config set retention.ms=30d");
+    let broker = Broker::again(broker.end(rustix::process::Signal::KILL).1);
+    assert_eq!(retention(&broker), "2592000000");
+    broker.done("cluster config reset retention_ms");
+    assert_eq!(retention(&broker), "604800000");
+}

@@ -26,6 +26,7 @@ pub mod classic;
 pub mod commits;
 mod consumer_protocol;
 pub(crate) mod coordinator_topic;
+mod deleted_topics;
 mod expiry;
 pub mod group_lags;
 mod handover;
@@ -51,7 +52,6 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tidelog_proto::group::{GroupId, MemberId};
-use tidelog_proto::ids::TopicId;
 use tidelog_proto::security::{Operation, Resource};
 use tidelog_proto::sorted_map::SortedSet;
 use tidelog_raft::coordinator::{
@@ -84,7 +84,7 @@ const CONFIRM_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a quorum has to confirm this broker's leadership.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How often expired groups and offsets are deleted.
+/// How often expired groups are deleted.
 const TIDY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How many earlier snapshots of the coordinator's state are kept, to measure how fast each group's offsets advance.
@@ -109,7 +109,10 @@ pub(crate) struct ConsumerGroups;
 
 impl Feature for ConsumerGroups {
     fn maintain<'a>(&self, node: &'a Node) -> Option<BoxFuture<'a, ()>> {
-        Some(Box::pin(coordinator_topic::grow(node)))
+        Some(Box::pin(async {
+            coordinator_topic::grow(node).await;
+            deleted_topics::delete_offsets(node).await;
+        }))
     }
 
     fn attach(&self, node: &Node, group: &Group) -> Option<Attachment> {
@@ -385,9 +388,9 @@ impl Groups {
         matches!(timeout(CONFIRM_TIMEOUT, self.coordinator.confirm()).await, Ok(Ok(())))
     }
 
-    /// Periodically deletes the offsets of deleted topics, and groups that have been empty for too long.
+    /// Periodically deletes the groups that have been empty for too long.
     async fn tidy(&self) {
-        let (mut missing, mut idle_groups) = (SortedSet::new(), IdleGroups::default());
+        let mut idle_groups = IdleGroups::default();
         self.earlier.lock().clear();
         loop {
             let now = (self.clock.now_ms(), self.coordinator.look(CoordinatorState::clone));
@@ -401,46 +404,16 @@ impl Groups {
             sleep(TIDY_INTERVAL).await;
             let Some(confirmed) = self.clock.confirmed() else { continue };
             let Some(retention) = self.defaults.borrow().offsets_retention() else { continue };
-            let metadata = self.metadata.borrow().clone();
-            let is_missing = |topic_id: &TopicId| metadata.topic(*topic_id).is_none();
-            let mut still_missing = SortedSet::new();
-            let changes: Vec<(GroupId, GroupChange)> = self.coordinator.look(|groups| {
+            let expired = self.coordinator.look(|groups| {
                 let idle = groups.groups().filter(|(_, group)| group.member_count() == 0);
                 let idle = idle.map(|(id, group)| (id.clone(), group.last_active_ms(), group.offsets().len() > 0));
-                let expired = idle_groups.expired(idle, retention, confirmed, Instant::now());
-                let mut changes = Vec::new();
-                for (group_id, group) in groups.groups() {
-                    if let Some(last_active_ms) = expired.get(group_id) {
-                        // The deletion is rejected if the group becomes active in the meantime.
-                        let delete = GroupChange::Delete { inactive_since_ms: Some(*last_active_ms) };
-                        changes.push((group_id.clone(), delete));
-                        continue;
-                    }
-                    let gone = group.offsets().map(|(partition, _)| partition).filter(|it| is_missing(&it.topic_id));
-                    let gone: Vec<_> = gone.collect();
-                    still_missing.extend(gone.iter().map(|partition| partition.topic_id));
-                    // This broker's metadata may not contain a new topic yet. Offsets are therefore deleted only if
-                    // their topic is missing in two consecutive runs.
-                    let partitions: Vec<_> = gone.into_iter().filter(|it| missing.contains(&it.topic_id)).collect();
-                    if !partitions.is_empty() {
-                        changes.push((group_id.clone(), GroupChange::DeleteOffsets { partitions }));
-                    }
-                }
-                changes
+                idle_groups.expired(idle, retention, confirmed, Instant::now())
             });
-            missing = still_missing;
-            for (group_id, change) in changes {
-                let (removal, count) = match &change {
-                    GroupChange::DeleteOffsets { partitions } => {
-                        (Removal::OffsetOfDeletedTopic, partitions.len() as u64)
-                    }
-                    _ => (Removal::GroupExpired, 1),
-                };
-                match self.change(&group_id, change).await {
-                    Ok(_) => self.removals.count(removal, count),
-                    Err(error) => {
-                        tracing::debug!(group = %group_id, %error, "failed to expire consumer group state, will retry");
-                    }
+            for (group_id, last_active_ms) in expired {
+                // The deletion is rejected if the group becomes active in the meantime.
+                match self.change(&group_id, GroupChange::Delete { inactive_since_ms: Some(last_active_ms) }).await {
+                    Ok(_) => self.removals.count(Removal::GroupExpired, 1),
+                    Err(error) => tracing::debug!(group = %group_id, %error, "failed to expire group, will retry"),
                 }
             }
         }

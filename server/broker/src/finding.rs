@@ -9,6 +9,7 @@ pub enum AlertRule {
     ConfigMismatch,
     DamagedLog,
     DiskSpace,
+    ForeignCluster,
     GroupLag,
     JwtKeys,
     LogConflict,
@@ -55,9 +56,9 @@ impl AlertRule {
             self,
             Self::CleanUpPaused
                 | Self::ClockSkew
-                | Self::ConfigMismatch
                 | Self::DamagedLog
                 | Self::LogConflict
+                | Self::ForeignCluster
                 | Self::QueueSchedule
                 | Self::TransactionBlocking
                 | Self::TransactionStuck
@@ -73,6 +74,7 @@ impl AlertRule {
             Self::ConfigMismatch => "config-mismatch",
             Self::DamagedLog => "damaged-log",
             Self::DiskSpace => "disk-space",
+            Self::ForeignCluster => "foreign-cluster",
             Self::GroupLag => "group-lag",
             Self::JwtKeys => "jwt-keys",
             Self::LogConflict => "log-conflict",

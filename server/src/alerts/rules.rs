@@ -139,6 +139,7 @@ fn check_rules(node: &Node) -> Vec<Finding> {
     }
 
     findings.extend(tidelog_broker::replicas::defaults::findings(node));
+    findings.extend(foreign_cluster(node));
     findings.extend(node.queues().reports.lock().values().flat_map(|report| report.findings.clone()));
     findings.extend(tidelog_broker::queues::owner::findings(node));
     findings.extend(tidelog_broker::replicas::findings::findings(node, &|identity| name(node, identity)));
@@ -147,6 +148,17 @@ fn check_rules(node: &Node) -> Vec<Finding> {
     findings.extend(tidelog_broker::transactions::monitor::findings(node));
     findings.extend(lagging_groups(node, config.alert_group_lag_seconds));
     findings
+}
+
+fn foreign_cluster(node: &Node) -> Option<Finding> {
+    let foreign = node.peers().foreign_caller()?;
+    let message = format!(
+        "cluster {foreign} expects its broker {} at this address, but this broker belongs to cluster {}: check that it \
+         has the right data directory",
+        node.config.node_id,
+        node.host.me().identity.cluster_id
+    );
+    Some(Finding { rule: AlertRule::ForeignCluster, group: None, message })
 }
 
 /// Describes the certificate that expires first, if it does so soon.

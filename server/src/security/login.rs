@@ -7,7 +7,6 @@ use futures_util::{Stream, TryStreamExt as _, stream};
 use tidelog_broker::access::Access;
 use tidelog_broker::access::identity::{Credential, Identity};
 use tidelog_broker::access::scram::Scram;
-use tidelog_broker::clock::now_ms;
 use tidelog_broker::replicas::Node;
 use tidelog_broker::reply_error::{CallError, CallStream, invalid_request};
 use tidelog_proto::api::v1;
@@ -73,7 +72,7 @@ pub(crate) async fn log_out(node: &Node, access: Access) -> Result<(), CallError
     };
     let permit = access.about(&"Logout").credentials_of(Some(&name), super::tokens::CENTURY)?;
     let command = if node.metadata.state().borrow().cluster_version() >= Some(ClusterVersion::THIRD) {
-        SecurityCommand::EndSession { name, expires_ms, now_ms: now_ms() }
+        SecurityCommand::EndSession { name, expires_ms, now_ms: super::tokens::expired_by_ms(node) }
     } else {
         SecurityCommand::AlterUser(UserChange { end_sessions: true, ..UserChange::new(name) })
     };

@@ -6,7 +6,7 @@ use tidelog_broker::access::Access;
 use tidelog_broker::access::cluster_secret::Purpose;
 use tidelog_broker::access::permission::AlterSecurity;
 use tidelog_broker::access::tokens::{JoinToken, new_api_token};
-use tidelog_broker::clock::{after, now_ms};
+use tidelog_broker::clock::after;
 use tidelog_broker::replicas::Node;
 use tidelog_broker::reply_error::CallError;
 use tidelog_grpc::tls::authority::authorities;
@@ -15,6 +15,7 @@ use tidelog_proto::ids::BrokerId;
 use tidelog_proto::security::crypto::random;
 use tidelog_proto::security::{Name, Operation, Resource};
 use tidelog_proto::text::DurationText;
+use tidelog_raft::ConfirmedTime;
 use tidelog_raft::metadata::security::{SecurityCommand, Token};
 
 use super::change;
@@ -41,11 +42,11 @@ pub(super) async fn create_token(
     if request.description.contains(char::is_control) {
         return Err(invalid("description", "the description must be one line of text"));
     }
-    let ((id, hash, text), now_ms) = (new_api_token(), now_ms());
-    let (roles, expires_ms) = (names("roles", &request.roles)?, expiry(node, now_ms, request.lifetime_ms, YEAR)?);
+    let (id, hash, text) = new_api_token();
+    let (roles, expires_ms) = (names("roles", &request.roles)?, expiry(node, request.lifetime_ms, YEAR)?);
     let token = Token { user, hash, roles, expires_ms, description: request.description };
     let listed = Some(listed(id, &token));
-    change::apply(node, &permit, SecurityCommand::CreateToken { id, token, now_ms }).await?;
+    change::apply(node, &permit, SecurityCommand::CreateToken { id, token, now_ms: expired_by_ms(node) }).await?;
     Ok(v1::CreateTokenResponse { token: text.expose().to_owned(), listed })
 }
 
@@ -80,16 +81,27 @@ pub(super) async fn create_join_token(
     let permit = access.permit::<AlterSecurity>(())?;
     // A join token is as good as the cluster secret, which must stay secret while the cluster is still open.
     super::settings::check_admin(node, &access, "to create a join token")?;
-    let (secret, id, now_ms) = (change::secret(node).await?, u64::from_be_bytes(random()), now_ms());
-    let (broker_id, expires_ms) =
-        (request.broker_id.map(BrokerId::new), expiry(node, now_ms, request.lifetime_ms, HOUR)?);
-    change::apply(node, &permit, SecurityCommand::CreateJoinToken { id, broker_id, expires_ms, now_ms }).await?;
+    let secret = change::secret(node).await?;
+    let id = u64::from_be_bytes(random());
+    let (broker_id, expires_ms) = (request.broker_id.map(BrokerId::new), expiry(node, request.lifetime_ms, HOUR)?);
+    change::apply(
+        node,
+        &permit,
+        SecurityCommand::CreateJoinToken { id, broker_id, expires_ms, now_ms: expired_by_ms(node) },
+    )
+    .await?;
     let authority = authorities(secret).ok().and_then(|all| Some(all.first()?.to_vec())).unwrap_or_default();
     let token = JoinToken::of(id, &secret.key(Purpose::JoinToken), authority).text();
     Ok(v1::CreateJoinTokenResponse { token: token.expose().to_owned(), expires_ms })
 }
 
-fn expiry(node: &Node, now_ms: i64, lifetime_ms: u64, default: Duration) -> Result<i64, CallError> {
+/// Returns the time for a command that also deletes the tokens or sessions which have expired by then.
+pub(super) fn expired_by_ms(node: &Node) -> i64 {
+    node.clock().confirmed().map_or(0, ConfirmedTime::ms)
+}
+
+fn expiry(node: &Node, lifetime_ms: u64, default: Duration) -> Result<i64, CallError> {
+    let now_ms = node.clock().now_ms();
     let longest = node.config.token_lifetime_max;
     match Duration::from_millis(lifetime_ms) {
         Duration::ZERO => Ok(after(now_ms, default.min(longest))),

@@ -63,6 +63,7 @@ pub(super) fn list(node: &Node, access: &Access) -> Vec<String> {
     warnings.extend(sees_users.then(|| tidelog_amqp::rules_warning(node)).flatten());
     warnings.extend(node.plane.gate.jwt.problem());
     warnings.extend(extra_listeners::warnings(&state, &node.config));
+    warnings.extend(node.defaults().mismatch());
     warnings.extend(layout::warnings(&state));
     warnings
 }

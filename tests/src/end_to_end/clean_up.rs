@@ -6,12 +6,12 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::process::Command;
 use std::time::Duration;
 
-use tidelog_client::{ConfigChange, NewTopic, Offset, Record};
+use tidelog_client::{ConfigChange, NewTopic, Offset, Position, Record};
 use tidelog_log::LogIdentity;
 use tidelog_proto::ids::PartitionId;
 use tokio::time::{sleep, timeout};
 
-use crate::running::{PATIENCE, Running, create, send};
+use crate::running::{PATIENCE, Running, create, next, send};
 
 /// Polls a condition, and returns whether it came true in time.
 async fn eventually(mut holds: impl AsyncFnMut() -> bool) -> bool {
@@ -80,4 +80,20 @@ async fn a_background_task_that_panics_ends_the_broker_with_an_error() {
     timeout(PATIENCE, running.broker.failed()).await.unwrap();
     let error = running.broker.stop().await.unwrap_err().to_string();
     assert!(error.contains(file!()) && error.ends_with("has panicked: planted"), "{error}");
+}
+
+#[tokio::test]
+async fn deleted_records_and_the_offsets_of_a_deleted_topic_are_counted() {
+    let running = Running::start(&[("cleanup_interval_ms", "100")]).await;
+    let client = running.client().await;
+    create(&client, "t", 1).await;
+    send(&client, (0..3).map(|_| Record::to("t").value("x"))).await;
+    let mut member = client.consumer().group("g").subscribe(["t"]).start(Position::Start).build().await.unwrap();
+    next(&mut member).await;
+    member.close().await.unwrap();
+    let metrics = running.broker.metrics();
+    client.admin().delete_records("t", 0, Offset::new(2)).await.unwrap();
+    assert!(eventually(async || metrics().contains("reason=\"delete-records\"} 2\n")).await);
+    client.admin().delete_topic("t").await.unwrap();
+    assert!(eventually(async || metrics().contains("what=\"offset\",reason=\"topic-deleted\"} 1\n")).await);
 }

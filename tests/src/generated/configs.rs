@@ -25,8 +25,8 @@ flags. Later sources override earlier ones. Unknown keys are errors.
 const TOPICS: &str = "
 ## Topic configs
 
-`tidelog topic create T -c KEY=VALUE` and `tidelog topic alter T -c KEY=VALUE` set them for one topic. The section `[topic]` of a
-broker's file sets the defaults of all topics.
+`tidelog topic create T -c KEY=VALUE` and `tidelog topic alter T -c KEY=VALUE` set them for one topic. `tidelog cluster config set`
+sets the [defaults of all topics](RETENTION.md#defaults-for-the-cluster), and overrides the section `[topic]` of the brokers' files.
 
 | Key | Default | Values | What it does |
 |---|---|---|---|

@@ -26,7 +26,7 @@ const ROWS: [(&str, &[&str]); 8] = [
     ("Queues", &["queue_"]),
     ("Transactions", &["transaction"]),
     ("Replication", &["replication_"]),
-    ("Disk", &["storage_", "log_", "cleaned_", "cleanups_", "damaged_", "deleted_"]),
+    ("Disk", &["storage_", "log_", "cleaned_", "cleanups_", "damaged_", "deleted_", "removed"]),
     ("The process and its connections", &[""]),
 ];
 

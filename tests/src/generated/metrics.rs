@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_client::{Client, NewTopic, Position, Producer, QueueConsumer, Record, Transaction, TransactionalProducer};
-use tidelog_server::TestCluster;
+use tidelog_server::{Removal, TestCluster};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
@@ -62,6 +62,26 @@ text format of Prometheus.
 | Metric | Kind | Labels | What it is |
 |---|---|---|---|
 ";
+
+const REMOVALS: &str = "
+## Removals
+
+`tidelog_removed_total` counts what [brokers delete](RETENTION.md). The broker that decides a removal counts it, so add up all brokers.
+
+| `what` | `reason` | Why |
+|---|---|---|
+";
+
+/// Lists the reasons for which a broker removes something.
+fn removals() -> String {
+    let mut text = REMOVALS.to_owned();
+    for removal in Removal::ALL {
+        let [(_, what), (_, reason)] = removal.labels();
+        writeln!(text, "| `{what}` | `{reason}` | {} |", removal.description())
+            .expect("writing to a string never fails");
+    }
+    text
+}
 
 /// The description of a metric.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -220,7 +240,7 @@ async fn every_documented_metric_is_exported_and_changes() {
         writeln!(text, "| `{name}` | {kind} | {} | {} |", labels.join(", "), cell(help))
             .expect("writing to a string never fails");
     }
-    check("docs/METRICS.md", &text);
+    check("docs/METRICS.md", &(text + &removals()));
     let described: BTreeMap<&str, &Described> =
         known.iter().map(|(name, described)| (name.as_str(), described)).collect();
     dashboard::check_all(&described);

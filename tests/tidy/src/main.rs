@@ -5,6 +5,7 @@
 #![forbid(unsafe_code)]
 
 mod circles;
+mod deletions;
 mod documents;
 mod layers;
 mod messages;
@@ -46,6 +47,11 @@ fn unsafe_stays_in_one_file() {
 #[test]
 fn the_log_reaches_the_machine_only_through_its_environment() {
     assert_tidy(&surroundings::complaints(&TREE.sources));
+}
+
+#[test]
+fn no_data_depends_on_the_local_clock_or_config() {
+    assert_tidy(&deletions::complaints(&TREE.sources));
 }
 
 #[test]

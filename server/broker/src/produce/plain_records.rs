@@ -16,7 +16,6 @@ use tokio::time::{Instant, timeout_at};
 use crate::access::Access;
 use crate::access::permission::WriteTopic;
 use crate::access::permit::Permit;
-use crate::clock::now_ms;
 use crate::connections::in_flight::{InFlightBudget, batch_cost};
 use crate::data_plane::DataPlane;
 use crate::limits::BATCH_BYTES_CEILING;
@@ -184,7 +183,7 @@ fn shares(topic: &Topic, request: &v1::ProduceRecordsRequest) -> Result<Shares, 
     Ok(shares)
 }
 
-/// Chooses a partition led by this broker, or else any partition with a leader. The choice depends on the time, which
+/// Chooses a partition led by this broker, or else any partition with a leader. The choice is random, which
 /// spreads calls over the partitions.
 fn keyless_partition(topic: &Topic) -> Option<u32> {
     let leadership = |placement: &Placement| match placement {
@@ -199,7 +198,7 @@ fn keyless_partition(topic: &Topic) -> Option<u32> {
     if led.is_empty() {
         led = numbers(|leadership| leadership.leader.is_some());
     }
-    let turn = usize::try_from(now_ms().unsigned_abs() % u64::try_from(led.len().max(1)).ok()?).ok()?;
+    let turn = fastrand::usize(..led.len().max(1));
     led.get(turn).copied()
 }
 

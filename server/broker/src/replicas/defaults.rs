@@ -123,7 +123,7 @@ impl Defaults {
     }
 
     /// Describes the configs in which brokers differ, if there are any.
-    fn mismatch(&self) -> Option<String> {
+    pub fn mismatch(&self) -> Option<String> {
         let mut differences = Vec::new();
         for config in self.describe().into_iter().filter(|config| !config.is_set) {
             let mut ids_by_value = BTreeMap::<String, Vec<String>>::new();

@@ -25,7 +25,6 @@ use super::open_partition::OpenPartition;
 use super::routing::{self, Routing};
 use super::status::Statuses;
 use crate::access::Access;
-use crate::clock::now_ms;
 use crate::config::BrokerConfig;
 use crate::data_plane::DataPlane;
 use crate::fetch::list_offsets::list_offsets;
@@ -101,6 +100,7 @@ impl Node {
         let defaults = Defaults::new(&metadata.state().borrow(), &plane.config, &Reports::new());
         Self {
             defaults: watch::Sender::new(Arc::new(defaults)),
+            started_ms: host.environment().now_ms(),
             reports: watch::Sender::default(),
             config: Arc::clone(&plane.config),
             address,
@@ -110,7 +110,6 @@ impl Node {
             features,
             plane,
             producer_ids: ProducerIds::default(),
-            started_ms: now_ms(),
             partitions: Mutex::default(),
             offline: Mutex::default(),
             routing: Routing::default(),

@@ -1,7 +1,6 @@
 //! `DescribeTransactions`, `ListTransactions` and `DescribeProducers`.
 
 use tidelog_broker::access::permission::ReadTopic;
-use tidelog_broker::clock::now_ms;
 use tidelog_broker::fetch::locate;
 use tidelog_broker::transactions::calls;
 use tidelog_kafka::call::{Call, partition_id, selector, signed};
@@ -43,7 +42,7 @@ pub(super) async fn list(call: &Call, request: list_transactions::Request) -> li
     };
     let (states, producers) =
         (SortedSet::from_iter(request.state_filters), SortedSet::from_iter(request.producer_id_filters));
-    let long_open = 0..now_ms().saturating_sub(request.duration_filter);
+    let long_open = 0..call.node.clock().now_ms().saturating_sub(request.duration_filter);
     let selected = all.into_iter().filter(|it| {
         (states.is_empty() || states.contains(&it.transaction_state))
             && (producers.is_empty() || producers.contains(&it.producer_id))

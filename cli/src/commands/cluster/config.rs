@@ -1,0 +1,151 @@
+//! `tidelog cluster config`: the defaults that hold for the whole cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+use tidelog_client::{AdminError, CallError, Client, ClusterConfig, ConfigChange};
+use tidelog_console::views::error::UNIMPLEMENTED;
+use tidelog_console::views::health::is_deleted;
+use tidelog_console::views::text::listed;
+
+use crate::commands::topic::configs::key_value;
+use crate::error::{ClusterError, CommandError};
+use crate::losses::{Loss, Losses, Preview, records};
+use crate::options::{Options, Outcome};
+use crate::session::Connection;
+use crate::terminal::{Output, Table};
+use crate::topic_configs::own_configs;
+
+/// The only config of a cluster that is no default of topics.
+const OFFSETS_RETENTION: &str = "offsets_retention_minutes";
+
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum ConfigCommand {
+    /// List the defaults in force, and where the config files of brokers differ.
+    #[command(after_help = "Example:
+  tidelog cluster config list")]
+    List(Connection),
+    /// Set defaults for all brokers, without a restart. They apply at once to every topic without its own value.
+    #[command(after_help = "Examples:
+  tidelog cluster config set retention_ms=3d --dry-run
+  tidelog cluster config set retention_ms=30d offsets_retention_minutes=30d")]
+    Set {
+        /// A topic config, or offsets_retention_minutes. Several are set atomically.
+        #[arg(value_name = "KEY=VALUE", value_parser = key_value, required = true)]
+        configs: Vec<(String, String)>,
+        #[command(flatten)]
+        change: Change,
+    },
+    /// Remove defaults of the cluster, so that the config files of the brokers apply again.
+    #[command(after_help = "Example:
+  tidelog cluster config reset retention_ms")]
+    Reset {
+        /// The configs to remove.
+        #[arg(value_name = "KEY", required = true)]
+        keys: Vec<String>,
+        #[command(flatten)]
+        change: Change,
+    },
+}
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Change {
+    #[command(flatten)]
+    preview: Preview,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+impl ConfigCommand {
+    pub(super) async fn run(self, options: Options) -> Result<Outcome, CommandError> {
+        let mut output = Output::new(options.output);
+        match self {
+            Self::List(connection) => print(&describe(&connection.connect().await?).await?, &mut output)?,
+            Self::Set { configs, change } => {
+                let changes = configs.into_iter().map(|(key, value)| ConfigChange::Set { key, value });
+                change.apply(changes.collect(), &mut output).await?;
+            }
+            Self::Reset { keys, change } => {
+                change.apply(keys.into_iter().map(|key| ConfigChange::Reset { key }).collect(), &mut output).await?;
+            }
+        }
+        output.finish()?;
+        Ok(Outcome::Done)
+    }
+}
+
+impl Change {
+    async fn apply(&self, changes: Vec<ConfigChange>, output: &mut Output) -> Result<(), CommandError> {
+        let client = self.connection.connect().await?;
+        let before = describe(&client).await?;
+        let mut changed = client.admin().validate_cluster_configs(changes.clone()).await?;
+        changed.retain(|config| !before.contains(config));
+        if self.preview.ends_with(losses(&client, &before, &changed), output).await? {
+            return Ok(());
+        }
+        client.admin().alter_cluster_configs(changes).await?;
+        if changed.is_empty() {
+            output.heading("the cluster has these configs already")
+        } else {
+            print(&changed, output)
+        }
+    }
+}
+
+async fn describe(client: &Client) -> Result<Vec<ClusterConfig>, CommandError> {
+    client.admin().describe_cluster_configs().await.map_err(|error| match error {
+        AdminError::Call(CallError::Status { address, grpc_status: UNIMPLEMENTED, .. }) => {
+            ClusterError::NoClusterConfigs { address }.into()
+        }
+        error => error.into(),
+    })
+}
+
+/// Looks up what groups, and topics without their own values, lose by the `changed` defaults.
+async fn losses(client: &Client, before: &[ClusterConfig], changed: &[ClusterConfig]) -> Losses {
+    let mut losses = Vec::new();
+    let minutes =
+        |configs: &[ClusterConfig]| configs.iter().find(|it| it.key == OFFSETS_RETENTION)?.value.parse::<u64>().ok();
+    if let Some(minutes) = minutes(changed).filter(|new| Some(*new) < minutes(before)) {
+        let text = format!("groups lose their offsets after {minutes} min without members");
+        losses.push(Loss::new(text, json!({ "records": null })));
+    }
+    for topic in client.admin().list_topics(false).await? {
+        let own = match client.admin().describe_topic(topic.name.as_str()).await {
+            Err(error) if is_deleted(&error) => continue,
+            described => own_configs(&described?),
+        };
+        let inherited = changed.iter().filter(|it| it.key != OFFSETS_RETENTION && !own.contains_key(&it.key));
+        let changes: Vec<_> =
+            inherited.map(|it| ConfigChange::Set { key: it.key.clone(), value: it.value.clone() }).collect();
+        if !changes.is_empty() {
+            losses.extend(records::of_configs(client, topic.name.as_str(), &changes).await?);
+        }
+    }
+    Ok(losses)
+}
+
+fn print(configs: &[ClusterConfig], output: &mut Output) -> Result<(), CommandError> {
+    let mut table = Table::new(&["CONFIG", "VALUE", "FROM"]);
+    for config in configs {
+        table.row([config.key.clone(), config.value.clone(), source(config)], object(config));
+    }
+    table.write(output)
+}
+
+fn source(config: &ClusterConfig) -> String {
+    if config.is_set {
+        return "cluster".to_owned();
+    }
+    if BTreeSet::from_iter(config.brokers.values()).len() <= 1 {
+        return "brokers".to_owned();
+    }
+    format!("brokers, which differ: {}", listed(config.brokers.iter().map(|(id, value)| format!("{id} has {value}"))))
+}
+
+fn object(config: &ClusterConfig) -> Value {
+    let brokers: BTreeMap<_, _> = config.brokers.iter().map(|(id, value)| (id.to_string(), value)).collect();
+    let ClusterConfig { key, value, is_set, .. } = config;
+    json!({ "type": "config", "key": key, "value": value, "is_set": is_set, "brokers": brokers })
+}
