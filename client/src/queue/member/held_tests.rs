@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 
 use super::held::Held;
 use crate::queue::job::command::{BatchReply, Reply, Settlement};
-use crate::queue::job::outcome::{ACCEPT, RELEASE, RENEW, RENEW_WAITING, accept};
+use crate::queue::job::outcome::{ACCEPT, RELEASE, RELEASE_UNSEEN, RENEW, RENEW_WAITING, accept};
 use crate::{BrokerId, ErrorCode, Interruption, JobContext, SettleError, TopicName};
 
 const OLD: BrokerId = BrokerId::new(1);
@@ -103,7 +103,7 @@ fn a_delivery_of_a_former_leader_is_released() {
     let mut held = Held::default();
     assert!(held.deliver(NEW, &job(0, 200)));
     assert!(!held.deliver(OLD, &job(1, 101)));
-    assert_eq!(runs(&flush(&mut held, NEW)), [(1, 1, RELEASE)]);
+    assert_eq!(runs(&flush(&mut held, NEW)), [(1, 1, RELEASE_UNSEEN)]);
 }
 
 #[test]
