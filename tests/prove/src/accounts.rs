@@ -29,8 +29,8 @@ const RETRY_AFTER: Duration = Duration::from_millis(250);
 /// How long to wait for a transfer of leadership.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Members reject one of this many records.
-const REJECT_INTERVAL: u64 = 7;
+/// Members reject one of this many records. It shares no factor with the number of accounts.
+const REJECT_INTERVAL: u64 = 11;
 
 /// The Rust client delays its jobs by less than this.
 const DELAY_MS_MAX: u64 = 2_000;

@@ -13,9 +13,12 @@ use crate::clock::EPOCH;
 use crate::cluster::AnyError;
 
 /// How many records a producer sends to each account. Then it is replaced, and the leaders change.
-const SENDS: u32 = 4;
+const SENDS: u32 = 8;
 
 const PAUSE: Duration = Duration::from_millis(400);
+
+/// The time in which the rules apply without faults, before members empty the queues.
+const CALM: Duration = Duration::from_secs(4);
 
 /// Runs the clients until the faults are over. To start the faults, it sets `victim` to a broker that is a leader.
 pub(crate) async fn run(clients: Clients, brokers: u32, victim: Rc<Cell<Option<u32>>>) -> Result<(), AnyError> {
@@ -32,5 +35,6 @@ pub(crate) async fn run(clients: Clients, brokers: u32, victim: Rc<Cell<Option<u
             victim.set(Some(leader));
         }
     }
+    sleep(CALM).await;
     accounts.close().await
 }
