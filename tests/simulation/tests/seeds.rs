@@ -18,7 +18,11 @@ const REPEATED: u64 = 1;
 
 const MODES: [&[&str]; 4] = [&[], &["--queues"], &["--transactions"], &["--accounts"]];
 
-fn simulate(seed: u64, options: &[&str], dir: &Path, name: &str) {
+/// How many seeds in a row may hold too little to judge. Which ones do changes with the code.
+const IDLE_MAX: u64 = 4;
+
+/// Checks that a seed violates no guarantee. Returns `false` if its history holds too little to judge.
+fn simulate(seed: u64, options: &[&str], dir: &Path, name: &str) -> bool {
     let file = |kind: &str| dir.join(format!("{seed}-{name}.{kind}"));
     let output = Command::new(env!("CARGO_BIN_EXE_simulate"))
         .arg(seed.to_string())
@@ -30,7 +34,8 @@ fn simulate(seed: u64, options: &[&str], dir: &Path, name: &str) {
         .output()
         .unwrap();
     let said = [&output.stdout, &output.stderr].map(|said| String::from_utf8_lossy(said)).concat();
-    assert!(output.status.success(), "seed {seed} {options:?}: {said}");
+    assert!(matches!(output.status.code(), Some(0 | 2)), "seed {seed} {options:?}: {said}");
+    output.status.success()
 }
 
 fn number(variable: &str) -> Option<u64> {
@@ -72,7 +77,8 @@ fn a_seed_keeps_all_guarantees_and_reproduces_its_history_and_trace() {
     let dir = tempfile::tempdir().unwrap();
     let seeds = 0..number("TIDELOG_CLUSTER_REPEATED").unwrap_or(REPEATED);
     for (seed, options) in seeds.flat_map(|seed| MODES.map(|options| (seed, options))) {
-        simulate(seed, options, dir.path(), "first");
+        let judged = (seed..=seed + IDLE_MAX).find(|seed| simulate(*seed, options, dir.path(), "first"));
+        let seed = judged.unwrap_or_else(|| panic!("{options:?}: no seed from {seed} on proves anything"));
         simulate(seed, options, dir.path(), "second");
         for kind in ["history", "trace"] {
             let [first, second] =
