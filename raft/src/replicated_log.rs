@@ -231,9 +231,8 @@ pub enum ProduceError {
     /// The producer's epoch is fenced, or the sequence number is not the next one.
     #[error("{0}")]
     Sequence(SequenceError),
-    /// The batch was rejected because an earlier batch was rejected, or may still be on its way. The producer can
-    /// resend its batches in order.
-    #[error("an earlier batch of this producer was rejected or may be missing; resend all in order")]
+    /// The batch was rejected because an earlier batch was rejected. The producer can resend its batches in order.
+    #[error("an earlier batch of this producer was rejected; resend both in order")]
     Behind,
     /// The requested log start offset is outside the log.
     #[error("offset {offset} is not within {log_start_offset} to {high_watermark}")]

@@ -30,7 +30,7 @@ pub(crate) struct Sequencer {
 
 /// The map of rejected first batches (`Sequencer::refused`) is cleared at this size. By then, most producers in it have
 /// long stopped retrying.
-const REFUSED_MAX: usize = 16 * 1024;
+const REFUSED_MAX: usize = 1024;
 
 #[derive(Debug)]
 struct InFlight {
@@ -147,18 +147,20 @@ impl Sequencer {
 
     /// Decides whether an unknown producer may begin with this batch.
     ///
-    /// A sequence number above 0 means either that the partition has forgotten the producer, or that the batch has
-    /// overtaken earlier ones, which wait at a former leader. So its first try is rejected. Producers retry in order,
-    /// and the batch that comes back is their oldest.
+    /// As in Kafka, any sequence number will do, unless this leader has rejected an earlier batch. The partition may have
+    /// forgotten the producer, and a needless error is harmful: kafkajs then reuses the sequence numbers of all
+    /// partitions in the request. If the batch has overtaken one at a former leader, that one fails as out of order.
     fn may_begin(&mut self, batch: Sequenced) -> bool {
         let Sequenced { stamp, base_sequence, .. } = batch;
-        let is_retry =
-            |(epoch, last): (ProducerEpoch, Sequence)| epoch == stamp.epoch && !is_after(base_sequence, last);
-        if self.refused.remove(&stamp.id).is_some_and(is_retry) || base_sequence.get() == 0 {
-            return true;
+        if self
+            .refused
+            .get(&stamp.id)
+            .is_some_and(|(epoch, first)| *epoch == stamp.epoch && is_after(base_sequence, *first))
+        {
+            return false;
         }
-        self.note_refused(batch);
-        false
+        self.refused.remove(&stamp.id);
+        true
     }
 
     fn note_refused(&mut self, batch: Sequenced) {

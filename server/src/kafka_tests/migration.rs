@@ -1,7 +1,7 @@
 //! A running group changes between the classic protocol and that of KIP-848.
 
 use bytes::{Buf as _, Bytes};
-use tidelog_kafka::codec::{consumer_group_heartbeat, heartbeat, join_group, sync_group};
+use tidelog_kafka::codec::{consumer_group_heartbeat, heartbeat, join_group, leave_group, sync_group};
 use tokio::time::timeout;
 
 use super::client::{Client, PATIENCE, create, errors, start};
@@ -28,14 +28,18 @@ struct Classic {
 }
 
 impl Classic {
-    async fn rebalance(&mut self, client: &mut Client) {
+    fn join(&self) -> join_group::Request {
         let metadata = [&[0, 1], TOPIC, &[0; 4], &partitions(&self.owned)].concat().into();
-        let mut request = join_group::Request {
+        join_group::Request {
             protocols: vec![join_group::JoinGroupRequestProtocol { name: "own".to_owned(), metadata }],
             group_instance_id: self.instance_id.clone(),
             rebalance_timeout_ms: 60_000,
             ..join(&self.id)
-        };
+        }
+    }
+
+    async fn rebalance(&mut self, client: &mut Client) {
+        let mut request = self.join();
         let mut joined = client.call(request.clone()).await;
         if joined.error_code == 79 {
             request.member_id = joined.member_id;
@@ -124,7 +128,7 @@ async fn a_running_group_changes_its_protocol_and_back_and_no_partition_has_two_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_classic_member_joins_a_group_of_the_new_protocol() {
+async fn a_classic_member_joins_a_group_of_the_new_protocol_but_not_with_an_evicted_id() {
     let (broker, _dir) = start(&[]).await;
     let mut client = Client::of(&broker).await;
     client.call(create("t", 2)).await;
@@ -137,6 +141,11 @@ async fn a_classic_member_joins_a_group_of_the_new_protocol() {
     new.receive(&mut client, 1).await;
     new.beat(&mut client, true).await;
     old.settle(&mut client, 1).await;
+
+    let evict = leave_group::Request { group_id: "g".to_owned(), member_id: old.id.clone(), ..Default::default() };
+    assert_eq!(client.call_in(2, evict).await.error_code, 0);
+    assert_eq!(client.call(old.join()).await.error_code, 25);
+    assert_eq!(old.commit(&mut client, old.owned[0]).await, [25]);
     broker.stop().await.unwrap();
 }
 

@@ -18,18 +18,16 @@ pub(super) async fn send(client: &mut Client, producer_id: u64, sequence: u32) -
 
 /// Java's producer sends its next batches to a new leader while one still waits at the old leader. The new one took
 /// them, and answered the retry with DUPLICATE_SEQUENCE, which clients report as a success.
+///
+/// A forgotten producer looks the same, and must get no error: kafkajs would reuse sequence numbers in other partitions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn batches_of_a_new_or_forgotten_producer_wait_for_the_one_that_they_have_overtaken() {
+async fn an_unknown_producer_begins_anywhere_and_an_overtaken_batch_is_not_confirmed() {
     let (broker, _dir) = start(&[]).await;
     let mut client = Client::of(&broker).await;
     client.call(create("t", 1)).await;
-    for (producer, first, offset) in [(1, 0, 0), (2, 70, 3)] {
-        for ahead in [1, 2] {
-            assert_eq!(send(&mut client, producer, first + ahead).await, Err(6));
-        }
-        for ahead in 0..3 {
-            assert_eq!(send(&mut client, producer, first + ahead).await, Ok(offset + i64::from(ahead)));
-        }
+    for (producer, first, offset) in [(1, 0, 0), (2, 70, 1)] {
+        assert_eq!(send(&mut client, producer, first + 1).await, Ok(offset));
+        assert_eq!(send(&mut client, producer, first).await, Err(45));
     }
     broker.stop().await.unwrap();
 }
@@ -39,7 +37,6 @@ async fn only_a_stored_batch_is_called_a_duplicate_also_after_a_restart() {
     let (broker, dir) = start(&[]).await;
     let mut client = Client::of(&broker).await;
     client.call(create("t", 1)).await;
-    send(&mut client, 1, 5).await.ok();
     for sequence in 5..25 {
         assert_eq!(send(&mut client, 1, sequence).await, Ok(i64::from(sequence) - 5));
     }

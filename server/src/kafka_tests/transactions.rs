@@ -381,7 +381,6 @@ async fn a_transaction_of_version_1_goes_on_in_a_topic_that_was_created_again() 
     client.call_in(11, producer.send(0)).await;
     client.call_in(5, delete_topic()).await;
     client.call(create("t", 1)).await;
-    assert_eq!(errors(&client.call_in(11, producer.send(1)).await), [6]);
     assert_eq!(errors(&client.call_in(11, producer.send(1)).await), NONE);
     assert_eq!(client.call_in(4, producer.end(true)).await.error_code, 0);
     assert_eq!(read(&mut client, 1000).await, (vec![0], 1));

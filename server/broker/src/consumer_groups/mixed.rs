@@ -30,7 +30,7 @@ impl Groups {
         access: &Access,
         join: Join,
     ) -> Result<Joined, Refusal> {
-        let Join { member_id, is_new, can_repeat, member, protocol_type, protocols } = join;
+        let Join { member_id, is_new, member, protocol_type, protocols, .. } = join;
         if !self.has_fourth_version() {
             tracing::warn!(group = %group_id, "classic member refused: a mixed group needs tidelog cluster upgrade");
             return Err(Refusal::InconsistentProtocol);
@@ -47,8 +47,10 @@ impl Groups {
         if !is_new && holder.is_some_and(|holder| *holder != member_id) {
             return Err(Refusal::Fenced);
         }
-        if is_new && can_repeat && member.instance_id.is_none() {
-            return Err(Refusal::MemberIdRequired);
+        // The generation never changes, so only its ID fences an evicted member. A new member gets its ID with this
+        // answer, which does not wait for a rebalance.
+        if !is_new && group.member(&member_id).is_none_or(|known| known.classic.is_none()) {
+            return Err(Refusal::UnknownMember);
         }
         if group.member(&member_id) != Some(&member) {
             let change = GroupChange::JoinLarge { member_id: member_id.clone(), member: member.clone() };

@@ -23,18 +23,10 @@ pub fn write<'a>(
     batches: Vec<RecordBatch>,
     stored: &'a mut u64,
 ) -> BoxFuture<'a, Result<(), v1::Error>> {
-    Box::pin(async move {
-        match attempt(node, topic_id, partition, batches.clone(), stored).await {
-            // A partition that does not know the producer takes its first batch only when that is repeated.
-            Err(error) if batches.len() == 1 && error.known_code() == Some(ErrorCode::NotLeader) => {
-                attempt(node, topic_id, partition, batches, stored).await
-            }
-            written => written,
-        }
-    })
+    Box::pin(write_in_order(node, topic_id, partition, batches, stored))
 }
 
-async fn attempt(
+async fn write_in_order(
     node: &Node,
     topic_id: TopicId,
     partition: PartitionId,
