@@ -115,7 +115,7 @@ group-load *ARGS: (soak "--only" "groups,members" ARGS)
 ci:
     .ci/run
 
-# Compare the functions and instructions of the release build with packaging/weights.txt; `--record` updates that file
+# Compare the instructions of the release build with packaging/weights.txt; `--record` updates that file
 weigh *ARGS:
     cargo build --release --locked -p tidelog
     packaging/weigh "${CARGO_TARGET_DIR:-target}/release/tidelog" {{ ARGS }}
