@@ -27,6 +27,15 @@ async fn publish_expiring(client: &mut Client, queue: &str, body: &str) {
     client.write(&message(&publish("", queue), &properties, body)).await;
 }
 
+/// Declares and consumes a queue, and repeats that if the queue expires in between.
+async fn subscribe(client: &mut Client, name: &str, flag: &str, arguments: &[Argument]) {
+    let is_consumed = async || {
+        client.run(&[queue(name, flag, arguments)]).await;
+        client.call(consume(name, "")).await.is_ok()
+    };
+    until("the queue has a consumer", is_consumed).await;
+}
+
 /// Waits until a queue is gone, without using it.
 async fn await_end(client: &mut Client, queue: &str) {
     until("the queue ends", async || client.call(bind(queue, "amq.direct", "")).await == Err(404)).await;
@@ -40,7 +49,7 @@ async fn every_end_of_a_queue_forwards_its_letters_however_long_that_takes() {
     // The letters wait, because no queue is bound for them yet.
     let arguments = [TO_FANOUT, AT_LEAST_ONCE, EXPIRES];
     for (name, flag, count) in [("abandoned", "auto-delete", 2), ("expired", "", 3), ("deleted", "", 2)] {
-        client.run(&[queue(name, flag, &arguments[..count]), consume(name, "")]).await;
+        subscribe(&mut client, name, flag, &arguments[..count]).await;
         client.publish("", name, name).await;
         client.next().await;
         client.send(Method::Nack { tag: 0, multiple: true, requeue: false }).await;
@@ -146,7 +155,8 @@ async fn a_queue_with_a_delayed_message_is_neither_empty_nor_unused() {
     let headers = table(&[("x-delay", Value(b'I', &3_600_000_i32.to_be_bytes()))]);
     let delayed = Properties::default().with(Property::Headers, Some(headers.bytes()));
     for (name, flag) in [("stored", ""), ("own", "exclusive")] {
-        client.run(&[queue(name, flag, &[EXPIRES]), consume(name, ""), bind(name, "later", name)]).await;
+        subscribe(&mut client, name, flag, &[EXPIRES]).await;
+        client.run(&[bind(name, "later", name)]).await;
         client.write(&message(&publish("later", name), &delayed, "m")).await;
         until("the queue has read it", async || client.count(name).await == Ok(0)).await;
         let if_empty = Method::QueueDelete { name: name.into(), if_unused: false, if_empty: true, no_wait: false };

@@ -111,7 +111,9 @@ async fn close_fails_after_an_expired_session_unless_the_application_has_read_on
     let reading = async |group| {
         let mut consumer = member(&client, group).session_timeout(session).build().await.unwrap();
         next(&mut consumer).await;
-        let rebalances = consumer.rebalances().await.unwrap();
+        let mut rebalances = consumer.rebalances().await.unwrap();
+        // The first event shows that the stream is attached, and will report the loss.
+        timeout(PATIENCE, rebalances.next()).await.unwrap();
         (consumer, rebalances)
     };
     let ((closing, first), (mut continuing, second), (failing, third)) =

@@ -24,7 +24,8 @@ const OWN_DEFAULTS: [&str; 2] = ["server/broker/src/config/", "server/broker/src
 /// Finds other uses, and made-up confirmed times. Test code is exempt.
 pub(crate) fn complaints(sources: &[Source]) -> Vec<String> {
     let mut complaints = Vec::new();
-    for source in sources.iter().filter(|it| it.path.starts_with("server/") && !it.path.contains("/testing/")) {
+    let is_for_tests = |source: &Source| source.path.contains("/testing/") || source.path.contains("_tests/");
+    for source in sources.iter().filter(|it| it.path.starts_with("server/") && !is_for_tests(it)) {
         let is_among = |paths: &[&str]| paths.iter().any(|path| source.path.starts_with(path));
         for (line, code) in source.lines_outside_tests() {
             let mut complain = |text| complaints.push(format!("{}:{line}: {text}", source.path));
