@@ -4,7 +4,7 @@ use std::fs::{self, File};
 
 use tidelog_testkit::{Process, poll};
 
-use super::{RECORDS, check, eventually, fill};
+use super::{RECORDS, check, eventually};
 use crate::dev_cluster::DevCluster;
 
 /// Regression: the recovery asked only the targets of the move, and chose one that had hardly begun to copy.
@@ -13,9 +13,9 @@ fn a_recovery_during_a_move_chooses_the_complete_replica_that_is_leaving() {
     let cluster = DevCluster::up_with(3, "reassignment_rate_bytes=1024");
     cluster.done("topic create t -p 1 -r 2");
     cluster.done("cluster reassign t/0 2,1");
-    for round in 0..3 {
-        fill(&cluster, round * RECORDS);
-    }
+    // The first entries of a move are not throttled, so the batches must be small.
+    let lines: String = (0..3 * RECORDS).map(|number| format!("{number:0>500}\n")).collect();
+    cluster.produce("t -z none --batch-bytes 16KiB", lines);
     let _moving = cluster.spawn("cluster reassign t/0 2,3");
     poll("the move begins", || (cluster.json("topic describe t", "partition")[0]["replicas"][1] == 3).then_some(()));
     cluster.done("dev kill 2");
