@@ -43,10 +43,11 @@ impl History {
     /// Returns the last committed entry, if a leader whose log has `entries` cannot have it. Ignores a deposed leader.
     pub(crate) fn check(&self, leader: &Vote, entries: impl IntoIterator<Item = LogId>) -> Option<LogId> {
         let mut known = self.known.lock();
-        let committed = known.committed?;
+        let committed = known.committed.filter(|committed| term_of(*committed) <= leader.leader_id.term)?;
         let vote = known.vote.filter(|vote| vote.leader_id.term <= leader.leader_id.term)?;
         // Two leaders of one term write different entries with the same ids.
         let is_second_leader = vote.committed
+            && vote.leader_id.term == leader.leader_id.term
             && term_of(committed) == leader.leader_id.term
             && vote.leader_id.voted_for != leader.leader_id.voted_for;
         if is_second_leader || entries.into_iter().any(|entry| exclude_each_other(entry, committed)) {
