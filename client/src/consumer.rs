@@ -142,7 +142,7 @@ impl Consumer {
         let slot = self.slot(topic, partition)?;
         self.current = self.current.take().filter(|current| current.slot != slot);
         self.fetching.state.lock().fetcher.seek(slot, to.into());
-        self.fetching.input.lock().settle_all();
+        self.fetching.input.lock().settle_partition(slot);
         self.fetching.wake.notify_one();
         Ok(())
     }
@@ -267,8 +267,8 @@ impl Consumer {
 
     /// Counts a returned record or batch that may be the input of a transaction.
     fn count_input(&self) {
-        if self.commits(AutoCommit::Off) {
-            self.fetching.input.lock().count();
+        if let Some(current) = self.current.as_ref().filter(|_| self.commits(AutoCommit::Off)) {
+            self.fetching.input.lock().count(current.slot);
         }
     }
 

@@ -35,6 +35,8 @@ pub struct Transaction<'a> {
     /// Whether a broker may know of the transaction. Like the next fields, it is shared so that several calls can run
     /// at the same time.
     has_work: AtomicBool,
+    /// Whether any call has started. Dropping an unused transaction says nothing about the input.
+    is_used: AtomicBool,
     /// The number of calls that have started and not ended. At the commit, these are the cancelled ones.
     unfinished: AtomicUsize,
     /// The first failure of a call. The producer keeps that of a batch.
@@ -46,7 +48,14 @@ impl<'a> Transaction<'a> {
     fn new(producer: &'a mut TransactionalProducer) -> Self {
         TaskAbort::forget();
         let (has_work, unfinished) = Default::default();
-        Self { producer, has_work, unfinished, failure: Mutex::default(), offsets: Mutex::default() }
+        Self {
+            producer,
+            has_work,
+            is_used: AtomicBool::new(false),
+            unfinished,
+            failure: Mutex::default(),
+            offsets: Mutex::default(),
+        }
     }
 
     /// Adds a record. Waits for room in the buffer, not for the acknowledgement: the commit does that.
@@ -179,6 +188,7 @@ impl<'a> Transaction<'a> {
     /// Starts a call, unless the transaction has failed.
     fn start(&self) -> Result<(), TransactionError> {
         self.failure().map_or(Ok(()), |cause| Err(noted(cause)))?;
+        self.is_used.store(true, Ordering::Relaxed);
         self.unfinished.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
@@ -195,7 +205,7 @@ impl Drop for Transaction<'_> {
         if *self.has_work.get_mut() {
             self.producer.abort_in_background();
         }
-        if self.producer.has_committed {
+        if self.producer.has_committed || !*self.is_used.get_mut() {
             return;
         }
         self.producer.aborts.push();

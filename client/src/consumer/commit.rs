@@ -48,8 +48,11 @@ impl Consumer {
         if !unknown.is_empty() {
             member.admin.check_offsets(&unknown, &BTreeMap::new()).await.map_err(CommitError::of_check)?;
         }
+        let slots: Vec<_> = offsets.iter().filter_map(|it| self.slot(&it.topic, it.partition).ok()).collect();
         member.commits.commit(Some(offsets)).await?;
-        self.fetching.input.lock().settle_all();
+        for slot in slots {
+            self.fetching.input.lock().settle_partition(slot);
+        }
         Ok(())
     }
 

@@ -3,6 +3,9 @@
 //! After an abort, an application may rewind, or repeat the transaction with the records that it holds. If it reads on
 //! instead, its next offsets cover records that have no result.
 
+use std::collections::BTreeSet;
+
+use super::fetch::partition::Slot;
 use crate::aborts::{AbortTime, Aborts};
 
 /// Counts the records and batches that a consumer has returned. They are pending until a commit or a rewind.
@@ -11,6 +14,8 @@ pub(crate) struct PendingInput {
     returned: u64,
     /// How many of them are no longer pending.
     settled: u64,
+    /// The partitions that the pending ones came from.
+    slots: BTreeSet<Slot>,
     /// When the first pending one was returned.
     first: AbortTime,
     /// When the last one was returned.
@@ -27,7 +32,8 @@ impl PendingInput {
     }
 
     /// Counts a record or batch that is returned now.
-    pub(crate) fn count(&mut self) {
+    pub(crate) fn count(&mut self, slot: Slot) {
+        self.slots.insert(slot);
         self.last = AbortTime::now();
         if self.returned == self.settled {
             self.first = self.last;
@@ -38,7 +44,21 @@ impl PendingInput {
     /// Notes that the first `count` are committed, or will be read again.
     pub(crate) fn settle(&mut self, count: u64) {
         if count > self.settled {
-            *self = Self { settled: count, first: self.last, aborted: None, is_skipping: false, ..*self };
+            self.settled = count;
+            self.first = self.last;
+            self.aborted = None;
+            self.is_skipping = false;
+            if count == self.returned {
+                self.slots.clear();
+            }
+        }
+    }
+
+    /// Notes that the application has set the position or the offset of one partition.
+    pub(crate) fn settle_partition(&mut self, slot: Slot) {
+        self.slots.remove(&slot);
+        if self.slots.is_empty() {
+            self.settle_all();
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidelog_client::{AutoCommit, Client, Consumer, Rebalance, Transaction, TransactionalProducer};
+use tidelog_client::{AutoCommit, Client, Consumer, Position, Rebalance, Transaction, TransactionalProducer};
 use tidelog_server::TestCluster;
 use tokio::time::timeout;
 
@@ -165,4 +165,20 @@ async fn aborted_input_can_be_repeated_from_memory_or_skipped() {
     consumer.commit().await.unwrap();
     copy_and_commit(&mut consumer, 1, &mut producer).await;
     assert_eq!(committed(&client, "out").await, "a c");
+}
+
+#[tokio::test]
+async fn aborted_input_needs_a_seek_in_each_partition_and_an_unused_transaction_has_none() {
+    let (_running, client, mut producer) = start(2).await;
+    let mut consumer = member(&client, "in").build().await.unwrap();
+    copy(&mut consumer, 4, &mut producer).await.abort().await.unwrap();
+    consumer.seek("in", 0, Position::Start).unwrap();
+    copy(&mut consumer, 2, &mut producer).await.send_offsets(&consumer).await.unwrap_err();
+    for partition in 0..2 {
+        consumer.seek("in", partition, Position::Start).unwrap();
+    }
+    next(&mut consumer).await;
+    drop(producer.begin().await.unwrap());
+    copy_and_commit(&mut consumer, 3, &mut producer).await;
+    assert_eq!(progress(&client).await, 4);
 }
