@@ -124,6 +124,21 @@ impl Cleanup {
         self
     }
 
+    /// Returns the configs with which one topic keeps the records of two. It does not compact, because they may share keys.
+    pub(crate) fn merged(self, other: Self) -> Self {
+        let retention_bytes = match (self.bytes(), other.bytes()) {
+            (Limit::At(own), Limit::At(more)) => Limit::At(own.saturating_add(more).min(i64::MAX.unsigned_abs())),
+            _ => Limit::Unlimited,
+        };
+        Self {
+            deletes: true,
+            compacts: false,
+            retention_ms: self.age_ms().max(other.age_ms()),
+            retention_bytes,
+            ..self
+        }
+    }
+
     pub(crate) fn configs(self) -> Configs {
         let policy = match (self.compacts, self.deletes) {
             (true, true) => "compact,delete",

@@ -7,6 +7,10 @@ use tidelog_client::{GroupDescription, OffsetCommit};
 
 const PREFIX: &str = "tidelog-route";
 
+/// The metadata of the offsets with which an operator creates a group. A route may take them, because no application has
+/// read with them. It is valid Base64, for clients that decode the metadata of their offsets.
+pub const UNREAD_GROUP: &str = "TidelogSeek1";
+
 /// The metadata of a route's offset: `tidelog-route TOPIC TOPIC_ID FILTER`. Readers ignore further words.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RouteMark {
@@ -32,16 +36,21 @@ impl fmt::Display for RouteMark {
     }
 }
 
-/// Gives new offsets the marks of those that they replace, so that a route recognises its group after a seek.
+/// Gives new offsets the marks of those that they replace, so that a route recognises its group after a seek. The
+/// offsets of a group that only operators have set get [`UNREAD_GROUP`].
 pub fn with_marks(mut commits: Vec<OffsetCommit>, group: Option<&GroupDescription>) -> Vec<OffsetCommit> {
     let marks = group.iter().flat_map(|group| &group.partitions).filter_map(|it| {
         let metadata = &it.committed.as_ref()?.metadata;
         RouteMark::parse(metadata).and(Some(((it.topic.as_ref()?.as_str(), it.partition.get()), metadata)))
     });
     let marks: BTreeMap<_, _> = marks.collect();
+    let mut committed = group.iter().flat_map(|group| &group.partitions).filter_map(|it| it.committed.as_ref());
+    let is_unread = committed.all(|it| it.metadata == UNREAD_GROUP);
     for commit in &mut commits {
         if let Some(mark) = marks.get(&(commit.topic.as_str(), commit.partition)) {
             commit.metadata.clone_from(mark);
+        } else if is_unread {
+            UNREAD_GROUP.clone_into(&mut commit.metadata);
         }
     }
     commits

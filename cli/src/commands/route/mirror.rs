@@ -38,7 +38,7 @@ impl Route {
         }
         Ok(Needs {
             partition_count: sources.iter().map(partition_count).max().unwrap_or(0),
-            cleanup: sources.iter().filter_map(Cleanup::of).reduce(Cleanup::widened),
+            cleanup: sources.iter().filter_map(Cleanup::of).reduce(Cleanup::merged),
             limits: RECORD_LIMITS.map(|key| sources.iter().filter_map(|it| limit(it, key)).max()),
             own: if let [only] = &sources[..] { own_configs(only) } else { Configs::new() },
             has_hidden_configs: sources.iter().any(|it| it.configs.is_empty()),

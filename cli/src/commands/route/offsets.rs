@@ -1,16 +1,16 @@
 //! Checks that the committed offsets of a route's group say what its target has.
 //!
 //! A route marks each offset with its target. Offsets without a mark are those of an application, of an operator, or of
-//! a route of release 0.3.0. Only the records in the target tell these apart.
+//! a route of release 0.3.0. The records in the target tell an application from a route.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tidelog_client::{
-    Client, ConsumedRecord, GroupDescription, IsolationLevel, Offset, OffsetCommit, OutOfRange, Position,
+    Client, ConsumedRecord, Consumer, GroupDescription, IsolationLevel, Offset, OffsetCommit, OutOfRange, Position,
     TopicDescription,
 };
-use tidelog_console::views::routes::RouteMark;
+use tidelog_console::views::routes::{RouteMark, UNREAD_GROUP};
 use tokio::time::timeout;
 
 use super::Route;
@@ -54,9 +54,16 @@ impl Resumption<'_> {
             marks.push(mark);
         }
         if marks.is_empty() {
+            let was_read = offsets.iter().any(|it| it.metadata != UNREAD_GROUP);
             // The caller has checked that any members are processes of this route.
-            if !offsets.is_empty() && group.members.is_empty() && self.lacks_copies(&offsets).await? {
+            if was_read && group.members.is_empty() && self.lacks_copies(&offsets).await? {
                 return Err(RouteError::ForeignOffsets { name, topic: self.route.into.clone() }.into());
+            }
+            if was_read {
+                note(format_args!(
+                    "the offsets of group {name} name no target; the route assumes that topic {} has the records before them",
+                    self.route.into
+                ));
             }
         } else if marks.iter().all(|mark| mark.filter != self.mark.filter) {
             note(format_args!(
@@ -81,14 +88,18 @@ impl Resumption<'_> {
         Ok(admin.commit_checked_offsets(&self.route.name, &checked).await?)
     }
 
-    /// Checks whether the target has never had a record, or certainly lacks the newest one that the group has passed.
+    /// Checks whether the target certainly lacks a record that the group has passed, and that this route would have copied.
     async fn lacks_copies(&self, offsets: &[OffsetCommit]) -> Result<bool, CommandError> {
+        if self.route.skip_existing {
+            return Ok(false);
+        }
         let mut logs = Vec::new();
         for partition in &self.target.partitions {
             logs.push(self.target_client.admin().offset_range(&self.route.into, partition.partition.get()).await?);
         }
         if logs.iter().all(|log| log.high_watermark == Offset::ZERO) {
-            return Ok(true);
+            let search = async { self.passed(offsets, u64::MAX).await?.next().await?.ok() };
+            return Ok(matches!(timeout(SEARCH_TIMEOUT, search).await, Ok(Some(_))));
         }
         let is_searchable = logs.iter().all(|log| log.log_start_offset == Offset::ZERO)
             && config(self.target, "cleanup_policy") == Some("delete")
@@ -97,15 +108,20 @@ impl Resumption<'_> {
         Ok(is_searchable && timeout(SEARCH_TIMEOUT, search).await == Ok(Some(false)))
     }
 
-    /// Returns the newest matching record shortly before the offsets; `None` if none can be read.
-    async fn newest_passed(&self, offsets: &[OffsetCommit]) -> Option<ConsumedRecord> {
+    /// Reads the matching records among the `count` offsets before each committed one.
+    async fn passed(&self, offsets: &[OffsetCommit], count: u64) -> Option<Consumer> {
         let builder = self.source.consumer().out_of_range(OutOfRange::Earliest);
         let builder = self.route.filter.iter().fold(builder, |builder, it| builder.filter(it.as_str()));
         let builder = offsets.iter().fold(builder, |builder, it| {
-            let start = Offset::new(it.offset.get().saturating_sub(SAMPLE_OFFSETS));
+            let start = Offset::new(it.offset.get().saturating_sub(count));
             builder.assign_until(&it.topic, it.partition, Position::Offset(start), it.offset)
         });
-        let mut consumer = builder.build().await.ok()?;
+        builder.build().await.ok()
+    }
+
+    /// Returns the newest matching record shortly before the offsets; `None` if none can be read.
+    async fn newest_passed(&self, offsets: &[OffsetCommit]) -> Option<ConsumedRecord> {
+        let mut consumer = self.passed(offsets, SAMPLE_OFFSETS).await?;
         let mut newest = None;
         while let Some(record) = consumer.next().await.transpose().ok()? {
             newest = newest.into_iter().chain([record]).max_by_key(|it| it.timestamp_ms);

@@ -118,3 +118,29 @@ fn a_route_takes_unmarked_offsets_only_if_its_target_has_their_copies() {
     broker.produce("in", "unread\n");
     assert_eq!(broker.run(route).stdout, "1 record routed into topic out\n");
 }
+
+#[test]
+fn a_route_resumes_at_offsets_of_an_operator_and_at_those_that_needed_no_copy() {
+    let broker = with_topics(&["in", "out"]);
+    broker.produce("in", "deleted\nold\n");
+    for group in ["filtered", "skipping", "application"] {
+        broker.done(&format!("consume in --group {group} -o start -n 2"));
+    }
+    broker.done("topic delete-records in/0 --before 1");
+    broker.done("group seek placed --topics in --to end");
+    for route in ["placed", "placed", "filtered --filter key", "skipping --skip-existing"] {
+        let run = broker.run(&format!("route {route} --from in --into out --exit-at-end"));
+        assert_eq!(run.stdout, "0 records routed into topic out\n", "{route}: {run:?}");
+    }
+    broker.refuses("route application --from in --into out --exit-at-end", "may be the group of an application");
+}
+
+/// Compaction would keep a key of only one source, and the size of one source would not hold both.
+#[test]
+fn the_target_of_several_sources_keeps_the_records_of_all() {
+    let configs = "-c cleanup_policy=compact,delete -c retention_bytes=1000";
+    let source = with_topics(&[&format!("in {configs}"), &format!("more {configs}")]);
+    let target = Broker::start();
+    assert_eq!(source.run(&format!("{} --from more --exit-at-end", mirror(&target))).code, 0);
+    assert_eq!(["cleanup_policy", "retention_bytes"].map(|key| config(&target, "out", key)), ["delete", "2000"]);
+}
