@@ -6,6 +6,7 @@ mod clean_up_tests;
 mod error;
 mod lone_cluster;
 mod old_replicas;
+mod superseded_metadata;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -224,6 +225,7 @@ impl Host {
     /// See [`Host::open_group`].
     pub fn open_metadata(&self) -> BoxFuture<'_, Result<MetadataGroup, HostError>> {
         async move {
+            self.set_superseded_metadata_aside().await?;
             let parts = self.open_metadata_log().await?;
             close_on_error(parts.handle.clone(), MetadataGroup::open(parts)).await
         }
@@ -260,6 +262,7 @@ impl Host {
     pub fn recover_metadata(&self) -> BoxFuture<'_, Result<(), HostError>> {
         async move {
             let me = self.me.identity;
+            self.keep_metadata().await?;
             let (replica, config) = (metadata_replica(me.broker_id, me.directory_id), LogConfig::default());
             let founding = Bootstrap::alone(replica);
             let parts = self.open_log(METADATA_LOG, replica, founding, config, Durability::Synced).await?;

@@ -40,11 +40,13 @@ pub(crate) enum ClusterError {
     )]
     ReplicaClosed { partition: String, broker: BrokerId },
     #[error(
-        "no replica is left of {partitions}, and nothing else needs a recovery; delete these topics, or, to continue \
-         without their records, run tidelog cluster replace N for their brokers, start those with empty directories, \
-         and repeat this command"
+        "no replica of {partitions} answers, and nothing else needs a recovery; start every broker that still has its \
+         data directory, also one that has just exited, and repeat this command; only for a broker whose disk is lost, \
+         see tidelog cluster replace --help"
     )]
     NoReplicaLeft { partitions: String },
     #[error("{reason}; the brokers resume the moves once they can")]
     MovesBlocked { reason: String },
+    #[error("cannot read the metadata in {}: {reason}", .dir.display())]
+    MetadataUnreadable { dir: std::path::PathBuf, reason: String },
 }

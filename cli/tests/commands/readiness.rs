@@ -122,7 +122,11 @@ fn a_broker_with_a_full_disk_hands_over_its_leaderships() {
         partitions.iter().all(|it| it["leader"].is_u64() && it["leader"] != 2).then_some(())
     });
     cluster.done("produce t -p 0 -v stored");
-    assert!(cluster.run("cluster health").stdout.contains("broker 2 rejects records"));
+    let health = cluster.run("cluster health").stdout;
+    assert!(
+        health.contains("broker 2 rejects records") && health.contains("start any broker that is down"),
+        "{health}"
+    );
     assert!(cluster.run("cluster ok-to-stop 3").stdout.contains("wait for broker 2"));
 
     // Regression: the leader went on until both followers were so full that no deletion could commit.

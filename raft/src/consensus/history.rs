@@ -26,6 +26,8 @@ struct Known {
     committed: Option<LogId>,
     /// Whether a leader has contradicted the replica, which then takes no more entries.
     is_contradicted: bool,
+    /// Whether that leader stems from a later forced recovery. The replica has then never been one of its voters.
+    is_superseded: bool,
     /// On a leader: the followers that have refused its log.
     dissenters: BTreeSet<ReplicaId>,
 }
@@ -52,12 +54,21 @@ impl History {
             && vote.leader_id.voted_for != leader.leader_id.voted_for;
         if is_second_leader || entries.into_iter().any(|entry| exclude_each_other(entry, committed)) {
             known.is_contradicted = true;
+            known.is_superseded = has_missed_recovery(leader, Some(committed));
         }
         known.is_contradicted.then_some(committed)
     }
 
     pub(crate) fn is_contradicted(&self) -> bool {
         self.known.lock().is_contradicted
+    }
+
+    pub(crate) fn is_superseded(&self) -> bool {
+        self.known.lock().is_superseded
+    }
+
+    pub(crate) fn note_assent(&self, follower: ReplicaId) {
+        self.known.lock().dissenters.remove(&follower);
     }
 
     pub(crate) fn note_dissent(&self, follower: ReplicaId) {

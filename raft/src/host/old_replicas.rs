@@ -113,7 +113,7 @@ impl Host {
         .await
     }
 
-    async fn in_dir<T: Send + 'static>(
+    pub(super) async fn in_dir<T: Send + 'static>(
         &self,
         path: PathBuf,
         work: impl FnOnce(&dyn Environment, &Path) -> io::Result<T> + Send + 'static,
@@ -159,7 +159,7 @@ fn aside_dirs(dir: &Path) -> impl Iterator<Item = PathBuf> {
     })
 }
 
-fn mark(environment: &dyn Environment, dir: &Path, name: &str) -> io::Result<()> {
+pub(super) fn mark(environment: &dyn Environment, dir: &Path, name: &str) -> io::Result<()> {
     environment.open_file(&dir.join(name), OpenMode::CreateEmpty)?.sync_data()?;
     environment.sync_dir(dir)
 }

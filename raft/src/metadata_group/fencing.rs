@@ -10,17 +10,30 @@ impl MetadataGroup {
     #[must_use]
     pub fn conflict(&self) -> Option<String> {
         let broker = self.peers.me().identity.broker_id;
-        self.local.replica().log.history.is_contradicted().then(|| {
+        if !self.local.replica().log.history.is_contradicted() {
+            return None;
+        }
+        Some(if self.is_superseded() {
             format!(
-                "broker {broker} has committed metadata that its cluster lacks, after a forced recovery or a restored \
-                 data directory; keep its directory, which may have the last copy of records, run tidelog cluster \
-                 replace {broker}, and start it with an empty one"
+                "broker {broker} has committed metadata that a forced recovery gave up; start it again with the same \
+                 directory: it then sets these metadata aside, and keeps its partitions"
+            )
+        } else {
+            format!(
+                "broker {broker} has committed metadata that its cluster lacks, after another broker was restored from \
+                 a copy; keep its directory, which may have the last copy of records, run tidelog cluster replace \
+                 {broker}, and start it with a new one"
             )
         })
     }
 
-    /// Returns the brokers that have refused the log of this replica for a [conflict](Self::conflict), until they are
-    /// replaced or removed.
+    /// Checks whether the conflict stems from a forced recovery.
+    pub(crate) fn is_superseded(&self) -> bool {
+        self.local.replica().log.history.is_superseded()
+    }
+
+    /// Returns the brokers that have refused the log of this replica for a [conflict](Self::conflict), until they
+    /// rejoin, or are replaced or removed.
     #[must_use]
     pub fn brokers_in_conflict(&self) -> Vec<BrokerId> {
         let dissenters = self.local.replica().log.history.dissenters();

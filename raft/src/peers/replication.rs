@@ -214,6 +214,8 @@ impl Replication {
         self.deadline.as_mut().reset(Instant::now() + ANSWER_TIMEOUT);
         if matches!(reply, Some(Reply::Contradicted(_))) {
             self.requests.log.history.note_dissent(self.to);
+        } else if self.requests.log.identity == METADATA_LOG && matches!(reply, Some(Reply::Matched(_))) {
+            self.requests.log.history.note_assent(self.to);
         }
         self.requests.commit_may_wait = matches!(&reply, Some(Reply::Matched(matched)) if matched.commit_may_wait);
         let appended = wire::read_appended(reply?)?;

@@ -76,7 +76,9 @@ impl Findings {
             let what = format!(
                 "broker {id} rejects records: {free} of its disk are free, {too_little} disk_reserve_bytes ({reserve})"
             );
-            self.problem("broker", format!("{what}; free disk space, or shorten the retention of topics"));
+            let remedy = "free disk space, or shorten the retention of topics; a deletion needs a majority in sync, so \
+                          first start any broker that is down, or else enlarge the disk or delete a topic";
+            self.problem("broker", format!("{what}; {remedy}"));
         } else if let Some(error) = &disk.write_error {
             self.problem("broker", format!("broker {id} cannot write to its disk: {error}"));
         }

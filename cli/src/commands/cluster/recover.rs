@@ -1,5 +1,6 @@
 //! `tidelog cluster recover`: recovers after a majority of the replicas is permanently lost.
 
+mod metadata_end;
 mod plan;
 
 use std::collections::BTreeSet;
@@ -47,8 +48,9 @@ pub(crate) struct Recover {
     /// acknowledged.
     #[arg(long, required_unless_present = "dry_run")]
     accept_loss: bool,
-    /// Show how much each replica has, and which one would be chosen. Change nothing.
-    #[arg(long, conflicts_with = "data_dir")]
+    /// Show how much each replica has, and which one would be chosen. With --data-dir, show where its metadata end.
+    /// Recover nothing.
+    #[arg(long)]
     dry_run: bool,
     /// Recover from the replica of this broker, even if another one may be more complete.
     #[arg(long, value_name = "N", conflicts_with_all = ["all", "data_dir"], value_parser = values::broker)]
@@ -60,7 +62,9 @@ pub(crate) struct Recover {
 impl Recover {
     pub(super) async fn run(&self, options: Options) -> Result<Outcome, CommandError> {
         let mut output = Output::new(options.output);
-        if let Some(dir) = &self.data_dir {
+        if let Some(dir) = self.data_dir.as_ref().filter(|_| self.dry_run) {
+            metadata_end::show(dir, &mut output)?;
+        } else if let Some(dir) = &self.data_dir {
             let broker = recover_metadata(dir).await.map_err(|error| CommandError::Broker(Box::new(error)))?;
             output.line(
                 format_args!(

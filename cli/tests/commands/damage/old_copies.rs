@@ -60,6 +60,7 @@ fn a_broker_from_a_snapshot_is_rejected_by_one_that_has_seen_it_later() {
     let _second = start(&cluster, 2);
     assert_eq!(start(&cluster, 3).wait(), 1);
     assert!(log_of(&cluster, 3).contains("is an older copy"));
+    assert!(log_of(&cluster, 3).contains("delete the file marks"));
     let _first = start(&cluster, 1);
     assert_eq!(eventually(&Shell::at(&cluster.bootstrap()), "consume t -o :end").lines().count(), 6);
 }
@@ -105,9 +106,37 @@ fn lost_brokers_that_return_after_a_forced_recovery_are_fenced() {
     let _first = start(&cluster, 1);
     for (broker, mut process) in (2..).zip(lost) {
         assert_eq!(process.wait(), 1);
-        assert!(log_of(&cluster, broker).contains(&format!("tidelog cluster replace {broker}")));
+        assert!(log_of(&cluster, broker).contains("start it again with the same directory"));
     }
     let first = Shell::at(&address_of(&cluster, 1));
     assert!(!eventually(&first, "topic list").contains("unknown"));
     wait_for_alert(&first, "is fenced");
+}
+
+/// Regression: a remaining broker whose metadata were ahead of the recovered ones could rejoin only without its records.
+#[test]
+fn a_founder_that_is_ahead_of_a_forced_recovery_rejoins_with_its_partitions() {
+    let (cluster, [second, third]) = three_brokers();
+    let all = Shell::at(&cluster.bootstrap());
+    all.done("cluster reassign t/0 1");
+    cluster.wait_until_healthy();
+    eventually(&Shell::at(&address_of(&cluster, 2)), "topic alter t -c retention_ms=none");
+    drop(second);
+    for number in 0..3 {
+        eventually(&all, &format!("topic create missed-{number} -r 1"));
+    }
+    drop(third);
+    cluster.done("dev kill 1");
+    let recover = |broker, flag| format!("cluster recover --data-dir {} {flag}", dir_of(&cluster, broker).display());
+    let end = |broker| cluster.json(&recover(broker, "--dry-run"), "metadata_end")[0]["index"].as_u64().unwrap();
+    assert!(end(1) > end(2));
+    cluster.done(&recover(2, "--accept-loss"));
+
+    let _second = start(&cluster, 2);
+    assert_eq!(start(&cluster, 1).wait(), 1);
+    let _first = start(&cluster, 1);
+    let first = Shell::at(&address_of(&cluster, 1));
+    assert_eq!(eventually(&first, "consume t -o :end"), "first\n");
+    assert!(!eventually(&first, "topic list").contains("missed"));
+    poll("the alert resolves", || (!all.run("alert list").stdout.contains("is fenced")).then_some(()));
 }

@@ -41,7 +41,7 @@ fn commands_name_the_partitions_that_a_lost_broker_blocks() {
     cluster.done("cluster reassign t/0 3");
     cluster.done("dev kill 3");
     eventually(&cluster, "topic alter t -c retention_ms=none");
-    cluster.refuses("cluster recover --all --accept-loss", "no replica is left of t/0");
+    cluster.refuses("cluster recover --all --accept-loss", "no replica of t/0 answers");
 
     let notes = cluster.home.path().join("notes");
     let mut removal = Process::spawn(cluster.command("cluster remove 3").stderr(File::create(&notes).unwrap()));

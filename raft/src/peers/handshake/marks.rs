@@ -77,7 +77,8 @@ impl Peers {
         }
         let mut status = Status::failed_precondition(format!(
             "the data directory of broker {caller} is an older copy, which may lack votes and acknowledged records; \
-             run tidelog cluster replace {caller}, then start it with an empty directory"
+             run tidelog cluster replace {caller}, then start it with an empty directory; if all brokers were \
+             restored from copies, delete the file marks in each directory instead"
         ));
         status.metadata_mut().insert(OUTDATED, 1_u32.into());
         Err(status)

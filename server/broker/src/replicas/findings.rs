@@ -21,7 +21,7 @@ pub fn findings(node: &Node, name: &dyn Fn(LogIdentity) -> String) -> Vec<Findin
     let other_metadata = node.metadata.brokers_in_conflict().into_iter().map(|broker| {
         format!(
             "broker {broker} has committed metadata that the cluster lacks, and is fenced: keep its directory, which \
-             may have the last copy of records, and run tidelog cluster replace {broker}"
+             may have the last copy of records, and follow the last line of its log"
         )
     });
     let mut restored = node.peers().restored_brokers();

@@ -399,13 +399,16 @@ pub(crate) async fn keep_metadata_open(node: Arc<Node>) {
         };
         tokio::select! {
             biased;
-            _ = stopping.wait_for(|stopping| *stopping) => return,
+            _ = stopping.wait_for(|stopping| *stopping) => break,
             () = retry => {}
         }
         match node.host.reopen_metadata(&node.metadata).await {
             Ok(()) => tracing::info!("metadata replica reopened"),
             Err(error) => tracing::error!(%error, "failed to reopen the metadata replica, will retry"),
         }
+    }
+    if let Err(error) = node.host.note_superseded_metadata(&node.metadata).await {
+        tracing::error!(%error, "failed to mark the metadata as superseded");
     }
 }
 
