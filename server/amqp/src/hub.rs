@@ -74,6 +74,8 @@ pub(crate) struct Hub {
     started_ms: i64,
     closings: Attempts,
     failures: Attempts,
+    /// Publishes to the native name of a queue of another virtual host.
+    strays: Attempts,
 }
 
 #[derive(Clone)]
@@ -130,6 +132,7 @@ impl Hub {
             stuck: dead_letters::Stuck::default(),
             ended: Notify::new(),
             closings: Attempts::default(),
+            strays: Attempts::default(),
             failures: Attempts::default(),
         });
         let extensions = &hub.node().plane.extensions;

@@ -139,6 +139,11 @@ impl Topology {
         self.mark(queue.id, Kind::Used).or(self.mark(queue.id, Kind::Created)).map_or(queue, Arc::as_ref)
     }
 
+    /// Checks whether a queue has expired, and only waits for its messages to do so.
+    pub(crate) fn is_dormant(&self, queue: &Declared) -> bool {
+        self.last_use(queue).is_dormant && !self.is_in_use(queue.id)
+    }
+
     pub(crate) fn orphans(&self) -> impl Iterator<Item = Id> {
         self.ids(ROOT, ORPHANS, None)
     }

@@ -3,6 +3,7 @@
 use tidelog_amqp::wire::method::Method;
 use tidelog_amqp::wire::properties::{Properties, Property};
 use tidelog_amqp::wire::table::Value;
+use tidelog_raft::metadata::ClusterVersion;
 use tidelog_raft::metadata::security::{SecurityCommand, UserChange};
 
 use super::client::*;
@@ -186,4 +187,78 @@ async fn a_new_queue_gets_no_message_of_its_deleted_predecessor() {
         publisher.run(&[Method::TxCommit]).await;
         assert_eq!(client.drain("q").await, ["new"]);
     }
+}
+
+/// The name of an expired queue was blocked for the time to live of its messages.
+#[tokio::test]
+async fn a_declaration_revives_an_expired_queue_that_waits_for_its_messages() {
+    let cluster = Cluster::of_version(ClusterVersion::THIRD).await;
+    let mut client = cluster.client(1).await;
+    let declare = queue("q", "", &[TO_FANOUT, EXPIRES, ("x-message-ttl", EXPIRES.1)]);
+    client.run(&[queue("dead", "", &[]), bind("dead", "amq.fanout", ""), declare.clone()]).await;
+    let last_queue = cluster.state().last_queue();
+    let mut routed = 0;
+    let mut last_routed = tokio::time::Instant::now();
+    until("the queue takes no more messages", async || {
+        let began = tokio::time::Instant::now();
+        client.publish("", "q", "m").await;
+        client.count("dead").await.unwrap();
+        let is_routed = cluster.metric("amqp_unroutable") == 0.0;
+        if is_routed {
+            routed += 1;
+            last_routed = began;
+        }
+        !is_routed
+    })
+    .await;
+    // On a busy machine, the last message may have expired by now.
+    let count = client.count("q").await;
+    assert!(count.is_ok() || last_routed.elapsed().as_secs() >= 2);
+    client.run(&[declare]).await;
+    assert!(count.is_err() || cluster.state().last_queue() == last_queue);
+    client.publish("", "q", "m").await;
+    until("all letters arrive", async || client.count("dead").await == Ok(routed + 1)).await;
+    until("the queue is removed", async || cluster.state().queues().len() == 1).await;
+}
+
+/// Letters for a mistyped exchange blocked the name of their queue without end.
+#[tokio::test]
+async fn a_successor_inherits_the_letters_for_a_missing_exchange() {
+    let cluster = Cluster::of_version(ClusterVersion::THIRD).await;
+    let mut client = cluster.client(1).await;
+    client.run(&[queue("q", "", &[("x-dead-letter-exchange", Value::of_text("typo")), AT_LEAST_ONCE])]).await;
+    client.publish("", "q", "letter").await;
+    client.run(&[consume("q", "")]).await;
+    client.next().await;
+    client.send(Method::Reject { tag: 1, requeue: false }).await;
+    client.run(&[cancel("q")]).await;
+    client.publish("", "q", "dropped").await;
+    // A successor without a dead-letter exchange leaves them to the next.
+    client.run(&[delete("q"), queue("q", "", &[])]).await;
+    assert_eq!(client.count("q").await, Ok(0));
+    client.run(&[delete("q"), queue("dead", "", &[]), bind("dead", "amq.fanout", "")]).await;
+    client.run(&[queue("q", "", &[TO_FANOUT]), consume("dead", "no-ack")]).await;
+    assert_eq!(client.next().await.body, "letter");
+}
+
+#[tokio::test]
+async fn a_successor_with_another_native_name_keeps_the_rules_of_the_usual_one() {
+    let cluster = Cluster::secured(1).await;
+    let mut admin = cluster.client(1).await;
+    admin.run(&[queue("pay", "", &[TO_FANOUT, AT_LEAST_ONCE, SHORT_TTL])]).await;
+    admin.publish("", "pay", "letter").await;
+    until("the message expires", async || !cluster.records("pay.dlq").await.is_empty()).await;
+    admin.run(&[delete("pay"), queue("pay", "", &[])]).await;
+    assert_eq!(cluster.state().queues().len(), 3);
+    for denied in ["group", "topic"] {
+        cluster.brokers.allow(&format!("all vhost:/, deny read {denied}:pay, deny write topic:pay")).await;
+        let mut client = cluster.as_ana().await;
+        assert_eq!(client.call(get("pay")).await, Err(403), "{denied}");
+        client.publish("", "pay", "denied").await;
+        assert_eq!(client.answer().await, Err(403));
+    }
+    cluster.brokers.allow("all topic:pay, read group:pay").await;
+    let mut client = cluster.as_ana().await;
+    client.publish("", "pay", "allowed").await;
+    assert_eq!(client.drain("pay").await, ["allowed"]);
 }

@@ -1,5 +1,6 @@
 //! Virtual hosts are separate, whatever their names and those of their queues.
 
+use tidelog_amqp::wire::method::Method;
 use tidelog_amqp::wire::table::Value;
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::admin_client::AdminClient;
@@ -59,6 +60,10 @@ async fn a_prefix_opens_only_its_own_virtual_host() {
     for host in ["shop.eu", "/", "shpo"] {
         assert_eq!(open(&cluster, &cluster.ana, host).await.err(), Some(530), "{host}");
     }
+    cluster.brokers.allow("all topic:shop.*, all group:shop.*, all topic:*, all group:*").await;
+    open(&cluster, &cluster.ana, "shop.eu").await.unwrap().close().await;
+    cluster.brokers.allow("all topic:shop.*, all group:shop.*, describe group:*").await;
+    assert_eq!(open(&cluster, &cluster.ana, "shop.eu").await.err(), Some(530));
     // Other protocols know only native names.
     assert!(tidelog_amqp::rules_warning(node).unwrap().contains("topic:shop.*"));
     cluster.brokers.allow("all topic:shop.eu.*, all group:shop.eu.*").await;
@@ -110,7 +115,7 @@ async fn a_virtual_host_grants_nothing_of_other_protocols_and_yields_to_a_denial
         client.publish("payroll", "", "m").await;
         client.publish("", "native", "m").await;
         assert_eq!(client.answer().await, Err(403));
-        assert_eq!(cluster.client(1).await.count("native").await, Ok(0));
+        assert!(cluster.client(1).await.drain("native").await.is_empty());
     }
     client.run(&[queue("r", "", &[to_native[0], to_native[2]]), bind("r", "payroll", "")]).await;
     client.publish("payroll", "native", "letter").await;
@@ -126,4 +131,38 @@ async fn without_automatic_creation_an_unknown_virtual_host_is_refused() {
     let cluster = Cluster::start_in(tempfile::tempdir().unwrap(), 1, &configs).await;
     assert_eq!(open(&cluster, "", "shpo").await.err(), Some(530));
     cluster.client(1).await.close().await;
+}
+
+#[tokio::test]
+async fn a_later_virtual_host_takes_no_prefix_and_inherits_no_allowance() {
+    let cluster = Cluster::secured(1).await;
+    cluster.brokers.allow("all topic:billing.*, all group:billing.*").await;
+    cluster.as_ana().await.run(&[queue("billing.jobs", "", &[])]).await;
+    open(&cluster, &cluster.admin, "billing").await.unwrap().run(&[queue("jobs", "", &[])]).await;
+    assert_eq!(cluster.as_ana().await.count("billing.jobs").await, Ok(0));
+    for rules in ["all topic:billing.jobs, all group:billing.jobs", "all vhost:billing, deny read topic:billing.jobs"] {
+        cluster.brokers.allow(rules).await;
+        assert_eq!(open(&cluster, &cluster.ana, "billing").await.unwrap().call(get("jobs")).await, Err(403), "{rules}");
+    }
+}
+
+#[tokio::test]
+async fn a_passive_declaration_claims_no_native_queue() {
+    let cluster = Cluster::start(1).await;
+    cluster.create_native("shop.nat", "shop.nat").await;
+    assert_eq!(open(&cluster, "", "shop").await.unwrap().count("nat").await, Ok(0));
+    let mut client = cluster.client(1).await;
+    client.publish("", "shop.nat", "m").await;
+    assert_eq!(client.count("shop.nat").await, Ok(1));
+}
+
+#[tokio::test]
+async fn a_refusal_names_the_topic_that_is_in_the_way() {
+    let cluster = Cluster::secured(1).await;
+    cluster.create_native("other", "shop.orders").await;
+    cluster.brokers.allow("all vhost:shop").await;
+    let mut client = open(&cluster, &cluster.ana, "shop").await.unwrap();
+    client.send(queue("orders", "", &[])).await;
+    let Method::ChannelClose { code: 403, text, .. } = client.next().await.method else { panic!("not refused") };
+    assert!(text.0.ends_with(b"tidelog topic delete shop.orders"));
 }

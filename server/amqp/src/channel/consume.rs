@@ -14,7 +14,7 @@ use super::settle::Verdict;
 use super::source::{AckTimeout, Consumer, Delivery, Feed, Role, Source, Unacked, no_wait};
 use crate::metrics::Counted;
 use crate::session::outbox::DELIVERIES_BYTES;
-use crate::session::rights::{access_to, on_queue, on_topic};
+use crate::session::rights::{Rights, access_to};
 use crate::topology::entry::{Declared, Entry, Id, Kind, key_of, new_id};
 use crate::topology::names::REPLY_TO;
 use crate::wire::fault::{Result, ensure, fault};
@@ -209,7 +209,8 @@ impl Channel {
         self.writable.clear();
         let access = self.session.rights.access("basic.consume");
         let used = self.sources.values().filter(|source| source.consumer().is_some() || source.unacked > 0);
-        used.filter(|source| !source.queue.is_for_replies()).try_for_each(|source| may_read(&access, &source.queue))
+        used.filter(|source| !source.queue.is_for_replies())
+            .try_for_each(|source| may_read(&self.session.rights, &access, &source.queue))
     }
 
     /// Returns the source of the consumer with a tag.
@@ -320,7 +321,7 @@ impl Channel {
 
     async fn readable(&self, access: &Access, name: String) -> Result<Arc<Declared>> {
         let queue = self.queue(access, name).await?;
-        may_read(access, &queue).map(|()| queue)
+        may_read(&self.session.rights, access, &queue).map(|()| queue)
     }
 
     fn open_replies(&self, no_ack: bool) -> Result<Arc<Declared>> {
@@ -360,8 +361,8 @@ impl Channel {
     }
 }
 
-fn may_read(access: &Access, queue: &Declared) -> Result<()> {
+fn may_read(rights: &Rights, access: &Access, queue: &Declared) -> Result<()> {
     let access = &access_to(access, queue);
-    on_queue::<ReadGroup>(access, &queue.native)?;
-    on_topic::<ReadTopic>(access, queue.topic()).map(drop)
+    rights.on_queue::<ReadGroup>(access, queue)?;
+    rights.on_topic::<ReadTopic>(access, queue, queue.topic())
 }

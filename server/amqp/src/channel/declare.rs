@@ -9,7 +9,6 @@ use tidelog_broker::access::permission::{
     SeekGroup, WriteTopic,
 };
 use tidelog_broker::removal::Removal;
-use tidelog_proto::ids::TopicName;
 use tidelog_proto::security::{Operation, Resource};
 
 use super::{Channel, unexpected};
@@ -20,7 +19,7 @@ use crate::topology::arguments::{Matching, Options};
 use crate::topology::entry::{Declared, Entry, Kind, key_of, new_id};
 use crate::topology::names::{self, REPLY_TO};
 use crate::topology::routing::header_mode;
-use crate::wire::fault::{Code, Result, ensure, fault};
+use crate::wire::fault::{Code, Fault, Result, ensure, fault};
 use crate::wire::field::Short;
 use crate::wire::method::Method;
 use crate::wire::table::Table;
@@ -57,8 +56,8 @@ impl Channel {
                 self.barrier().await?;
                 let queue = self.queue(access, name).await?;
                 let access = &access_to(access, &queue);
-                on_queue::<SeekGroup>(access, &queue.native)?;
-                on_topic::<ReadTopic>(access, queue.topic())?;
+                self.session.rights.on_queue::<SeekGroup>(access, &queue)?;
+                self.session.rights.on_topic::<ReadTopic>(access, &queue, queue.topic())?;
                 let purged = self.hub.purge(&queue).await?;
                 self.hub.count(Removal::AmqpPurged, purged);
                 return Ok((no_wait, Method::QueuePurgeOk { messages: capped(purged) }));
@@ -151,6 +150,15 @@ impl Channel {
         let retries = Retries::new();
         let (messages, consumers) = loop {
             let declared = async {
+                // A look at a queue of another protocol does not claim it for this virtual host.
+                if is_passive
+                    && !wanted.name.is_empty()
+                    && self.hub.known(&wanted).is_none()
+                    && let Some(native) = self.hub.adoptable(&wanted.native())
+                {
+                    self.may_describe(access, &wanted).await?;
+                    return Box::pin(self.hub.native_counts(&native)).await;
+                }
                 let queue = match is_passive {
                     true => self.queue(access, wanted.name.clone()).await?,
                     false => self.create_queue(access, &mut wanted).await?,
@@ -184,7 +192,7 @@ impl Channel {
             match hub.entry_of_queue(wanted).await? {
                 // A client that has lost its broker declares its queue again at another one.
                 Some(queue) if queue.exclusive && !hub.node().is_up(queue.broker()) => {
-                    on_queue::<AlterGroup>(&self.in_host(access), &queue.native)?;
+                    self.session.rights.on_queue::<AlterGroup>(&self.in_host(access), &queue)?;
                     hub.remove(vec![queue.id]).await?;
                     hub.count(Removal::AmqpQueueLost, 1);
                 }
@@ -212,22 +220,50 @@ impl Channel {
                     return Ok(queue);
                 }
                 None => {
-                    if let Err(fault) = hub.choose_native_name(access, wanted).await {
-                        retries.after(fault).await?;
-                        continue;
-                    }
+                    let predecessor = match hub.choose_native_name(access, wanted).await {
+                        Ok(predecessor) => predecessor,
+                        Err(fault) => {
+                            retries.after(fault).await?;
+                            continue;
+                        }
+                    };
                     let native = wanted.native();
                     let is_native = hub.native_queue(&native).is_some();
                     ensure!(!(is_native && wanted.exclusive), ResourceLocked, "{wanted} is not exclusive");
                     wanted.creates_topic = !wanted.exclusive && !is_native && !hub.has_topic(&native);
                     wanted.is_adopted = is_native && !wanted.auto_delete && options == Options::default();
-                    is_permitted = self.may_create(access, wanted, &options).map(|()| true)?;
+                    self.may_create(access, wanted, &options)
+                        .map_err(|fault| self.with_leftover(access, wanted, fault))?;
+                    is_permitted = true;
+                    if let Some(predecessor) = predecessor {
+                        hub.remove(vec![predecessor]).await?;
+                        tracing::warn!(queue = %native, "a new AMQP queue inherits the dead letters of a deleted one");
+                    }
                     let in_memory = wanted.exclusive.then(|| hub.open_exclusive(&self.session, wanted.clone()));
                     let id = in_memory.map_or_else(new_id, |queue| queue.declared.id);
                     hub.claim(id, wanted.clone(), None).await.inspect_err(|_| hub.close_exclusive(id))?;
                 }
             }
         }
+    }
+
+    /// Explains the refusal of a declaration that the rules of the virtual host would allow without an existing topic.
+    fn with_leftover(&self, access: &Access, wanted: &Entry, fault: Fault) -> Fault {
+        let native = wanted.native();
+        if fault.code != Code::AccessRefused || wanted.exclusive || self.hub.native_queue(&native).is_some() {
+            return fault;
+        }
+        let group = Resource::Group(native.as_str());
+        let needs_host = !access.may(Operation::Alter, group) && self.in_host(access).may(Operation::Alter, group);
+        let letters = names::dead_letters(&native);
+        let leftover = [native, letters].into_iter().find(|topic| needs_host && self.hub.has_topic(topic));
+        leftover.map_or(fault, |topic| {
+            fault!(
+                AccessRefused,
+                "a rule for a virtual host does not grant the existing topic {topic}; if a deleted queue has left it, an \
+                 admin must run: tidelog topic delete {topic}"
+            )
+        })
     }
 
     /// Makes the user of a repeated declaration the owner of the queue, if it could have made the first.
@@ -250,18 +286,20 @@ impl Channel {
         if self.hub.known(wanted).is_none() {
             self.hub.catch_up().await?;
         }
-        let native = self.native_name(&wanted.name);
-        on_queue::<DescribeGroup>(&self.to_queue(access, &wanted.name), &native).map(drop)
+        self.session
+            .rights
+            .on_queue::<DescribeGroup>(&self.to_queue(access, &wanted.name), &self.entry_named(&wanted.name))
     }
 
     /// Authorizes an alternate or a dead-letter exchange. For the default exchange without a key, each letter is checked.
     fn may_pass_on(&self, access: &Access, wanted: &Entry, options: &Options) -> Result<()> {
         let Some(exchange) = &options.next_exchange else { return Ok(()) };
-        on_topic::<ReadTopic>(&self.in_host(access), &wanted.native())?;
+        self.session.rights.on_topic::<ReadTopic>(&self.in_host(access), wanted, &wanted.native())?;
         if !exchange.is_empty() {
             on_topic::<WriteTopic>(&self.in_host(access), &names::topic(&wanted.virtual_host, exchange))?;
         } else if let Some(name) = &options.dead_letter_key {
-            on_topic::<WriteTopic>(&self.to_queue(access, name), &self.native_name(name))?;
+            let target = self.entry_named(name);
+            self.session.rights.on_topic::<WriteTopic>(&self.to_queue(access, name), &target, &target.native())?;
         }
         Ok(())
     }
@@ -271,12 +309,13 @@ impl Channel {
         let is_native = self.hub.native_queue(&native).is_some();
         // The rules of the virtual host grant no topic that was there before.
         let reuses_letters = options.next_exchange.is_some()
+            && !self.hub.inherits_letters(wanted)
             && !self.hub.has_topic(&native)
             && self.hub.has_topic(&names::dead_letters(&native));
         let is_in_host = wanted.exclusive || wanted.creates_topic && !reuses_letters;
         let access = &if is_in_host { self.in_host(caller) } else { caller.clone() };
         if !is_native || *options != (Options { counts_deliveries: options.counts_deliveries, ..Options::default() }) {
-            on_queue::<AlterGroup>(access, &native)?;
+            self.session.rights.on_queue::<AlterGroup>(access, wanted)?;
         }
         if is_native {
             let topic = self.hub.topic_of(native.clone());
@@ -291,7 +330,7 @@ impl Channel {
                 on_topic::<ReadTopic>(access, &self.hub.topic_of(letters))?;
             }
         } else if !wanted.exclusive {
-            on_topic::<ReadTopic>(access, &native)?;
+            self.session.rights.on_topic::<ReadTopic>(access, wanted, &native)?;
             let is_compacted = self.hub.settings(&native).is_some_and(|topic| topic.cleanup_policy.compacts());
             ensure!(!is_compacted, PreconditionFailed, "{wanted} would lose messages in the compacted topic {native}");
             if options.next_exchange.is_some() {
@@ -300,9 +339,9 @@ impl Channel {
             }
         }
         if wanted.creates_topic {
-            on_topic::<CreateTopic>(access, &native)?;
+            self.session.rights.on_topic::<CreateTopic>(access, wanted, &native)?;
         } else if is_native && ends_by_itself {
-            on_queue::<DeleteGroup>(access, &native)?;
+            self.session.rights.on_queue::<DeleteGroup>(access, wanted)?;
         }
         self.may_pass_on(caller, wanted, options)
     }
@@ -311,9 +350,9 @@ impl Channel {
         self.barrier().await?;
         let queue = self.queue(access, name).await?;
         let access = &access_to(access, &queue);
-        on_queue::<DeleteGroup>(access, &queue.native)?;
+        self.session.rights.on_queue::<DeleteGroup>(access, &queue)?;
         if queue.storage.get().is_some_and(|storage| storage.is_own) {
-            on_topic::<DeleteTopic>(access, queue.topic())?;
+            self.session.rights.on_topic::<DeleteTopic>(access, &queue, queue.topic())?;
         }
         self.hub.delete_checked(&queue, if_unused, if_empty).await
     }
@@ -336,7 +375,7 @@ impl Channel {
         }
         let to_target = &access_to(access, &target);
         match kind {
-            Kind::Queue => drop(on_queue::<AlterGroup>(to_target, &target.native)?),
+            Kind::Queue => self.session.rights.on_queue::<AlterGroup>(to_target, &target)?,
             _ => drop(on_topic::<AlterTopic>(to_target, &target.native)?),
         }
         if !is_added {
@@ -344,7 +383,7 @@ impl Channel {
             return self.hub.remove(vec![entry.binding_id()]).await;
         }
         on_topic::<ReadTopic>(&self.in_host(access), &source.native)?;
-        on_topic::<WriteTopic>(to_target, target.topic())?;
+        self.session.rights.on_topic::<WriteTopic>(to_target, &target, target.topic())?;
         self.hub.bind(source, target, entry).await
     }
 
@@ -363,10 +402,10 @@ impl Channel {
         if self.hub.is_foreign(&self.session.virtual_host, name) { access.clone() } else { self.in_host(access) }
     }
 
-    /// Returns the native name that a queue has, or else its usual one.
-    fn native_name(&self, name: &str) -> TopicName {
+    /// Returns the entry of a queue, or else one with only its name.
+    fn entry_named(&self, name: &str) -> Entry {
         let wanted = self.session.named(Kind::Queue, name.to_owned());
-        self.hub.known(&wanted).map_or_else(|| wanted.native(), |queue| queue.native.clone())
+        self.hub.known(&wanted).map_or(wanted, |queue| Entry::clone(&queue))
     }
 
     fn check_owner(&self, queue: &Declared, is_exclusive: bool) -> Result<()> {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use tidelog_broker::access::permission::WriteTopic;
 use tidelog_proto::ids::TopicName;
+use tidelog_proto::security::Operation;
 
 use super::Channel;
 use crate::hub::send::{Outcome, Sending, Targets, reply_queue};
@@ -80,10 +81,10 @@ impl Channel {
         if !message.exchange.is_empty() {
             return self.check_write(&names::native(&self.session.virtual_host, &message.exchange), true);
         }
-        targets
-            .iter()
-            .filter(|it| !it.is_for_replies())
-            .try_for_each(|queue| self.check_write(queue.topic().as_str(), queue.belongs_to_host()))
+        targets.iter().filter(|it| !it.is_for_replies()).try_for_each(|queue| {
+            let usual = self.session.rights.deciding_topic(queue, queue.topic(), Operation::Write);
+            self.check_write(usual.as_ref().unwrap_or_else(|| queue.topic()).as_str(), queue.belongs_to_host())
+        })
     }
 
     /// Checks the same before routing, which shows whether a name exists.

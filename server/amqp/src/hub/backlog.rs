@@ -82,6 +82,25 @@ impl Hub {
         Ok(false)
     }
 
+    /// Checks whether letters wait in the dead-letter topic of a queue.
+    pub(super) async fn has_letters(&self, queue: &Declared) -> Result<bool> {
+        let Some(letters) = self.letters_of(queue) else { return Ok(false) };
+        Ok(self.describe(&letters).await?.partitions.iter().any(|it| it.first_unsettled_offset < it.end_offset))
+    }
+
+    /// Checks whether messages that were dead or expired at the `mark` of a queue are not in its dead-letter topic yet.
+    pub(super) async fn owes_letters(&self, queue: &Declared, native: &Queue, mark: &Declared) -> Result<bool> {
+        let is_due = |record: &v1::Record| expires_ms(record).is_some_and(|at| at <= mark.time_ms + mark.grace_ms);
+        for partition in self.confirmed_partitions(native).await? {
+            if ready(&partition) > length_max(queue, native)
+                || self.has_record(native, &partition, &WAITING, &is_due).await?
+            {
+                return Ok(true);
+            }
+        }
+        Ok(self.confirmed_partitions(native).await?.iter().any(|partition| partition.dead > 0))
+    }
+
     async fn await_routing(&self, queue: &Declared) -> Result<()> {
         let routed = async {
             if let Some(in_memory) = self.exclusive(queue.id) {

@@ -260,9 +260,10 @@ impl Hub {
         ensure!(!(keeps && targets.is_empty()), NotFound, "no queue is bound for them");
         targets.retain(|target| !message.would_circle(&target.name));
         let refusal = match &*message.exchange {
-            "" => targets
-                .iter()
-                .find_map(|target| barred(target.topic(), target.belongs_to_host().then_some(&queue.virtual_host))),
+            "" => targets.iter().find_map(|target| {
+                let host = target.belongs_to_host().then_some(queue.virtual_host.as_str());
+                barred(target.topic(), host).or_else(|| barred(&target.usual_name()?, host))
+            }),
             name => barred(&names::topic(&queue.virtual_host, name), Some(&queue.virtual_host)),
         };
         refusal.map_or(Ok(()), |reason| Err(Code::AccessRefused.because(&reason)))?;

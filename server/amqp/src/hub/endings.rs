@@ -88,6 +88,44 @@ impl Hub {
         }
     }
 
+    /// Deletes the topic of an ended queue whose letters all wait in their own topic, for an exchange that does not
+    /// exist. Returns whether only that topic is left, which a successor can take over.
+    pub(super) async fn vacate(&self, queue: &Declared) -> Result<bool> {
+        let exchange = queue.options.next_exchange.clone().filter(|name| !name.is_empty());
+        let Some(name) = exchange.filter(|_| queue.options.keeps_letters) else { return Ok(false) };
+        let exchange = Entry { virtual_host: queue.virtual_host.clone(), name, ..Kind::Exchange.entry() };
+        let Some(mark) = self.topology.read().mark(queue.id, Kind::Deleting).cloned() else { return Ok(false) };
+        if self.find_exchange(&exchange).await?.is_some() || !self.has_letters(queue).await? {
+            return Ok(false);
+        }
+        let Some(native) = self.native_of(queue) else { return Ok(!self.has_topic(&queue.native)) };
+        let is_shared = self.metadata().queues().any(|other| {
+            other.number != native.number
+                && (other.topic_id == native.topic_id || other.dead_letter_topic == Some(native.topic_id))
+        });
+        if is_shared || !self.is_self_contained(&native) || self.owes_letters(queue, &native, &mark).await? {
+            return Ok(false);
+        }
+        let left = self.describe(&native).await?.partitions.iter().map(unsettled).sum();
+        if self.delete_topics(vec![native.topic_id]).await? {
+            self.count(Removal::AmqpQueueDeleted, left);
+        }
+        Ok(true)
+    }
+
+    /// Checks whether the dead-letter topic of a new queue was created for its predecessor.
+    pub(crate) fn inherits_letters(&self, wanted: &Entry) -> bool {
+        self.holder(Kind::Queue, wanted.native().as_str()).is_some_and(|holder| {
+            holder.has_ended() && holder.is_named_like(wanted) && self.letters_of(&holder).is_some()
+        })
+    }
+
+    async fn await_removal(&self, mark: &Declared) {
+        while self.topology.read().get(mark.id).is_some() {
+            pause(mark.read_at).await;
+        }
+    }
+
     /// Deletes a queue that has ended, however long its letters take.
     pub(super) async fn finish_deletion(&self, queue: &Declared) -> Result<()> {
         let Some(mark) = self.topology.read().mark(queue.id, Kind::Deleting).cloned() else { return Ok(()) };
@@ -95,7 +133,11 @@ impl Hub {
             // Exchanges with `auto-delete` do not wait for the letters.
             let bindings = self.topology.read().of(queue.id, Kind::Binding).map(|binding| binding.id).collect();
             self.remove(bindings).await?;
-            self.drain(queue, &mark).await?;
+            tokio::select! {
+                drained = self.drain(queue, &mark) => drained?,
+                // A successor has taken the letters over.
+                () = self.await_removal(&mark) => return Ok(()),
+            }
         }
         self.delete_drained(queue).await
     }

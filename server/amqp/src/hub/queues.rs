@@ -13,6 +13,7 @@ use tidelog_broker::access::Access;
 use tidelog_broker::removal::Removal;
 use tidelog_client::embedded;
 use tidelog_proto::ids::TopicName;
+use tidelog_proto::security::{Operation, Resource};
 use tidelog_raft::metadata::Queue;
 use tokio::time::timeout;
 
@@ -76,26 +77,38 @@ impl Hub {
     }
 
     /// Gives a new queue a native name that no other entry has. After `Unavailable`, the caller looks for the queue
-    /// again.
-    pub(crate) async fn choose_native_name(&self, access: &Access, wanted: &mut Entry) -> Result<()> {
+    /// again. If the queue can only take the name of its predecessor, returns that, which the caller must remove.
+    pub(crate) async fn choose_native_name(&self, access: &Access, wanted: &mut Entry) -> Result<Option<Id>> {
         let mut number = 0;
         wanted.native_name.clear();
+        wanted.is_successor = false;
         while let Some(holder) = self.holder(Kind::Queue, wanted.native().as_str()) {
             let has_ended = holder.has_ended();
             let is_outdated =
                 if has_ended { self.await_deletion(&holder).await? } else { holder.is_named_like(wanted) };
             ensure!(!is_outdated, Unavailable, "other clients keep replacing {wanted}");
             number += 1;
-            wanted.native_name = names::spare(&wanted.virtual_host, &wanted.name, number);
+            let spare = names::spare(&wanted.virtual_host, &wanted.name, number);
             if !holder.is_named_like(wanted) {
                 self.check_separation(wanted)?;
+            } else if access.in_virtual_host(&wanted.virtual_host).may(Operation::Alter, Resource::Group(&spare))
+                && self.check_separation(wanted).is_ok()
+            {
+                wanted.is_successor |= number == 1;
             } else {
-                let is_permitted = access.in_virtual_host(&wanted.virtual_host).sees_group(&wanted.native_name);
-                let may_rename = is_permitted && self.check_separation(wanted).is_ok();
-                ensure!(may_rename, Unavailable, "the deleted {wanted} still forwards its dead letters");
+                let is_vacated = Box::pin(self.vacate(&holder)).await?;
+                let native = &holder.native;
+                ensure!(
+                    is_vacated,
+                    Unavailable,
+                    "the deleted {wanted} still forwards its dead letters; bind a queue with room for them, or give \
+                     them up by deleting the topics {native} and {native}.dlq"
+                );
+                return Ok(Some(holder.id));
             }
+            wanted.native_name = spare;
         }
-        Ok(())
+        Ok(None)
     }
 
     /// Prepares this broker to use a queue. Returns `false` if it does not exist yet, or no longer.
@@ -225,7 +238,8 @@ impl Hub {
         let is_due = |ms: i64| {
             let topology = self.topology.read();
             let used = topology.last_use(queue);
-            used.time_ms + ms / 4 < self.now_ms()
+            used.is_dormant
+                || used.time_ms + ms / 4 < self.now_ms()
                 || used.read_at.elapsed() > Duration::from_millis(ms.unsigned_abs() / 4)
         };
         let is_due = !queue.exclusive && queue.options.expires_ms.is_some_and(is_due);

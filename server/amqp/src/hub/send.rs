@@ -102,10 +102,30 @@ impl Hub {
         if !message.exchange.is_empty() {
             self.is_caught_up().then_some(())?;
             let exchange = topology.named(Kind::Exchange, virtual_host, &message.exchange)?;
-            return Some(topology.route(exchange, message));
+            let mut targets = topology.route(exchange, message);
+            targets.retain(|queue| queue.options.expires_ms.is_none() || !topology.is_dormant(queue));
+            return Some(targets);
         }
         let [key] = message.keys()[..] else { return None };
-        Some(vec![Arc::clone(topology.named(Kind::Queue, virtual_host, str::from_utf8(key).ok()?)?)])
+        let queue = topology.named(Kind::Queue, virtual_host, str::from_utf8(key).ok()?)?;
+        (queue.options.expires_ms.is_none() || !topology.is_dormant(queue)).then(|| vec![Arc::clone(queue)])
+    }
+
+    /// Returns the queue that a key of the default exchange names, if it takes messages.
+    async fn find_target(&self, wanted: &Entry) -> Result<Option<Arc<Declared>>> {
+        let is_dormant = |queue: &Arc<Declared>| self.topology.read().is_dormant(queue);
+        if self.known(wanted).as_ref().is_some_and(is_dormant) {
+            self.catch_up().await?;
+        }
+        let found = self.find_queue(wanted).await?;
+        if found.is_none()
+            && let Some(holder) = self.holder(Kind::Queue, wanted.native().as_str())
+            && !holder.is_named_like(wanted)
+            && let Some(messages) = self.strays.count()
+        {
+            tracing::warn!(%wanted, %holder, messages, "unroutable AMQP message: its key names a queue of another virtual host");
+        }
+        Ok(found.filter(|queue| !is_dormant(queue)))
     }
 
     async fn find_route(&self, virtual_host: &str, message: &mut Message) -> Result<Targets> {
@@ -116,7 +136,7 @@ impl Hub {
             for key in message.keys() {
                 let Ok(name) = str::from_utf8(key) else { continue };
                 let queue = match reply_queue(name) {
-                    None => self.find_queue(&named(Kind::Queue, name)).await?,
+                    None => self.find_target(&named(Kind::Queue, name)).await?,
                     found => found,
                 };
                 targets.extend(queue.filter(|queue| targets.iter().all(|other| other.id != queue.id)));
@@ -130,6 +150,7 @@ impl Hub {
         for queue in routed {
             targets.extend(self.open(&queue).await?.then_some(queue));
         }
+        targets.retain(|queue| !self.topology.read().is_dormant(queue));
         Ok(targets)
     }
 }

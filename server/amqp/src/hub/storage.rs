@@ -91,6 +91,12 @@ impl Hub {
         Box::pin(async { self.all_counts(queue).await.map(|counts| (counts.ready, counts.consumers)) })
     }
 
+    /// Returns the same for a native queue that no virtual host has.
+    pub(crate) async fn native_counts(&self, native: &Queue) -> Result<(u64, u64)> {
+        let described = self.describe(native).await?;
+        Ok((described.partitions.iter().map(ready).sum(), described.members.len() as u64))
+    }
+
     pub(super) fn all_counts<'a>(&'a self, queue: &'a Declared) -> BoxFuture<'a, Result<Counts>> {
         Box::pin(async {
             if let Some(exclusive) = self.exclusive(queue.id) {

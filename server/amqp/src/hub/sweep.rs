@@ -13,10 +13,12 @@ use futures_util::stream::FuturesUnordered;
 use tidelog_broker::removal::Removal;
 use tidelog_proto::ids::BrokerId;
 use tidelog_proto::sorted_map::SortedMap;
+use tidelog_raft::metadata::Queue;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::queues::Phase;
+use super::storage::unsettled;
 use super::{Hub, Live};
 use crate::topology::Topology;
 use crate::topology::entry::{Declared, Entry, Id, Kind};
@@ -179,7 +181,7 @@ impl Hub {
             } else if self.topology.read().last_use(queue).has_delayed {
                 // The last delayed message may have become due just now.
                 self.write(vec![Kind::Used.on(queue.id)]).await?;
-            } else {
+            } else if !self.postpone_end(queue, &native, watched).await? {
                 self.delete_if(queue, Removal::AmqpQueueExpired, &|topology| {
                     self.has_expired(topology, queue, watched)
                 })
@@ -189,9 +191,28 @@ impl Hub {
         self.finish_deletion(queue).await
     }
 
+    /// Keeps an expired delay queue dormant until its messages have expired, because an ended one would block its native
+    /// name for that long. Returns `false` if the queue can end.
+    async fn postpone_end(&self, queue: &Declared, native: &Queue, watched: Watched) -> Result<bool> {
+        let options = &queue.options;
+        let ttl_ms = options.ttl_ms.filter(|ms| options.next_exchange.is_some() && Some(*ms) <= options.expires_ms);
+        let Some(ttl_ms) = ttl_ms else { return Ok(false) };
+        let mark = self.topology.read().mark(queue.id, Kind::Used).filter(|mark| mark.is_dormant).cloned();
+        if let Some(mark) = mark {
+            let has_messages = self.describe(native).await?.partitions.iter().any(|it| unsettled(it) > 0);
+            return Ok(has_messages && !self.is_older(&mark, ttl_ms, watched.until));
+        }
+        let mark = Entry { target: queue.id, is_dormant: true, ..Kind::Used.entry() };
+        let has_expired = |topology: &Topology| self.has_expired(topology, queue, watched);
+        self.write_if(&has_expired, (Kind::Used.mark_of(queue.id), Some(mark))).await.map(|_| true)
+    }
+
     fn has_expired(&self, topology: &Topology, queue: &Declared, watched: Watched) -> bool {
         // A use in the first quarter of `x-expires` is not recorded.
         let Some(ms) = queue.options.expires_ms.map(|ms| ms + ms / 4) else { return false };
+        if topology.is_dormant(queue) {
+            return true;
+        }
         !topology.is_in_use(queue.id)
             && watched.until - watched.since > Duration::from_millis(ms.unsigned_abs())
             && self.is_older(topology.last_use(queue), ms, watched.until)

@@ -69,16 +69,11 @@ impl Hub {
         if state.security().mode == AccessMode::Open {
             return None;
         }
-        let prefixes = self.prefixes();
         let stored: Vec<_> = self.topology.read().all(Kind::Queue).filter(|it| it.creates_topic).cloned().collect();
         let queues: BTreeMap<&str, _> = stored.iter().map(|queue| (queue.native.as_str(), queue)).collect();
         for (grantee, rules) in all_rules(state.security()) {
-            let is_meant = |virtual_host: &str| {
-                let group = virtual_host_group(virtual_host);
-                rules.iter().any(|rule| {
-                    rule.effect == Effect::Allow && rule.applies(Operation::Describe, Resource::Group(&group))
-                }) || rules.iter().filter_map(allowed).any(|pattern| opens(pattern, virtual_host, &prefixes))
-            };
+            let listed: Vec<_> = rules.iter().collect();
+            let is_meant = |virtual_host: &str| self.admits(&listed, virtual_host);
             for rule in rules.iter().filter(|rule| rule.effect == Effect::Allow) {
                 let ResourcePattern::Topic(Pattern::Prefix(text)) = &rule.resource else { continue };
                 let from_text = queues.range::<str, _>((Bound::Included(text.as_str()), Bound::Unbounded));
@@ -109,17 +104,15 @@ impl Hub {
         let group = virtual_host_group(virtual_host);
         let resource = Resource::Group(&group);
         let is_admitted = match identity.effect(&security, Operation::Describe, resource) {
-            Some(effect) => effect == Effect::Allow,
-            None => {
+            Some(Effect::Deny) => false,
+            _ => {
                 let own = security.users.get(name).map(|user| &user.rules).into_iter().chain([&security.common_rules]);
                 let own = own.filter(|_| !matches!(roles, Roles::Only(_)));
                 let allowing = security.roles_of(name, roles).filter(|(_, allows)| *allows);
                 let of_roles = allowing.filter_map(|(role, _)| Some(&security.role(role)?.rules));
-                let mut patterns = own.chain(of_roles).flatten().filter_map(allowed).peekable();
-                let prefixes = self.prefixes();
+                let rules: Vec<_> = own.chain(of_roles).flatten().filter(|rule| allowed(rule).is_some()).collect();
                 // A user without rules learns from each refused method which one it lacks.
-                patterns.peek().is_none() && names::host(virtual_host).is_empty()
-                    || patterns.any(|pattern| opens(pattern, virtual_host, &prefixes))
+                rules.is_empty() && names::host(virtual_host).is_empty() || self.admits(&rules, virtual_host)
             }
         };
         if !is_admitted {
@@ -143,26 +136,61 @@ impl Hub {
             || all_rules(state.security()).flat_map(|(_, rules)| rules).any(|rule| rule.resource == named)
     }
 
-    /// Returns the prefixes of the virtual hosts in use, other than `/`.
-    fn prefixes(&self) -> HashSet<String> {
-        self.topology.read().hosts().filter(|host| !host.is_empty()).map(names::prefix).collect()
+    /// Checks whether rules open a virtual host. Those for all topics or groups do not if the prefix of another virtual
+    /// host would then allow more in it than they do.
+    fn admits(&self, rules: &[&Rule], virtual_host: &str) -> bool {
+        let group = virtual_host_group(virtual_host);
+        let prefix = names::prefix(virtual_host);
+        let mut general = Vec::new();
+        let mut reaching = Vec::new();
+        for &rule in rules {
+            let Some(pattern) = allowed(rule) else { continue };
+            let text = pattern.text();
+            if text.is_empty() {
+                general.push(rule);
+            } else if rule.applies(Operation::Describe, Resource::Group(&group)) || self.opens(pattern, &prefix) {
+                return true;
+            } else if prefix.starts_with(text) {
+                reaching.push(rule);
+            }
+        }
+        let allows_more = |operation: Operation| {
+            [Resource::Topic(&prefix), Resource::Group(&prefix)].into_iter().any(|resource| {
+                let applies = |rule: &&Rule| rule.applies(operation, resource);
+                reaching.iter().any(applies) && !general.iter().any(applies)
+            })
+        };
+        let operations = [Operation::Read, Operation::Write, Operation::Create, Operation::Alter, Operation::Delete];
+        !general.is_empty() && !operations.into_iter().any(allows_more)
     }
-}
 
-/// Checks whether a pattern of topics or groups names a virtual host. `prefixes` are those of the hosts in use.
-fn opens(pattern: &Pattern, virtual_host: &str, prefixes: &HashSet<String>) -> bool {
-    let text = pattern.text();
-    let prefix = names::prefix(virtual_host);
-    if text.is_empty() || text == prefix {
-        return true;
+    /// Checks whether a pattern of topics or groups names the virtual host with a prefix.
+    fn opens(&self, pattern: &Pattern, prefix: &str) -> bool {
+        let text = pattern.text();
+        if text == prefix {
+            return true;
+        }
+        // `team-*` names `team-a`, but no wildcard stands for a further part of a name.
+        let completes_word = |rest: &str| !text.ends_with('.') && rest.matches('.').count() <= 1;
+        let is_named = text.starts_with(prefix)
+            || matches!(pattern, Pattern::Prefix(_)) && prefix.strip_prefix(text).is_some_and(completes_word);
+        is_named && !text.starts_with(VIRTUAL_HOST_PREFIX) && !self.is_taken(text, prefix)
     }
-    if text.starts_with(VIRTUAL_HOST_PREFIX) || prefixes.contains(text) {
-        return false;
+
+    /// Checks whether a text is the prefix of a virtual host that has used it before the one with `prefix`.
+    fn is_taken(&self, text: &str, prefix: &str) -> bool {
+        let topology = self.topology.read();
+        let first_use = |of_host: &str| {
+            let first = |kind| {
+                topology
+                    .all(kind)
+                    .find(|it| it.native.as_str().starts_with(text) && names::prefix(&it.virtual_host) == of_host)
+            };
+            [Kind::Exchange, Kind::Queue].into_iter().filter_map(first).map(|it| it.offset).min().unwrap_or(u64::MAX)
+        };
+        let is_in_use = topology.hosts().any(|host| names::prefix(host) == text);
+        is_in_use && first_use(text) <= first_use(prefix)
     }
-    // `team-*` names `team-a`, but no wildcard stands for a further part of a name.
-    let completes_word = |rest: &str| !text.ends_with('.') && rest.matches('.').count() <= 1;
-    text.starts_with(&prefix)
-        || matches!(pattern, Pattern::Prefix(_)) && prefix.strip_prefix(text).is_some_and(completes_word)
 }
 
 /// Returns the topics, groups or virtual hosts on which a rule allows something, unless they are internal.

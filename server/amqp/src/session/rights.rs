@@ -15,11 +15,11 @@ use tidelog_broker::connections::origin::Origin;
 use tidelog_proto::api::TopicSelector;
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::TopicName;
-use tidelog_proto::security::Name;
+use tidelog_proto::security::{Effect, Name, Operation, Resource};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use crate::topology::entry::Declared;
+use crate::topology::entry::{Declared, Entry};
 use crate::topology::names;
 use crate::wire::fault::{Code, Fault, Result};
 
@@ -47,6 +47,43 @@ impl Rights {
 
     pub(crate) fn access(&self, method: &'static str) -> Access {
         Access::new(&self.gate, self.caller.lock().0.clone(), Some(self.origin.address), method)
+    }
+
+    /// Authorizes an operation on a queue, also by the rules of its usual name.
+    pub(crate) fn on_queue<P: Permission<Target = GroupId>>(&self, access: &Access, queue: &Entry) -> Result<()> {
+        let usual = self.deciding_name(queue, P::OPERATION, |name| Resource::Group(name.as_str()));
+        on_queue::<P>(access, &usual.unwrap_or_else(|| queue.native())).map(drop)
+    }
+
+    /// Authorizes an operation on the topic of a queue, also by the rules of its usual name.
+    pub(crate) fn on_topic<P: Permission<Target = NamedTopic>>(
+        &self,
+        access: &Access,
+        queue: &Entry,
+        topic: &TopicName,
+    ) -> Result<()> {
+        on_topic::<P>(access, self.deciding_topic(queue, topic, P::OPERATION).as_ref().unwrap_or(topic)).map(drop)
+    }
+
+    /// Returns the name whose rules decide instead of those of a queue's topic, if any.
+    pub(crate) fn deciding_topic(&self, queue: &Entry, topic: &TopicName, operation: Operation) -> Option<TopicName> {
+        self.deciding_name(queue, operation, |name| Resource::Topic(name.as_str()))
+            .filter(|_| topic.as_str() == queue.native_name)
+    }
+
+    /// Returns the usual name of a queue that has another, if its rules decide: a denial always does, and an allowance
+    /// for a successor that has no rule of its own.
+    fn deciding_name(
+        &self,
+        queue: &Entry,
+        operation: Operation,
+        resource: fn(&TopicName) -> Resource<'_>,
+    ) -> Option<TopicName> {
+        let usual = queue.usual_name()?;
+        let (_, security) = self.gate.settings();
+        let effect = |name: &TopicName| self.caller.lock().0.identity.effect(&security, operation, resource(name));
+        let decides = effect(&usual)? != Effect::Allow || queue.is_successor && effect(&queue.native()).is_none();
+        decides.then_some(usual)
     }
 
     /// Returns a number that rises whenever a permission may have changed.

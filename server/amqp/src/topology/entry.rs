@@ -103,6 +103,12 @@ pub(crate) struct Entry {
     /// Of `Used`: the use is a delayed message, which was not due yet.
     #[prost(bool, tag = "22")]
     pub(crate) has_delayed: bool,
+    /// Of `Used`: the queue has expired, and gets no new messages. A use revives it until the present ones have expired.
+    #[prost(bool, tag = "23")]
+    pub(crate) is_dormant: bool,
+    /// Of a queue with a `native_name`: it was its own predecessor that had the usual one.
+    #[prost(bool, tag = "24")]
+    pub(crate) is_successor: bool,
 }
 
 /// An entry of the log, with what is derived from it.
@@ -180,6 +186,11 @@ impl Entry {
             "" => names::topic(&self.virtual_host, &self.name),
             given => names::topic("/", given),
         }
+    }
+
+    /// Returns the usual native name of a queue that has another.
+    pub(crate) fn usual_name(&self) -> Option<TopicName> {
+        (!self.native_name.is_empty()).then(|| names::topic(&self.virtual_host, &self.name))
     }
 
     pub(crate) fn is_named_like(&self, other: &Self) -> bool {
