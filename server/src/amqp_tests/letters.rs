@@ -194,11 +194,11 @@ async fn a_new_queue_gets_no_message_of_its_deleted_predecessor() {
 async fn a_declaration_revives_an_expired_queue_that_waits_for_its_messages() {
     let cluster = Cluster::of_version(ClusterVersion::THIRD).await;
     let mut client = cluster.client(1).await;
+    let mut last_routed = tokio::time::Instant::now();
     let declare = queue("q", "", &[TO_FANOUT, EXPIRES, ("x-message-ttl", EXPIRES.1)]);
     client.run(&[queue("dead", "", &[]), bind("dead", "amq.fanout", ""), declare.clone()]).await;
     let last_queue = cluster.state().last_queue();
     let mut routed = 0;
-    let mut last_routed = tokio::time::Instant::now();
     until("the queue takes no more messages", async || {
         let began = tokio::time::Instant::now();
         client.publish("", "q", "m").await;
@@ -214,10 +214,15 @@ async fn a_declaration_revives_an_expired_queue_that_waits_for_its_messages() {
     // On a busy machine, the last message may have expired by now.
     let count = client.count("q").await;
     assert!(count.is_ok() || last_routed.elapsed().as_secs() >= 2);
+    let revived = tokio::time::Instant::now();
     client.run(&[declare]).await;
-    assert!(count.is_err() || cluster.state().last_queue() == last_queue);
     client.publish("", "q", "m").await;
-    until("all letters arrive", async || client.count("dead").await == Ok(routed + 1)).await;
+    client.count("dead").await.unwrap();
+    assert!(cluster.state().last_queue() == last_queue || last_routed.elapsed().as_secs() >= 2);
+    let is_routed = cluster.metric("amqp_unroutable") == 1.0;
+    assert!(is_routed || revived.elapsed().as_secs() >= 2);
+    routed += u32::from(is_routed);
+    until("all letters arrive", async || client.count("dead").await == Ok(routed)).await;
     until("the queue is removed", async || cluster.state().queues().len() == 1).await;
 }
 
@@ -261,4 +266,22 @@ async fn a_successor_with_another_native_name_keeps_the_rules_of_the_usual_one()
     let mut client = cluster.as_ana().await;
     client.publish("", "pay", "allowed").await;
     assert_eq!(client.drain("pay").await, ["allowed"]);
+}
+
+#[tokio::test]
+async fn a_user_with_exact_rules_corrects_an_exchange_and_the_letters_wait_for_its_binding() {
+    let cluster = Cluster::secured(1).await;
+    cluster.brokers.allow("all topic:q, all group:q, all topic:q.dlq, all topic:typo, all topic:amq.fanout").await;
+    let mut client = cluster.as_ana().await;
+    client
+        .run(&[queue("q", "", &[("x-dead-letter-exchange", Value::of_text("typo")), AT_LEAST_ONCE, SHORT_TTL])])
+        .await;
+    client.publish("", "q", "letter").await;
+    until("the message expires", async || !cluster.records("q.dlq").await.is_empty()).await;
+    client.run(&[delete("q"), queue("q", "", &[TO_FANOUT])]).await;
+    let tries = cluster.metric("amqp_unroutable");
+    until("the letter is tried twice", async || cluster.metric("amqp_unroutable") >= tries + 2.0).await;
+    let mut admin = cluster.client(1).await;
+    admin.run(&[queue("dead", "", &[]), bind("dead", "amq.fanout", ""), consume("dead", "no-ack")]).await;
+    assert_eq!(admin.next().await.body, "letter");
 }

@@ -23,7 +23,7 @@ use tidelog_broker::removal::Removal;
 use tidelog_client::{Job, Operation, Resource, embedded};
 use tidelog_proto::api::v1::{self, settlement};
 use tidelog_proto::ids::{TopicId, TopicName};
-use tidelog_proto::queue::{DLQ_CAUSE, DLQ_INCOMPLETE};
+use tidelog_proto::queue::{DLQ_CAUSE, DLQ_INCOMPLETE, DLQ_TOPIC_ID};
 use tidelog_proto::security::AccessMode;
 use tidelog_proto::sorted_map::SortedMap;
 use tokio::sync::mpsc;
@@ -141,7 +141,8 @@ impl Hub {
                     let may_write = access.may(Operation::Write, Resource::Topic(topic.as_str()));
                     (!may_write).then(|| format!("its user is not authorized to write topic:{topic}"))
                 };
-                sent.push(self.forward(&queue.declared, item.message.clone(), reason, &barred).await);
+                let keeps = queue.declared.options.keeps_letters;
+                sent.push(self.forward(&queue.declared, item.message.clone(), reason, keeps, &barred).await);
             }
             if failed.is_empty() {
                 retry_at = Instant::now() + Duration::from_millis(RETRY_MS.into());
@@ -232,15 +233,22 @@ impl Hub {
                 (self.metadata().security().mode == AccessMode::Login).then(|| "it has no owner any more".to_owned())
             }
         };
-        self.forward(queue, Message::of_record(record, &queue.name, FRAME_MAX), reason, &barred).await
+        // The letters of a predecessor have waited for a route, and continue to.
+        let own_topic = self.own_topics(queue).first().map(ToString::to_string);
+        let is_inherited =
+            header(&record, DLQ_TOPIC_ID).zip(own_topic).is_some_and(|(source, own)| source[..] != *own.as_bytes());
+        let keeps = queue.options.keeps_letters || is_inherited;
+        self.forward(queue, Message::of_record(record, &queue.name, FRAME_MAX), reason, keeps, &barred).await
     }
 
-    /// Sends the copies of a letter. By default, it is dropped without a route, and a full queue gets no copy.
+    /// Sends the copies of a letter. Unless the queue `keeps` it, it is dropped without a route, and a full queue gets
+    /// no copy.
     async fn forward(
         self: &Arc<Self>,
         queue: &Declared,
         mut message: Message,
         reason: &str,
+        keeps: bool,
         barred: Barred<'_>,
     ) -> Result<Vec<Sending>> {
         message.record_death(&queue.name, reason, self.now_ms());
@@ -256,7 +264,6 @@ impl Hub {
             }
             routed => routed?,
         };
-        let keeps = queue.options.keeps_letters;
         ensure!(!(keeps && targets.is_empty()), NotFound, "no queue is bound for them");
         targets.retain(|target| !message.would_circle(&target.name));
         let refusal = match &*message.exchange {

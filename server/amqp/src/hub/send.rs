@@ -123,7 +123,7 @@ impl Hub {
             && !holder.is_named_like(wanted)
             && let Some(messages) = self.strays.count()
         {
-            tracing::warn!(%wanted, %holder, messages, "unroutable AMQP message: its key names a queue of another virtual host");
+            tracing::warn!(%wanted, %holder, messages, "an unroutable key names a queue of another virtual host");
         }
         Ok(found.filter(|queue| !is_dormant(queue)))
     }
