@@ -17,7 +17,7 @@ use tidelog_raft::transactions::{
     End, EndCause, Outcome, ProducerIdAndEpoch, TransactionCommand, TransactionError, TransactionNumber,
     TransactionReply, TransactionStep, TransactionalProducer,
 };
-use tidelog_raft::{ConfirmedTime, CoordinateError, Coordinator, ProduceError};
+use tidelog_raft::{CoordinateError, Coordinator, ProduceError};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -40,9 +40,6 @@ const PREVIOUS_WAIT: Duration = Duration::from_secs(2);
 /// How long the metadata group has to allocate producer ids.
 const ALLOCATION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a new leader waits for the producer of a transaction whose timeout has passed.
-const TAKEOVER_GRACE: Duration = Duration::from_secs(3);
-
 /// How long an id without a transaction is kept.
 const ID_KEPT_MS: i64 = 7 * 24 * 60 * 60 * 1000;
 
@@ -63,7 +60,8 @@ pub struct Transactions {
     pub(super) delivering: Mutex<SortedMap<(TransactionalId, TransactionNumber), watch::Receiver<()>>>,
 }
 
-/// What this broker has seen in one leadership.
+/// What this broker has seen in one leadership. Timeouts count only that time, so neither a wrong wall clock nor an
+/// outage aborts a transaction.
 #[derive(Debug)]
 struct Led {
     epoch: LeaderEpoch,
@@ -275,10 +273,7 @@ impl Transactions {
             led.fencings.retain(|_, (count, at)| at.elapsed() < kept(*count));
             for (id, stored) in &active {
                 let watched = led.see(id, stored.number).since.elapsed();
-                let is_late = stored
-                    .open()
-                    .zip(now)
-                    .is_some_and(|(open, now)| has_timed_out(open.began_ms, stored.timeout_ms, watched, now));
+                let is_late = watched >= Duration::from_millis(stored.timeout_ms.into());
                 if self.deliver(node, id, stored).is_none() && is_late {
                     steps
                         .push((id.clone(), TransactionStep::Abort { number: stored.number, cause: EndCause::Timeout }));
@@ -347,13 +342,6 @@ impl Led {
     }
 }
 
-/// Checks whether a transaction that this leader has `watched` for some time has outlasted its timeout. That time alone
-/// is enough, because `began_ms` may be too late if clocks were in doubt.
-fn has_timed_out(began_ms: i64, timeout_ms: u32, watched: Duration, now: ConfirmedTime) -> bool {
-    let is_due = now.ms().saturating_sub(began_ms) >= timeout_ms.into();
-    watched >= Duration::from_millis(timeout_ms.into()) || is_due && watched >= TAKEOVER_GRACE
-}
-
 fn count_removals(node: &Node, step: &TransactionStep, reply: &TransactionReply) {
     let metrics = &node.plane.metrics;
     if reply.evicted > 0 {
@@ -368,18 +356,4 @@ fn count_removals(node: &Node, step: &TransactionStep, reply: &TransactionReply)
         (_, Some(EndCause::Producer) | None) => return,
     };
     metrics.removed(removal, 1);
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Each new leader started the timeout again, so a transaction could outlast it indefinitely.
-    #[test]
-    fn timeout_counts_from_the_beginning_under_any_leader() {
-        for (watched_s, now_s, expected) in [(5, 59, false), (5, 60, true), (1, 600, false), (60, -600, true)] {
-            let now = ConfirmedTime::assumed(now_s * 1000);
-            assert_eq!(has_timed_out(0, 60_000, Duration::from_secs(watched_s), now), expected, "{watched_s} {now_s}");
-        }
-    }
 }
