@@ -14,13 +14,16 @@ use tidelog_grpc::tls::acceptor::Acceptor;
 use tidelog_log::LogIdentity;
 use tidelog_proto::ids::BrokerId;
 use tidelog_raft::METADATA_LOG;
-use tokio::sync::mpsc;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::sync::{Notify, mpsc};
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use crate::alerts::{AlertBook, AlertChange, CHANGES_WAITING_MAX, Webhook};
 
 /// The longest interval between two checks.
 const INTERVAL: Duration = Duration::from_secs(5);
+
+/// How long a caller waits for the check that it has asked for.
+const ON_DEMAND_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An alert fires when the certificate is valid for fewer days than this.
 const CERTIFICATE_DAYS_MIN: i64 = 14;
@@ -44,14 +47,37 @@ pub(crate) async fn run(node: Arc<Node>) {
     tokio::join!(check_periodically(&node, &sender), deliveries);
 }
 
+/// Lets a caller ask for a check between the periodic ones.
+#[derive(Default)]
+struct OnDemand {
+    asked: Notify,
+    checked: Notify,
+}
+
+/// Checks the rules now, so that a health check sees what has just happened.
+pub(crate) async fn check_now(node: &Node) {
+    let on_demand = node.plane.extensions.get_or_init(OnDemand::default);
+    let checked = on_demand.checked.notified();
+    on_demand.asked.notify_one();
+    // No check follows during a shutdown.
+    drop(timeout(ON_DEMAND_TIMEOUT, checked).await);
+}
+
 async fn check_periodically(node: &Node, webhook: &mpsc::Sender<AlertChange>) {
     // Check at least four times within `alert_after`, so that two brief violations are not mistaken for a lasting one.
     let mut ticks = interval(INTERVAL.min(node.config.alert_after / 4));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let on_demand = node.plane.extensions.get_or_init(OnDemand::default);
+    let mut sync_p99 = None;
     loop {
-        let now = ticks.tick().await;
-        let findings = check_rules(node);
-        let changes = AlertBook::of(node).note(findings, now, now_ms());
+        tokio::select! {
+            // Only a whole interval has enough syncs for a percentile.
+            _ = ticks.tick() => sync_p99 = node.host.storage_metrics().sync_times.take_99th_percentile(),
+            () = on_demand.asked.notified() => {}
+        }
+        let findings = check_rules(node, sync_p99);
+        let changes = AlertBook::of(node).note(findings, Instant::now(), now_ms());
+        on_demand.checked.notify_waiters();
         for change in changes {
             let (rule, message) = (change.alert.rule.as_str(), &change.alert.message);
             match change.is_firing {
@@ -66,7 +92,7 @@ async fn check_periodically(node: &Node, webhook: &mpsc::Sender<AlertChange>) {
 }
 
 /// Returns the current findings. Within each rule, the worst comes first.
-fn check_rules(node: &Node) -> Vec<Finding> {
+fn check_rules(node: &Node, sync_p99: Option<Duration>) -> Vec<Finding> {
     let config = &node.config;
     let mut findings = Vec::new();
     let mut wrong = |rule, message| findings.push(Finding { rule, group: None, message });
@@ -98,7 +124,7 @@ fn check_rules(node: &Node) -> Vec<Finding> {
     }
 
     // The histogram contains only completed syncs, so a sync that is still stalled is measured separately.
-    let slowest = node.host.storage_metrics().sync_times.take_99th_percentile().max(maintenance::stalled_for(node));
+    let slowest = sync_p99.max(maintenance::stalled_for(node));
     if let Some(slowest) =
         slowest.filter(|slowest| *slowest > config.alert_sync_p99 && !config.alert_sync_p99.is_zero())
     {

@@ -20,7 +20,7 @@ use tidelog_raft::metadata::ClusterVersion;
 use tidelog_raft::{Election, METADATA_LOG};
 
 use crate::admin::replicas::sizes;
-use crate::alerts::{Alert, AlertBook};
+use crate::alerts::{Alert, AlertBook, rules};
 
 /// The maximum number of under-replicated or leaderless partitions that a response lists.
 const TROUBLED_MAX: usize = 1000;
@@ -64,6 +64,9 @@ pub(crate) async fn describe_broker(
         CallError::from(v1::Error::new(ErrorCode::StorageError, message))
     })?;
     let disk_check = OptionFuture::from(request.check_disk.then(|| disk_check::run(node))).await;
+    if request.check_disk {
+        rules::check_now(node).await;
+    }
     let (alerts, alerts_left_out) = {
         let known = AlertBook::of(node);
         (known.firing().map(alert).collect(), count(known.left_out()))
