@@ -193,11 +193,14 @@ async fn every_api_needs_a_login_and_its_permission() {
     let change = async |command| broker.node().metadata().propose(&MetadataCommand::Security(command)).await.unwrap();
     change(SecurityCommand::CreateUser { name: name.clone(), roles: [].into(), verifiers }).await;
 
-    let (mut admin, mut ana, mut wrong) =
-        (Client::of(&broker).await, Client::of(&broker).await, Client::of(&broker).await);
-    assert_eq!(admin.call(sasl_handshake::Request { mechanism: "PLAIN".to_owned() }).await.error_code, 33);
+    // Each client connects just before its login, because the broker closes a connection that does not log in soon.
+    let mut wrong = Client::of(&broker).await;
     assert_eq!((log_in(&mut wrong, "admin", "not the right password").await, wrong.frame().await), (58, None));
-    assert_eq!([log_in(&mut admin, "admin", PASSWORD).await, log_in(&mut ana, "ana", PASSWORD).await], [0, 0]);
+    let mut admin = Client::of(&broker).await;
+    assert_eq!(admin.call(sasl_handshake::Request { mechanism: "PLAIN".to_owned() }).await.error_code, 33);
+    assert_eq!(log_in(&mut admin, "admin", PASSWORD).await, 0);
+    let mut ana = Client::of(&broker).await;
+    assert_eq!(log_in(&mut ana, "ana", PASSWORD).await, 0);
     admin.call(create("t", 1)).await;
     find(&mut admin).await;
     assert_eq!(errors(&admin.call(commit("", -1, "")).await), [0; 0]);
