@@ -322,6 +322,16 @@ impl LogReader {
         })
     }
 
+    /// Like [`LogReader::append_time_ms`], but returns the time as it is stored, even if that lies in the future.
+    ///
+    /// # Errors
+    /// Damage and I/O errors.
+    pub fn stored_append_time_ms(&self, offset: Offset, limit: Offset) -> Result<Option<i64>, ReadError> {
+        self.with_view(|view, stable| {
+            Ok(frame_at_offset(view, stable, offset, limit)?.map(|frame| frame.stamp.append_time_ms))
+        })
+    }
+
     /// Returns the append time stored in the frame that holds the log's last record; `None` if there is no record.
     ///
     /// # Errors

@@ -12,9 +12,10 @@ use tidelog_prove::until;
 use tidelog_raft::metadata::{ClusterVersion, MetadataCommand, MetadataOutcome, ScheduleCursor};
 use tidelog_raft::{Host, HostConfig};
 use tidelog_server::Broker;
+use tokio::time::timeout;
 
 use self::machine::Machine;
-use crate::running::{create, read_all, send};
+use crate::running::{PATIENCE, create, read_all, send};
 
 const MONTH_MS: i64 = 30 * 86_400_000;
 
@@ -131,6 +132,29 @@ async fn a_clock_that_jumps_expires_no_job_and_stops_no_schedule() {
     })
     .await;
     two_more_ticks().await;
+    broker.stop().await.unwrap();
+}
+
+/// Regression: queues took the producer's timestamp for an append time that lay in the future.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_with_an_old_timestamp_is_new_although_the_log_is_ahead() {
+    let machine = Machine::several(1).remove(0);
+    machine.set_clock(MONTH_MS);
+    let broker = machine.start(&[]).await;
+    let client = Client::connect(&machine.address).await.unwrap();
+    create(&client, "jobs", 1).await;
+    broker.stop().await.unwrap();
+    machine.set_clock(0);
+    let broker = machine.start(&[]).await;
+    let queue = client.queue("jobs").topic("jobs").config("ttl_ms", "1h").open().await.unwrap();
+    let old = |value| Record::to("jobs").value(value).timestamp(MONTH_MS).message_id("same");
+    send(&client, [old("first"), old("second")]).await;
+    let mut member = queue.consumer().build();
+    for value in ["first", "second"] {
+        let job = timeout(PATIENCE, member.next()).await.unwrap().unwrap().unwrap();
+        assert_eq!(String::from_utf8_lossy(job.value()), value);
+        job.accept().await.unwrap();
+    }
     broker.stop().await.unwrap();
 }
 

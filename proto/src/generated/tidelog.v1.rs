@@ -2302,8 +2302,8 @@ pub mod fetch_open {
         /// A named offset. Only the leader can resolve LATEST.
         #[prost(enumeration = "super::NamedOffset", tag = "4")]
         Named(i32),
-        /// The first record with this timestamp or a later one, in milliseconds since the Unix epoch. LATEST if there is
-        /// none.
+        /// The first record with this timestamp or a later one, in milliseconds since the Unix epoch. The high watermark
+        /// if there is none.
         #[prost(int64, tag = "5")]
         TimestampMs(i64),
     }
@@ -2334,8 +2334,8 @@ pub mod fetch_seek {
         /// A named offset.
         #[prost(enumeration = "super::NamedOffset", tag = "2")]
         Named(i32),
-        /// The first record with this timestamp or a later one, in milliseconds since the Unix epoch. LATEST if there is
-        /// none.
+        /// The first record with this timestamp or a later one, in milliseconds since the Unix epoch. The high watermark
+        /// if there is none.
         #[prost(int64, tag = "3")]
         TimestampMs(i64),
     }
@@ -2498,8 +2498,8 @@ pub mod fetch_records_request {
         /// A named offset.
         #[prost(enumeration = "super::NamedOffset", tag = "4")]
         Named(i32),
-        /// The first record with this timestamp or a later one, in milliseconds since the Unix epoch. LATEST if there is
-        /// none.
+        /// The first record with this timestamp or a later one, in milliseconds since the Unix epoch. The high watermark
+        /// if there is none.
         #[prost(int64, tag = "5")]
         TimestampMs(i64),
     }

@@ -124,7 +124,8 @@ async fn follow(node: &Node, key: Key, mut schedule: watch::Receiver<Arc<Schedul
         let wait = match stepped.unwrap_or_else(|_| Err(failure("no answer in time"))) {
             Ok(wait) => {
                 failures(node).lock().remove(&key);
-                wait.min(SLEEP_MAX)
+                // The confirmed time jumps when a doubt ends.
+                wait.min(if node.clock().doubt().is_some() { RETRY } else { SLEEP_MAX })
             }
             Err(v1::Error { message, .. }) => {
                 if failures(node).lock().insert(key.clone(), message.clone()).is_none() {

@@ -26,10 +26,22 @@ fn damage_without_a_copy_is_reported_with_its_offsets_and_can_be_skipped() {
     let errors = consumer.errors();
     assert!(errors.contains("offsets 1 to 1 are damaged, and no replica has a copy; continue at offset 2"), "{errors}");
     wait_for_alert(&cluster, "t/0 is damaged at offsets 1 to 1");
+    assert_eq!(cluster.run("cluster health").code, 10);
     assert_eq!(cluster.done("consume t -o 2:end").lines().count(), 10);
 
     cluster.done("topic delete-records t/0 --before 2");
     poll("the alert resolves", || (!cluster.done("alert list").contains("damaged")).then_some(()));
+}
+
+/// Regression: a failed read also discarded the intact records before the damage.
+#[test]
+fn a_queue_delivers_all_records_before_a_damaged_one() {
+    let cluster = lone_replica();
+    // A time to live makes the queue read its records before it has members.
+    cluster.done("queue create q --topic t --start earliest -c ttl_ms=1h");
+    cluster.done("queue records q");
+    flip(&files(&cluster.log_dir(1, 0), "log")[2], 8000);
+    assert_eq!(cluster.done("queue consume q -n 7 --idle-timeout 30s").lines().count(), 7);
 }
 
 /// Regression: the snapshot stopped its replica at every attempt to delete the segments.

@@ -25,6 +25,9 @@ const READ_BYTES: u64 = 256 * 1024;
 /// A read stops once it has decoded this many bytes of records.
 const DECODED_BYTES_MAX: usize = 1024 * 1024;
 
+/// Times that are this close count as the same.
+const SIMULTANEOUS_MS: i64 = 2_000;
+
 /// Maximum size of a record that can be delivered. A compressed batch can contain a larger record, but that would not
 /// fit into a gRPC message.
 pub(super) const RECORD_BYTES_MAX: usize = MESSAGE_BYTES_MAX - 16 * 1024;
@@ -53,7 +56,15 @@ struct OpenBatch {
     /// The first offset that has not been returned or skipped yet.
     next: Offset,
     end: Offset,
-    append_ms: Option<i64>,
+    appended: Option<AppendTime>,
+}
+
+/// When a batch was appended.
+#[derive(Clone, Copy)]
+struct AppendTime {
+    /// The time, or an upper bound for it.
+    latest_ms: i64,
+    is_known: bool,
 }
 
 impl RecordReader {
@@ -87,7 +98,11 @@ impl RecordReader {
         let (mut found, mut bytes, mut open) = (Vec::new(), 0, None::<OpenBatch>);
         for offset in offsets.iter().copied() {
             if !open.as_ref().is_some_and(|open| (open.next..open.end).contains(&offset)) {
-                let batches = self.batches(&mut ReadPlace::at(offset), offset.next(), 1)?;
+                let batches = match self.batches(&mut ReadPlace::at(offset), offset.next(), 1) {
+                    // The records before a damaged one are delivered. The next read reports the error.
+                    Err(_) if !found.is_empty() => break,
+                    batches => batches?,
+                };
                 open = batches.into_iter().next().map(|batch| self.open(batch));
             }
             let record = open.as_mut().and_then(|open| self.next(open, offset, filter));
@@ -108,7 +123,8 @@ impl RecordReader {
         let (mut low, mut high) = (range.start.max(log.log_start_offset()).get(), range.end.get());
         while low < high {
             let middle = low.midpoint(high);
-            if log.append_time_ms(Offset::new(middle), range.end)?.is_none_or(|append_ms| append_ms >= since_ms) {
+            if log.stored_append_time_ms(Offset::new(middle), range.end)?.is_none_or(|append_ms| append_ms >= since_ms)
+            {
                 high = middle;
             } else {
                 low = middle + 1;
@@ -167,7 +183,7 @@ impl RecordReader {
     fn open(&self, batch: RecordBatch) -> OpenBatch {
         let next = batch.header().base_offset();
         let end = next + u64::from(batch.header().last_offset_delta()) + 1;
-        OpenBatch { records: batch.records(self.hosted.decode_limits()).ok(), batch, next, end, append_ms: None }
+        OpenBatch { records: batch.records(self.hosted.decode_limits()).ok(), batch, next, end, appended: None }
     }
 
     /// Returns the batch's next record at or above `from`, if it matches the filter. If the rest of the batch cannot be
@@ -197,15 +213,26 @@ impl RecordReader {
         })
     }
 
+    /// Looks up when a batch was appended. After a clock was ahead, the log repeats that clock's time until it is reached.
+    /// The present is then the only safe bound, as it is if the batch was deleted or damaged after it was read.
+    fn append_time(&self, batch: &RecordBatch) -> AppendTime {
+        let header = batch.header();
+        let now_ms = self.clock.now_ms();
+        match self.hosted.log().reader().stored_append_time_ms(header.base_offset(), header.next_offset()) {
+            Ok(Some(stored_ms)) if stored_ms <= now_ms + SIMULTANEOUS_MS => {
+                AppendTime { latest_ms: stored_ms.min(now_ms), is_known: true }
+            }
+            _ => AppendTime { latest_ms: now_ms, is_known: header.max_timestamp() >= now_ms - SIMULTANEOUS_MS },
+        }
+    }
+
     fn queued(&self, open: &mut OpenBatch, mut record: Record) -> QueuedRecord {
-        let look_up = || {
-            let appended = self.hosted.log().reader().append_time_ms(record.offset, open.end);
-            // The lookup of the append time fails only if the batch was deleted or damaged after it was read. Use the
-            // current time then.
-            appended.ok().flatten().unwrap_or_else(|| self.clock.now_ms())
-        };
-        let mut terms =
-            Terms::of(&record, self.queue.as_str(), &self.policy, || *open.append_ms.get_or_insert_with(look_up));
+        let append_ms = || open.appended.get_or_insert_with(|| self.append_time(&open.batch)).latest_ms;
+        let mut terms = Terms::of(&record, self.queue.as_str(), &self.policy, append_ms);
+        if open.appended.is_some_and(|appended| !appended.is_known) {
+            // A record of unknown age may lie outside the window of deduplication.
+            terms.message_id = None;
+        }
         let header = open.batch.header();
         if !terms.is_excluded {
             // Copy the key and value, so that one record does not keep its whole batch in memory.
