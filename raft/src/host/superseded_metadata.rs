@@ -54,7 +54,9 @@ impl Host {
     }
 
     async fn has_superseded_metadata(&self) -> Result<bool, HostError> {
-        let files = self.in_dir(self.path().to_owned(), |environment, dir| environment.list_files(dir)).await?;
-        Ok(files.iter().any(|file| file == FILE))
+        self.in_dir(self.path().to_owned(), |environment, dir| {
+            Ok(environment.list_files(dir)?.iter().any(|file| file == FILE))
+        })
+        .await
     }
 }
