@@ -91,6 +91,9 @@ async fn slow_readers_share_a_large_record_within_one_budget() {
     http.write("small").await;
     http.check("GET topics/t/records?from=12 => 503 slow clients\nGET topics/t/records?from=13 => 200 small").await;
     assert_eq!(unsent_bytes(&cluster) / 1_000_000, 72);
+    cluster.queue(&[]).await;
+    http.check("POST queues/q/tasks job => 200").await;
+    http.receive("receipt").await;
     drop(stalled);
     assert_eq!(waiting.next().await["data"]["offset"], 12);
     until("the memory is free", async || unsent_bytes(&cluster) == 0).await;

@@ -85,7 +85,7 @@ pub(super) async fn receive(mut call: Call<'_>) -> Result<Reply> {
     let mut of_topic = on_topic::<ReadTopic>(rights.full()?, &topic.name)?;
     cluster.check_version("receiving over HTTP")?;
     rights.admit(Rate::FetchBytes, 0).await?;
-    if !cluster.encoded.has_room() {
+    if !cluster.encoded.has_room_for_jobs() {
         return Err(no_room());
     }
     let member = rights.user().map_or_else(|| MEMBER.to_owned(), |user| format!("{MEMBER}:{:.60}", user.as_str()));

@@ -1,4 +1,5 @@
 //! Encodes records as JSON. A large record exists once however many readers wait for it, and counts in one budget.
+//! Jobs have a share beyond that budget, so that slow readers cannot stop workers.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -15,10 +16,15 @@ use crate::failure::{Failure, failure};
 use crate::json::escape_breaks;
 use crate::text::SHARED_BYTES_MIN;
 
+/// Jobs may always take this fraction of the budget.
+const JOB_SHARE: u64 = 4;
+
 /// The large records that wait for the clients of a broker.
 pub(crate) struct EncodedRecords {
     by_place: Mutex<HashMap<Place, Weak<Charged>>>,
     bytes: Gauge,
+    /// The part of `bytes` that is jobs.
+    job_bytes: Gauge,
     /// With this many bytes, no further large record is encoded. So the last one may exceed it.
     bytes_max: u64,
 }
@@ -35,18 +41,22 @@ struct Place {
 /// JSON that counts in the budget until it is dropped.
 struct Charged {
     json: Box<str>,
-    total: Gauge,
+    totals: Vec<Gauge>,
 }
 
 struct Owner(Arc<Charged>);
 
 impl EncodedRecords {
     pub(super) fn new(bytes: Gauge, bytes_max: u64) -> Self {
-        Self { by_place: Mutex::default(), bytes, bytes_max }
+        Self { by_place: Mutex::default(), bytes, job_bytes: Gauge::default(), bytes_max }
     }
 
     pub(crate) fn has_room(&self) -> bool {
         self.bytes.get().unsigned_abs() < self.bytes_max
+    }
+
+    pub(crate) fn has_room_for_jobs(&self) -> bool {
+        self.has_room() || self.job_bytes.get().unsigned_abs() < self.bytes_max / JOB_SHARE
     }
 
     /// Returns the JSON of a record, without a line break; `None` if it is large, and the budget is used up.
@@ -66,9 +76,9 @@ impl EncodedRecords {
         Some(Bytes::from_owner(Owner(shared)))
     }
 
-    /// Counts JSON that only one client gets.
+    /// Counts the JSON of jobs, which only one client gets.
     pub(crate) fn count(&self, json: String) -> Bytes {
-        Bytes::from_owner(Owner(self.charge(json)))
+        Bytes::from_owner(Owner(Charged::new(json, vec![self.bytes.clone(), self.job_bytes.clone()])))
     }
 
     fn insert(&self, place: Place, json: String) -> Arc<Charged> {
@@ -80,20 +90,26 @@ impl EncodedRecords {
         }
         let entry = by_place.entry(place).or_default();
         // Another thread may have encoded the record meanwhile.
-        let shared = entry.upgrade().unwrap_or_else(|| self.charge(json));
+        let shared = entry.upgrade().unwrap_or_else(|| Charged::new(json, vec![self.bytes.clone()]));
         *entry = Arc::downgrade(&shared);
         shared
     }
+}
 
-    fn charge(&self, json: String) -> Arc<Charged> {
-        self.bytes.inc_by((json.len() as u64).cast_signed());
-        Arc::new(Charged { json: json.into(), total: self.bytes.clone() })
+impl Charged {
+    fn new(json: String, totals: Vec<Gauge>) -> Arc<Self> {
+        for total in &totals {
+            total.inc_by((json.len() as u64).cast_signed());
+        }
+        Arc::new(Self { json: json.into(), totals })
     }
 }
 
 impl Drop for Charged {
     fn drop(&mut self) {
-        self.total.dec_by((self.json.len() as u64).cast_signed());
+        for total in &self.totals {
+            total.dec_by((self.json.len() as u64).cast_signed());
+        }
     }
 }
 
