@@ -1,5 +1,6 @@
 //! The interface of a queue's task: its commands and reports.
 
+use std::sync::atomic::AtomicI64;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
@@ -83,6 +84,8 @@ pub struct QueueTasks {
     /// Set by the protocol that has such topics.
     pub spare_history: OnceLock<Box<dyn SpareHistory>>,
     started: OnceLock<Instant>,
+    /// The latest append time before `started` in the partitions whose queues this broker has led, or 0.
+    pub(super) last_stored_ms: AtomicI64,
     /// The latest report of each queue. The monitor refreshes outdated reports every few seconds; metrics and alerts
     /// read them.
     pub reports: Mutex<SortedMap<GroupId, Report>>,

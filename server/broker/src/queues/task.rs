@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -69,6 +70,8 @@ enum Done {
     Read(NewRecords),
     Reloaded(FoundRecords),
     ReadFailed(ReadError),
+    /// The partition's last append time before the broker's start, if it has one.
+    LastStored(Option<i64>),
     Committed(Box<QueueChange>, Result<RaftIndex, ProduceError>),
     Copied(Copied),
     /// A planned transfer of the leadership is about to start.
@@ -243,6 +246,10 @@ impl QueueTask {
                         led.follow_log_start();
                         led.dispatcher.load(records);
                     }
+                    Done::LastStored(time_ms) => {
+                        led.activity.is_reading = false;
+                        self.node.queues().last_stored_ms.fetch_max(time_ms.unwrap_or(0), Ordering::Relaxed);
+                    }
                     Done::ReadFailed(error) => self.read_later(number, &error),
                     Done::Committed(change, outcome) => self.committed(number, &change, outcome),
                     Done::Copied(copied) => copied.apply(led),
@@ -263,7 +270,9 @@ impl QueueTask {
         }
         let numbers: Vec<PartitionId> = self.led.keys().copied().collect();
         numbers.iter().for_each(|number| self.resume_waiters(*number, now));
+        let last_stored_ms = self.node.queues().last_stored_ms.load(Ordering::Relaxed);
         for led in self.led.values_mut() {
+            led.dispatcher.note_last_stored(last_stored_ms);
             led.dispatcher.attend(!self.members.is_empty());
             led.dispatcher.run_timers(now);
             led.follow_log_start();

@@ -4,6 +4,7 @@
 //! while the record waits for a member, not while it waits for the cluster: for its commit, for its transaction, for a
 //! leader, or for the queue to read it.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use tidelog_proto::ids::Offset;
@@ -13,20 +14,24 @@ use tokio::time::Instant;
 
 use super::admission::Obstacle;
 use super::{Dispatcher, LostTime, Now};
-use crate::queues::record::{Lifetime, Terms};
+use crate::queues::record::{Lifetime, Terms, millis};
 
 /// How long a new leader waits for a member to ask for records, before it applies times to live and `length_max`.
 const MEMBERS_AWAITED: Duration = Duration::from_secs(5);
 
-/// How long the failure of a leader may go unnoticed. A new leader gives each record up to this much time again.
+/// How long the failure of a leader may go unnoticed. A new leader gives up to this much time again to each record
+/// that may have been alive at the failure.
 const FAILURE_UNNOTICED: Duration = Duration::from_secs(3);
 
-/// A broker does not know how long the cluster was down before its start. It gives each record that would be dropped up
-/// to this much time again. Without a limit, regular restarts would keep such records forever.
+/// A broker assumes that the cluster was down from the last stored time until its start. It gives up to this much time
+/// again to each record that was alive then, and that would be dropped.
 const DOWNTIME_ASSUMED: Duration = Duration::from_secs(60 * 60);
 
 /// How long members may take to work off what has piled up during an interruption, before `length_max` applies.
 const CATCH_UP: Duration = Duration::from_secs(5);
+
+/// Replaces [`MEMBERS_AWAITED`] and [`CATCH_UP`] while the leadership is unstable.
+const UNSTABLE_WAIT: Duration = Duration::from_millis(500);
 
 /// How often a decision that needs a confirmed time is tried again.
 pub(super) const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(250);
@@ -43,11 +48,13 @@ pub(super) struct Waits {
     pub(super) arrived: Option<Instant>,
     /// Whether the dispatcher reads records as soon as they are readable.
     pub(super) is_following: bool,
-    /// When this leader has succeeded another one.
-    succeeded: Option<Instant>,
+    /// From when this broker missed the previous leader until it succeeded that one.
+    outage: Option<Range<Instant>>,
     members_awaited_until: Option<Instant>,
     /// When the broker has started, if the queue keeps no dead letters of expired records.
     started: Option<Instant>,
+    /// The latest time before `started` at which the cluster is known to have run.
+    last_stored_ms: i64,
 }
 
 impl Dispatcher {
@@ -63,9 +70,16 @@ impl Dispatcher {
 
     /// Gives the members of the previous leader time to reach this one.
     pub(crate) fn await_members(&mut self, now: Now) {
-        self.waits.succeeded = Some(now.instant);
-        self.waits.members_awaited_until = Some(now.instant + MEMBERS_AWAITED);
-        self.waits.lost.note(true, now.instant);
+        let waits = &mut self.waits;
+        waits.outage = Some(waits.lost.note_takeover(now.instant)..now.instant);
+        let has_had_demand = std::mem::take(&mut waits.lost.has_had_demand);
+        let wait = if waits.lost.is_unstable(now.instant) && !has_had_demand { UNSTABLE_WAIT } else { MEMBERS_AWAITED };
+        waits.members_awaited_until = Some(now.instant + wait);
+    }
+
+    /// Notes the latest time that the cluster has stored before this broker's start.
+    pub(crate) fn note_last_stored(&mut self, time_ms: i64) {
+        self.waits.last_stored_ms = time_ms;
     }
 
     /// Allows for an outage of the cluster before `started`, unless expired records are kept as dead letters.
@@ -82,8 +96,10 @@ impl Dispatcher {
         waits.members_awaited_until.take_if(|until| is_wanted || *until <= now.instant);
         let is_lost = is_interrupted || waits.members_awaited_until.is_some();
         if is_wanted && !is_lost && waits.lost.is_ongoing() && self.policy.length_max.is_some() {
-            waits.catch_up_until.get_or_insert(now.instant + CATCH_UP);
+            let wait = if waits.lost.is_unstable(now.instant) { UNSTABLE_WAIT } else { CATCH_UP };
+            waits.catch_up_until.get_or_insert(now.instant + wait);
         }
+        waits.lost.has_had_demand |= is_wanted;
         waits.lost.note(is_lost, now.instant);
     }
 
@@ -145,13 +161,17 @@ impl Dispatcher {
     }
 
     fn end_of(&self, Lifetime { from_ms, ttl }: Lifetime, arrived: Option<Instant>, now: Now) -> i64 {
-        let Waits { lost, succeeded, started, .. } = &self.waits;
-        let since = |start: Option<Instant>, span| start.map(|start| lost.after(now.ms_at(start), span, now));
+        let Waits { lost, outage, started, last_stored_ms, .. } = &self.waits;
+        let own_end_ms = lost.after(arrived.map_or(from_ms, |arrived| from_ms.max(now.ms_at(arrived))), ttl, now);
+        // An outage revives no record that had expired before it.
+        let renewed = |down_ms: i64, up: Instant, span_max: Duration| {
+            let was_alive = own_end_ms > down_ms.saturating_sub(millis(FAILURE_UNNOTICED));
+            was_alive.then(|| lost.after(now.ms_at(up), ttl.min(span_max), now))
+        };
         let ends = [
-            since(arrived, ttl),
-            since(*succeeded, ttl.min(FAILURE_UNNOTICED)),
-            since(*started, ttl.min(DOWNTIME_ASSUMED)),
+            outage.as_ref().and_then(|outage| renewed(now.ms_at(outage.start), outage.end, FAILURE_UNNOTICED)),
+            started.and_then(|started| renewed(*last_stored_ms, started, DOWNTIME_ASSUMED)),
         ];
-        ends.into_iter().flatten().fold(lost.after(from_ms, ttl, now), i64::max)
+        ends.into_iter().flatten().fold(own_end_ms, i64::max)
     }
 }

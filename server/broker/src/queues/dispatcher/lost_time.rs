@@ -13,6 +13,12 @@ use crate::queues::record::millis;
 /// The periods that are remembered. Beyond this number, the two nearest ones become one of their total length.
 const PERIODS_MAX: usize = 16;
 
+/// Takeovers by one broker form a series while they are at most this far apart.
+const SERIES_GAP_MAX: Duration = Duration::from_secs(15);
+
+/// From this many takeovers in a series, the leadership is unstable.
+const UNSTABLE_TAKEOVERS: u32 = 3;
+
 /// The time that one partition has lost.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LostTime {
@@ -20,6 +26,11 @@ pub(crate) struct LostTime {
     periods: Vec<Range<Instant>>,
     /// The start of the current period, if time is being lost now.
     since: Option<Instant>,
+    last_takeover: Option<Instant>,
+    /// The length of the series that ends with `last_takeover`.
+    takeovers: u32,
+    /// Whether a member has asked for records since `last_takeover`.
+    pub(super) has_had_demand: bool,
 }
 
 impl LostTime {
@@ -33,6 +44,18 @@ impl LostTime {
                 self.merge_nearest();
             }
         }
+    }
+
+    /// Notes that this broker succeeds another leader. Returns when it has noticed the outage.
+    pub(super) fn note_takeover(&mut self, now: Instant) -> Instant {
+        let is_series = self.last_takeover.replace(now).is_some_and(|last| now <= last + SERIES_GAP_MAX);
+        self.takeovers = if is_series { self.takeovers.saturating_add(1) } else { 1 };
+        *self.since.get_or_insert(now)
+    }
+
+    /// Checks whether leaders change so often that their full waits would follow each other without a break.
+    pub(super) fn is_unstable(&self, now: Instant) -> bool {
+        self.takeovers >= UNSTABLE_TAKEOVERS && self.last_takeover.is_some_and(|last| now <= last + SERIES_GAP_MAX)
     }
 
     pub(super) const fn is_ongoing(&self) -> bool {

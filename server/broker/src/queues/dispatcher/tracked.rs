@@ -34,7 +34,7 @@ impl Now {
     }
 
     /// Converts a past instant to a wall clock time.
-    pub(super) fn ms_at(self, instant: Instant) -> i64 {
+    pub(crate) fn ms_at(self, instant: Instant) -> i64 {
         self.ms.saturating_sub(millis(self.instant.saturating_duration_since(instant)))
     }
 

@@ -157,6 +157,9 @@ impl QueueTask {
         };
         led.end_transactions(now(self.node.clock()));
         self.led.insert(number, led);
+        if last_lock == 0 && delivered_end > Offset::ZERO {
+            self.read_last_stored(number, now(self.node.clock()));
+        }
         self.await_transfer(number);
         self.members.announce_leadership();
     }

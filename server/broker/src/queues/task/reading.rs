@@ -9,10 +9,22 @@ use tokio::time::sleep;
 
 use super::{Done, QueueTask, RETRY};
 use crate::queues::dispatcher::Now;
+use crate::queues::history::last_time_before;
 use crate::queues::partition::now;
 use crate::queues::reader::NewRecords;
 
+/// Entries that seem this much older than the broker's start may have been written after it.
+const START_PRECISION_MS: i64 = 1000;
+
 impl QueueTask {
+    /// Starts to look up when a partition was last written before the broker's start. Its records are read afterwards.
+    pub(super) fn read_last_stored(&mut self, number: PartitionId, now: Now) {
+        let Some(led) = self.led.get(&number) else { return };
+        let log = led.reader.hosted.log().reader().clone();
+        let before_ms = now.ms_at(self.node.queues().started()).saturating_sub(START_PRECISION_MS);
+        self.read_in_pool(number, move || Ok(Done::LastStored(last_time_before(&log, before_ms))));
+    }
+
     /// Starts to read the next records of a partition, or to wait for new ones.
     pub(super) fn read_more(&mut self, number: PartitionId, now: Now) {
         let Some(led) = self.led.get_mut(&number) else { return };

@@ -117,3 +117,53 @@ fn no_record_is_dropped_for_the_time_that_the_cluster_was_down() {
     leader.dispatcher.allow_for_downtime(leader.now.instant, true);
     assert_expires_in(&mut leader, 10_000);
 }
+
+#[test]
+fn a_new_leader_gives_time_only_to_records_that_may_have_been_alive_at_the_failure() {
+    let mut leader = Leader::new(DROPPING, &[""]);
+    leader.advance(1);
+    leader.produce("", &[]);
+    leader.advance(12_999);
+    let mut lost = LostTime::default();
+    lost.note(true, leader.now.instant);
+    leader.advance(60_000);
+    leader.fail_over();
+    leader.dispatcher.inherit(lost);
+    leader.dispatcher.await_members(leader.now);
+    leader.pass(2000);
+    leader.dispatcher.note_demand(true, leader.now);
+    assert_eq!(leader.drain(), [1]);
+}
+
+#[test]
+fn a_restart_revives_no_record_that_had_expired_before_the_last_stored_time() {
+    let mut leader = Leader::new(DROPPING, &[""]);
+    leader.advance(1);
+    leader.produce("", &[]);
+    leader.advance(86_400_000);
+    leader.fail_over();
+    leader.dispatcher.allow_for_downtime(leader.now.instant, true);
+    leader.dispatcher.note_last_stored(START_MS + 13_000);
+    leader.pass(2000);
+    assert_eq!(leader.drain(), [1]);
+}
+
+#[test]
+fn records_expire_and_overflow_although_the_leader_changes_every_two_seconds() {
+    for (configs, has_member) in [(DROPPING, false), ("length_max=1", false), ("length_max=1", true)] {
+        let mut leader = Leader::new(configs, &[""; 2]);
+        for _ in 0..20 {
+            let lost = leader.dispatcher.lost_time();
+            leader.fail_over();
+            leader.dispatcher.inherit(lost);
+            leader.dispatcher.await_members(leader.now);
+            leader.dispatcher.note_demand(has_member, leader.now);
+            for _ in 0..4 {
+                leader.dispatcher.note_demand(false, leader.now);
+                leader.pass(500);
+            }
+        }
+        leader.copy_dead();
+        assert_ne!(leader.counts().first_unsettled_offset, 0, "{configs}, {has_member}");
+    }
+}
