@@ -4,6 +4,7 @@
 //! - `partition_queue`: the batches of one partition within a stream, in order
 //! - `ack_order`, `failed_producers`: the rules for their order, without I/O
 //! - `admission`: validates and appends a batch
+//! - `reserve`: which batches a full disk still takes
 //! - `plain_records`: `ProduceRecords`, for clients that do not encode batches
 
 mod ack_order;
@@ -11,6 +12,7 @@ pub mod admission;
 mod failed_producers;
 mod partition_queue;
 pub mod plain_records;
+pub(crate) mod reserve;
 pub mod session;
 
 pub(crate) use session::log_append_time_ms;

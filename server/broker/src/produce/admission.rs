@@ -9,11 +9,11 @@ use tidelog_proto::batch::{
 };
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::GroupId;
-use tidelog_proto::ids::{BrokerId, Offset, PartitionId, TopicName};
-use tidelog_proto::security::AMQP_TOPIC;
+use tidelog_proto::ids::{BrokerId, Offset};
 use tidelog_raft::transactions::ProducerIdAndEpoch;
 use tidelog_raft::{AppendCondition, BatchObserver, Pending, ProduceError};
 
+use super::reserve;
 use crate::access::Access;
 use crate::blocking_pool::BlockingPool;
 use crate::data_plane::{DataPlane, DiskShortage};
@@ -188,12 +188,7 @@ pub(crate) async fn append(
     if !leadership.is_serving {
         return Err(Refusal::Log(ProduceError::NotLeader(leadership)));
     }
-    if let Some(shortage) = plane.disk_shortage().filter(|_| !may_use_reserve(plane, partition)) {
-        return Err(Refusal::DiskFull(shortage));
-    }
-    if let Some(brokers) = partition.log().full_voters_needed().filter(|_| !may_use_reserve(plane, partition)) {
-        return Err(Refusal::FollowersFull(brokers));
-    }
+    reserve::check_space(plane, partition, &batch)?;
     // A queue cannot pass an open transaction, so that one would wait for room forever.
     if let Some(queue) = partition.full_queue()
         && !terms.as_ref().is_some_and(|terms| terms.is_open_in(partition))
@@ -236,12 +231,6 @@ async fn check(pool: &BlockingPool, batch: RecordBatch, limits: ProduceLimits) -
         validate_produced(batch, &limits)
     };
     checked.map_err(Refusal::Batch)
-}
-
-/// AMQP clients write their topology to consume and to delete a queue, which is the way out of a full disk.
-fn may_use_reserve(plane: &DataPlane, partition: &HostedPartition) -> bool {
-    let Ok(topic) = TopicName::new(AMQP_TOPIC).map(api::TopicSelector::Name) else { return false };
-    plane.table.load().partition(&topic, PartitionId::new(0)).is_ok_and(|it| std::ptr::eq(&**it, partition))
 }
 
 #[cfg(test)]

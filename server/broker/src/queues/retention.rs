@@ -25,6 +25,7 @@ use super::history::first_entry_since;
 use super::holds;
 use super::partition::{LedPartition, Waiter};
 use super::record::millis;
+use crate::produce::reserve;
 use crate::replicas::feature::Feature;
 use crate::replicas::{Node, disks};
 
@@ -86,6 +87,7 @@ impl Feature for QueueHolds {
     }
 
     fn maintain<'a>(&self, node: &'a Node) -> Option<BoxFuture<'a, ()>> {
+        reserve::end_loans(&node.plane);
         Some(Box::pin(drop_spare_history(node)))
     }
 }
@@ -107,12 +109,13 @@ pub async fn hold(node: &Node, group: &Group, config: &LogConfig, now: Option<Co
     held.ok().flatten().unwrap_or(Hold { offset: Some(Offset::ZERO), index: Some(RaftIndex::ZERO) })
 }
 
-/// Deletes the settled records of topics that keep them only while there is room, if a disk of theirs is low.
+/// Deletes the settled records of topics that keep them only while there is room, if a disk of theirs is full. A disk
+/// that is only low is no reason, because a consumer group may still want them.
 async fn drop_spare_history(node: &Node) {
     let Some(topics) = node.queues().spare_history.get() else { return };
     let Some(now) = node.clock().confirmed() else { return };
     let metadata = node.metadata.state().borrow().clone();
-    let mut low = Vec::new();
+    let mut full = Vec::new();
     for topic in topics.list().into_iter().filter_map(|id| metadata.topic(id)) {
         // Any other queue would give up its unsettled records too.
         let queues = node.queues().of_topic(&metadata, topic.id);
@@ -122,9 +125,9 @@ async fn drop_spare_history(node: &Node) {
             continue;
         }
         let identities = topic.partitions().map(|(identity, _)| identity);
-        low.extend(identities.filter(|identity| disks::is_low_for_any(node, *identity)));
+        full.extend(identities.filter(|identity| disks::is_full_for_any(node, *identity)));
     }
-    stream::iter(low).for_each_concurrent(DROPPING_MAX, |identity| drop_settled(node, identity, now)).await;
+    stream::iter(full).for_each_concurrent(DROPPING_MAX, |identity| drop_settled(node, identity, now)).await;
 }
 
 /// Deletes all records that the queues of a partition do not hold, if this broker leads it.

@@ -22,9 +22,9 @@ pub(crate) fn is_low_for_majority(node: &Node, partition: LogIdentity) -> bool {
     leaves_no_majority(node, partition, is_low)
 }
 
-/// Checks whether this broker is nearly full, or any other replica is full.
-pub(crate) fn is_low_for_any(node: &Node, partition: LogIdentity) -> bool {
-    brokers_of(node, partition).into_iter().any(|broker| is_low(node, broker))
+/// Checks whether any replica is full.
+pub(crate) fn is_full_for_any(node: &Node, partition: LogIdentity) -> bool {
+    brokers_of(node, partition).into_iter().any(|broker| is_full(node, broker))
 }
 
 fn leaves_no_majority(node: &Node, partition: LogIdentity, lacks_room: fn(&Node, BrokerId) -> bool) -> bool {

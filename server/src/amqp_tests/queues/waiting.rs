@@ -3,14 +3,17 @@
 use std::time::Duration;
 
 use tidelog_amqp::wire::method::Method;
+use tidelog_amqp::wire::properties::{Properties, Property};
 use tidelog_amqp::wire::table::Value;
 use tidelog_broker::data_plane::DiskShortage;
 use tidelog_client::{Position, Record, embedded};
+use tidelog_proto::api::v1;
+use tidelog_proto::api::v1::admin_client::AdminClient;
 use tidelog_proto::ids::{Offset, TopicName};
 use tidelog_raft::ReplicatedLog as _;
 
 use crate::amqp_tests::client::*;
-use crate::amqp_tests::cluster::Cluster;
+use crate::amqp_tests::cluster::{Cluster, named};
 use crate::testing::users::until;
 
 const ONE: Value<'static> = Value(b'b', &[1]);
@@ -176,4 +179,88 @@ async fn a_broker_that_is_cut_off_sends_consumers_and_confirming_publishers_away
     cluster.brokers.cut_off(2);
     publisher.publish("", "q", "m").await;
     assert_eq!([consumer.answer().await, publisher.answer().await], [Err(320), Err(320)]);
+}
+
+#[tokio::test]
+async fn a_full_disk_takes_dead_letters_and_frees_their_queue() {
+    let cluster = Cluster::start_in(tempfile::tempdir().unwrap(), 1, &[("cleanup_interval_ms", "1000")]).await;
+    let mut client = cluster.client(1).await;
+    let to_fanout = [("x-dead-letter-exchange", Value::of_text("amq.fanout"))];
+    client.run(&[queue("q", "", &to_fanout), queue("dead", "", &[]), bind("dead", "amq.fanout", "")]).await;
+    client.publish("", "q", "letter").await;
+    client.run(&[consume("dead", ""), consume("q", "")]).await;
+    client.next().await;
+    let stay_full = async {
+        loop {
+            let shortage = DiskShortage { free_bytes: 900_000, reserve_bytes: 1_000_000 };
+            cluster.broker(1).node().plane.set_disk_shortage(Some(shortage));
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    let reject = async {
+        client.send(Method::Reject { tag: 1, requeue: false }).await;
+        assert_eq!(client.next().await.body, "letter");
+        until("the history is deleted", async || log_start(&cluster, "q") == Offset::new(1)).await;
+    };
+    tokio::select! {
+        biased;
+        () = stay_full => {}
+        () = reject => {}
+    }
+}
+
+#[tokio::test]
+async fn a_disk_that_is_only_low_keeps_acknowledged_messages() {
+    let configs = [("cleanup_interval_ms", "1000"), ("disk_reserve_bytes", "1000000")];
+    let cluster = Cluster::start_in(tempfile::tempdir().unwrap(), 1, &configs).await;
+    let mut client = cluster.client(1).await;
+    client.run(&[queue("q", "", &[]), queue("brief", "", &[])]).await;
+    client.publish("", "q", "m").await;
+    assert_eq!(client.drain("q").await, ["m"]);
+    let changes = vec![v1::ConfigChange { key: "retention_ms".into(), value: Some("1000".into()) }];
+    let topics = vec![v1::TopicConfigChanges { topic: named("brief"), changes }];
+    let request = v1::AlterTopicConfigsRequest { topics, validate_only: false };
+    AdminClient::new(cluster.channel(1).await).alter_topic_configs(request).await.unwrap();
+    let stay_low = async {
+        loop {
+            cluster.broker(1).node().plane.metrics.set_disk(10_000_000, 1_500_000);
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    let clean_ups = async {
+        for round in 1..=3 {
+            client.publish("", "brief", "m").await;
+            assert_eq!(client.drain("brief").await, ["m"]);
+            until("retention has run", async || log_start(&cluster, "brief") == Offset::new(round)).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = stay_low => {}
+        () = clean_ups => {}
+    }
+    assert_eq!(log_start(&cluster, "q"), Offset::ZERO);
+}
+
+#[tokio::test]
+async fn a_restart_revives_no_message_that_had_expired_behind_another() {
+    let mut cluster = Cluster::start(1).await;
+    let mut client = cluster.client(1).await;
+    client.run(&[queue("q", "", &[]), queue("timer", "", &[])]).await;
+    let expiring = |name: &str, ms: &[u8]| {
+        message(&publish("", name), &Properties::default().with(Property::Expiration, Some(ms)), "stale")
+    };
+    client.publish("", "q", "first").await;
+    client.write(&expiring("q", b"1000")).await;
+    assert_eq!(client.count("q").await, Ok(2));
+    client.write(&expiring("timer", b"4500")).await;
+    until_removed(&cluster, "job", "expired", 1).await;
+    client.publish("", "q", "last").await;
+    client.count("q").await.unwrap();
+    client.write(&expiring("timer", b"1100")).await;
+    until_removed(&cluster, "job", "expired", 2).await;
+    cluster.brokers.restart(1).await.unwrap();
+    let mut client = cluster.client(1).await;
+    client.run(&[consume("q", "")]).await;
+    assert_eq!([client.next().await.body, client.next().await.body], ["first", "last"]);
 }
