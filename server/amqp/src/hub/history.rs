@@ -1,4 +1,4 @@
-//! Names the topics whose acknowledged messages a low disk may delete.
+//! Names the topics whose acknowledged messages a full disk may delete.
 
 use std::sync::{Arc, Weak};
 
