@@ -112,7 +112,7 @@ broker_configs! {
     Amqp amqp: bool = "amqp", (Kind::Flag, None), Some("true"),
         "Also serve AMQP 0-9-1 clients, on the port of gRPC.";
     AmqpHistoryBytes amqp_history_bytes: u64 = "amqp_history_bytes", bytes(MIB, 1024 * GIB), Some("1073741824"),
-        "The acknowledged messages that a new AMQP queue keeps for replays: the `retention_bytes` of its topic. A low \
+        "The acknowledged messages that a new AMQP queue keeps for replays: the `retention_bytes` of its topic. A full \
          disk deletes them earlier.";
     HttpApi http_api: bool = "http_api", (Kind::Flag, None), Some("true"),
         "Also serve the HTTP API, on the port of gRPC.";
