@@ -37,10 +37,11 @@ fn damage_without_a_copy_is_reported_with_its_offsets_and_can_be_skipped() {
 #[test]
 fn a_queue_delivers_all_records_before_a_damaged_one() {
     let cluster = lone_replica();
+    let segments = files(&cluster.log_dir(1, 0), "log");
     // A time to live makes the queue read its records before it has members.
     cluster.done("queue create q --topic t --start earliest -c ttl_ms=1h");
     cluster.done("queue records q");
-    flip(&files(&cluster.log_dir(1, 0), "log")[2], 8000);
+    flip(&segments[2], 8000);
     assert_eq!(cluster.done("queue consume q -n 7 --idle-timeout 30s").lines().count(), 7);
 }
 
