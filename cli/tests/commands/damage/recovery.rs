@@ -16,12 +16,15 @@ fn a_recovery_during_a_move_chooses_the_complete_replica_that_is_leaving() {
     // The first entries of a move are not throttled, so the batches must be small.
     let lines: String = (0..3 * RECORDS).map(|number| format!("{number:0>500}\n")).collect();
     cluster.produce("t -z none --batch-bytes 16KiB", lines);
+    // A leader promotes a learner that has reached a recent end of its log. After a restart, it knows no earlier end.
+    cluster.done("dev restart 2");
+    eventually(&cluster, "cluster transfer-leader t/0 2");
     let _moving = cluster.spawn("cluster reassign t/0 2,3");
     poll("the move begins", || (cluster.json("topic describe t", "partition")[0]["replicas"][1] == 3).then_some(()));
     cluster.done("dev kill 2");
     eventually(&cluster, "topic alter t -c retention_ms=none");
 
-    let planned = cluster.run("cluster recover t/0 --dry-run").stdout;
+    let planned = eventually(&cluster, "cluster recover t/0 --dry-run");
     let moves = cluster.json("topic describe t", "move");
     let recovered = cluster.run("cluster recover t/0 --accept-loss");
     assert!(recovered.stdout.contains("continues with the replica of broker 1"), "{recovered:?}");
