@@ -5,6 +5,7 @@ mod bad_input;
 mod brokers;
 mod client;
 mod cluster;
+mod disk;
 mod endings;
 mod letters;
 mod native;

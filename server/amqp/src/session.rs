@@ -37,7 +37,7 @@ pub(crate) struct Session {
     pub(crate) held: Arc<Meter>,
     pub(crate) exclusive_queues: Mutex<HashSet<Id>>,
     pub(crate) consumers: Gauge,
-    /// The number of [`Blocked`] guards. Locked while the client is told, so that the notices stay in order.
+    /// The number of [`Blocked`] guards. A guard notifies the client under this lock, which orders the notices.
     pub(crate) blocks: Mutex<usize>,
     /// Why the broker closes the connection.
     pub(crate) failure: SetOnce<Fault>,

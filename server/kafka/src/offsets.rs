@@ -49,7 +49,8 @@ pub(crate) fn checked(
     if metadata.len() > GroupLimit::OffsetMetadataBytes.max() {
         return Err(Failure::new(ErrorCode::OffsetMetadataTooLarge, ""));
     }
-    let (leader_epoch, time_ms) = (u32::try_from(leader_epoch).ok().map(LeaderEpoch::new), call.node.plane.now_ms());
+    let leader_epoch = u32::try_from(leader_epoch).ok().map(LeaderEpoch::new);
+    let time_ms = call.node.plane.now_ms();
     let committed = |offset| CommittedOffset { offset: Offset::new(offset), leader_epoch, metadata, time_ms };
     Ok((partition, u64::try_from(offset).ok().map(committed)))
 }

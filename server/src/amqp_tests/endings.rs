@@ -10,6 +10,7 @@ use tidelog_proto::api::v1::admin_client::AdminClient;
 
 use super::client::*;
 use super::cluster::{Cluster, named};
+use super::disk::with_full_disk;
 use crate::testing::users::until;
 
 const TO_FANOUT: (&str, Value<'static>) = ("x-dead-letter-exchange", Value::of_text("amq.fanout"));
@@ -76,12 +77,6 @@ async fn with_a_full_disk_consumers_start_and_queues_are_deleted() {
     let mut client = cluster.client(1).await;
     client.run(&[queue("q", "", &[])]).await;
     // The broker measures its disk now and then.
-    let stay_full = async {
-        loop {
-            cluster.broker(1).node().plane.set_disk_shortage(Some(shortage));
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
     let methods = [consume("q", ""), delete("q")];
     tokio::select! {
         biased;
@@ -131,11 +126,7 @@ async fn a_copy_that_waits_for_a_deleted_queue_does_not_reach_its_successor() {
         publisher.run(&[PROBE]).await;
         client.run(&[delete("q")]).await;
     };
-    tokio::select! {
-        biased;
-        () = stay_full => {}
-        () = delete_behind_publish => {}
-    }
+    with_full_disk(&cluster, delete_behind_publish).await;
     plane.set_disk_shortage(None);
     client.run(&[queue("q", "", &[])]).await;
     client.publish("", "q", "new").await;

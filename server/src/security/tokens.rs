@@ -43,7 +43,8 @@ pub(super) async fn create_token(
         return Err(invalid("description", "the description must be one line of text"));
     }
     let (id, hash, text) = new_api_token();
-    let (roles, expires_ms) = (names("roles", &request.roles)?, expiry(node, request.lifetime_ms, YEAR)?);
+    let roles = names("roles", &request.roles)?;
+    let expires_ms = expiry(node, request.lifetime_ms, YEAR)?;
     let token = Token { user, hash, roles, expires_ms, description: request.description };
     let listed = Some(listed(id, &token));
     change::apply(node, &permit, SecurityCommand::CreateToken { id, token, now_ms: expired_by_ms(node) }).await?;
@@ -83,7 +84,8 @@ pub(super) async fn create_join_token(
     super::settings::check_admin(node, &access, "to create a join token")?;
     let secret = change::secret(node).await?;
     let id = u64::from_be_bytes(random());
-    let (broker_id, expires_ms) = (request.broker_id.map(BrokerId::new), expiry(node, request.lifetime_ms, HOUR)?);
+    let broker_id = request.broker_id.map(BrokerId::new);
+    let expires_ms = expiry(node, request.lifetime_ms, HOUR)?;
     change::apply(
         node,
         &permit,

@@ -70,7 +70,8 @@ impl Reassign {
                 } else if partition.replicas == brokers {
                     return Ok(());
                 } else if superseded_since.get_or_insert_with(Instant::now).elapsed() > SUPERSEDED_AFTER {
-                    let (partition, brokers) = (self.partition.clone(), partition.replicas);
+                    let brokers = partition.replicas;
+                    let partition = self.partition.clone();
                     return Err(ClusterError::Superseded { partition, brokers }.into());
                 }
                 sleep(POLL_INTERVAL).await;

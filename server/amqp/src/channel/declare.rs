@@ -305,7 +305,8 @@ impl Channel {
     }
 
     fn may_create(&self, caller: &Access, wanted: &Entry, options: &Options) -> Result<()> {
-        let (native, ends_by_itself) = (wanted.native(), wanted.auto_delete || options.expires_ms.is_some());
+        let native = wanted.native();
+        let ends_by_itself = wanted.auto_delete || options.expires_ms.is_some();
         let is_native = self.hub.native_queue(&native).is_some();
         // The rules of the virtual host grant no topic that was there before.
         let reuses_letters = options.next_exchange.is_some()

@@ -64,7 +64,8 @@ impl Message {
     }
 
     pub(crate) fn record_headers<'a>(&'a self, terms: &Terms<'a>) -> Headers<'a> {
-        let (properties, due_ms) = (self.properties(), terms.now_ms + self.delay_ms);
+        let properties = self.properties();
+        let due_ms = terms.now_ms + self.delay_ms;
         let mut headers = Vec::with_capacity(4);
         let mut add = |key, value: Option<Cow<'a, [u8]>>| headers.extend(value.map(|value| (key, value)));
         let number = |number: i64| Cow::Owned(number.to_string().into_bytes());

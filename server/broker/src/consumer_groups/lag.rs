@@ -79,7 +79,8 @@ pub async fn compute_lags(node: &Node) {
         reported.ranges.extend(answer.ranges);
         reported.appended_ms.extend(answer.appended_ms);
     }
-    let (now_ms, mut results) = (node.clock().now_ms(), SortedMap::new());
+    let now_ms = node.clock().now_ms();
+    let mut results = SortedMap::new();
     for (group_id, group) in groups {
         let mut result = LagResult { is_known: true, ..LagResult::default() };
         for (partition, offset) in group.offsets().filter(|(partition, _)| exists(partition)) {

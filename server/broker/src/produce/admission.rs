@@ -195,7 +195,8 @@ pub(crate) async fn append(
     {
         return Err(Refusal::QueueFull(queue));
     }
-    let (settings, now_ms) = (partition.settings(), plane.now_ms());
+    let settings = partition.settings();
+    let now_ms = plane.now_ms();
     let mut limits =
         if encoder == Encoder::Kafka { settings.kafka_produce_limits(now_ms) } else { settings.produce_limits(now_ms) };
     limits.batch_bytes_max = limits.batch_bytes_max.min(BATCH_BYTES_CEILING);

@@ -84,7 +84,8 @@ pub fn barred_from(
 pub fn findings(node: &Node) -> Vec<Finding> {
     let state = node.metadata.state().borrow().clone();
     let finding = |queue: &Queue| {
-        let (name, reason) = (&queue.name, suspension(node, &state, queue)?);
+        let name = &queue.name;
+        let reason = suspension(node, &state, queue)?;
         let first = LogIdentity { topic_id: queue.topic_id, partition: PartitionId::new(0) };
         node.partitions().get(&first).filter(|open| open.group.leadership().borrow().is_serving)?;
         let message = format!(

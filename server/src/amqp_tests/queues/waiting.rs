@@ -14,6 +14,7 @@ use tidelog_raft::ReplicatedLog as _;
 
 use crate::amqp_tests::client::*;
 use crate::amqp_tests::cluster::{Cluster, named};
+use crate::amqp_tests::disk::{with_disk_shortage, with_disk_state, with_full_disk};
 use crate::testing::users::until;
 
 const ONE: Value<'static> = Value(b'b', &[1]);
@@ -31,22 +32,6 @@ fn log_start(cluster: &Cluster, topic: &str) -> Offset {
 async fn until_removed(cluster: &Cluster, what: &str, reason: &str, count: u32) {
     let name = format!(r#"removed_total{{what="{what}",reason="{reason}"}}"#);
     until(&name, async || cluster.metric(&name) == f64::from(count)).await;
-}
-
-/// Runs `work` while the disk of broker 1 is full. The broker measures its real disk now and then, and then has room
-/// for a moment.
-async fn with_full_disk<T>(cluster: &Cluster, work: impl Future<Output = T>) -> T {
-    let stay_full = async {
-        loop {
-            cluster.broker(1).node().plane.set_disk_shortage(Some(DiskShortage { free_bytes: 0, reserve_bytes: 1 }));
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    tokio::select! {
-        biased;
-        never = stay_full => never,
-        result = work => result,
-    }
 }
 
 #[tokio::test]
@@ -190,23 +175,12 @@ async fn a_full_disk_takes_dead_letters_and_frees_their_queue() {
     client.publish("", "q", "letter").await;
     client.run(&[consume("dead", ""), consume("q", "")]).await;
     client.next().await;
-    let stay_full = async {
-        loop {
-            let shortage = DiskShortage { free_bytes: 900_000, reserve_bytes: 1_000_000 };
-            cluster.broker(1).node().plane.set_disk_shortage(Some(shortage));
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
     let reject = async {
         client.send(Method::Reject { tag: 1, requeue: false }).await;
         assert_eq!(client.next().await.body, "letter");
         until("the history is deleted", async || log_start(&cluster, "q") == Offset::new(1)).await;
     };
-    tokio::select! {
-        biased;
-        () = stay_full => {}
-        () = reject => {}
-    }
+    with_disk_shortage(&cluster, DiskShortage { free_bytes: 900_000, reserve_bytes: 1_000_000 }, reject).await;
 }
 
 #[tokio::test]
@@ -221,12 +195,6 @@ async fn a_disk_that_is_only_low_keeps_acknowledged_messages() {
     let topics = vec![v1::TopicConfigChanges { topic: named("brief"), changes }];
     let request = v1::AlterTopicConfigsRequest { topics, validate_only: false };
     AdminClient::new(cluster.channel(1).await).alter_topic_configs(request).await.unwrap();
-    let stay_low = async {
-        loop {
-            cluster.broker(1).node().plane.metrics.set_disk(10_000_000, 1_500_000);
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
     let clean_ups = async {
         for round in 1..=3 {
             client.publish("", "brief", "m").await;
@@ -234,11 +202,7 @@ async fn a_disk_that_is_only_low_keeps_acknowledged_messages() {
             until("retention has run", async || log_start(&cluster, "brief") == Offset::new(round)).await;
         }
     };
-    tokio::select! {
-        biased;
-        () = stay_low => {}
-        () = clean_ups => {}
-    }
+    with_disk_state(|| cluster.broker(1).node().plane.metrics.set_disk(10_000_000, 1_500_000), clean_ups).await;
     assert_eq!(log_start(&cluster, "q"), Offset::ZERO);
 }
 

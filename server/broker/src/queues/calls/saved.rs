@@ -53,7 +53,8 @@ pub async fn import(
     }
     let terms = queue.terms(records.iter().map(|record| Offset::new(record.offset)).collect()).await?;
     let apply = move |led: &mut LedPartition| {
-        let (may_grow, now) = (led.share.records_free() > 0, now(&led.reader.clock));
+        let may_grow = led.share.records_free() > 0;
+        let now = now(&led.reader.clock);
         let full = records.iter().zip(terms).find(|(record, (offset, terms))| {
             let kept = terms.as_ref().filter(|_| *offset >= led.retained_from);
             matches!(led.dispatcher.import(record, kept, may_grow, now), Changed::Full | Changed::Later)

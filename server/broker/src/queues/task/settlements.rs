@@ -34,7 +34,8 @@ impl QueueTask {
     pub(super) fn join(&mut self, stream: StreamId, open: &v1::ConsumeOpen, answers: Answers) {
         let is_back = !open.detached && self.members.stream_of(&open.member_id).is_some();
         let Some(holder) = self.members.join(stream, open, answers) else { return };
-        let (now, mut kept) = (now(self.node.clock()), SortedMap::<u32, BTreeSet<Offset>>::new());
+        let now = now(self.node.clock());
+        let mut kept = SortedMap::<u32, BTreeSet<Offset>>::new();
         if open.detached {
             self.members.list_detached(&holder, now.instant + self.policy.lock.max(DETACHED_LISTED_MIN));
         }
@@ -64,7 +65,8 @@ impl QueueTask {
     ) {
         let Some(holder) = self.members.holder(stream).filter(|_| self.members.is_connected(stream)) else { return };
         self.last_message.0 += 1;
-        let (message, now) = (self.last_message, now(self.node.clock()));
+        let message = self.last_message;
+        let now = now(self.node.clock());
         let result = v1::SettlementResult { sequence: settlements.sequence, refused: Vec::new() };
         self.unanswered.insert(
             message,
