@@ -77,6 +77,12 @@ async fn with_a_full_disk_consumers_start_and_queues_are_deleted() {
     let mut client = cluster.client(1).await;
     client.run(&[queue("q", "", &[])]).await;
     // The broker measures its disk now and then.
+    let stay_full = async {
+        loop {
+            cluster.broker(1).node().plane.set_disk_shortage(Some(shortage));
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
     let methods = [consume("q", ""), delete("q")];
     tokio::select! {
         biased;
@@ -115,12 +121,6 @@ async fn a_copy_that_waits_for_a_deleted_queue_does_not_reach_its_successor() {
     let mut client = cluster.client(1).await;
     let mut publisher = cluster.client(1).await;
     client.run(&[queue("q", "", &[])]).await;
-    let stay_full = async {
-        loop {
-            plane.set_disk_shortage(Some(DiskShortage { free_bytes: 0, reserve_bytes: 1 }));
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
     let delete_behind_publish = async {
         publisher.publish("", "q", "old").await;
         publisher.run(&[PROBE]).await;
