@@ -7,6 +7,7 @@ use tokio::time::timeout;
 use super::client::{Client, PATIENCE, create, errors, start};
 use super::group_heartbeats::{Member, described, joining};
 use super::groups::{commit, find, join};
+use crate::testing::users::until;
 
 /// The start of a list whose only topic is `t`.
 const TOPIC: &[u8] = b"\0\0\0\x01\0\x01t";
@@ -120,7 +121,14 @@ async fn a_running_group_changes_its_protocol_and_back_and_no_partition_has_two_
     assert_eq!(old.commit(&mut client, moved).await, [22]);
 
     client.call(new.request(-1)).await;
-    assert_eq!(old.beat(&mut client).await, 27);
+    // A downgrade can lose against the rebalance after the leave. The next heartbeat retries it.
+    let mut code = 0;
+    until("the coordinator interrupts the classic member", async || {
+        code = old.beat(&mut client).await;
+        code != 0
+    })
+    .await;
+    assert_eq!(code, 27);
     assert_eq!(old.commit(&mut client, old.owned[0]).await, [0; 0]);
     old.settle(&mut client, 2).await;
     assert_eq!((old.is_leader, old.generation), (true, 2));
