@@ -183,7 +183,10 @@ impl Node {
                     tokio::time::sleep(JOIN_RETRY).await;
                 }
                 Err(error) => {
-                    if let Err(error) = self.host.note_refused() {
+                    // The cluster may have registered a start that then fences itself for a conflict. With a lower
+                    // boot counter, the directory would look like an older copy.
+                    let is_rejected = self.metadata.conflict().is_none() || self.host.peers().rejection().is_some();
+                    if is_rejected && let Err(error) = self.host.note_refused() {
                         tracing::error!(%error, "failed to record the rejected registration");
                     }
                     return Err(StartError::Register(error));

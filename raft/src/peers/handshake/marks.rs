@@ -92,7 +92,8 @@ impl Peers {
     }
 
     /// Returns why this broker must not register.
-    pub(crate) fn rejection(&self) -> Option<String> {
+    #[must_use]
+    pub fn rejection(&self) -> Option<String> {
         self.0.marks.rejection()
     }
 }
