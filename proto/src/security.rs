@@ -13,6 +13,7 @@ mod rule;
 pub mod scram;
 mod secret;
 mod settings;
+mod spare_name;
 
 pub use name::{Grantee, JWT_PREFIX, Name, ParseError, is_jwt_subject};
 pub use rule::{
@@ -21,6 +22,7 @@ pub use rule::{
 };
 pub use secret::{Secret, SecretFile, SecretFileError};
 pub use settings::{AccessMode, Quota};
+pub use spare_name::spare_name;
 
 /// The internal topic that holds the audit log.
 pub const AUDIT_TOPIC: &str = "__audit";

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use super::spare_name::matches_usual_name;
 use super::{ParseError, RESERVED_TOPICS};
 use crate::api::v1;
 use crate::group::GroupId;
@@ -141,7 +142,7 @@ impl Rule {
     ///
     /// An allowed operation includes describing the resource. A denied one includes nothing else: to deny `describe`
     /// leaves `read` allowed, as in Kafka. Only a rule that spells out the leading `__` allows more than describing an
-    /// internal topic.
+    /// internal topic. A denial also covers the spare names that an AMQP queue gets if its usual one is taken.
     #[must_use]
     pub fn applies(&self, operation: Operation, resource: Resource<'_>) -> bool {
         use Operation::{All, Alter, AlterConfigs, Delete, Describe, DescribeConfigs, Read, Write};
@@ -153,15 +154,16 @@ impl Rule {
         if self.operation != All && self.operation != operation && !(allows && is_implied) {
             return false;
         }
+        let covers = |pattern: &Pattern, name| pattern.matches(name) || !allows && matches_usual_name(pattern, name);
         match (&self.resource, resource) {
             (ResourcePattern::Topic(pattern), Resource::Topic(name)) => {
                 let is_guarded =
                     allows && RESERVED_TOPICS.contains(&name) && !matches!(operation, Describe | DescribeConfigs);
-                pattern.matches(name) && (!is_guarded || pattern.text().starts_with(INTERNAL))
+                covers(pattern, name) && (!is_guarded || pattern.text().starts_with(INTERNAL))
             }
             (ResourcePattern::Group(pattern), Resource::Group(name)) => {
                 let is_same_kind = |prefix| name.starts_with(prefix) == pattern.text().starts_with(prefix);
-                pattern.matches(name) && is_same_kind(TRANSACTION_PREFIX) && is_same_kind(VIRTUAL_HOST_PREFIX)
+                covers(pattern, name) && is_same_kind(TRANSACTION_PREFIX) && is_same_kind(VIRTUAL_HOST_PREFIX)
             }
             (ResourcePattern::Cluster, Resource::Cluster) | (ResourcePattern::Security, Resource::Security) => true,
             _ => false,
@@ -178,7 +180,7 @@ impl Pattern {
         }
     }
 
-    fn matches(&self, name: &str) -> bool {
+    pub(super) fn matches(&self, name: &str) -> bool {
         match self {
             Self::Exact(exact) => name == exact,
             Self::Prefix(prefix) => name.starts_with(prefix.as_str()),

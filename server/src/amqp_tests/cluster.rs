@@ -99,6 +99,14 @@ impl Cluster {
         put_queue(node, &access, request).await.unwrap();
     }
 
+    /// Returns the status with which broker 1 answers when ana starts to read a topic by gRPC.
+    pub(super) async fn fetch_as_ana(&self, topic: &str) -> tonic::Code {
+        let position = Some(v1::fetch_records_request::Position::Offset(0));
+        let request = v1::FetchRecordsRequest { topic: named(topic), position, ..Default::default() };
+        let response = BrokerClient::new(self.channel(1).await).fetch_records(signed(&self.ana, request)).await;
+        response.map_or_else(|status| status.code(), |_| tonic::Code::Ok)
+    }
+
     /// Returns the records of a topic on broker 1.
     pub(super) async fn records(&self, topic: &str) -> Vec<v1::Record> {
         let end = self.brokers.high_watermark(1, topic, 0).map(Offset::get).filter(|end| *end > 0);

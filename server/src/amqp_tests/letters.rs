@@ -255,6 +255,11 @@ async fn a_successor_with_another_native_name_keeps_the_rules_of_the_usual_one()
     until("the message expires", async || !cluster.records("pay.dlq").await.is_empty()).await;
     admin.run(&[delete("pay"), queue("pay", "", &[])]).await;
     assert_eq!(cluster.state().queues().len(), 3);
+    let spare = cluster.state().queues().map(|it| it.name.to_string()).find(|it| it.starts_with("pay_alt-")).unwrap();
+    for (denied, expected) in [("other", tonic::Code::Ok), ("pay", tonic::Code::PermissionDenied)] {
+        cluster.brokers.allow(&format!("all topic:*, deny read topic:{denied}")).await;
+        assert_eq!(cluster.fetch_as_ana(&spare).await, expected);
+    }
     for denied in ["group", "topic"] {
         cluster.brokers.allow(&format!("all vhost:/, deny read {denied}:pay, deny write topic:pay")).await;
         let mut client = cluster.as_ana().await;

@@ -71,18 +71,17 @@ impl Rights {
             .filter(|_| topic.as_str() == queue.native_name)
     }
 
-    /// Returns the usual name of a queue that has another, if its rules decide: a denial always does, and an allowance
-    /// for a successor that has no rule of its own.
+    /// Returns the usual name of a successor, if a rule allows that and none applies to its spare name.
     fn deciding_name(
         &self,
         queue: &Entry,
         operation: Operation,
         resource: fn(&TopicName) -> Resource<'_>,
     ) -> Option<TopicName> {
-        let usual = queue.usual_name()?;
+        let usual = queue.usual_name().filter(|_| queue.is_successor)?;
         let (_, security) = self.gate.settings();
         let effect = |name: &TopicName| self.caller.lock().0.identity.effect(&security, operation, resource(name));
-        let decides = effect(&usual)? != Effect::Allow || queue.is_successor && effect(&queue.native()).is_none();
+        let decides = effect(&usual)? == Effect::Allow && effect(&queue.native()).is_none();
         decides.then_some(usual)
     }
 

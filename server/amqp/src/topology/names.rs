@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::TopicName;
 use tidelog_proto::queue::DLQ_SUFFIX;
+use tidelog_proto::security::spare_name;
 
 use super::entry::digest;
 
@@ -24,12 +25,13 @@ pub(crate) fn native<'a>(virtual_host: &str, name: &'a str) -> Cow<'a, str> {
     if !is_reserved && full.len() <= BYTES_MAX && full.bytes().all(|byte| is_plain(byte.into())) {
         return full;
     }
-    hashed(&full, &full).into()
+    format!("{}_{:016x}", plain(&full), digest(full.as_bytes())).into()
 }
 
 /// Returns one of the native names for a queue whose usual one is taken. It starts like that, so prefix rules apply.
 pub(crate) fn spare(virtual_host: &str, name: &str, number: u32) -> String {
-    hashed(&native(virtual_host, name), &format!("{number}\0{}\0{name}", host(virtual_host)))
+    let identity = format!("{number}\0{}\0{name}", host(virtual_host));
+    spare_name(&native(virtual_host, name), digest(identity.as_bytes()))
 }
 
 /// Returns what identifies a virtual host: its name without leading slashes, so nothing for `/`.
@@ -64,10 +66,6 @@ pub(crate) fn built_in(name: &str) -> Option<&str> {
         kind @ ("direct" | "fanout" | "topic" | "headers") => Some(kind),
         kind => (kind == "match").then_some("headers"),
     }
-}
-
-fn hashed(name: &str, identity: &str) -> String {
-    format!("{}_{:016x}", plain(name), digest(identity.as_bytes()))
 }
 
 /// Replaces invalid characters, and leaves room for a hash.
