@@ -26,6 +26,8 @@ mod groups;
 mod http;
 mod inputs;
 mod membership;
+#[cfg(target_os = "linux")]
+mod memory;
 mod moves;
 mod offset_checks;
 mod outages;
