@@ -4,6 +4,7 @@
 mod bad_links;
 mod changing_members;
 mod clocks;
+mod diverged_replicas;
 mod full_followers;
 mod late_replicas;
 pub(crate) mod machines;

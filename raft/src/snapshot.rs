@@ -2,3 +2,4 @@
 
 pub(crate) mod files;
 pub(crate) mod format;
+pub(crate) mod term_starts;

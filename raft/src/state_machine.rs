@@ -108,6 +108,11 @@ impl GroupState {
                 self.note_segment(index);
             }
             let outcome = self.apply_one(&entry, index).await?;
+            if let Machine::Data(machine) = &mut self.machine
+                && self.applied.is_none_or(|last| last.committed_leader_id() != log_id.committed_leader_id())
+            {
+                machine.begin_term(log_id);
+            }
             self.applied = Some(log_id);
             answers.extend(responder.map(|responder| (responder, log_id, outcome)));
         }

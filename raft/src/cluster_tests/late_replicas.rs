@@ -36,7 +36,7 @@ async fn release_up_to(group: &Group, config: &LogConfig, start: u64) {
 }
 
 /// Runs compaction on a replica until its log starts at entry 50 or later.
-async fn compact(group: &Group) {
+pub(super) async fn compact(group: &Group) {
     let config = LogConfig {
         segment_bytes: 4096,
         cleanup_policy: CleanupPolicy::Compact,

@@ -108,6 +108,35 @@ impl Peers {
     }
 }
 
+/// Makes Raft truncate the entries that the leader has never had. That saves their records, which the snapshot would
+/// discard with the rest of the log.
+pub(super) async fn truncate_diverged(
+    raft: &RaftHandle,
+    log: &ReplicaLog,
+    vote: Vote,
+    applied: LogId,
+    state: &DataContent,
+) {
+    let mut diverged = None;
+    let mut unknown = log.reader.committed_end().get()..log.reader.end_index().get().min(applied.index() + 1);
+    // Logs that share an entry share all earlier ones, so a binary search finds the first difference.
+    while !unknown.is_empty() {
+        let middle = unknown.start.midpoint(unknown.end);
+        match state.term_starts.entry_at(middle) {
+            Some(entry) if !log.has(entry).await => {
+                diverged = Some(entry);
+                unknown.end = middle;
+            }
+            _ => unknown.start = middle + 1,
+        }
+    }
+    if diverged.is_some() {
+        let probe = AppendEntriesRequest { vote, prev_log_id: diverged, entries: Vec::new(), leader_commit: None };
+        // If the group has stopped or has a later leader, it rejects the snapshot too.
+        drop(raft.append_entries(probe).await);
+    }
+}
+
 /// Commits the entries of a snapshot in a log that has them, so that Raft applies them and ignores the snapshot.
 ///
 /// Such a log stays as it is. It may have records that the leader has deleted, and aborted batches whose ranges the

@@ -30,7 +30,7 @@ use super::{Open, PEER_MESSAGE_BYTES_MAX, Peers, wire};
 use crate::consensus::history::has_missed_recovery;
 use crate::consensus::type_config::TypeConfig;
 use crate::peers::rpc_stream::bytes_of;
-use crate::peers::segment_transfer::prefer_own_entries;
+use crate::peers::segment_transfer::{prefer_own_entries, truncate_diverged};
 use crate::snapshot::format::{StateContent, StoredState};
 use crate::state_machine::StateSnapshot;
 use crate::tasks::spawn;
@@ -163,7 +163,7 @@ impl PeerService {
         if !vote.committed || !wire::may_lead_to(&vote, &state.applied) {
             return Err(Status::invalid_argument("the snapshot contains entries that its leader cannot have applied"));
         }
-        if let Some(committed) = log.history.check(&vote, [state.applied]) {
+        if let Some(committed) = log.history.check(&vote, state.known_entries()) {
             append::refuse(&raft, &log, vote, committed).await;
             return Err(Status::aborted("the snapshot contradicts committed entries"));
         }
@@ -176,6 +176,7 @@ impl PeerService {
                 .take_over(&log, caller, applied, content)
                 .await
                 .map_err(|error| Status::unavailable(error.to_string()))?;
+            truncate_diverged(&raft, &log, vote, applied, content).await;
             prefer_own_entries(&raft, &log, vote, applied, content).await;
         }
         let meta = SnapshotMetaOf::<TypeConfig> { last_log_id: Some(state.applied), last_membership: state.membership };

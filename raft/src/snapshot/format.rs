@@ -13,6 +13,7 @@ use tidelog_state::transactions::{Ledger, StoredLedgerError};
 use crate::consensus::membership::{MembershipError, decode_membership, encode_membership};
 use crate::consensus::type_config::{CommittedLeaderId, LogId, StoredMembership};
 use crate::producers::{BATCHES_MAX, ProducedBatch, Producer, Producers, ProducersConfig};
+use crate::snapshot::term_starts::TermStarts;
 
 /// Snapshot of a group.
 #[derive(Clone, Debug, PartialEq)]
@@ -40,6 +41,7 @@ pub(crate) struct DataContent {
     /// The offset after the last record that the snapshot covers.
     pub(crate) high_watermark: Offset,
     pub(crate) log_start_offset: Offset,
+    pub(crate) term_starts: TermStarts,
     /// Idempotent producers.
     pub(crate) producers: Producers,
     /// Delivery state of the queues.
@@ -66,9 +68,14 @@ impl StateContent {
 impl DataContent {
     /// Creates the state of an empty partition.
     pub(crate) fn empty() -> Self {
-        let producers = Producers::new(ProducersConfig::default());
-        let (queues, ledger) = (PartitionQueues::default(), Ledger::default());
-        Self { high_watermark: Offset::ZERO, log_start_offset: Offset::ZERO, producers, queues, ledger }
+        Self {
+            high_watermark: Offset::ZERO,
+            log_start_offset: Offset::ZERO,
+            term_starts: TermStarts::default(),
+            producers: Producers::new(ProducersConfig::default()),
+            queues: PartitionQueues::default(),
+            ledger: Ledger::default(),
+        }
     }
 
     pub(crate) fn last_stable_offset(&self) -> Offset {
@@ -77,6 +84,15 @@ impl DataContent {
 }
 
 impl StoredState {
+    /// Returns entries that the log of the snapshot's author has had.
+    pub(crate) fn known_entries(&self) -> Vec<LogId> {
+        let mut entries = vec![self.applied];
+        if let StateContent::Data(content) = &self.content {
+            entries.extend(content.term_starts.boundaries());
+        }
+        entries
+    }
+
     /// Encodes the snapshot.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let content = match &self.content {
@@ -145,6 +161,7 @@ impl DataContent {
             producers: producers.collect(),
             queues: self.queues.encode(),
             ledger: self.ledger.encode(),
+            term_starts: self.term_starts.iter().map(|start| entry_id(&start)).collect(),
         }
     }
 
@@ -152,6 +169,9 @@ impl DataContent {
         let mut content = Self::empty();
         content.high_watermark = offset(stored.high_watermark)?;
         content.log_start_offset = offset(stored.log_start_offset)?;
+        for start in stored.term_starts {
+            content.term_starts.push(log_id(start));
+        }
         content.queues = PartitionQueues::decode(&stored.queues)?;
         content.ledger = Ledger::decode(&stored.ledger)?;
         content.ledger.all_open().for_each(|(id, _)| content.producers.set_in_transaction(*id, true));

@@ -47,6 +47,9 @@ pub struct Data {
     /// Ledger in transactions.proto, since cluster version 3
     #[prost(bytes = "bytes", tag = "5")]
     pub ledger: ::prost::bytes::Bytes,
+    /// first entries of the last 256 terms, oldest first, since cluster version 4
+    #[prost(message, repeated, tag = "6")]
+    pub term_starts: ::prost::alloc::vec::Vec<EntryId>,
 }
 /// Ordered by last append, oldest first, like its batches.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -1,0 +1,114 @@
+//! A replica returns with entries that its leader has never had, and that leader's log is compacted beyond them.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use tidelog_state::metadata::{ClusterVersion, MetadataCommand};
+
+use super::late_replicas::compact;
+use super::machines::{
+    Broker, GROUP, Machines, append_somewhere, fill, isolate_first, open_on, reaches, reconnect, replicas, sequenced,
+    until,
+};
+use crate::consensus::log_store::truncated;
+use crate::metadata_group::MetadataGroup;
+use crate::partition::group::Group;
+use crate::partition::group_tests::values;
+use crate::replicated_log::ReplicatedLog;
+
+/// Gives the first broker a cluster version whose snapshots have the starts of terms.
+async fn format(first: &Broker) -> MetadataGroup {
+    let metadata = first.open_metadata().await;
+    let cluster_id = first.host.me().identity.cluster_id;
+    let format = MetadataCommand::FormatCluster { cluster_id, cluster_version: ClusterVersion::FOURTH };
+    metadata.propose(&format).await.expect("it leads");
+    metadata
+}
+
+async fn make_leader(groups: &[Group], brokers: &[Broker], place: usize) {
+    let leads = async || {
+        for group in groups {
+            group.transfer_leadership(Some(brokers[place].id())).await.ok();
+        }
+        groups[place].read_barrier().await.is_ok()
+    };
+    until("the replica leads", leads).await;
+}
+
+fn isolate_third(brokers: &[Broker]) {
+    brokers[2].host.peers().set_cuts(brokers[..2].iter().map(Broker::id).collect());
+    for other in &brokers[..2] {
+        other.host.peers().set_cuts(BTreeSet::from([brokers[2].id()]));
+    }
+}
+
+/// Lets the first two replicas continue and compact. Only the first remains, so the third gets its snapshot.
+async fn continue_without_third(groups: &[Group], brokers: &[Broker]) {
+    fill(&groups[..2], 1..100).await;
+    make_leader(&groups[..2], brokers, 0).await;
+    compact(&groups[0]).await;
+    groups[1].close().await.expect("it closes");
+    reconnect(brokers);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn snapshot_does_not_replace_committed_records_that_its_leader_never_had() {
+    let machines = Machines::new(3);
+    let mut brokers = machines.start_all();
+    let _metadata = format(&brokers[0]).await;
+    let mut groups = Vec::from(open_on(&brokers).await);
+    make_leader(&groups, &brokers, 2).await;
+    append_somewhere(&groups, 0, "before").await;
+    reaches(&groups[0], 1).await;
+    isolate_first(&brokers);
+    append_somewhere(&groups[1..], 1, "acknowledged").await;
+    reaches(&groups[2], 2).await;
+
+    // The second broker goes back to a time before all entries.
+    drop((groups.remove(1), brokers.remove(1)));
+    brokers[1].host.peers().set_cuts(machines.addresses.keys().copied().collect());
+    fs::rename(machines.dir.path().join("2"), machines.dir.path().join("lost")).expect("it was there");
+    brokers.insert(1, machines.start(2, Some(brokers[0].host.me().identity.cluster_id)));
+    isolate_third(&brokers);
+    groups.insert(1, brokers[1].open(&replicas(1..=3)).await);
+    // A busy machine may have caused elections that the first broker has missed.
+    while groups[0].last_epoch() <= groups[2].last_epoch() {
+        make_leader(&groups[..2], &brokers, 1).await;
+        make_leader(&groups[..2], &brokers, 0).await;
+    }
+    continue_without_third(&groups, &brokers).await;
+
+    let third = &groups[2];
+    until("the snapshot arrives", async || third.has_conflict() || third.reader().log_end_offset().get() > 2).await;
+    assert!(third.has_conflict());
+    assert_eq!(values(third), ["before", "acknowledged"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn records_that_a_snapshot_discards_are_saved_if_its_leader_never_had_them() {
+    let machines = Machines::new(3);
+    let brokers = machines.start_all();
+    let _metadata = format(&brokers[0]).await;
+    let groups = open_on(&brokers).await;
+    append_somewhere(&groups, 0, "before").await;
+    until("the third broker appends a record on its own", async || {
+        reconnect(&brokers);
+        make_leader(&groups, &brokers, 2).await;
+        isolate_third(&brokers);
+        let Ok(pending) = groups[2].append(sequenced(1, "only here")).await else { return false };
+        tokio::select! {
+            _ = pending => false,
+            () = until("it is written", async || groups[2].reader().log_end_offset().get() == 2) => true,
+        }
+    })
+    .await;
+    continue_without_third(&groups, &brokers).await;
+    reaches(&groups[2], 100).await;
+
+    let host = &brokers[2].host;
+    let dir = GROUP.dir(host.path()).join("state");
+    let saved = truncated::list(host.environment().as_ref(), &dir).expect("it exists");
+    let bytes = fs::read(dir.join(saved.first().expect("the records are saved"))).expect("it exists");
+    assert!(String::from_utf8_lossy(&bytes).contains("only here"));
+    assert!(!groups[2].has_conflict());
+}
