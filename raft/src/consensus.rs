@@ -16,4 +16,5 @@ pub(crate) mod replica_log;
 pub(crate) mod responder;
 mod runtime;
 pub(crate) mod storage_requests;
+pub(crate) mod term_starts;
 pub(crate) mod type_config;

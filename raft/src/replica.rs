@@ -77,7 +77,12 @@ pub(crate) struct ReplicaParts {
 impl ReplicaParts {
     fn truncated_records(&self) -> TruncatedRecords {
         let counter = self.peers.metrics().truncated_records.clone();
-        TruncatedRecords { environment: Arc::clone(&self.environment), dir: state_dir(&self.dir), counter }
+        TruncatedRecords {
+            environment: Arc::clone(&self.environment),
+            clock: self.peers.clock().clone(),
+            dir: state_dir(&self.dir),
+            counter,
+        }
     }
 }
 
@@ -149,6 +154,7 @@ async fn begin(
 /// Records in the log what the snapshot `stored` covers.
 fn resume_after(log: &ReplicaLog, stored: &StoredState) -> Result<(), OpenGroupError> {
     log.history.note_committed(Some(stored.applied));
+    log.history.note_snapshot(stored.applied, &stored.terms);
     let applied_end = RaftIndex::new(stored.applied.index() + 1);
     log.note_restart(applied_end, stored.content.next_offset());
     // Mark the snapshot's entries as committed now, because an idle group would never do so. Uncommitted
@@ -212,7 +218,9 @@ impl Replica {
         }
         let machine = machine(content, &log)?;
         let kind = machine.kind();
-        let state = GroupState::new(applied, machine, Arc::clone(&log), files.clone(), Arc::clone(&chosen_snapshot));
+        let metadata = peers.metadata().map(|metadata| metadata.state());
+        let state =
+            GroupState::new(applied, machine, Arc::clone(&log), files.clone(), Arc::clone(&chosen_snapshot), metadata);
 
         let won = peers.metrics().elections.of(identity, &parts.environment);
         let store = LogStore::open(Arc::clone(&log), peers.clock().clone(), parts.journal, parts.hard_states.clone());

@@ -2,4 +2,3 @@
 
 pub(crate) mod files;
 pub(crate) mod format;
-pub(crate) mod term_starts;

@@ -19,14 +19,17 @@ use openraft::{Raft, RaftSnapshotBuilder};
 use parking_lot::Mutex;
 use tidelog_proto::frame::FrameType;
 use tidelog_proto::ids::{RaftIndex, RaftTerm};
+use tidelog_state::metadata::{ClusterVersion, MetadataState};
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::consensus::apply_result::{Applied, Outcome};
 use crate::consensus::entry::LogEntry;
 use crate::consensus::replica_log::ReplicaLog;
+use crate::consensus::term_starts::TermStarts;
 use crate::consensus::type_config::{LogId, StoredMembership, TypeConfig};
 use crate::snapshot::files::StateFiles;
-use crate::snapshot::format::StoredState;
+use crate::snapshot::format::{StateContent, StoredState};
 use crate::state_machine::kind::Machine;
 use crate::tasks::{blocking, spawn};
 
@@ -51,6 +54,8 @@ pub(crate) struct GroupState {
     writing: Option<JoinHandle<io::Result<()>>>,
     /// The first segment boundary after the last applied entry. Cached until that index is reached.
     next_segment: Option<RaftIndex>,
+    /// Tells the cluster version to all groups but the metadata group.
+    metadata: Option<watch::Receiver<MetadataState>>,
 }
 
 /// The Raft index of the snapshot that openraft is given. This snapshot covers the entries deleted from the log.
@@ -75,6 +80,7 @@ impl GroupState {
         log: Arc<ReplicaLog>,
         files: StateFiles,
         chosen_snapshot: ChosenSnapshot,
+        metadata: Option<watch::Receiver<MetadataState>>,
     ) -> Self {
         let (applied, membership) = stored.map_or_else(Default::default, |(applied, members)| (Some(applied), members));
         let mut state = Self {
@@ -87,6 +93,7 @@ impl GroupState {
             chosen_snapshot,
             writing: None,
             next_segment: None,
+            metadata,
         };
         state.next_segment = state.segment_behind_applied();
         state
@@ -108,11 +115,7 @@ impl GroupState {
                 self.note_segment(index);
             }
             let outcome = self.apply_one(&entry, index).await?;
-            if let Machine::Data(machine) = &mut self.machine
-                && self.applied.is_none_or(|last| last.committed_leader_id() != log_id.committed_leader_id())
-            {
-                machine.begin_term(log_id);
-            }
+            self.log.history.note_entry(self.applied, &entry);
             self.applied = Some(log_id);
             answers.extend(responder.map(|responder| (responder, log_id, outcome)));
         }
@@ -189,12 +192,26 @@ impl GroupState {
         self.next_segment = self.log.reader.segment_start_after(index);
     }
 
+    fn snapshot(&self, applied: LogId) -> StoredState {
+        let content = self.machine.content();
+        let version = match &content {
+            StateContent::Metadata(metadata) => metadata.cluster_version(),
+            _ => self.metadata.as_ref().and_then(|metadata| metadata.borrow().cluster_version()),
+        };
+        let terms = if version >= Some(ClusterVersion::FOURTH) {
+            self.log.history.terms_up_to(Some(applied))
+        } else {
+            TermStarts::default()
+        };
+        StoredState { applied, membership: self.membership.clone(), terms, content }
+    }
+
     fn write_in_background(&mut self) {
         if self.writing.as_ref().is_some_and(|writing| !writing.is_finished()) {
             return;
         }
         let Some(applied) = self.applied else { return };
-        let state = StoredState { applied, membership: self.membership.clone(), content: self.machine.content() };
+        let state = self.snapshot(applied);
         let files = self.files.clone();
         let write = move || files.write(RaftIndex::new(state.applied.index()), &state.encode());
         self.writing = Some(spawn(async { blocking(write).await? }));
@@ -285,6 +302,7 @@ impl RaftStateMachine<TypeConfig> for GroupState {
         blocking(move || files.write(index, &bytes)).await??;
         *self.chosen_snapshot.lock() = Some(index);
         (self.applied, self.membership) = (Some(state.applied), state.membership);
+        self.log.history.note_snapshot(state.applied, &state.terms);
         let next_offset = state.content.next_offset();
         self.log.note_restart(RaftIndex::new(index.get() + 1), next_offset);
         self.machine.install(state.content)?;

@@ -388,6 +388,24 @@ pub struct Append {
     /// accepts no more, because no deletion can commit before them.
     #[prost(bool, tag = "6")]
     pub may_use_reserve: bool,
+    /// In the first request of a series: the terms of the leader's log, from that of `previous` on.
+    #[prost(message, repeated, tag = "7")]
+    pub term_starts: ::prost::alloc::vec::Vec<TermStart>,
+}
+/// The first entry of a term. Replicas compare them to detect logs that have diverged.
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct TermStart {
+    /// Term of the entry.
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
+    /// Index of the entry.
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+    /// Append time of the entry, which tells two leaderships of one term apart.
+    #[prost(int64, tag = "3")]
+    pub append_time_ms: i64,
 }
 /// A log entry, encoded as in the sender's log.
 #[derive(Debug)]
@@ -403,7 +421,7 @@ pub struct Frame {
 }
 /// RequestVote: the request of a candidate, also used for pre-votes.
 #[derive(Debug)]
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Ballot {
     /// The requested vote, with the candidate and its term.
@@ -415,6 +433,9 @@ pub struct Ballot {
     /// Whether the receiver ignores the leader's lease, because the leader requested this election or is known to be down.
     #[prost(bool, tag = "3")]
     pub leadership_transfer: bool,
+    /// The latest terms of the candidate's log.
+    #[prost(message, repeated, tag = "4")]
+    pub term_starts: ::prost::alloc::vec::Vec<TermStart>,
 }
 /// Transfers the leadership to another replica.
 #[derive(Debug)]

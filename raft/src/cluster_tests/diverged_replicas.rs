@@ -1,4 +1,4 @@
-//! A replica returns with entries that its leader has never had, and that leader's log is compacted beyond them.
+//! A replica returns with entries that its leader has never had.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -21,6 +21,7 @@ async fn format(first: &Broker) -> MetadataGroup {
     let metadata = first.open_metadata().await;
     let cluster_id = first.host.me().identity.cluster_id;
     let format = MetadataCommand::FormatCluster { cluster_id, cluster_version: ClusterVersion::FOURTH };
+    until("the founder leads", async || metadata.leadership().borrow().is_serving).await;
     metadata.propose(&format).await.expect("it leads");
     metadata
 }
@@ -42,46 +43,62 @@ fn isolate_third(brokers: &[Broker]) {
     }
 }
 
-/// Lets the first two replicas continue and compact. Only the first remains, so the third gets its snapshot.
-async fn continue_without_third(groups: &[Group], brokers: &[Broker]) {
-    fill(&groups[..2], 1..100).await;
-    make_leader(&groups[..2], brokers, 0).await;
-    compact(&groups[0]).await;
-    groups[1].close().await.expect("it closes");
-    reconnect(brokers);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn snapshot_does_not_replace_committed_records_that_its_leader_never_had() {
+/// The last two brokers commit a record after `old_terms` elections. The second then goes back in time, and continues
+/// with the first after `new_terms` elections. The third must keep the record.
+async fn third_returns(old_terms: usize, new_terms: usize, compacts: bool) {
     let machines = Machines::new(3);
     let mut brokers = machines.start_all();
     let _metadata = format(&brokers[0]).await;
     let mut groups = Vec::from(open_on(&brokers).await);
-    make_leader(&groups, &brokers, 2).await;
+    make_leader(&groups, &brokers, 1).await;
     append_somewhere(&groups, 0, "before").await;
     reaches(&groups[0], 1).await;
     isolate_first(&brokers);
+    for term in 1..=old_terms {
+        make_leader(&groups[1..], &brokers[1..], term % 2).await;
+    }
     append_somewhere(&groups[1..], 1, "acknowledged").await;
     reaches(&groups[2], 2).await;
 
-    // The second broker goes back to a time before all entries.
+    groups.pop().expect("it is open").close().await.expect("it closes");
     drop((groups.remove(1), brokers.remove(1)));
-    brokers[1].host.peers().set_cuts(machines.addresses.keys().copied().collect());
     fs::rename(machines.dir.path().join("2"), machines.dir.path().join("lost")).expect("it was there");
     brokers.insert(1, machines.start(2, Some(brokers[0].host.me().identity.cluster_id)));
-    isolate_third(&brokers);
-    groups.insert(1, brokers[1].open(&replicas(1..=3)).await);
-    // A busy machine may have caused elections that the first broker has missed.
-    while groups[0].last_epoch() <= groups[2].last_epoch() {
-        make_leader(&groups[..2], &brokers, 1).await;
-        make_leader(&groups[..2], &brokers, 0).await;
+    reconnect(&brokers);
+    groups.push(brokers[1].open(&replicas(1..=3)).await);
+    for term in 0..new_terms {
+        make_leader(&groups, &brokers, term % 2).await;
     }
-    continue_without_third(&groups, &brokers).await;
+    fill(&groups, 1..100).await;
+    make_leader(&groups, &brokers, 0).await;
+    if compacts {
+        compact(&groups[0]).await;
+    }
 
-    let third = &groups[2];
-    until("the snapshot arrives", async || third.has_conflict() || third.reader().log_end_offset().get() > 2).await;
+    let third = brokers[2].open(&replicas(1..=3)).await;
+    let has_met =
+        async || third.has_conflict() || groups[0].has_conflict() || third.reader().log_end_offset().get() > 2;
+    until("the logs meet", has_met).await;
     assert!(third.has_conflict());
-    assert_eq!(values(third), ["before", "acknowledged"]);
+    assert_eq!(values(&third), ["before", "acknowledged"]);
+    append_somewhere(&groups, 100, "the majority continues").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn snapshot_does_not_replace_committed_records_that_its_leader_never_had() {
+    third_returns(0, 1, true).await;
+}
+
+/// Regression: entries of both logs had the same ids, so the replica appended the new log to its old one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replica_refuses_a_log_that_has_used_its_terms_again() {
+    third_returns(2, 2, false).await;
+}
+
+/// Regression: the replica won the next election, and both others refused its log.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replica_with_a_higher_term_does_not_stop_the_majority() {
+    third_returns(4, 1, false).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -102,7 +119,10 @@ async fn records_that_a_snapshot_discards_are_saved_if_its_leader_never_had_them
         }
     })
     .await;
-    continue_without_third(&groups, &brokers).await;
+    fill(&groups[..2], 1..100).await;
+    make_leader(&groups[..2], &brokers, 0).await;
+    compact(&groups[0]).await;
+    reconnect(&brokers);
     reaches(&groups[2], 100).await;
 
     let host = &brokers[2].host;

@@ -5,9 +5,12 @@
 
 use std::collections::BTreeSet;
 
+use openraft::entry::RaftEntry;
 use parking_lot::Mutex;
 use tidelog_state::ReplicaId;
 
+use crate::consensus::entry::LogEntry;
+use crate::consensus::term_starts::{TermStart, TermStarts};
 use crate::consensus::type_config::{LogId, Vote};
 
 /// A forced recovery of the metadata raises the term to the next multiple of this. Elections never get that far, so the
@@ -24,12 +27,21 @@ pub(crate) struct History {
 struct Known {
     vote: Option<Vote>,
     committed: Option<LogId>,
+    terms: TermStarts,
     /// Whether a leader has contradicted the replica, which then takes no more entries.
     is_contradicted: bool,
     /// Whether that leader stems from a later forced recovery. The replica has then never been one of its voters.
     is_superseded: bool,
     /// On a leader: the followers that have refused its log.
     dissenters: BTreeSet<ReplicaId>,
+}
+
+impl Known {
+    /// Checks whether a log with `terms` and `entries` has a second leadership of a term, or lacks a committed entry.
+    fn contradicts(&self, terms: &TermStarts, entries: impl IntoIterator<Item = LogId>) -> bool {
+        self.terms.differs_from(terms)
+            || self.committed.is_some_and(|committed| entries.into_iter().any(|it| exclude_each_other(it, committed)))
+    }
 }
 
 impl History {
@@ -42,8 +54,53 @@ impl History {
         known.committed = known.committed.max(committed);
     }
 
-    /// Returns the last committed entry, if a leader whose log has `entries` cannot have it. Ignores a deposed leader.
-    pub(crate) fn check(&self, leader: &Vote, entries: impl IntoIterator<Item = LogId>) -> Option<LogId> {
+    /// Notes the start of a term, if `entry` directly follows one of another term.
+    pub(crate) fn note_entry(&self, previous: Option<LogId>, entry: &LogEntry) {
+        let is_start =
+            previous.is_some_and(|it| term_of(it) != term_of(entry.log_id()) && it.index() + 1 == entry.index());
+        if is_start && let Some(frame) = entry.frame() {
+            self.known.lock().terms.insert(TermStart::of(frame));
+        }
+    }
+
+    /// Forgets the terms that start at or after the entry `from`.
+    pub(crate) fn note_truncation(&self, from: u64) {
+        let mut known = self.known.lock();
+        known.terms = known.terms.iter().filter(|start| start.index < from).collect();
+    }
+
+    /// Replaces the terms up to the entry `applied` by those of its snapshot.
+    pub(crate) fn note_snapshot(&self, applied: LogId, terms: &TermStarts) {
+        let mut known = self.known.lock();
+        known.terms = terms
+            .iter()
+            .chain(known.terms.iter().filter(|start| start.index > applied.index() && start.term > term_of(applied)))
+            .collect();
+    }
+
+    /// Returns the terms of the log up to that of `entry`.
+    pub(crate) fn terms_up_to(&self, entry: Option<LogId>) -> TermStarts {
+        self.known.lock().terms.iter().filter(|start| Some(start.term) <= entry.map(term_of)).collect()
+    }
+
+    /// Returns the terms of the log from that of `entry` on.
+    pub(crate) fn terms_from(&self, entry: Option<LogId>) -> TermStarts {
+        self.known.lock().terms.iter().filter(|start| Some(start.term) >= entry.map(term_of)).collect()
+    }
+
+    /// Checks whether this replica would refuse a candidate's log. Without such votes, the log of the majority prevails.
+    pub(crate) fn opposes(&self, terms: &TermStarts, last: Option<LogId>) -> bool {
+        self.known.lock().contradicts(terms, terms.boundaries().chain(last))
+    }
+
+    /// Returns the last committed entry, if the replica must refuse a leader whose log has `terms` and `entries`. Ignores
+    /// a deposed leader.
+    pub(crate) fn check(
+        &self,
+        leader: &Vote,
+        terms: &TermStarts,
+        entries: impl IntoIterator<Item = LogId>,
+    ) -> Option<LogId> {
         let mut known = self.known.lock();
         let committed = known.committed.filter(|committed| term_of(*committed) <= leader.leader_id.term)?;
         let vote = known.vote.filter(|vote| vote.leader_id.term <= leader.leader_id.term)?;
@@ -52,7 +109,7 @@ impl History {
             && vote.leader_id.term == leader.leader_id.term
             && term_of(committed) == leader.leader_id.term
             && vote.leader_id.voted_for != leader.leader_id.voted_for;
-        if is_second_leader || entries.into_iter().any(|entry| exclude_each_other(entry, committed)) {
+        if is_second_leader || known.contradicts(terms, entries) {
             known.is_contradicted = true;
             known.is_superseded = has_missed_recovery(leader, Some(committed));
         }
@@ -121,7 +178,7 @@ mod tests {
             let history = History::default();
             history.note_vote(Some(leader(3, 1)));
             history.note_committed(Some(entry(3, 10)));
-            history.check(&sender, [sent]).is_some()
+            history.check(&sender, &TermStarts::default(), [sent]).is_some()
         };
         for sent in [entry(2, 9), entry(3, 9), entry(3, 10), entry(4, 11)] {
             assert!(!refuses(leader(4, 2), sent), "{sent}");
@@ -131,6 +188,18 @@ mod tests {
         }
         assert!(!refuses(leader(2, 2), entry(2, 11)), "a deposed leader");
         assert!(refuses(leader(3, 2), entry(3, 10)), "a second leader of the term");
+    }
+
+    #[test]
+    fn a_voter_opposes_a_longer_log_only_if_it_lacks_the_committed_entry() {
+        let history = History::default();
+        history.note_committed(Some(entry(3, 10)));
+        let opposes = |index| {
+            let terms = TermStarts::from_iter([TermStart { term: 7, index, append_time_ms: 0 }]);
+            history.opposes(&terms, Some(entry(7, 50)))
+        };
+        assert!(opposes(10));
+        assert!(!opposes(11));
     }
 
     #[test]

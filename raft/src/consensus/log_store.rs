@@ -7,6 +7,7 @@
 
 mod bootstrap;
 mod retry;
+mod terms;
 pub(crate) mod truncated;
 
 use std::fmt;
@@ -129,7 +130,12 @@ impl LogStore {
         };
         shared.log.history.note_vote(*shared.vote.lock());
         shared.log.history.note_committed(committed);
-        Ok(Self { shared: Arc::new(shared), end, committed, truncated: None })
+        let store = Self { shared: Arc::new(shared), end, committed, truncated: None };
+        // Damage is repaired later, and the state machine then notes the terms.
+        if let Err(error) = store.find_term_starts() {
+            tracing::debug!(partition = %store.shared.log.identity, %error, "failed to find the starts of terms");
+        }
+        Ok(store)
     }
 
     /// Completes a purge that a crash interrupted. If the journal says that entries beyond the log's end were purged,
@@ -154,6 +160,7 @@ impl LogStore {
         };
         let entry = entry.unless_fenced(&self.shared.log.fence, place.next_offset);
         let entry = entry.placed(self.shared.log.identity.seed(), place).map_err(io::Error::other)?;
+        self.shared.log.history.note_entry(self.end.last_log_id, &entry);
         self.end.note(&entry);
         Ok(entry)
     }
@@ -304,6 +311,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         // Lower `durable_end` only after the truncation: until then, appends above `from` may still complete.
         self.shared.durable_end.fetch_min(from, Ordering::AcqRel);
         self.shared.log.note_end(from);
+        self.shared.log.history.note_truncation(from);
         self.end = end;
         Ok(())
     }

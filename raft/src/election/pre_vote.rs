@@ -10,6 +10,7 @@ use futures_util::{FutureExt, StreamExt};
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 use tidelog_log::LogIdentity;
+use tidelog_proto::api::peer;
 use tidelog_proto::api::peer::request::Message;
 use tidelog_state::ReplicaId;
 use tokio::time::timeout;
@@ -97,20 +98,20 @@ async fn ask(
     peers: &Peers,
     group: LogIdentity,
     voter: ReplicaId,
-    ballot: &VoteRequest<TypeConfig>,
+    ballot: &peer::Ballot,
 ) -> Option<VoteResponse<TypeConfig>> {
-    let request = wire::request(group, voter, Message::PreVote(wire::ballot(ballot)));
+    let request = wire::request(group, voter, Message::PreVote(ballot.clone()));
     let link = peers.link(voter.broker());
     wire::read_ballot_answer(timeout(ASK_TIMEOUT, link.urgent.ask(request, ASK_TIMEOUT)).await.ok()??)
 }
 
 /// Creates the request with which this replica asks for votes in the next term.
-fn ballot(open: &Open, is_leader_gone: bool) -> VoteRequest<TypeConfig> {
+fn ballot(open: &Open, is_leader_gone: bool) -> peer::Ballot {
     let vote = open.raft.server_metrics().borrow_watched().vote;
     let last = open.raft.data_metrics().borrow_watched().last_log;
     let mut request = VoteRequest::new(Vote::new(vote.leader_id.term + 1, open.replica), last);
     request.leadership_transfer_from = is_leader_gone.then_some(vote);
-    request
+    wire::ballot(&request, &open.log.history)
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ use tokio::time::timeout;
 use crate::cluster_tests::machines::{GROUP, Machines, PATIENCE, append_somewhere, replicas, sequenced, until};
 use crate::consensus::conformance_tests::open_store;
 use crate::consensus::entry::{LogEntry, Payload, Proposal};
+use crate::consensus::term_starts::TermStarts;
 use crate::consensus::type_config::{CommittedLeaderId, LogId, StoredMembership, TypeConfig, Vote};
 use crate::partition::full_disk_tests::RunningMachine;
 use crate::partition::group_tests::{append, batch};
@@ -41,7 +42,7 @@ async fn snapshot_is_visible_only_after_the_log_restarts() {
     let high_watermark = machine.partition().high_watermark.subscribe();
     let log_dir = GROUP.dir(fixture.dir.path());
     let files = StateFiles::open(Arc::new(RealEnvironment::new()), &log_dir).expect("a directory");
-    let mut state = GroupState::new(None, Machine::Data(machine), Arc::clone(&log), files, Arc::default());
+    let mut state = GroupState::new(None, Machine::Data(machine), Arc::clone(&log), files, Arc::default(), None);
 
     let uncommitted = (0..3).map(|index| {
         let batch = Proposal::Batch(batch(&["uncommitted"], None), None, None, None);
@@ -53,7 +54,8 @@ async fn snapshot_is_visible_only_after_the_log_restarts() {
 
     let content = DataContent { high_watermark: Offset::new(10), ..DataContent::empty() };
     let (applied, content) = (log_id(2, 9), StateContent::Data(content));
-    let snapshot = StoredState { applied, membership: StoredMembership::default(), content };
+    let snapshot =
+        StoredState { applied, membership: StoredMembership::default(), terms: TermStarts::default(), content };
     let meta =
         SnapshotMetaOf::<TypeConfig> { last_log_id: Some(applied), last_membership: StoredMembership::default() };
     let bytes = Bytes::from(snapshot.encode());

@@ -129,7 +129,7 @@ impl NetVote<TypeConfig> for PeerNetwork {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let reply = self.ask(Message::Vote(wire::ballot(&request)), &option).await?;
+        let reply = self.ask(Message::Vote(wire::ballot(&request, &self.log.history)), &option).await?;
         wire::read_ballot_answer(reply).ok_or_else(|| self.unexpected())
     }
 
@@ -138,7 +138,7 @@ impl NetVote<TypeConfig> for PeerNetwork {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let reply = self.ask(Message::PreVote(wire::ballot(&request)), &option).await?;
+        let reply = self.ask(Message::PreVote(wire::ballot(&request, &self.log.history)), &option).await?;
         wire::read_ballot_answer(reply).ok_or_else(|| self.unexpected())
     }
 }

@@ -33,6 +33,7 @@ use super::{Peers, wire};
 use crate::consensus::entry::LogEntry;
 use crate::consensus::progress::end_of;
 use crate::consensus::replica_log::ReplicaLog;
+use crate::consensus::term_starts::TermStarts;
 use crate::consensus::type_config::TypeConfig;
 use crate::peers::rpc_stream::{OpenLane, Slot, bytes_of};
 use crate::replicated_log::batch_observer::ObservedBatch;
@@ -172,7 +173,8 @@ impl Replication {
 
     fn request(&self, append: &Append) -> peer::Request {
         let log = &self.requests.log;
-        let message = wire::append(append, log.reader.log_start_offset(), self.may_use_reserve(append));
+        let terms = if self.has_sent { TermStarts::default() } else { log.history.terms_from(append.prev_log_id) };
+        let message = wire::append(append, log.reader.log_start_offset(), self.may_use_reserve(append), &terms);
         wire::request(log.identity, self.to, message)
     }
 

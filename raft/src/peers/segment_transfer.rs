@@ -15,6 +15,7 @@ use tonic::Status;
 use super::{PEER_MESSAGE_BYTES_MAX, Peers, wire};
 use crate::consensus::replica_log::ReplicaLog;
 use crate::consensus::storage_requests::ask_writer;
+use crate::consensus::term_starts::TermStarts;
 use crate::consensus::type_config::{LogId, Vote};
 use crate::snapshot::format::DataContent;
 use crate::state_machine::RaftHandle;
@@ -115,14 +116,14 @@ pub(super) async fn truncate_diverged(
     log: &ReplicaLog,
     vote: Vote,
     applied: LogId,
-    state: &DataContent,
+    terms: &TermStarts,
 ) {
     let mut diverged = None;
     let mut unknown = log.reader.committed_end().get()..log.reader.end_index().get().min(applied.index() + 1);
     // Logs that share an entry share all earlier ones, so a binary search finds the first difference.
     while !unknown.is_empty() {
         let middle = unknown.start.midpoint(unknown.end);
-        match state.term_starts.entry_at(middle) {
+        match terms.entry_at(middle) {
             Some(entry) if !log.has(entry).await => {
                 diverged = Some(entry);
                 unknown.end = middle;

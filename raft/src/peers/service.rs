@@ -163,7 +163,8 @@ impl PeerService {
         if !vote.committed || !wire::may_lead_to(&vote, &state.applied) {
             return Err(Status::invalid_argument("the snapshot contains entries that its leader cannot have applied"));
         }
-        if let Some(committed) = log.history.check(&vote, state.known_entries()) {
+        if let Some(committed) = log.history.check(&vote, &state.terms, state.terms.boundaries().chain([state.applied]))
+        {
             append::refuse(&raft, &log, vote, committed).await;
             return Err(Status::aborted("the snapshot contradicts committed entries"));
         }
@@ -176,7 +177,7 @@ impl PeerService {
                 .take_over(&log, caller, applied, content)
                 .await
                 .map_err(|error| Status::unavailable(error.to_string()))?;
-            truncate_diverged(&raft, &log, vote, applied, content).await;
+            truncate_diverged(&raft, &log, vote, applied, &state.terms).await;
             prefer_own_entries(&raft, &log, vote, applied, content).await;
         }
         let meta = SnapshotMetaOf::<TypeConfig> { last_log_id: Some(state.applied), last_membership: state.membership };
@@ -324,7 +325,7 @@ async fn reply(peers: &Peers, caller: BrokerId, group: LogIdentity, request: pee
         }
         Message::Vote(ballot) => {
             let open = opening(peers, group, replica).await?;
-            let mut request = eligible(group, &ballot)?;
+            let mut request = eligible(&open, &ballot)?;
             if ballot.leadership_transfer {
                 // A term has one leader, so the ballot need not name it: one from an earlier leader fails by its term.
                 request.leadership_transfer_from = open.raft.with_raft_state(|state| *state.vote_ref()).await.ok();
@@ -347,8 +348,16 @@ async fn reply(peers: &Peers, caller: BrokerId, group: LogIdentity, request: pee
 }
 
 /// Decodes a request for a vote; `None` if it is invalid, or would undo a forced recovery of the metadata.
-fn eligible(group: LogIdentity, ballot: &peer::Ballot) -> Option<VoteRequest<TypeConfig>> {
-    wire::read_ballot(ballot).filter(|it| group != METADATA_LOG || !has_missed_recovery(&it.vote, it.last_log_id))
+fn eligible(open: &Open, ballot: &peer::Ballot) -> Option<VoteRequest<TypeConfig>> {
+    let mut request = wire::read_ballot(ballot)?;
+    if open.log.identity == METADATA_LOG && has_missed_recovery(&request.vote, request.last_log_id) {
+        return None;
+    }
+    if open.log.history.opposes(&wire::read_terms(&ballot.term_starts), request.last_log_id) {
+        // Raft then denies the vote, as for any outdated log.
+        request.last_log_id = None;
+    }
+    Some(request)
 }
 
 /// Answers a pre-vote request. Denies it while broker heartbeats show a live leader, even if the group has long been
@@ -360,7 +369,7 @@ async fn answer_pre_vote(
     open: Open,
     ballot: &peer::Ballot,
 ) -> Option<VoteResponse<TypeConfig>> {
-    let request = eligible(group, ballot)?;
+    let request = eligible(&open, ballot)?;
     if open.progress.has_stopped() {
         return None;
     }

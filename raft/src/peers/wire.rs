@@ -15,6 +15,8 @@ use tidelog_proto::ids::{Offset, PartitionId};
 use tidelog_state::ReplicaId;
 
 use crate::consensus::entry::LogEntry;
+use crate::consensus::history::History;
+use crate::consensus::term_starts::{TermStart, TermStarts};
 use crate::consensus::type_config::{CommittedLeaderId, LogId, TypeConfig, Vote};
 
 /// Creates a request to a replica. The request id is set when it is sent.
@@ -72,6 +74,17 @@ fn read_if_said(id: Option<peer::EntryId>) -> Option<Option<LogId>> {
     id.map_or(Some(None), |id| read_entry_id(id).map(Some))
 }
 
+fn term_start(TermStart { term, index, append_time_ms }: TermStart) -> peer::TermStart {
+    peer::TermStart { term, index, append_time_ms }
+}
+
+pub(super) fn read_terms(starts: &[peer::TermStart]) -> TermStarts {
+    starts
+        .iter()
+        .map(|&peer::TermStart { term, index, append_time_ms }| TermStart { term, index, append_time_ms })
+        .collect()
+}
+
 pub(crate) fn frame(frame: &Frame) -> peer::Frame {
     peer::Frame { header: Bytes::copy_from_slice(&frame.header().encode()), body: frame.body().clone() }
 }
@@ -80,6 +93,7 @@ pub(crate) fn append(
     append: &AppendEntriesRequest<TypeConfig>,
     log_start_offset: Offset,
     may_use_reserve: bool,
+    terms: &TermStarts,
 ) -> Message {
     Message::Append(peer::Append {
         vote: Some(vote(&append.vote)),
@@ -89,6 +103,7 @@ pub(crate) fn append(
         frames: append.entries.iter().filter_map(LogEntry::frame).map(frame).collect(),
         log_start_offset: log_start_offset.get(),
         may_use_reserve,
+        term_starts: terms.iter().map(term_start).collect(),
     })
 }
 
@@ -137,11 +152,16 @@ pub(crate) fn read_appended(reply: Reply) -> Option<AppendResult<TypeConfig>> {
     }
 }
 
-pub(crate) fn ballot(request: &VoteRequest<TypeConfig>) -> peer::Ballot {
+/// How many terms a ballot names. A failover sends ballots for thousands of groups at once.
+const BALLOT_TERMS_MAX: usize = 32;
+
+pub(crate) fn ballot(request: &VoteRequest<TypeConfig>, history: &History) -> peer::Ballot {
+    let terms = history.terms_up_to(request.last_log_id);
     peer::Ballot {
         vote: Some(vote(&request.vote)),
         last: request.last_log_id.as_ref().map(entry_id),
         leadership_transfer: request.leadership_transfer_from.is_some(),
+        term_starts: terms.iter().rev().take(BALLOT_TERMS_MAX).map(term_start).collect(),
     }
 }
 

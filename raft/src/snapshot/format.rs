@@ -11,9 +11,9 @@ use tidelog_state::snapshot::state::Content;
 use tidelog_state::transactions::{Ledger, StoredLedgerError};
 
 use crate::consensus::membership::{MembershipError, decode_membership, encode_membership};
+use crate::consensus::term_starts::{TermStart, TermStarts};
 use crate::consensus::type_config::{CommittedLeaderId, LogId, StoredMembership};
 use crate::producers::{BATCHES_MAX, ProducedBatch, Producer, Producers, ProducersConfig};
-use crate::snapshot::term_starts::TermStarts;
 
 /// Snapshot of a group.
 #[derive(Clone, Debug, PartialEq)]
@@ -22,6 +22,8 @@ pub(crate) struct StoredState {
     pub(crate) applied: LogId,
     /// The membership in effect at the last applied entry.
     pub(crate) membership: StoredMembership,
+    /// The latest terms up to the last applied entry.
+    pub(crate) terms: TermStarts,
     /// State of the group's state machine.
     pub(crate) content: StateContent,
 }
@@ -41,7 +43,6 @@ pub(crate) struct DataContent {
     /// The offset after the last record that the snapshot covers.
     pub(crate) high_watermark: Offset,
     pub(crate) log_start_offset: Offset,
-    pub(crate) term_starts: TermStarts,
     /// Idempotent producers.
     pub(crate) producers: Producers,
     /// Delivery state of the queues.
@@ -68,14 +69,9 @@ impl StateContent {
 impl DataContent {
     /// Creates the state of an empty partition.
     pub(crate) fn empty() -> Self {
-        Self {
-            high_watermark: Offset::ZERO,
-            log_start_offset: Offset::ZERO,
-            term_starts: TermStarts::default(),
-            producers: Producers::new(ProducersConfig::default()),
-            queues: PartitionQueues::default(),
-            ledger: Ledger::default(),
-        }
+        let producers = Producers::new(ProducersConfig::default());
+        let (queues, ledger) = (PartitionQueues::default(), Ledger::default());
+        Self { high_watermark: Offset::ZERO, log_start_offset: Offset::ZERO, producers, queues, ledger }
     }
 
     pub(crate) fn last_stable_offset(&self) -> Offset {
@@ -84,15 +80,6 @@ impl DataContent {
 }
 
 impl StoredState {
-    /// Returns entries that the log of the snapshot's author has had.
-    pub(crate) fn known_entries(&self) -> Vec<LogId> {
-        let mut entries = vec![self.applied];
-        if let StateContent::Data(content) = &self.content {
-            entries.extend(content.term_starts.boundaries());
-        }
-        entries
-    }
-
     /// Encodes the snapshot.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let content = match &self.content {
@@ -105,6 +92,7 @@ impl StoredState {
             members_at: self.membership.log_id().as_ref().map(entry_id),
             members: encode_membership(self.membership.membership()).into(),
             content: Some(content),
+            term_starts: self.terms.iter().map(stored_start).collect(),
         }
         .encode_to_vec()
     }
@@ -128,8 +116,17 @@ impl StoredState {
             Content::Metadata(bytes) => StateContent::Metadata(MetadataState::decode(bytes)?),
             Content::Coordinator(bytes) => StateContent::Coordinator(CoordinatorState::decode(&bytes)?),
         };
-        Ok(Self { applied: state.applied.map(log_id).ok_or(StateError::NotOurs)?, membership, content })
+        let terms = state.term_starts.into_iter().map(term_start).collect();
+        Ok(Self { applied: state.applied.map(log_id).ok_or(StateError::NotOurs)?, membership, terms, content })
     }
+}
+
+fn stored_start(TermStart { term, index, append_time_ms }: TermStart) -> messages::TermStart {
+    messages::TermStart { term, index, append_time_ms }
+}
+
+fn term_start(messages::TermStart { term, index, append_time_ms }: messages::TermStart) -> TermStart {
+    TermStart { term, index, append_time_ms }
 }
 
 fn entry_id(log_id: &LogId) -> messages::EntryId {
@@ -161,7 +158,6 @@ impl DataContent {
             producers: producers.collect(),
             queues: self.queues.encode(),
             ledger: self.ledger.encode(),
-            term_starts: self.term_starts.iter().map(|start| entry_id(&start)).collect(),
         }
     }
 
@@ -169,9 +165,6 @@ impl DataContent {
         let mut content = Self::empty();
         content.high_watermark = offset(stored.high_watermark)?;
         content.log_start_offset = offset(stored.log_start_offset)?;
-        for start in stored.term_starts {
-            content.term_starts.push(log_id(start));
-        }
         content.queues = PartitionQueues::decode(&stored.queues)?;
         content.ledger = Ledger::decode(&stored.ledger)?;
         content.ledger.all_open().for_each(|(id, _)| content.producers.set_in_transaction(*id, true));
@@ -299,7 +292,8 @@ mod tests {
         content.producers.restore(ProducerId::new(7), producer);
         let applied = LogId::new(CommittedLeaderId::new(2), 9);
         let content = StateContent::Data(content);
-        let state = StoredState { applied, membership: StoredMembership::default(), content };
+        let state =
+            StoredState { applied, membership: StoredMembership::default(), terms: TermStarts::default(), content };
         let bytes = state.encode();
         assert_eq!(StoredState::decode(bytes.clone().into()), Ok(state));
 

@@ -13,10 +13,8 @@ use tokio::sync::watch;
 
 use crate::consensus::apply_result::{Outcome, foreign_entry};
 use crate::consensus::replica_log::{PublishedEnds, ReplicaLog, raise_high_watermark};
-use crate::consensus::type_config::LogId;
 use crate::producers::{ProducedBatch, Trim};
 use crate::snapshot::format::{DataContent, StateContent, last_stable_offset};
-use crate::snapshot::term_starts::TermStarts;
 use crate::state_machine::high_watermark::Partition;
 use crate::state_machine::sequencer::Sequencer;
 
@@ -29,7 +27,6 @@ pub(crate) struct DataMachine {
     next_offset: Offset,
     /// The log start offset as of the last applied entry.
     log_start_offset: Offset,
-    term_starts: TermStarts,
     /// A copy from the ledger, so that partitions without transactions never take its lock.
     first_unstable_offset: Option<Offset>,
     /// Tells the cluster version; `None` without a metadata group. Replicas learn of an upgrade at different entries,
@@ -43,15 +40,7 @@ impl DataMachine {
         let DataContent { high_watermark, log_start_offset, .. } = *content;
         let partition = Arc::new(Partition::new(content));
         let first_unstable_offset = content.ledger.first_unstable_offset();
-        Self {
-            partition,
-            log,
-            next_offset: high_watermark,
-            log_start_offset,
-            term_starts: content.term_starts.clone(),
-            first_unstable_offset,
-            metadata: None,
-        }
+        Self { partition, log, next_offset: high_watermark, log_start_offset, first_unstable_offset, metadata: None }
     }
 
     pub(crate) fn with_metadata(self, metadata: Option<watch::Receiver<MetadataState>>) -> Self {
@@ -64,10 +53,6 @@ impl DataMachine {
 
     pub(crate) fn partition(&self) -> &Arc<Partition> {
         &self.partition
-    }
-
-    pub(crate) fn begin_term(&mut self, start: LogId) {
-        self.term_starts.push(start);
     }
 
     pub(crate) async fn apply(&mut self, frame: &Frame) -> io::Result<Outcome> {
@@ -166,15 +151,12 @@ impl DataMachine {
     pub(crate) fn content(&self) -> StateContent {
         let ledger = self.partition.ledger().clone();
         let mut producers = self.partition.sequencer().committed().clone();
-        let mut term_starts = self.term_starts.clone();
         if !self.has_fourth_version() {
-            term_starts = TermStarts::default();
             producers.forget_stored_before();
         }
         StateContent::Data(DataContent {
             high_watermark: self.next_offset,
             log_start_offset: self.log_start_offset,
-            term_starts,
             producers,
             queues: self.partition.queues().clone(),
             ledger,
@@ -182,8 +164,7 @@ impl DataMachine {
     }
 
     pub(crate) fn install(&mut self, content: DataContent) {
-        let DataContent { high_watermark, log_start_offset, term_starts, producers, queues, mut ledger } = content;
-        self.term_starts = term_starts;
+        let DataContent { high_watermark, log_start_offset, producers, queues, mut ledger } = content;
         self.first_unstable_offset = ledger.first_unstable_offset();
         // Readers use the old log until it is replaced, and the leader may have dropped ranges that it needs.
         ledger.aborted.merge(&self.partition.ledger().aborted);

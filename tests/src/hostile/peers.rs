@@ -101,7 +101,7 @@ fn requests() -> Vec<Row> {
     let append = |vote, previous, committed, frames| {
         Some(Message::Append(peer::Append { vote, previous, committed, frames, ..Default::default() }))
     };
-    let ballot = |vote, last| peer::Ballot { vote, last, leadership_transfer: true };
+    let ballot = |vote, last| peer::Ballot { vote, last, leadership_transfer: true, ..Default::default() };
     let transfer = |from, to_replica, last| Some(Message::Transfer(peer::Transfer { from, to_replica, last }));
     let nonsense = [
         ("nothing in it", None),

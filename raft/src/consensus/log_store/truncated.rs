@@ -14,17 +14,22 @@ use tidelog_proto::frame::Frame;
 use tidelog_proto::ids::{Offset, RaftIndex};
 
 use super::READ_BYTES_MAX;
+use crate::clock::ClusterClock;
 
-/// The files are named `{base_offset:020}-{term}.truncated`, and hold record batches as a Kafka log does.
+/// The files are named `{base_offset:020}-{term}-{saved_ms}.truncated`, and hold record batches as a Kafka log does.
 const ENDING: &str = ".truncated";
 
 /// How many files a replica keeps. This bounds the space for topics without retention.
 const FILES_MAX: usize = 8;
 
+/// How long a file outlasts retention. The log's offsets name other records, so they do not tell when these are due.
+const KEPT_MS: i64 = 7 * 24 * 60 * 60 * 1000;
+
 /// The truncated records of one replica.
 #[derive(Clone, Debug)]
 pub(crate) struct TruncatedRecords {
     pub(crate) environment: Arc<dyn Environment>,
+    pub(crate) clock: ClusterClock,
     pub(crate) dir: PathBuf,
     pub(crate) counter: Counter,
 }
@@ -40,7 +45,8 @@ impl TruncatedRecords {
         for name in list(self.environment.as_ref(), &self.dir)?.iter().rev().skip(FILES_MAX - 1) {
             self.environment.remove_file(&self.dir.join(name))?;
         }
-        let path = self.dir.join(format!("{:020}-{}{ENDING}", from.base_offset().get(), from.stamp().term.get()));
+        let name = format!("{:020}-{}-{}", from.base_offset().get(), from.stamp().term.get(), self.clock.now_ms());
+        let path = self.dir.join(name + ENDING);
         self.copy(reader, from.stamp().index, &path).inspect_err(|_| drop(self.environment.remove_file(&path)))?;
         tracing::info!(records, file = %path.display(), "truncating records that the leader lacks; copy saved");
         self.environment.sync_dir(&self.dir)
@@ -60,12 +66,19 @@ impl TruncatedRecords {
         file.sync_data()
     }
 
-    /// Deletes the files that begin below the log start offset. Blocks on the disk.
+    /// Deletes the files that are a week old, and begin below the log start offset. Blocks on the disk.
     pub(crate) fn remove_below(&self, log_start_offset: Offset) -> io::Result<()> {
-        let first_kept = format!("{:020}", log_start_offset.get());
-        let mut old = list(self.environment.as_ref(), &self.dir)?.into_iter().filter(|name| *name < first_kept);
+        let Some(now) = self.clock.confirmed() else { return Ok(()) };
+        let mut old = list(self.environment.as_ref(), &self.dir)?
+            .into_iter()
+            .filter(|name| is_due(name, log_start_offset, now.ms()));
         old.try_for_each(|name| self.environment.remove_file(&self.dir.join(name)))
     }
+}
+
+fn is_due(name: &str, log_start_offset: Offset, now_ms: i64) -> bool {
+    let saved_ms = name.trim_end_matches(ENDING).splitn(3, '-').nth(2).and_then(|ms| ms.parse::<i64>().ok());
+    *name < *format!("{:020}", log_start_offset.get()) && saved_ms.is_some_and(|ms| now_ms.saturating_sub(ms) > KEPT_MS)
 }
 
 /// Lists the files of truncated records in `dir`, by ascending offset.
@@ -77,10 +90,21 @@ pub(crate) fn list(environment: &dyn Environment, dir: &Path) -> io::Result<Vec<
 mod tests {
     use std::fs;
 
+    use super::{KEPT_MS, Offset, is_due};
     use crate::cluster_tests::machines::{
         GROUP, append_somewhere, isolate_first, reaches, reconnect, sequenced, three_replicas, until,
     };
     use crate::replicated_log::ReplicatedLog;
+
+    /// Regression: a leader that had deleted its own records at these offsets erased the copy at once.
+    #[test]
+    fn saved_records_outlast_the_log_start_for_a_week() {
+        let is_due =
+            |start, age_ms: i64| is_due("00000000000000000003-2-1000.truncated", Offset::new(start), 1000 + age_ms);
+        assert!(!is_due(500, KEPT_MS));
+        assert!(!is_due(3, KEPT_MS + 1));
+        assert!(is_due(4, KEPT_MS + 1));
+    }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn deposed_leader_saves_and_counts_the_records_that_it_truncates() {

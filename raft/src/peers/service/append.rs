@@ -17,9 +17,10 @@ use crate::state_machine::RaftHandle;
 pub(super) async fn answer(peers: &Peers, raft: &RaftHandle, log: &ReplicaLog, append: peer::Append) -> Option<Reply> {
     let leader_start = Offset::new(append.log_start_offset);
     let may_use_reserve = append.may_use_reserve;
+    let terms = wire::read_terms(&append.term_starts);
     let mut append = wire::read_append(append, log.identity.seed())?;
     let sent = append.prev_log_id.into_iter().chain(append.entries.iter().map(RaftEntry::log_id));
-    if let Some(committed) = log.history.check(&append.vote, sent) {
+    if let Some(committed) = log.history.check(&append.vote, &terms, sent) {
         Box::pin(refuse(raft, log, append.vote, committed)).await;
         return Some(Reply::Contradicted(wire::entry_id(&committed)));
     }

@@ -9,6 +9,9 @@ pub struct State {
     /// Members
     #[prost(bytes = "bytes", tag = "3")]
     pub members: ::prost::bytes::Bytes,
+    /// of the last 256 terms, oldest first; since cluster version 4
+    #[prost(message, repeated, tag = "7")]
+    pub term_starts: ::prost::alloc::vec::Vec<TermStart>,
     #[prost(oneof = "state::Content", tags = "4, 5, 6")]
     pub content: ::core::option::Option<state::Content>,
 }
@@ -33,6 +36,15 @@ pub struct EntryId {
     #[prost(uint64, tag = "2")]
     pub index: u64,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TermStart {
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+    #[prost(sint64, tag = "3")]
+    pub append_time_ms: i64,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Data {
     #[prost(uint64, tag = "1")]
@@ -47,9 +59,6 @@ pub struct Data {
     /// Ledger in transactions.proto, since cluster version 3
     #[prost(bytes = "bytes", tag = "5")]
     pub ledger: ::prost::bytes::Bytes,
-    /// first entries of the last 256 terms, oldest first, since cluster version 4
-    #[prost(message, repeated, tag = "6")]
-    pub term_starts: ::prost::alloc::vec::Vec<EntryId>,
 }
 /// Ordered by last append, oldest first, like its batches.
 #[derive(Clone, PartialEq, ::prost::Message)]
