@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::time::Instant;
 
 use rustix::process::Signal;
 use tempfile::TempDir;
@@ -226,4 +227,13 @@ fn every_partition_with_a_remaining_replica_can_be_recovered() {
     values.sort_unstable();
     assert_eq!(values, ["a", "b", "c"]);
     first.refuses("cluster recover t/0 --accept-loss", "there is nothing to recover");
+
+    // Regression: the lost replicas counted as a missing majority, as soon as the broker had given up on them.
+    let request = format!("POST /v1/topics/t/records HTTP/1.1\r\nhost: {one}");
+    let began = Instant::now();
+    poll("the broker has had time for that", || {
+        let (status, answer) = crate::http::ask(one, &request, "d");
+        assert_eq!(status, 200, "{answer}");
+        (began.elapsed().as_secs() >= 8).then_some(())
+    });
 }

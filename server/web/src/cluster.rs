@@ -159,13 +159,13 @@ impl Cluster {
     }
 
     /// Checks that this broker hears from the leader of each partition. If it leads one itself, it must hear from a
-    /// majority of the replicas: an idle leader that is cut off does not notice its successor.
+    /// majority of the voters: an idle leader that is cut off does not notice its successor.
     pub(crate) fn reaches(&self, topic: &Topic) -> bool {
         let (current, down) = (self.metadata.borrow().topic(topic.id).cloned(), self.home.down.borrow().clone());
-        (0..).zip(&current.as_deref().unwrap_or(topic).partitions).all(|(number, partition)| {
-            let lost = partition.replicas.iter().filter(|replica| down.contains(&replica.broker())).count();
-            self.leader(topic, number)
-                .is_ok_and(|id| id != self.node().config.node_id || 2 * lost < partition.replicas.len())
+        partitions(current.as_deref().unwrap_or(topic)).all(|number| {
+            let identity = LogIdentity { topic_id: topic.id, partition: PartitionId::new(number) };
+            let has_majority = || down.is_empty() || self.node().keeps_majority(identity, |id| down.contains(&id));
+            self.leader(topic, number).is_ok_and(|id| id != self.node().config.node_id || has_majority())
         })
     }
 

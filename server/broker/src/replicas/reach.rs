@@ -31,23 +31,31 @@ impl Node {
     }
 
     /// Checks whether lost brokers keep this one from writing to a partition, so that another one may do better. An
-    /// idle leader that is cut off does not notice its successor, so it must reach a majority of the replicas.
+    /// idle leader that is cut off does not notice its successor, so it must reach a majority of the voters.
     pub fn is_out_of_reach(&self, partition: LogIdentity) -> bool {
         let Reach { lost, is_cut_off } = self.reach().borrow().clone();
         if lost.is_empty() {
             return false;
         }
         let brokers = brokers_of(self, partition);
-        let missing = brokers.iter().filter(|broker| lost.contains(broker) && !self.is_up(**broker)).count();
+        let is_missing = |broker| lost.contains(&broker) && !self.is_up(broker);
         // No broker does better for a single replica that is down, and it may just be restarting.
-        if missing == 0 || brokers.len() == 1 && !is_cut_off {
+        if !brokers.iter().copied().any(is_missing) || brokers.len() == 1 && !is_cut_off {
             return false;
         }
         match self.leadership(partition).and_then(|it| it.leader) {
-            Some(leader) if leader == self.config.node_id => 2 * missing >= brokers.len(),
+            Some(leader) if leader == self.config.node_id => !self.keeps_majority(partition, is_missing),
             Some(leader) => lost.contains(&leader),
             None => true,
         }
+    }
+
+    /// Checks whether a partition on this broker has a majority of its voters without the missing brokers. Replicas
+    /// that are still being built do not count.
+    pub fn keeps_majority(&self, partition: LogIdentity, is_missing: impl Fn(BrokerId) -> bool) -> bool {
+        let Some(open) = self.partitions().get(&partition).cloned() else { return false };
+        let voters = open.group.voters();
+        2 * voters.iter().filter(|voter| is_missing(voter.broker())).count() < voters.len()
     }
 }
 
