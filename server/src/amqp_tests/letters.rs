@@ -246,6 +246,24 @@ async fn a_successor_inherits_the_letters_for_a_missing_exchange() {
     assert_eq!(client.next().await.body, "letter");
 }
 
+/// The queue ended one time to live after its expiry, with the messages that a client still held.
+#[tokio::test]
+async fn an_expired_delay_queue_waits_for_its_unacknowledged_messages() {
+    const TTL: Argument = ("x-message-ttl", Value(b's', &500_i16.to_be_bytes()));
+    let cluster = Cluster::start(1).await;
+    let mut client = cluster.client(1).await;
+    client.run(&[queue("dead", "", &[]), bind("dead", "amq.fanout", ""), consume("dead", "no-ack")]).await;
+    let mut holder = cluster.client(1).await;
+    subscribe(&mut holder, "delay", "", &[TO_FANOUT, EXPIRES, TTL]).await;
+    client.publish("", "delay", "held").await;
+    assert_eq!(holder.next().await.body, "held");
+    holder.run(&[cancel("delay")]).await;
+    client.run(&[queue("timer", "", &[("x-expires", Value(b's', &6000_i16.to_be_bytes()))])]).await;
+    await_end(&mut client, "timer").await;
+    drop(holder);
+    assert_eq!(client.next().await.body, "held");
+}
+
 #[tokio::test]
 async fn a_successor_with_another_native_name_keeps_the_rules_of_the_usual_one() {
     let cluster = Cluster::secured(1).await;

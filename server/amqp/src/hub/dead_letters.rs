@@ -269,7 +269,7 @@ impl Hub {
         let refusal = match &*message.exchange {
             "" => targets.iter().find_map(|target| {
                 let host = target.belongs_to_host().then_some(queue.virtual_host.as_str());
-                barred(target.topic(), host).or_else(|| barred(&target.usual_name()?, host))
+                barred(target.topic(), host)
             }),
             name => barred(&names::topic(&queue.virtual_host, name), Some(&queue.virtual_host)),
         };

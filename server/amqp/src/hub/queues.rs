@@ -82,7 +82,7 @@ impl Hub {
         let mut number = 0;
         wanted.native_name.clear();
         wanted.is_successor = false;
-        while let Some(holder) = self.holder(Kind::Queue, wanted.native().as_str()) {
+        while let Some(holder) = self.holder(Kind::Queue, wanted.native().as_str()).or_else(|| self.heir(wanted)) {
             let has_ended = holder.has_ended();
             let is_outdated =
                 if has_ended { self.await_deletion(&holder).await? } else { holder.is_named_like(wanted) };
@@ -109,6 +109,13 @@ impl Hub {
             wanted.native_name = spare;
         }
         Ok(None)
+    }
+
+    /// Returns a successor in another virtual host that uses the rules of the native name of `wanted`.
+    fn heir(&self, wanted: &Entry) -> Option<Arc<Declared>> {
+        let topology = self.topology.read();
+        let mut successors = topology.all(Kind::Queue).filter(|it| it.is_successor && !it.is_named_like(wanted));
+        successors.find(|it| it.usual_name() == Some(wanted.native())).cloned()
     }
 
     /// Prepares this broker to use a queue. Returns `false` if it does not exist yet, or no longer.

@@ -191,16 +191,15 @@ impl Hub {
         self.finish_deletion(queue).await
     }
 
-    /// Keeps an expired delay queue dormant until its messages have expired, because an ended one would block its native
+    /// Keeps an expired delay queue dormant until its messages are settled, because an ended one would block its native
     /// name for that long. Returns `false` if the queue can end.
     async fn postpone_end(&self, queue: &Declared, native: &Queue, watched: Watched) -> Result<bool> {
         let options = &queue.options;
-        let ttl_ms = options.ttl_ms.filter(|ms| options.next_exchange.is_some() && Some(*ms) <= options.expires_ms);
-        let Some(ttl_ms) = ttl_ms else { return Ok(false) };
-        let mark = self.topology.read().mark(queue.id, Kind::Used).filter(|mark| mark.is_dormant).cloned();
-        if let Some(mark) = mark {
-            let has_messages = self.describe(native).await?.partitions.iter().any(|it| unsettled(it) > 0);
-            return Ok(has_messages && !self.is_older(&mark, ttl_ms, watched.until));
+        if options.next_exchange.is_none() || options.ttl_ms.is_none_or(|ms| Some(ms) > options.expires_ms) {
+            return Ok(false);
+        }
+        if self.topology.read().mark(queue.id, Kind::Used).is_some_and(|mark| mark.is_dormant) {
+            return Ok(self.describe(native).await?.partitions.iter().any(|it| unsettled(it) > 0));
         }
         let mark = Entry { target: queue.id, is_dormant: true, ..Kind::Used.entry() };
         let has_expired = |topology: &Topology| self.has_expired(topology, queue, watched);
