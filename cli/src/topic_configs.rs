@@ -124,6 +124,19 @@ impl Cleanup {
         self
     }
 
+    /// Returns the configs that keep records as long as a queue does that holds them for `hold` beyond retention.
+    pub(crate) fn held(self, hold: Duration) -> Self {
+        if hold.is_zero() || !self.deletes {
+            return self;
+        }
+        let retention_ms = match self.retention_ms {
+            Limit::At(ms) => i64::try_from(u128::from(ms) + hold.as_millis())
+                .map_or(Limit::Unlimited, |ms| Limit::At(ms.unsigned_abs())),
+            Limit::Unlimited => Limit::Unlimited,
+        };
+        Self { retention_ms, retention_bytes: Limit::Unlimited, ..self }
+    }
+
     /// Returns the configs with which one topic keeps the records of two. It does not compact, because they may share keys.
     pub(crate) fn merged(self, other: Self) -> Self {
         let retention_bytes = match (self.bytes(), other.bytes()) {

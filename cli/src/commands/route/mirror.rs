@@ -2,6 +2,8 @@
 //!
 //! A mirror never changes a config so that its target keeps less. A mistake in the source must not reach the standby.
 
+use std::time::Duration;
+
 use tidelog_client::{Admin, AdminError, ConfigChange, ErrorCode, NewTopic, TopicDescription};
 
 use super::Route;
@@ -24,6 +26,8 @@ pub(super) struct Needs {
     /// The configs that are set on the source, if there is only one.
     own: Configs,
     has_hidden_configs: bool,
+    /// Whether a queue holds records beyond the retention of a source.
+    has_queues: bool,
 }
 
 impl Route {
@@ -36,9 +40,19 @@ impl Route {
                 sources.extend(existing(source, name).await?);
             }
         }
+        let mut cleanups = Vec::new();
+        let mut has_queues = false;
+        for topic in &sources {
+            let Some(cleanup) = Cleanup::of(topic) else { continue };
+            let held =
+                if self.allow_other_configs { cleanup } else { cleanup.held(longest_hold(source, topic).await?) };
+            has_queues |= held != cleanup;
+            cleanups.push(held);
+        }
         Ok(Needs {
+            has_queues,
             partition_count: sources.iter().map(partition_count).max().unwrap_or(0),
-            cleanup: sources.iter().filter_map(Cleanup::of).reduce(Cleanup::merged),
+            cleanup: cleanups.into_iter().reduce(Cleanup::merged),
             limits: RECORD_LIMITS.map(|key| sources.iter().filter_map(|it| limit(it, key)).max()),
             own: if let [only] = &sources[..] { own_configs(only) } else { Configs::new() },
             has_hidden_configs: sources.iter().any(|it| it.configs.is_empty()),
@@ -83,6 +97,12 @@ impl Route {
                  partitions than those of their mirrored records",
                 partition_count(target),
                 needs.partition_count
+            ));
+        }
+        if needs.has_queues {
+            note(format_args!(
+                "a queue keeps its backlog beyond the retention of the source, so topic {topic} must keep all records \
+                 that long, without a size limit; to choose its retention yourself, add --allow-other-configs"
             ));
         }
         if !self.allow_other_configs && (needs.has_hidden_configs || target.configs.is_empty()) {
@@ -194,6 +214,16 @@ async fn existing(admin: &Admin, topic: &str) -> Result<Option<TopicDescription>
     match admin.describe_topic(topic).await {
         Err(AdminError::Refused { error, .. }) if error.code == Some(ErrorCode::UnknownTopicOrPartition) => Ok(None),
         described => described.map(Some),
+    }
+}
+
+/// Returns how long the queues of a topic keep unsettled records beyond its retention.
+async fn longest_hold(admin: &Admin, topic: &TopicDescription) -> Result<Duration, AdminError> {
+    match admin.retention_holds(topic.name.as_str()).await {
+        Err(AdminError::Refused { error, .. }) if error.code == Some(ErrorCode::UnknownTopicOrPartition) => {
+            Ok(Duration::ZERO)
+        }
+        holds => Ok(holds?.iter().map(|hold| hold.duration).max().unwrap_or_default()),
     }
 }
 

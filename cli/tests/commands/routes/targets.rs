@@ -48,6 +48,17 @@ fn a_mirror_refuses_a_target_that_keeps_less_and_its_advice_works() {
     assert_eq!(config(&target, "out", "retention_bytes"), "1000");
 }
 
+/// The standby deleted the backlog that a queue held in the source.
+#[test]
+fn a_mirror_keeps_records_as_long_as_a_queue_of_its_source() {
+    let source = with_topics(&["in -p 1 -c retention_ms=3000 -c retention_bytes=1GB"]);
+    source.done("queue create jobs --topic in");
+    let target = Broker::start();
+    let mirrored = source.run(&format!("{} --exit-at-end", mirror(&target)));
+    assert_eq!(["retention_ms", "retention_bytes"].map(|key| config(&target, "out", key)), ["604803000", "none"]);
+    assert!(mirrored.code == 0 && mirrored.stderr.contains("a queue keeps its backlog"), "{mirrored:?}");
+}
+
 #[test]
 fn a_running_mirror_follows_partitions_and_longer_retention_but_no_shorter_one() {
     let source = with_topics(&["in -p 1"]);
