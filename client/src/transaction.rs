@@ -175,6 +175,7 @@ impl<'a> Transaction<'a> {
     /// # Errors
     /// If the producer is fenced, or the coordinator does not answer. The transaction never commits in either case.
     pub async fn abort(mut self) -> Result<(), TransactionError> {
+        *self.is_used.get_mut() = true;
         if std::mem::take(self.has_work.get_mut()) {
             self.producer.start_abort();
         }

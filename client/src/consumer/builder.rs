@@ -39,7 +39,7 @@ pub struct ConsumerBuilder {
     start: Position,
     assignor: Assignor,
     session_timeout: Duration,
-    rebalance_timeout: Duration,
+    pub(super) rebalance_timeout: Duration,
     auto_commit: AutoCommit,
     auto_commit_interval: Duration,
     offset_metadata: String,

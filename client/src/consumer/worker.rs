@@ -11,7 +11,7 @@ use std::time::Duration;
 use schedule::{Schedule, Ticket};
 use tidelog_proto::ids::{Offset, PartitionId, TopicName};
 use tokio::task::{JoinError, JoinSet};
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::{ConsumeError, ConsumedRecord, Consumer, ConsumerBuilder, ConsumerConfigError};
 use crate::CallError;
@@ -95,9 +95,9 @@ impl GroupWorker {
         self
     }
 
-    /// Runs `handle` for each record, each as its own task. After an error, the worker waits for the running handlers,
-    /// commits the finished records, and leaves the group. Dropping this future aborts the handlers, and commits none
-    /// of their records.
+    /// Runs `handle` for each record, each as its own task. After an error, the worker waits up to `rebalance_timeout`
+    /// for the running handlers, commits the finished records, and leaves the group. Dropping this future aborts the
+    /// handlers, and commits none of their records.
     ///
     /// # Errors
     /// The first error of a handler or of the consumer.
@@ -129,13 +129,14 @@ impl GroupWorker {
         E: Send + 'static,
     {
         let prefetch = self.prefetch.unwrap_or(self.concurrency.saturating_mul(PREFETCH_PER_HANDLER));
+        let patience = self.consumer.rebalance_timeout;
         let mut consumer = self.consumer.build().await.map_err(GroupWorkerError::Config)?;
         let mut pool = Pool { schedule: Schedule::default(), running: JoinSet::new(), error: None, panic: None };
         let mut shutdown = pin!(shutdown);
         let mut revocations = interval(REVOCATION_INTERVAL);
         revocations.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut has_more = true;
-        while pool.error.is_none() && pool.panic.is_none() && (has_more || !pool.schedule.is_empty()) {
+        while !pool.has_failed() && (has_more || !pool.schedule.is_empty()) {
             // After the session's deadline, another member may already process the waiting records.
             if consumer.fetching.now() < consumer.fetching.alive_until() {
                 pool.start(self.concurrency, &handle);
@@ -155,11 +156,15 @@ impl GroupWorker {
                 },
             }
         }
-        pool.close(consumer).await
+        pool.close(consumer, patience).await
     }
 }
 
 impl<E: Send + 'static> Pool<E> {
+    const fn has_failed(&self) -> bool {
+        self.error.is_some() || self.panic.is_some()
+    }
+
     /// Schedules the record that `consumer` has just returned.
     fn push(&mut self, record: ConsumedRecord, consumer: &Consumer) {
         self.schedule.push(record, consumer.current.as_ref().and_then(|current| current.hold.clone()));
@@ -193,10 +198,20 @@ impl<E: Send + 'static> Pool<E> {
         }
     }
 
-    /// Waits for the running handlers, and closes the consumer.
-    async fn close(mut self, consumer: Consumer) -> Result<(), GroupWorkerError<E>> {
-        while let Some(ended) = self.running.join_next().await {
+    /// Waits for the running handlers, and closes the consumer. After a failure, it aborts them after `patience`.
+    async fn close(mut self, consumer: Consumer, patience: Duration) -> Result<(), GroupWorkerError<E>> {
+        while !self.has_failed()
+            && let Some(ended) = self.running.join_next().await
+        {
             self.end(ended);
+        }
+        let rest = async {
+            while let Some(ended) = self.running.join_next().await {
+                self.end(ended);
+            }
+        };
+        if timeout(patience, rest).await.is_err() {
+            self.running.abort_all();
         }
         drop(self.schedule);
         let closed = consumer.close_after_failure().await.map_err(GroupWorkerError::Close);

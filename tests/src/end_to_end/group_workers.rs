@@ -94,6 +94,18 @@ async fn a_worker_keeps_the_order_of_keys_and_commits_only_the_finished_prefix()
 }
 
 #[tokio::test]
+async fn a_handler_that_hangs_does_not_hide_the_error_of_another() {
+    let (_running, client) = start(1, &["a", "b", "c"]).await;
+    let mut worker = Steered::start(member(&client).rebalance_timeout(Duration::from_secs(2)).worker().concurrency(2));
+    worker.next(0).await.succeed();
+    let _hanging = worker.next(1).await;
+    worker.next(2).await.result.send(Err("down")).unwrap();
+    let ended = timeout(PATIENCE, worker.task).await.unwrap().unwrap();
+    assert_eq!(ended.unwrap_err().to_string(), "t/0 at offset 2: down");
+    assert_eq!(committed(&client).await, 1);
+}
+
+#[tokio::test]
 async fn a_partition_moves_only_after_its_running_handlers_have_ended() {
     let (_running, client) = start(2, &["a"]).await;
     let mut worker = Steered::start(member(&client).worker().concurrency(2).prefetch(2));

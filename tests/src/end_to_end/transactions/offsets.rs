@@ -152,6 +152,16 @@ async fn offsets_never_skip_the_input_of_an_aborted_transaction() {
 }
 
 #[tokio::test]
+async fn an_abort_before_the_first_record_guards_its_input_too() {
+    let (_running, client, mut producer) = start(1).await;
+    let mut consumer = member(&client, "in").build().await.unwrap();
+    next(&mut consumer).await;
+    producer.begin().await.unwrap().abort().await.unwrap();
+    let error = copy(&mut consumer, 1, &mut producer).await.send_offsets(&consumer).await.unwrap_err();
+    assert!(error.to_string().contains("Consumer::rewind"), "{error}");
+}
+
+#[tokio::test]
 async fn aborted_input_can_be_repeated_from_memory_or_skipped() {
     let (_running, client, mut producer) = start(1).await;
     send(&client, [record("in", 0, "c")]).await;
