@@ -64,7 +64,7 @@ async fn third_returns(old_terms: usize, new_terms: usize, compacts: bool) {
     drop((groups.remove(1), brokers.remove(1)));
     fs::rename(machines.dir.path().join("2"), machines.dir.path().join("lost")).expect("it was there");
     brokers.insert(1, machines.start(2, Some(brokers[0].host.me().identity.cluster_id)));
-    reconnect(&brokers);
+    isolate_third(&brokers);
     groups.push(brokers[1].open(&replicas(1..=3)).await);
     for term in 0..new_terms {
         make_leader(&groups, &brokers, term % 2).await;
@@ -75,6 +75,7 @@ async fn third_returns(old_terms: usize, new_terms: usize, compacts: bool) {
         compact(&groups[0]).await;
     }
 
+    reconnect(&brokers);
     let third = brokers[2].open(&replicas(1..=3)).await;
     let has_met =
         async || third.has_conflict() || groups[0].has_conflict() || third.reader().log_end_offset().get() > 2;

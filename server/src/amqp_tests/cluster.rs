@@ -99,12 +99,13 @@ impl Cluster {
         put_queue(node, &access, request).await.unwrap();
     }
 
-    /// Returns the status with which broker 1 answers when ana starts to read a topic by gRPC.
-    pub(super) async fn fetch_as_ana(&self, topic: &str) -> tonic::Code {
+    /// Checks whether broker 1 lets ana read a topic by gRPC.
+    pub(super) async fn ana_can_fetch(&self, topic: &str) -> bool {
         let position = Some(v1::fetch_records_request::Position::Offset(0));
         let request = v1::FetchRecordsRequest { topic: named(topic), position, ..Default::default() };
         let response = BrokerClient::new(self.channel(1).await).fetch_records(signed(&self.ana, request)).await;
-        response.map_or_else(|status| status.code(), |_| tonic::Code::Ok)
+        let first = response.unwrap().into_inner().message().await;
+        matches!(first.ok().flatten().and_then(|it| it.result), Some(v1::fetch_records_response::Result::Fetched(_)))
     }
 
     /// Returns the records of a topic on broker 1.

@@ -252,7 +252,7 @@ async fn an_expired_delay_queue_waits_for_its_unacknowledged_messages() {
     const TTL: Argument = ("x-message-ttl", Value(b's', &500_i16.to_be_bytes()));
     let cluster = Cluster::start(1).await;
     let mut client = cluster.client(1).await;
-    client.run(&[queue("dead", "", &[]), bind("dead", "amq.fanout", ""), consume("dead", "no-ack")]).await;
+    client.run(&[queue("dead", "", &[]), bind("dead", "amq.fanout", "")]).await;
     let mut holder = cluster.client(1).await;
     subscribe(&mut holder, "delay", "", &[TO_FANOUT, EXPIRES, TTL]).await;
     client.publish("", "delay", "held").await;
@@ -261,6 +261,7 @@ async fn an_expired_delay_queue_waits_for_its_unacknowledged_messages() {
     client.run(&[queue("timer", "", &[("x-expires", Value(b's', &6000_i16.to_be_bytes()))])]).await;
     await_end(&mut client, "timer").await;
     drop(holder);
+    client.run(&[consume("dead", "no-ack")]).await;
     assert_eq!(client.next().await.body, "held");
 }
 
@@ -273,10 +274,12 @@ async fn a_successor_with_another_native_name_keeps_the_rules_of_the_usual_one()
     until("the message expires", async || !cluster.records("pay.dlq").await.is_empty()).await;
     admin.run(&[delete("pay"), queue("pay", "", &[])]).await;
     assert_eq!(cluster.state().queues().len(), 3);
+    admin.publish("", "pay", "secret").await;
+    assert_eq!(admin.drain("pay").await, ["secret"]);
     let spare = cluster.state().queues().map(|it| it.name.to_string()).find(|it| it.starts_with("pay_alt-")).unwrap();
-    for (denied, expected) in [("other", tonic::Code::Ok), ("pay", tonic::Code::PermissionDenied)] {
+    for (denied, expected) in [("other", true), ("pay", false)] {
         cluster.brokers.allow(&format!("all topic:*, deny read topic:{denied}")).await;
-        assert_eq!(cluster.fetch_as_ana(&spare).await, expected);
+        assert_eq!(cluster.ana_can_fetch(&spare).await, expected);
     }
     for denied in ["group", "topic"] {
         cluster.brokers.allow(&format!("all vhost:/, deny read {denied}:pay, deny write topic:pay")).await;
