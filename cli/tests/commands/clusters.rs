@@ -145,6 +145,7 @@ fn flags_variables_and_contexts_select_the_cluster_in_this_order() {
 /// Regression test: with more Raft groups than request slots, idle groups occupied all slots of the link between two
 /// brokers. A partition then rejected writes after a leader change.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn all_of_many_partitions_accept_records_after_a_broker_is_killed() {
     const PARTITIONS: usize = 250;
     let cluster = DevCluster::up(3);

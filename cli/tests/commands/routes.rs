@@ -129,7 +129,8 @@ fn a_route_stops_at_refused_and_at_deleted_records() {
     let routes = ["local".to_owned(), format!("mirror --allow-other-configs --into-bootstrap {}", far.address)];
     let routes = routes.map(|route| format!("route {route} --from in --into out --exit-at-end"));
     for route in routes.iter().chain(&routes) {
-        broker.refuses(route, "the record is in in/0 at offsets 0 to 1");
+        // The two records may have arrived in separate batches.
+        broker.refuses(route, "the record is in in/0 at offsets 0 to ");
     }
     broker.done("topic delete-records in/0 --before end");
     for route in &routes {
