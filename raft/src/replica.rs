@@ -212,10 +212,8 @@ impl Replica {
         }
         let (applied, content) = stored.map(|stored| ((stored.applied, stored.membership), stored.content)).unzip();
         let known = applied.clone();
-        let chosen_snapshot = ChosenSnapshot::default();
-        if let Some(purged) = purged {
-            *chosen_snapshot.lock() = Some(standing_state(files.clone(), purged, known.as_ref()).await?);
-        }
+        let chosen_snapshot =
+            ChosenSnapshot::new(Mutex::new(standing_state(files.clone(), purged, known.as_ref()).await?));
         let machine = machine(content, &log)?;
         let kind = machine.kind();
         let metadata = peers.metadata().map(|metadata| metadata.state());
@@ -429,12 +427,13 @@ async fn newest_state(
 /// could lose that file in a crash. If it is missing or damaged, the next snapshot is used.
 async fn standing_state(
     files: StateFiles,
-    purged: RaftIndex,
+    purged: Option<RaftIndex>,
     newest: Option<&(LogId, StoredMembership)>,
-) -> Result<RaftIndex, OpenGroupError> {
+) -> Result<Option<RaftIndex>, OpenGroupError> {
+    let Some(purged) = purged else { return Ok(None) };
     let newest = newest.map_or(purged, |(applied, _)| RaftIndex::new(applied.index()));
     let intact = blocking(move || files.first_intact(purged..newest)).await.flatten().map_err(OpenGroupError::Io)?;
-    Ok(intact.unwrap_or(newest))
+    Ok(intact.or(Some(newest)))
 }
 
 /// openraft's minimum and maximum election timeout, in milliseconds. The minimum is the timeout of a vote, and so limits
