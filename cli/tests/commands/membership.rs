@@ -236,4 +236,18 @@ fn every_partition_with_a_remaining_replica_can_be_recovered() {
         assert_eq!(status, 200, "{answer}");
         (began.elapsed().as_secs() >= 8).then_some(())
     });
+
+    // Regression: a replacement knew no leader of the partitions whose moves were still waiting.
+    assert_eq!(first.run("cluster replace 3").code, 0);
+    let second = start_on(&dir.path().join("replacement"), 2, two, one);
+    second.wait_until_it_serves();
+    poll("the replacement knows all leaders", || {
+        let partitions =
+            ["t", "__coordinator"].map(|topic| second.json(&format!("topic describe {topic}"), "partition"));
+        partitions.concat().iter().all(|partition| !partition["leader"].is_null()).then_some(())
+    });
+    for partition in 0..3 {
+        let request = format!("POST /v1/topics/t/records?partition={partition} HTTP/1.1\r\nhost: {two}");
+        poll("the replacement relays the record", || (crate::http::ask(two, &request, "e").0 == 200).then_some(()));
+    }
 }

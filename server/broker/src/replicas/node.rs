@@ -171,7 +171,10 @@ impl Node {
     /// Returns the leadership of a partition, as its replica here or the other brokers report it.
     pub fn leadership(&self, partition: LogIdentity) -> Option<Leadership> {
         let open = self.partitions().get(&partition).cloned();
-        open.map(|open| *open.group.leadership().borrow()).or_else(|| self.peers().leader(partition))
+        let here = open.as_ref().map(|open| *open.group.leadership().borrow());
+        // A new replica hears nothing from its leader until it is the turn of its move.
+        let is_empty = open.is_none_or(|open| open.group.reader().end_index().get() == 0);
+        if is_empty { self.peers().leader(partition).or(here) } else { here }
     }
 
     /// Returns whether `broker` is reachable. This broker itself always counts as reachable.
