@@ -92,6 +92,42 @@ fn records_that_a_restored_majority_lacks_are_kept_and_reported() {
     });
 }
 
+/// Regression: a broker deleted a replica that was moved while it was down, with the last copy of records.
+#[test]
+#[ignore = "slow; `just slow` runs it"]
+fn a_replica_that_a_restored_majority_has_moved_away_is_kept() {
+    let (cluster, [second, third]) = three_brokers();
+    cluster.done("dev kill 1");
+    let mut first = start(&cluster, 1);
+    cluster.wait_until_healthy();
+    drop(second);
+    eventually(&cluster, "cluster transfer-leader t/0 3");
+    eventually(&cluster, "topic alter t -c retention_ms=none");
+    let copy = snapshot(&cluster, &third);
+    cluster.done("produce t -z none --value acknowledged");
+    // The first save may have begun before the copy. After the next ones, broker 1 knows a later mark of broker 3.
+    for broker in [3, 3, 1, 1] {
+        let marks = || fs::read(dir_of(&cluster, broker).join("marks")).ok();
+        let before = marks();
+        poll("the broker saves its marks", || (marks() != before).then_some(()));
+    }
+    drop((third, first));
+    fs::remove_dir_all(dir_of(&cluster, 3)).unwrap();
+    fs::rename(copy, dir_of(&cluster, 3)).unwrap();
+
+    let _majority = [start(&cluster, 2), start(&cluster, 3)];
+    eventually(&Shell::at(&address_of(&cluster, 2)), "cluster reassign t/0 2,3");
+    let dir = cluster.log_dir(1, 0);
+    first = start(&cluster, 1);
+    // If its metadata are in conflict, the broker stops, and leaves the replica in place.
+    poll("the broker has dealt with the replica", || {
+        (!dir.exists() || first.0.try_wait().unwrap().is_some()).then_some(())
+    });
+    let kept = if dir.exists() { dir } else { dir.with_extension("damaged") };
+    let bytes: Vec<u8> = files(&kept, "log").into_iter().flat_map(|file| fs::read(file).unwrap()).collect();
+    assert!(String::from_utf8_lossy(&bytes).contains("acknowledged"));
+}
+
 /// Regression: the lost brokers formed a second cluster under the same id, and took writes.
 #[test]
 fn lost_brokers_that_return_after_a_forced_recovery_are_fenced() {

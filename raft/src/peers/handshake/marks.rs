@@ -49,6 +49,17 @@ impl Peers {
         self.0.marks.restored()
     }
 
+    /// Asks the live brokers for their marks, and checks whether any runs on an older copy of its data directory.
+    pub fn meets_restored_broker(&self) -> BoxFuture<'_, bool> {
+        async move {
+            let others = self.others();
+            let live = others.iter().filter(|broker| !self.is_down(**broker));
+            join_all(live.map(|broker| self.fetch_mark(*broker, false))).await;
+            self.restored_brokers().iter().any(|broker| others.contains(broker))
+        }
+        .boxed()
+    }
+
     async fn fetch_mark(&self, broker: BrokerId, advance: bool) {
         let message = Some(Message::Mark(peer::MarkRequest { advance }));
         let link = self.link(broker);

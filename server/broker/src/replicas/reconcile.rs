@@ -276,6 +276,7 @@ async fn delete_removed(
     });
     let left: Vec<(LogIdentity, ReplicaId, &metadata::Partition)> = left.collect();
     let (mut removed, mut failed) = (Vec::new(), Topics::new());
+    let is_cluster_suspect = !left.is_empty() && node.peers().meets_restored_broker().await;
     for (identity, replica, partition) in left {
         // An open partition has been assigned to this broker again. In that case the removed replica's files are
         // already deleted.
@@ -283,8 +284,11 @@ async fn delete_removed(
         let outcome = match partition.replica_on(me) {
             _ if is_open => Ok(()),
             Some(_) => old_replicas::set_aside(node, identity, partition).await,
-            // A replica that was leaving during a recovery may have records that the chosen one lacks.
-            None if old_replicas::is_recovered(partition) => old_replicas::set_aside(node, identity, partition).await,
+            // A replica that was leaving during a recovery may have records that the chosen one lacks. So may
+            // any replica beside a broker that has gone back in time.
+            None if is_cluster_suspect || old_replicas::is_recovered(partition) => {
+                old_replicas::set_aside(node, identity, partition).await
+            }
             None => node
                 .host
                 .remove_group(identity)
