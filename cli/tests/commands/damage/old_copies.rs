@@ -97,9 +97,6 @@ fn records_that_a_restored_majority_lacks_are_kept_and_reported() {
 #[ignore = "slow; `just slow` runs it"]
 fn a_replica_that_a_restored_majority_has_moved_away_is_kept() {
     let (cluster, [second, third]) = three_brokers();
-    cluster.done("dev kill 1");
-    let mut first = start(&cluster, 1);
-    cluster.wait_until_healthy();
     drop(second);
     eventually(&cluster, "cluster transfer-leader t/0 3");
     eventually(&cluster, "topic alter t -c retention_ms=none");
@@ -111,14 +108,15 @@ fn a_replica_that_a_restored_majority_has_moved_away_is_kept() {
         let before = marks();
         poll("the broker saves its marks", || (marks() != before).then_some(()));
     }
-    drop((third, first));
+    drop(third);
+    cluster.done("dev kill 1");
     fs::remove_dir_all(dir_of(&cluster, 3)).unwrap();
     fs::rename(copy, dir_of(&cluster, 3)).unwrap();
 
     let _majority = [start(&cluster, 2), start(&cluster, 3)];
     eventually(&Shell::at(&address_of(&cluster, 2)), "cluster reassign t/0 2,3");
     let dir = cluster.log_dir(1, 0);
-    first = start(&cluster, 1);
+    let mut first = start(&cluster, 1);
     // If its metadata are in conflict, the broker stops, and leaves the replica in place.
     poll("the broker has dealt with the replica", || {
         (!dir.exists() || first.0.try_wait().unwrap().is_some()).then_some(())
