@@ -14,7 +14,7 @@ fn anonymous_kib(broker: &Broker) -> u64 {
 /// Creates a topic, and appends 1,500 batches of one byte to each of its partitions.
 fn use_topic(broker: &Broker, topic: &str, partitions: u64) {
     broker.done(&format!("topic create {topic} -p {partitions}"));
-    let address = &broker.http_address;
+    let address = &broker.address;
     let request =
         format!("POST /v1/topics/{topic}/records HTTP/1.1\r\nhost: {address}\r\ncontent-type: application/x-ndjson");
     let lines: Vec<_> =
