@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::tracked::Lease;
 use super::{Decision, Dispatcher, Holder, LOCK_VOLATILE_FOR, Notice, Now, Step};
-use crate::queues::record::{QueuedRecord, millis};
+use crate::queues::record::QueuedRecord;
 
 /// How many times a record can be released before further releases count as failed attempts. The limit keeps a record
 /// from being redelivered forever.
@@ -181,7 +181,7 @@ impl Dispatcher {
                 }
             }
             Outcome::Snooze { delay } => {
-                self.release_to(offset, RecordPhase::Waiting { due_ms: now.ms.saturating_add(millis(delay)) });
+                self.release_to(offset, RecordPhase::Waiting { due_ms: now.due_after(delay) });
             }
             Outcome::Retry { delay, reason } => self.fail(offset, FailureCause::Retry, (member(), reason), delay, now),
             Outcome::Reject { reason } if held_ms.is_none() => self.kill(offset, FailureCause::Rejected, reason),
@@ -354,7 +354,7 @@ impl Dispatcher {
         } else {
             let backoff = self.policy.backoff.saturating_mul(1 << state.attempts.min(30)).min(self.policy.backoff_max);
             let delay = delay.unwrap_or_else(|| backoff.mul_f64(0.5 + self.jitter.f64() / 2.0));
-            RecordPhase::Waiting { due_ms: now.ms.saturating_add(millis(delay)) }
+            RecordPhase::Waiting { due_ms: now.due_after(delay) }
         };
         let failure = Failure { offset, attempts, cause, member, reason, previous: state.last_failure };
         self.decide(offset, Decision::Keep(UnsettledRecord { phase, attempts, ..state }, Some(Box::new(failure))));
