@@ -89,7 +89,9 @@ async fn a_clock_that_is_behind_from_the_start_does_not_age_new_records() {
     machines[1].set_clock(0);
     machines[2].set_clock(0);
     let mut brokers = join_all(machines[..2].iter().map(|machine| machine.start(&[]))).await;
-    until("the clocks are reported", async || problem(&client, &[2], "clock-skew").await).await;
+    for id in [1, 2] {
+        until("the clocks are reported", async || problem(&client, &[id], "clock-skew").await).await;
+    }
     lead(&client, "kept", 1).await;
     send(&client, [Record::to("kept").value("new")]).await;
 
