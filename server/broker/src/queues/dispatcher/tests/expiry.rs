@@ -56,18 +56,18 @@ fn nothing_expires_by_a_time_that_no_majority_confirms() {
 /// A leader whose clock was 40 days ahead stored a backoff, and its successor waited that long.
 #[test]
 fn a_backoff_keeps_its_length_if_it_began_while_clocks_disagreed() {
-    for fails_over in [false, true] {
-        let mut leader = Leader::new("", &[""]);
-        let right = leader.now;
-        let delay = Duration::from_secs(5);
-        leader.now = Now { ms: right.ms + 40 * 86_400_000, ..right };
-        leader.process(Outcome::Retry { delay: Some(delay), reason: None });
-        if fails_over {
-            leader.now = right;
-            leader.fail_over();
-        }
-        assert_eq!(leader.dispatcher.next_due(leader.now), Some(right.instant + delay), "{fails_over}");
-    }
+    let mut leader = Leader::new("", &[""]);
+    let right = leader.now;
+    let delay = Duration::from_secs(5);
+    leader.now = Now { ms: right.ms + 40 * 86_400_000, ..right };
+    leader.process(Outcome::Retry { delay: Some(delay), reason: None });
+    assert_eq!(leader.dispatcher.next_due(leader.now), Some(right.instant + delay));
+    leader.now = right;
+    leader.fail_over();
+    leader.pass(4999);
+    assert_eq!(leader.deliver(0), None);
+    leader.pass(1);
+    assert_eq!(leader.drain(), [0]);
 }
 
 #[test]
