@@ -12,6 +12,8 @@ use tidelog_prove::until;
 use tidelog_raft::metadata::{ClusterVersion, MetadataCommand, MetadataOutcome, ScheduleCursor};
 use tidelog_raft::{Host, HostConfig};
 use tidelog_server::Broker;
+use tokio::runtime::Runtime;
+use tokio::task::block_in_place;
 use tokio::time::timeout;
 
 use self::machine::Machine;
@@ -34,6 +36,18 @@ async fn stop(brokers: Vec<Broker>) {
     for broker in brokers {
         broker.stop().await.unwrap();
     }
+}
+
+/// Starts a cluster, writes `records`, and stops it. It has its own runtime, so that no heartbeat of a stopped broker
+/// brings its time to a later one.
+fn run_once(machines: &[Machine], records: Vec<Record>) {
+    block_in_place(|| {
+        Runtime::new().unwrap().block_on(async {
+            let (brokers, client) = start(machines, [&[]; 3]).await;
+            send(&client, records).await;
+            stop(brokers).await;
+        });
+    });
 }
 
 async fn lead(client: &Client, topic: &str, id: u32) {
@@ -67,11 +81,10 @@ async fn problem(client: &Client, ids: &[u32], rule: &str) -> Option<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_clock_that_is_ahead_from_the_start_deletes_nothing() {
     let machines = Machine::several(3);
-    let (brokers, client) = start(&machines, [&[]; 3]).await;
-    send(&client, [Record::to("kept").value("new")]).await;
-    stop(brokers).await;
+    run_once(&machines, vec![Record::to("kept").value("new")]);
     machines[0].set_clock(MONTH_MS);
     let brokers = join_all(machines[..2].iter().map(|machine| machine.start(&[]))).await;
+    let client = Client::connect(&machines[0].address).await.unwrap();
     assert_eq!(kept_by(&client, 1).await, ["new"]);
     until("the clocks are reported", async || problem(&client, &[1], "clock-skew").await).await;
     stop(brokers).await;
@@ -84,11 +97,11 @@ async fn a_clock_that_is_behind_from_the_start_does_not_age_new_records() {
     for machine in &machines {
         machine.set_clock(-MONTH_MS);
     }
-    let (brokers, client) = start(&machines, [&[]; 3]).await;
-    stop(brokers).await;
+    run_once(&machines, Vec::new());
     machines[1].set_clock(0);
     machines[2].set_clock(0);
     let mut brokers = join_all(machines[..2].iter().map(|machine| machine.start(&[]))).await;
+    let client = Client::connect(&machines[0].address).await.unwrap();
     for id in [1, 2] {
         until("the clocks are reported", async || problem(&client, &[id], "clock-skew").await).await;
     }

@@ -200,6 +200,15 @@ fn every_partition_with_a_remaining_replica_can_be_recovered() {
     first.done("topic create t -p 3 -r 3");
     first.done("produce t --partitioner round-robin --value=a --value=b --value=c");
     first.done("consume t --group g -o start -n 1");
+    // The others may have acknowledged these writes alone. A broker that has led a partition has all its entries.
+    for (topic, count) in [("t", 3), ("__coordinator", 8)] {
+        for partition in 0..count {
+            for broker in [1, 2] {
+                let transfer = format!("cluster transfer-leader {topic}/{partition} {broker}");
+                poll("the broker leads", || (first.run(&transfer).code == 0).then_some(()));
+            }
+        }
+    }
     // These brokers are lost permanently.
     drop(others);
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::sync::Arc;
 
 use tidelog_state::metadata::{ClusterVersion, MetadataCommand};
 
@@ -15,15 +16,31 @@ use crate::metadata_group::MetadataGroup;
 use crate::partition::group::Group;
 use crate::partition::group_tests::values;
 use crate::replicated_log::ReplicatedLog;
+use crate::snapshot::files::StateFiles;
+use crate::snapshot::format::StoredState;
 
-/// Gives the first broker a cluster version whose snapshots have the starts of terms.
-async fn format(first: &Broker) -> MetadataGroup {
-    let metadata = first.open_metadata().await;
-    let cluster_id = first.host.me().identity.cluster_id;
+/// Gives a broker a cluster version whose snapshots have the starts of terms.
+async fn format(broker: &Broker) -> MetadataGroup {
+    let metadata = broker.open_metadata().await;
+    let cluster_id = broker.host.me().identity.cluster_id;
     let format = MetadataCommand::FormatCluster { cluster_id, cluster_version: ClusterVersion::FOURTH };
-    until("the founder leads", async || metadata.leadership().borrow().is_serving).await;
+    until("the broker leads", async || metadata.leadership().borrow().is_serving).await;
     metadata.propose(&format).await.expect("it leads");
     metadata
+}
+
+/// Closes a replica, and adds the starts of its terms to its snapshot. Its broker has no metadata, so it would store them
+/// like cluster version 3: not at all.
+async fn close_with_terms(group: Group, broker: &Broker) {
+    let log = broker.host.peers().groups().log(GROUP).expect("it is open");
+    group.close().await.expect("it closes");
+    let files =
+        StateFiles::open(Arc::clone(broker.host.environment()), &GROUP.dir(broker.host.path())).expect("it exists");
+    let index = *files.list().expect("it exists").last().expect("the close writes a snapshot");
+    let bytes = files.read(index).expect("it is intact").expect("it exists");
+    let mut state = StoredState::decode(bytes.into()).expect("it is valid");
+    state.terms = log.history.terms_up_to(Some(state.applied));
+    files.write(index, &state.encode()).expect("it is written");
 }
 
 async fn make_leader(groups: &[Group], brokers: &[Broker], place: usize) {
@@ -60,11 +77,13 @@ async fn third_returns(old_terms: usize, new_terms: usize, compacts: bool) {
     append_somewhere(&groups[1..], 1, "acknowledged").await;
     reaches(&groups[2], 2).await;
 
-    groups.pop().expect("it is open").close().await.expect("it closes");
-    drop((groups.remove(1), brokers.remove(1)));
+    close_with_terms(groups.remove(2), &brokers[2]).await;
+    groups.truncate(1);
+    brokers.truncate(1);
+    let cluster_id = Some(brokers[0].host.me().identity.cluster_id);
     fs::rename(machines.dir.path().join("2"), machines.dir.path().join("lost")).expect("it was there");
-    brokers.insert(1, machines.start(2, Some(brokers[0].host.me().identity.cluster_id)));
-    isolate_third(&brokers);
+    brokers.push(machines.start(2, cluster_id));
+    reconnect(&brokers);
     groups.push(brokers[1].open(&replicas(1..=3)).await);
     for term in 0..new_terms {
         make_leader(&groups, &brokers, term % 2).await;
@@ -75,7 +94,7 @@ async fn third_returns(old_terms: usize, new_terms: usize, compacts: bool) {
         compact(&groups[0]).await;
     }
 
-    reconnect(&brokers);
+    brokers.push(machines.start(3, cluster_id));
     let third = brokers[2].open(&replicas(1..=3)).await;
     let has_met =
         async || third.has_conflict() || groups[0].has_conflict() || third.reader().log_end_offset().get() > 2;
@@ -105,9 +124,9 @@ async fn replica_with_a_higher_term_does_not_stop_the_majority() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn records_that_a_snapshot_discards_are_saved_if_its_leader_never_had_them() {
     let machines = Machines::new(3);
-    let brokers = machines.start_all();
+    let mut brokers = machines.start_all();
     let _metadata = format(&brokers[0]).await;
-    let groups = open_on(&brokers).await;
+    let mut groups = Vec::from(open_on(&brokers).await);
     append_somewhere(&groups, 0, "before").await;
     until("the third broker appends a record on its own", async || {
         reconnect(&brokers);
@@ -120,10 +139,15 @@ async fn records_that_a_snapshot_discards_are_saved_if_its_leader_never_had_them
         }
     })
     .await;
-    fill(&groups[..2], 1..100).await;
-    make_leader(&groups[..2], &brokers, 0).await;
-    compact(&groups[0]).await;
+    // A leader compacts no entries that are in flight to a broker, so that one must be down, not just cut off.
+    groups.pop().expect("it is open").close().await.expect("it closes");
+    brokers.truncate(2);
     reconnect(&brokers);
+    fill(&groups, 1..100).await;
+    make_leader(&groups, &brokers, 0).await;
+    compact(&groups[0]).await;
+    brokers.push(machines.start(3, Some(brokers[0].host.me().identity.cluster_id)));
+    groups.push(brokers[2].open(&replicas(1..=3)).await);
     reaches(&groups[2], 100).await;
 
     let host = &brokers[2].host;
