@@ -70,7 +70,9 @@ impl ActiveSegment {
         let is_surplus =
             policy.deletes() && config.retention_bytes.is_some_and(|kept_bytes| self.log_bytes > kept_bytes);
         let lag_ms = config.max_compaction_lag_ms.filter(|_| policy.compacts());
-        let roll_ms = config.segment_ms.min(lag_ms.unwrap_or(u64::MAX));
+        // A segment with append times in the future ages only once it is sealed.
+        let kept_ms = config.retention_ms.filter(|_| policy.deletes() && self.is_ahead);
+        let roll_ms = lag_ms.into_iter().chain(kept_ms).fold(config.segment_ms, u64::min);
         let is_old = self.first_append_time_ms.is_none_or(|first_ms| age_ms(now_ms, first_ms) >= roll_ms);
         log_start_offset >= self.end_offset || is_surplus || (is_old && (policy.compacts() || self.is_ahead))
     }
@@ -92,7 +94,7 @@ impl LogReader {
         }
         // Ignore a read error: the reader reports damage itself, and older segments must still be deleted.
         let last_ms = self.last_record_append_time_ms().ok().flatten();
-        let is_expired = last_ms.is_some_and(|last_ms| is_old(self.written_by_ms(last_ms, now_ms)));
+        let is_expired = last_ms.is_some_and(is_old);
         if is_expired { Some(active.end_offset) } else { start }
     }
 }

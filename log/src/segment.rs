@@ -29,6 +29,7 @@ use crate::environment::{Environment, Mapping, OpenMode, StorageFile, remove_if_
 use crate::identity::{LOG_ENDING, LogIdentity, OFFSET_INDEX_ENDING, SEGMENT_ENDINGS, SegmentName, TIME_INDEX_ENDING};
 use crate::index::header::{IndexKind, SegmentSummary};
 use crate::index::sparse::{OffsetEntry, SparseIndex, TimeEntry, open_header};
+use crate::retention::append_times::Provenance;
 
 /// State shared by all segments of a log.
 #[derive(Debug)]
@@ -165,6 +166,7 @@ pub(crate) struct Segment {
     /// Minimum length of the mapping. An active segment is mapped at its full size, so that it needs no remapping as it
     /// grows.
     map_bytes: u64,
+    pub(crate) provenance: Provenance,
 }
 
 /// The indexes of a segment, loaded by the first search.
@@ -194,6 +196,7 @@ impl Segment {
         map_bytes: u64,
     ) -> Self {
         Self {
+            provenance: Provenance::Written(context.environment.monotonic()),
             context,
             name,
             summary: None,
@@ -206,7 +209,22 @@ impl Segment {
 
     /// Creates a read-only segment. Opens no file.
     pub(crate) fn sealed(context: &Arc<SegmentContext>, name: SegmentName, summary: SegmentSummary) -> Arc<Self> {
+        Self::read_only(context, name, summary, Provenance::Written(context.environment.monotonic()))
+    }
+
+    /// Like [`Segment::sealed`], for a segment that was sealed before the log was opened.
+    pub(crate) fn recovered(context: &Arc<SegmentContext>, name: SegmentName, summary: SegmentSummary) -> Arc<Self> {
+        Self::read_only(context, name, summary, Provenance::Recovered(context.environment.monotonic()))
+    }
+
+    fn read_only(
+        context: &Arc<SegmentContext>,
+        name: SegmentName,
+        summary: SegmentSummary,
+        provenance: Provenance,
+    ) -> Arc<Self> {
         Arc::new(Self {
+            provenance,
             context: Arc::clone(context),
             name,
             summary: Some(summary),

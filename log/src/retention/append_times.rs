@@ -1,17 +1,19 @@
 //! Estimates when entries were really appended if their stored append times are in the future.
 //!
 //! Append times never decrease. So if a leader's clock was ahead, all later entries repeat that leader's last append
-//! time until real time catches up. Until then, the age of a segment is estimated from its file's modification time.
+//! time until real time catches up. Until then, a segment ages by the monotonic clock from when it was sealed.
+
+use std::time::Duration;
 
 use tidelog_proto::ids::Offset;
 
 use crate::continuity::FrameMeta;
-use crate::identity::{LOG_ENDING, SegmentName};
+use crate::identity::LOG_ENDING;
 use crate::reader::{LogReader, SegmentInfo};
-use crate::segment::SegmentContext;
+use crate::segment::Segment;
 
 /// An append time that is at most this far ahead is taken as true: its entry is just newer than the caller's reading of
-/// the clock. The time of its file must not replace it, because that comes from a local clock which may be behind.
+/// the clock.
 const AHEAD_MAX_MS: i64 = 60 * 60 * 1000;
 
 fn is_far_ahead(append_time_ms: i64, now_ms: i64) -> bool {
@@ -34,37 +36,55 @@ pub struct ActiveSegment {
     pub log_bytes: u64,
 }
 
-impl SegmentContext {
-    /// Returns the modification time of a segment's file, unless that time is in the future.
-    fn modified_ms(&self, name: SegmentName, now_ms: i64) -> Option<i64> {
-        self.environment.modified_ms(&self.path(name, LOG_ENDING)).filter(|modified_ms| *modified_ms <= now_ms)
-    }
+/// How a segment became part of the open log, with the monotonic time of that event.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Provenance {
+    /// This process wrote it.
+    Written(Duration),
+    /// Recovery found it on disk.
+    Recovered(Duration),
+}
 
-    /// If a segment's last append time is in the future, replaces it by an estimate. If the local clock is correct, the
-    /// estimate is never earlier than the real time of the append. `segments` are the sealed segments of a log, oldest
-    /// first.
-    pub(crate) fn correct_append_times(&self, segments: &mut [SegmentInfo], now_ms: i64) {
-        // If a file has no usable modification time, use the time of the next segment, which was written later.
-        let mut later_ms = now_ms;
-        for segment in segments.iter_mut().rev() {
-            let Some(summary) = &mut segment.summary else { continue };
-            if is_far_ahead(summary.last_append_time_ms, now_ms) {
-                summary.last_append_time_ms = self.modified_ms(segment.name, now_ms).unwrap_or(later_ms);
+impl Segment {
+    /// Returns an upper bound for the time of the last append to this sealed segment, without using append times.
+    fn sealed_by_ms(&self, now_ms: i64) -> i64 {
+        let environment = &self.context.environment;
+        let time_of = |monotonic: Duration| {
+            let elapsed = environment.monotonic().saturating_sub(monotonic);
+            now_ms.saturating_sub(i64::try_from(elapsed.as_millis()).unwrap_or(i64::MAX))
+        };
+        match self.provenance {
+            Provenance::Written(at) => time_of(at),
+            // The local clock may have been behind when the file was written, so the producers' clocks must agree.
+            Provenance::Recovered(at) => {
+                let modified_ms = environment.modified_ms(&self.context.path(self.name, LOG_ENDING));
+                let produced_ms = self.summary.and_then(|summary| summary.max_timestamp);
+                modified_ms.unwrap_or(now_ms).max(produced_ms.unwrap_or(i64::MIN)).min(time_of(at))
             }
-            later_ms = summary.last_append_time_ms;
         }
     }
 }
 
 impl LogReader {
-    /// Lists the segments like [`LogReader::segments`]. A last append time in the future is replaced by an estimate
-    /// from the file's modification time.
+    /// Lists the segments like [`LogReader::segments`]. A last append time in the future is replaced by the time at
+    /// which the segment was sealed.
     #[must_use]
     pub fn segments_at(&self, now_ms: i64) -> Vec<SegmentInfo> {
-        let mut segments = self.segments();
-        if self.shared.view.load().end.last_append_time_ms > now_ms {
-            self.shared.context.correct_append_times(&mut segments, now_ms);
+        let view = self.shared.view.load();
+        let mut segments = Vec::with_capacity(view.segments.len());
+        // A segment is at least as old as the records of the next ones.
+        let mut later_ms = now_ms;
+        for (number, segment) in view.segments.iter().enumerate().rev() {
+            let mut summary = segment.summary;
+            if let Some(summary) = summary.as_mut().filter(|it| is_far_ahead(it.last_append_time_ms, now_ms)) {
+                summary.last_append_time_ms = segment.sealed_by_ms(now_ms).min(later_ms);
+                if summary.max_timestamp.is_some() {
+                    later_ms = summary.last_append_time_ms;
+                }
+            }
+            segments.push(SegmentInfo { name: segment.name, summary, log_bytes: view.segment_bytes(number) });
         }
+        segments.reverse();
         segments
     }
 
@@ -73,14 +93,13 @@ impl LogReader {
     pub fn active_segment(&self, now_ms: i64) -> ActiveSegment {
         let view = self.shared.view.load();
         let base_offset = view.segments.last().map_or(view.end.offset, |segment| segment.base_offset());
-        let is_ahead = view.end.first_append_time_ms.is_some_and(|first_ms| is_far_ahead(first_ms, now_ms));
-        let first_append_time_ms = if is_ahead {
-            // The previous segment was sealed when this one was created, so its modification time approximates this
-            // segment's start.
-            let before = view.segments.len().checked_sub(2).and_then(|number| view.segments.get(number));
-            before.and_then(|before| self.shared.context.modified_ms(before.name, now_ms))
-        } else {
-            view.end.first_append_time_ms
+        let is_ahead = is_far_ahead(view.end.last_append_time_ms, now_ms);
+        let first_append_time_ms = match view.end.first_append_time_ms {
+            // The previous segment was sealed when this one was created.
+            Some(first_ms) if is_far_ahead(first_ms, now_ms) => {
+                view.segments.iter().nth_back(1).map(|before| before.sealed_by_ms(now_ms))
+            }
+            first_ms => first_ms,
         };
         let (end_offset, log_bytes) = (view.end.offset, view.end.active_bytes);
         ActiveSegment { base_offset, end_offset, first_append_time_ms, is_ahead, log_bytes }
@@ -92,15 +111,6 @@ impl LogReader {
         let view = self.shared.view.load();
         let base_offset = view.segments.last().map_or(view.end.offset, |segment| segment.base_offset());
         base_offset < view.end.offset && view.end.offset <= view.log_start_offset
-    }
-
-    /// Returns an upper bound for the append time of a record in the active segment.
-    pub(crate) fn written_by_ms(&self, append_time_ms: i64, now_ms: i64) -> i64 {
-        if !is_far_ahead(append_time_ms, now_ms) {
-            return append_time_ms;
-        }
-        let active = self.shared.view.load().segments.last().map(|segment| segment.name);
-        active.and_then(|name| self.shared.context.modified_ms(name, now_ms)).unwrap_or(now_ms)
     }
 
     /// Returns the time at which `frame` was appended. If its stored append time is in the future, the time is

@@ -1,5 +1,7 @@
 //! Retention and compaction of idle partitions, with a simulated clock.
 
+use std::time::Duration;
+
 use tidelog_log::environment::Environment;
 use tidelog_log::environment::simulated::SimulatedEnvironment;
 use tidelog_log::storage::Durability;
@@ -159,7 +161,7 @@ async fn retention_resumes_after_a_clock_that_was_ahead_is_corrected() {
     let mut kept = Vec::new();
     for minutes in 1..180 {
         let now_ms = begun_ms + minutes * 60_000;
-        machine.machine.set_now_ms(now_ms);
+        machine.machine.advance(Duration::from_secs(60));
         if minutes % 30 == 0 {
             append(&group, batch(&[&minutes.to_string()], None)).await.expect("the append succeeds");
         }
@@ -170,6 +172,31 @@ async fn retention_resumes_after_a_clock_that_was_ahead_is_corrected() {
     assert!(kept.iter().any(|value| value == "150"), "{kept:?}");
     assert!(!kept.iter().any(|value| ["before", "ahead", "after", "30"].contains(&value.as_str())), "{kept:?}");
     assert!(group.reader().end_index() < RaftIndex::new(60), "{}", group.reader().end_index());
+}
+
+/// Regression: while append times were ahead, retention believed the file times of a broker whose clock was behind.
+#[tokio::test]
+async fn file_time_alone_expires_no_record() {
+    /// The timestamp of the records of `batch`.
+    const NOW_MS: i64 = 1_700_000_000_000;
+    let (machine, host, group) = start(SimulatedEnvironment::new(5)).await;
+    group.set_config(hourly(), Durability::Synced).await.expect("the config is valid");
+    for (error_ms, value) in [(YEAR_MS, "ahead"), (-YEAR_MS, "behind")] {
+        machine.machine.set_now_ms(NOW_MS + error_ms);
+        append(&group, batch(&[value], None)).await.expect("the append succeeds");
+    }
+    for _ in 0..2 {
+        machine.machine.advance(Duration::from_secs(20 * 60));
+        clean_up(&group, &LogConfig { segment_ms: 1, ..hourly() }, NOW_MS).await;
+        assert_eq!(values(&group), ["ahead", "behind"]);
+    }
+
+    drop((group, host));
+    let (_machine, _host, group) = start(machine.machine.crash(1)).await;
+    clean_up(&group, &hourly(), NOW_MS).await;
+    assert_eq!(values(&group), ["ahead", "behind"]);
+    clean_up(&group, &hourly(), NOW_MS + 2 * HOUR_MS).await;
+    assert_eq!(values(&group), [""; 0], "a restart does not reset the age");
 }
 
 /// Sends the first batch of a producer, and returns whether it counted as a duplicate.
