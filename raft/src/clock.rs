@@ -79,6 +79,13 @@ impl ClusterClock {
         self.read(self.estimate.read().map(|estimate| estimate.latest))
     }
 
+    /// Returns the timestamp for a record that this broker writes for a client. In doubt, it is that of the local wall
+    /// clock: the later time may come from another broker's wrong clock, and leaders reject timestamps in the future.
+    #[must_use]
+    pub fn timestamp_ms(&self) -> i64 {
+        self.read(self.estimate.read().filter(|estimate| estimate.doubt.is_none()).map(|estimate| estimate.latest))
+    }
+
     /// Returns the time by which data may be deleted. With `None`, the caller must keep the data.
     #[must_use]
     pub fn confirmed(&self) -> Option<ConfirmedTime> {
@@ -243,8 +250,10 @@ mod tests {
             let broker = Broker::one_of(3);
             assert_eq!(broker.compare(own_ms, &[other_ms]), (Some(own_ms.min(other_ms)), own_ms.max(other_ms)));
             assert_eq!(broker.clock.doubt(), Some(ClockDoubt::Disagreement { by_ms: DAY_MS.unsigned_abs() }));
+            assert_eq!(broker.clock.timestamp_ms() - broker.true_ms(), own_ms);
             assert_eq!(broker.compare(own_ms, &[other_ms, 0]), (Some(0), 0));
             assert_eq!(broker.clock.doubt(), None);
+            assert_eq!(broker.clock.timestamp_ms(), broker.true_ms());
         }
     }
 

@@ -195,6 +195,10 @@ impl Hub {
         self.node().clock().now_ms()
     }
 
+    fn timestamp_ms(&self) -> i64 {
+        self.node().clock().timestamp_ms()
+    }
+
     fn metadata(&self) -> MetadataState {
         self.metadata.borrow().clone()
     }

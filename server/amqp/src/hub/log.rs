@@ -117,7 +117,8 @@ impl Hub {
                 if !holds(&self.topology.read()) {
                     break;
                 }
-                match self.log.conditional.append_at(AMQP_TOPIC, 0, expected, &[record(&key, value.as_deref())]).await {
+                let record = record(&key, value.as_deref(), self.timestamp_ms());
+                match self.log.conditional.append_at(AMQP_TOPIC, 0, expected, &[record]).await {
                     Ok(end) => return self.announce(end.get()).await.map(|()| true),
                     Err(AppendError::Mismatch { end, .. }) => self.read_to(end.get()).await?,
                     Err(error) => return Err(unavailable(error)),
@@ -137,7 +138,8 @@ impl Hub {
             let mut deliveries = Vec::new();
             for change in changes {
                 let (key, value) = self.encode(change);
-                let sent = embedded::try_send(&self.log.producer, AMQP_TOPIC, &record(&key, value.as_deref()));
+                let record = record(&key, value.as_deref(), self.timestamp_ms());
+                let sent = embedded::try_send(&self.log.producer, AMQP_TOPIC, &record);
                 deliveries.push(sent.ok_or_else(|| unavailable("too many changes wait"))?.map_err(unavailable)?);
             }
             let mut last = None;
@@ -249,8 +251,8 @@ pub(crate) async fn created(node: &Node) {
     drop(node.metadata.state().wait_for(|state| state.topic_by_name(&name()).is_some()).await);
 }
 
-fn record<'a>(key: &'a str, value: Option<&'a [u8]>) -> RecordRef<'a> {
-    let record = RecordRef::new().key(key);
+fn record<'a>(key: &'a str, value: Option<&'a [u8]>, timestamp_ms: i64) -> RecordRef<'a> {
+    let record = RecordRef::new().key(key).timestamp(timestamp_ms);
     value.map_or(record, |value| record.value(value))
 }
 

@@ -63,13 +63,17 @@ impl Hub {
         }
         let _counted = queue.storage.get().map(|storage| Counted::new(&storage.unconfirmed));
         let headers = record_headers(&queue, message, self.now_ms());
-        let failure =
-            match embedded::try_send(&self.producer, queue.topic().as_str(), &message.record(&headers.borrowed())) {
-                Some(Ok(delivery)) => return Sending::Stored { delivery, queue: Arc::clone(&queue), _counted },
-                Some(Err(error)) => error.to_string(),
-                None if self.is_deleted(&queue) => return Sending::Ended(self.missed(&queue)),
-                None => "its topic was replaced, or too many messages wait".to_owned(),
-            };
+        let headers = headers.borrowed();
+        let failure = match embedded::try_send(
+            &self.producer,
+            queue.topic().as_str(),
+            &message.record(&headers, self.timestamp_ms()),
+        ) {
+            Some(Ok(delivery)) => return Sending::Stored { delivery, queue: Arc::clone(&queue), _counted },
+            Some(Err(error)) => error.to_string(),
+            None if self.is_deleted(&queue) => return Sending::Ended(self.missed(&queue)),
+            None => "its topic was replaced, or too many messages wait".to_owned(),
+        };
         Sending::Ended(Outcome::Failed(format!("{queue} has not stored a message: {failure}")))
     }
 

@@ -73,7 +73,12 @@ impl Hub {
                     continue;
                 }
                 let headers = record_headers(queue, message, self.now_ms());
-                drop(transaction.send_all(queue.topic().as_str(), &[message.record(&headers.borrowed())]).await?);
+                let headers = headers.borrowed();
+                drop(
+                    transaction
+                        .send_all(queue.topic().as_str(), &[message.record(&headers, self.timestamp_ms())])
+                        .await?,
+                );
             }
         }
         for of_member in jobs {

@@ -59,8 +59,8 @@ impl Headers<'_> {
 }
 
 impl Message {
-    pub(crate) fn record<'a>(&'a self, headers: &'a [RecordHeader<'a>]) -> RecordRef<'a> {
-        RecordRef::new().key(&self.key).value(&self.body).headers(headers)
+    pub(crate) fn record<'a>(&'a self, headers: &'a [RecordHeader<'a>], timestamp_ms: i64) -> RecordRef<'a> {
+        RecordRef::new().key(&self.key).value(&self.body).headers(headers).timestamp(timestamp_ms)
     }
 
     pub(crate) fn record_headers<'a>(&'a self, terms: &Terms<'a>) -> Headers<'a> {
