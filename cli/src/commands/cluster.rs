@@ -4,6 +4,7 @@ mod blocked_moves;
 mod bundle;
 mod config;
 mod health;
+mod kept_defaults;
 mod leaders;
 mod members;
 mod moves;

@@ -34,10 +34,14 @@ fn start(dir: &TempDir, id: u32, address: &str, join: &str) -> Running {
 }
 
 fn start_on(data_dir: &Path, id: u32, address: &str, join: &str) -> Running {
+    start_with("", data_dir, id, address, join)
+}
+
+fn start_with(configs: &str, data_dir: &Path, id: u32, address: &str, join: &str) -> Running {
     let log = data_dir.with_extension("log");
     let join = if join.is_empty() { String::new() } else { format!("--join {join}") };
     let line = format!("serve --node-id {id} --listen {address} --http 127.0.0.1:0 {join} --data-dir");
-    let mut command = Shell::with("disk_reserve_bytes=0").command(&line);
+    let mut command = Shell::with(format!("disk_reserve_bytes=0 {configs}").trim_end()).command(&line);
     let file = File::options().create(true).append(true).open(&log).unwrap();
     let process = Process::spawn(command.arg(data_dir).stdout(Stdio::null()).stderr(file));
     Running { process, shell: Shell::at(address), log }
@@ -81,6 +85,25 @@ fn brokers_find_each_other_after_all_addresses_change() {
     assert_eq!(running[0].done("consume t -o :end"), "kept\n");
     let members = running[1].done("cluster members");
     assert!([new_one, new_two, new_three].iter().all(|address| members.contains(*address)), "{members}");
+}
+
+/// Regression test: the removal put the shorter retention of the other brokers in force.
+#[test]
+fn the_longest_retention_outlasts_the_removal_of_its_broker() {
+    let dir = tempfile::tempdir().unwrap();
+    let [one, two] = &free_addresses::<2>();
+    let first = start(&dir, 1, one, "");
+    let _second = start_with("topic_retention_ms=none", &dir.path().join("2"), 2, two, one);
+    first.wait_until_it_serves();
+    let keeps_all = || {
+        let configs = first.json("cluster config list", "config");
+        configs.iter().any(|config| config["key"] == "retention_ms" && config["value"] == "none")
+    };
+    poll("the second config applies", || keeps_all().then_some(()));
+    let removal = first.run("cluster remove 2");
+    assert_eq!(removal.code, 0, "{}", removal.stderr);
+    assert!(keeps_all());
+    assert!(removal.stderr.contains("tidelog cluster config reset retention_ms"), "{}", removal.stderr);
 }
 
 /// Regression test: a broker that first ran alone ignored `--join` when restarted, and kept accepting records as a

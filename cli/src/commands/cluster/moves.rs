@@ -11,6 +11,7 @@ use tidelog_console::views::health::{Group, is_led, some_of};
 use tokio::time::{Instant, sleep};
 
 use super::blocked_moves::unless_blocked;
+use super::kept_defaults::keep_defaults;
 use super::leaders::{Offline, rebalance};
 use super::targets::{answers, check_members, describe, named_partition, partitions};
 use crate::error::{ClusterError, CommandError};
@@ -98,6 +99,7 @@ impl Broker {
     /// call resumes the removal.
     pub(super) async fn remove(&self, options: Options) -> Result<Outcome, CommandError> {
         let (admin, broker) = (self.connection.admin().await?, self.broker);
+        keep_defaults(&admin, BrokerId::new(broker)).await;
         let progress = Progress::partitions(options.quiet);
         let removed = async {
             while let BrokerRemoval::Moving { partitions_left } = admin.remove_broker(BrokerId::new(broker)).await? {
@@ -119,6 +121,7 @@ impl Broker {
         let id = BrokerId::new(broker);
         let can_cancel = admin.describe_cluster().await?.cluster_version >= 3;
         let all = partitions(&admin).await;
+        keep_defaults(&admin, id).await;
         admin.replace_broker(id).await?;
         // The caller may lack the permission to describe topics, which only the note needs.
         let all = all.unwrap_or_else(|error| {
