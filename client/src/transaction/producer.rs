@@ -19,7 +19,10 @@ use crate::aborts::Aborts;
 use crate::cluster::{Cluster, Target};
 use crate::consumer::group::staged::StagedOffsets;
 use crate::spawn::spawn;
-use crate::{BrokerError, CallError, Producer, ProducerBuilder};
+use crate::{BrokerError, CallError, Consumer, Producer, ProducerBuilder};
+
+/// The timeout that brokers give a transaction which names none.
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
 
 /// Configures and starts a [`TransactionalProducer`].
 #[derive(Debug)]
@@ -68,6 +71,7 @@ impl TransactionalProducerBuilder {
         let (current, identity) = first.map_err(TransactionError::Call)?;
         Ok(TransactionalProducer {
             records,
+            timeout: self.timeout.unwrap_or(TIMEOUT_DEFAULT),
             coordinator,
             current,
             identity,
@@ -95,6 +99,8 @@ impl TransactionalProducerBuilder {
 #[derive(Debug)]
 pub struct TransactionalProducer {
     pub(super) records: Producer,
+    /// How long a transaction may stay open.
+    pub(super) timeout: Duration,
     /// The partition whose leader is the coordinator.
     coordinator: (TopicName, PartitionId),
     /// The transaction that is open, has not ended yet, or is the next one.
@@ -139,6 +145,17 @@ impl TransactionalProducer {
         begun.map_err(|_| TransactionError::Call(CallError::Closed))?;
         self.has_committed = false;
         Ok(Transaction::new(self))
+    }
+
+    /// Begins a transaction for the records that `consumer` has returned, and [sends their
+    /// offsets](Transaction::send_offsets). However early the work fails, no later transaction can skip these records.
+    ///
+    /// # Errors
+    /// See [`TransactionalProducer::begin`] and [`Transaction::send_offsets`].
+    pub async fn begin_with_offsets(&mut self, consumer: &Consumer) -> Result<Transaction<'_>, TransactionError> {
+        let transaction = self.begin().await?;
+        transaction.send_offsets(consumer).await?;
+        Ok(transaction)
     }
 
     /// Ends the last transaction if it was dropped or its outcome is unknown. Returns whether it is committed.

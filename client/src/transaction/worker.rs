@@ -4,12 +4,14 @@ use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
+use tidelog_proto::error_code::ErrorCode;
 use tokio::sync::{Notify, Semaphore};
+use tokio::time::timeout;
 
 use super::Transaction;
 use super::error::{AbortCause, TransactionError};
 use super::producer::TransactionalProducer;
-use crate::{Failure, Job, JobContext, QueueError, Record, Worker};
+use crate::{BrokerError, Failure, Job, JobContext, QueueError, Record, Worker};
 
 /// A [`Worker`] whose handler returns records. They are stored exactly once for each job, however often it runs.
 ///
@@ -145,7 +147,9 @@ async fn transact(
     records: Vec<Record>,
 ) -> Result<(), TransactionError> {
     let transaction = producer.begin().await?;
-    if let Err(error) = store(&transaction, records).await {
+    // A full topic holds records for the delivery timeout, which may be long after the coordinator's abort.
+    let stored = timeout(transaction.producer.timeout, store(&transaction, records)).await;
+    if let Err(error) = stored.unwrap_or_else(|_| Err(timed_out())) {
         // A partition may refuse the records of a fenced producer without naming that cause.
         let aborted = transaction.abort().await;
         if error.is_aborted() && aborted.is_ok() {
@@ -155,6 +159,11 @@ async fn transact(
     }
     transaction.accept(job).await?;
     transaction.commit().await
+}
+
+fn timed_out() -> TransactionError {
+    let message = "the records were not stored within the timeout of the transaction; a topic may be full or offline";
+    AbortCause::Coordinator(BrokerError::of_code(ErrorCode::RequestTimedOut, message)).into()
 }
 
 /// Waits until the records are acknowledged. After the accept, the queue would not learn why one was refused.
