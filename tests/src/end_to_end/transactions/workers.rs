@@ -1,10 +1,12 @@
 //! The worker pool whose jobs end in transactions.
 
+use std::time::Duration;
+
 use tidelog_client::{Failure, NewTopic, Record, RecordState, TransactionalWorkerError};
 use tokio::time::timeout;
 
 use super::steps::{committed, producer};
-use crate::end_to_end::queues::steps::{letters, next, reaches, start, submit};
+use crate::end_to_end::queues::steps::{letters, next, reaches, start, submit, total, until};
 use crate::running::{PATIENCE, create};
 
 #[tokio::test]
@@ -56,4 +58,24 @@ async fn a_fenced_worker_stops_and_costs_its_job_no_attempt() {
     assert!(matches!(&error, TransactionalWorkerError::Producer(error) if error.is_fenced()), "{error}");
     assert_eq!(next(&mut queue.consumer().build()).await.attempt(), 1);
     assert_eq!(committed(&client, "out").await, "");
+}
+
+/// Regression: the worker waited for the delivery timeout, and committed no other job meanwhile.
+#[tokio::test]
+async fn a_result_for_a_full_queue_fails_with_the_timeout_of_its_transaction() {
+    let (_running, client, queue) = start(&[("attempts_max", "1")]).await;
+    create(&client, "out", 1).await;
+    let full = client.queue("full").topic("out").config("length_max", "1").config("on_overflow", "refuse");
+    let full = full.open().await.unwrap();
+    submit(&full, Record::task("waiting")).await;
+    until("the queue is full", async || total(&full, |it| it.is_full.into()).await == 1).await;
+    submit(&queue, Record::task("job")).await;
+
+    let producer = client.producer().delivery_timeout(2 * PATIENCE).transactional("p").timeout(Duration::from_secs(1));
+    let worker = queue.worker().transactional(producer.build().await.unwrap());
+    let has_failed = async {
+        let letter = letters(&queue, 1).await.remove(0);
+        assert!(letter.reason.contains("timeout"), "{letter:?}");
+    };
+    worker.run_until(has_failed, |_| async { Ok([Record::to("out").value("refused")]) }).await.unwrap();
 }
