@@ -17,7 +17,7 @@ use tidelog_log::environment::Environment;
 const PRECISION_MS: u64 = 500;
 
 /// A larger change of the majority's time is a jump, and clocks that are further apart disagree.
-const STEP_MAX_MS: u64 = 2_000;
+pub(crate) const STEP_MAX_MS: u64 = 2_000;
 
 /// How long a jump of the majority's time must last until the clock follows it: ten times its size, up to this.
 const DOUBT: Duration = Duration::from_secs(10 * 60);
@@ -176,6 +176,11 @@ impl Estimate {
                 by_ms => Self::untrusted(earliest, latest, ClockDoubt::Disagreement { by_ms }),
             };
         };
+        // A majority has contradicted the trusted time, and one clock against another does not restore it.
+        let is_undecided = latest.abs_diff(earliest) > STEP_MAX_MS;
+        if let Some(last) = last.filter(|last| is_undecided && last.earliest < trusted) {
+            return last;
+        }
         let claimed = trusted.clamp(earliest, latest);
         let by_ms = claimed.saturating_sub(trusted);
         // A second jump starts the wait again.
@@ -270,6 +275,14 @@ mod tests {
             }
             assert_eq!(broker.compare(0, &[wrong_ms]), (Some(0), 0));
         }
+    }
+
+    #[test]
+    fn outvoted_time_does_not_return_when_a_broker_goes_down() {
+        let broker = Broker::one_of(3);
+        broker.compare(DAY_MS, &[DAY_MS, 0]);
+        assert_eq!(broker.compare(DAY_MS, &[0, 0]), (Some(0), DAY_MS));
+        assert_eq!(broker.compare(DAY_MS, &[0]), (Some(0), DAY_MS));
     }
 
     #[test]

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::led_groups::{LeaderClaim, LedGroups, read_claim};
-use crate::clock::ClusterClock;
+use crate::clock::{ClusterClock, STEP_MAX_MS};
 
 /// A broker counts as down if this broker has listened for this long, and no request has arrived from it.
 pub(super) const SILENCE: Duration = Duration::from_millis(1000);
@@ -82,9 +82,11 @@ impl Broker {
         self.clock_origins.push_back(origin);
     }
 
-    /// Returns the origin of the peer's clock. Uses the highest reading, because a delay lowers one.
+    /// Returns the origin of the peer's clock. Uses the highest reading, because a delay lowers one. Returns `None`
+    /// if the newest is far below that: the clock may have been set back, and its former time must not form a majority.
     fn clock_origin(&self) -> Option<i64> {
-        self.clock_origins.iter().copied().max()
+        let newest = *self.clock_origins.back()?;
+        self.clock_origins.iter().copied().max().filter(|highest| highest.abs_diff(newest) <= STEP_MAX_MS)
     }
 
     fn is_up(&self) -> bool {
@@ -379,5 +381,8 @@ mod tests {
         }
         let local = liveness.clock.local_origin();
         assert_eq!(liveness.heard().clock_origins(), BTreeMap::from([(right, local - 5), (ahead, local + 3_600_005)]));
+
+        beat(ahead, Some(now_ms));
+        assert_eq!(liveness.heard().clock_origins().get(&ahead), None, "a corrected clock is not ahead any longer");
     }
 }

@@ -167,6 +167,11 @@ async fn beat(peers: Peers, lane: Arc<Lane>) {
     let mut led = peers.led().subscribe();
     let mut known = peer::HeartbeatAnswer::default();
     loop {
+        // The heartbeat carries the time, so it must not wait for the stream.
+        if lane.open(SILENCE).await.is_none() {
+            sleep(BEAT_MIN).await;
+            continue;
+        }
         let heartbeat = peers.liveness().message(&led.borrow_and_update(), known);
         let version = heartbeat.version;
         let request = peer::Request { message: Some(Message::Heartbeat(heartbeat)), ..peer::Request::default() };
