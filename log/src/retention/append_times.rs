@@ -3,6 +3,7 @@
 //! Append times never decrease. So if a leader's clock was ahead, all later entries repeat that leader's last append
 //! time until real time catches up. Until then, a segment ages by the monotonic clock from when it was sealed.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tidelog_proto::ids::Offset;
@@ -45,42 +46,40 @@ pub(crate) enum Provenance {
     Recovered(Duration),
 }
 
-impl Segment {
-    /// Returns an upper bound for the time of the last append to this sealed segment, without using append times.
-    fn sealed_by_ms(&self, now_ms: i64) -> i64 {
-        let environment = &self.context.environment;
-        let time_of = |monotonic: Duration| {
-            let elapsed = environment.monotonic().saturating_sub(monotonic);
-            now_ms.saturating_sub(i64::try_from(elapsed.as_millis()).unwrap_or(i64::MAX))
-        };
-        match self.provenance {
-            Provenance::Written(at) => time_of(at),
-            // The local clock may have been behind when the file was written, so the producers' clocks must agree.
-            Provenance::Recovered(at) => {
-                let modified_ms = environment.modified_ms(&self.context.path(self.name, LOG_ENDING));
-                let produced_ms = self.summary.and_then(|summary| summary.max_timestamp);
-                modified_ms.unwrap_or(now_ms).max(produced_ms.unwrap_or(i64::MIN)).min(time_of(at))
-            }
-        }
-    }
-}
-
 impl LogReader {
+    /// Lets the segments from before the log was opened age from their files' modification times, instead of from the
+    /// opening. Those come from the local wall clock, so call it only if no other clock can contradict that.
+    pub fn trust_file_times(&self) {
+        self.shared.trusts_file_times.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns an upper bound for the time of the last append to a sealed segment, without using append times.
+    fn sealed_by_ms(&self, segment: &Segment, now_ms: i64) -> i64 {
+        let context = &self.shared.context;
+        let (known_since, modified_ms) = match segment.provenance {
+            Provenance::Recovered(at) if self.shared.trusts_file_times.load(Ordering::Relaxed) => {
+                (at, context.environment.modified_ms(&context.path(segment.name, LOG_ENDING)))
+            }
+            Provenance::Recovered(at) | Provenance::Written(at) => (at, None),
+        };
+        let known_for = context.environment.monotonic().saturating_sub(known_since);
+        let known_ms = now_ms.saturating_sub(i64::try_from(known_for.as_millis()).unwrap_or(i64::MAX));
+        modified_ms.map_or(known_ms, |modified_ms| modified_ms.min(known_ms))
+    }
+
     /// Lists the segments like [`LogReader::segments`]. A last append time in the future is replaced by the time at
     /// which the segment was sealed.
     #[must_use]
     pub fn segments_at(&self, now_ms: i64) -> Vec<SegmentInfo> {
         let view = self.shared.view.load();
         let mut segments = Vec::with_capacity(view.segments.len());
-        // A segment is at least as old as the records of the next ones.
+        // A segment is at least as old as the next one.
         let mut later_ms = now_ms;
         for (number, segment) in view.segments.iter().enumerate().rev() {
             let mut summary = segment.summary;
             if let Some(summary) = summary.as_mut().filter(|it| is_far_ahead(it.last_append_time_ms, now_ms)) {
-                summary.last_append_time_ms = segment.sealed_by_ms(now_ms).min(later_ms);
-                if summary.max_timestamp.is_some() {
-                    later_ms = summary.last_append_time_ms;
-                }
+                summary.last_append_time_ms = self.sealed_by_ms(segment, now_ms).min(later_ms);
+                later_ms = summary.last_append_time_ms;
             }
             segments.push(SegmentInfo { name: segment.name, summary, log_bytes: view.segment_bytes(number) });
         }
@@ -97,7 +96,7 @@ impl LogReader {
         let first_append_time_ms = match view.end.first_append_time_ms {
             // The previous segment was sealed when this one was created.
             Some(first_ms) if is_far_ahead(first_ms, now_ms) => {
-                view.segments.iter().nth_back(1).map(|before| before.sealed_by_ms(now_ms))
+                view.segments.iter().nth_back(1).map(|before| self.sealed_by_ms(before, now_ms))
             }
             first_ms => first_ms,
         };

@@ -177,7 +177,6 @@ async fn retention_resumes_after_a_clock_that_was_ahead_is_corrected() {
 /// Regression: while append times were ahead, retention believed the file times of a broker whose clock was behind.
 #[tokio::test]
 async fn file_time_alone_expires_no_record() {
-    /// The timestamp of the records of `batch`.
     const NOW_MS: i64 = 1_700_000_000_000;
     let (machine, host, group) = start(SimulatedEnvironment::new(5)).await;
     group.set_config(hourly(), Durability::Synced).await.expect("the config is valid");
@@ -195,8 +194,9 @@ async fn file_time_alone_expires_no_record() {
     let (_machine, _host, group) = start(machine.machine.crash(1)).await;
     clean_up(&group, &hourly(), NOW_MS).await;
     assert_eq!(values(&group), ["ahead", "behind"]);
-    clean_up(&group, &hourly(), NOW_MS + 2 * HOUR_MS).await;
-    assert_eq!(values(&group), [""; 0], "a restart does not reset the age");
+    group.reader().trust_file_times();
+    clean_up(&group, &hourly(), NOW_MS).await;
+    assert_eq!(values(&group), [""; 0], "a single broker has no other witness");
 }
 
 /// Sends the first batch of a producer, and returns whether it counted as a duplicate.

@@ -326,6 +326,9 @@ async fn open_one(node: Arc<Node>, identity: LogIdentity, wanted: WantedReplica)
     let config = settings.log_config(&LogConfig::default());
     match node.host.open_group(identity, replica.incarnation(), founding, config, durability, kind).await {
         Ok(group) => {
+            if node.metadata.state().borrow().brokers().len() == 1 {
+                group.reader().trust_file_times();
+            }
             let group = Arc::new(group);
             let hosted =
                 Arc::new(HostedPartition::new(Arc::clone(&group) as _, settings, node.plane.metrics.topic(&topic)));
