@@ -16,6 +16,7 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard, RwLock};
@@ -29,7 +30,6 @@ use crate::environment::{Environment, Mapping, OpenMode, StorageFile, remove_if_
 use crate::identity::{LOG_ENDING, LogIdentity, OFFSET_INDEX_ENDING, SEGMENT_ENDINGS, SegmentName, TIME_INDEX_ENDING};
 use crate::index::header::{IndexKind, SegmentSummary};
 use crate::index::sparse::{OffsetEntry, SparseIndex, TimeEntry, open_header};
-use crate::retention::append_times::Provenance;
 
 /// State shared by all segments of a log.
 #[derive(Debug)]
@@ -167,6 +167,15 @@ pub(crate) struct Segment {
     /// grows.
     map_bytes: u64,
     pub(crate) provenance: Provenance,
+}
+
+/// How a segment became part of the open log, with the monotonic time of that event.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Provenance {
+    /// This process wrote it.
+    Written(Duration),
+    /// Recovery found it on disk.
+    Recovered(Duration),
 }
 
 /// The indexes of a segment, loaded by the first search.

@@ -4,14 +4,13 @@
 //! time until real time catches up. Until then, a segment ages by the monotonic clock from when it was sealed.
 
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use tidelog_proto::ids::Offset;
 
 use crate::continuity::FrameMeta;
 use crate::identity::LOG_ENDING;
 use crate::reader::{LogReader, SegmentInfo};
-use crate::segment::Segment;
+use crate::segment::{Provenance, Segment};
 
 /// An append time that is at most this far ahead is taken as true: its entry is just newer than the caller's reading of
 /// the clock.
@@ -35,15 +34,6 @@ pub struct ActiveSegment {
     pub is_ahead: bool,
     /// Length of the segment's header and frames.
     pub log_bytes: u64,
-}
-
-/// How a segment became part of the open log, with the monotonic time of that event.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Provenance {
-    /// This process wrote it.
-    Written(Duration),
-    /// Recovery found it on disk.
-    Recovered(Duration),
 }
 
 impl LogReader {
