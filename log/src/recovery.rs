@@ -136,7 +136,7 @@ impl Opening {
         for pair in names.windows(2) {
             let summary = self.sealed_summary(&checkpoint, pair[0], pair[1])?;
             previous = summary.end();
-            segments.push(Segment::recovered(&self.context, pair[0], summary));
+            segments.push(Segment::sealed(&self.context, pair[0], summary));
         }
         let last = names[names.len() - 1];
         let active = match self.open_clean(&checkpoint, last)? {

@@ -166,16 +166,8 @@ pub(crate) struct Segment {
     /// Minimum length of the mapping. An active segment is mapped at its full size, so that it needs no remapping as it
     /// grows.
     map_bytes: u64,
-    pub(crate) provenance: Provenance,
-}
-
-/// How a segment became part of the open log, with the monotonic time of that event.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Provenance {
-    /// This process wrote it.
-    Written(Duration),
-    /// Recovery found it on disk.
-    Recovered(Duration),
+    /// The monotonic time at which this process created, sealed or opened the segment.
+    pub(crate) known_since: Duration,
 }
 
 /// The indexes of a segment, loaded by the first search.
@@ -205,7 +197,7 @@ impl Segment {
         map_bytes: u64,
     ) -> Self {
         Self {
-            provenance: Provenance::Written(context.environment.monotonic()),
+            known_since: context.environment.monotonic(),
             context,
             name,
             summary: None,
@@ -218,22 +210,8 @@ impl Segment {
 
     /// Creates a read-only segment. Opens no file.
     pub(crate) fn sealed(context: &Arc<SegmentContext>, name: SegmentName, summary: SegmentSummary) -> Arc<Self> {
-        Self::read_only(context, name, summary, Provenance::Written(context.environment.monotonic()))
-    }
-
-    /// Like [`Segment::sealed`], for a segment that was sealed before the log was opened.
-    pub(crate) fn recovered(context: &Arc<SegmentContext>, name: SegmentName, summary: SegmentSummary) -> Arc<Self> {
-        Self::read_only(context, name, summary, Provenance::Recovered(context.environment.monotonic()))
-    }
-
-    fn read_only(
-        context: &Arc<SegmentContext>,
-        name: SegmentName,
-        summary: SegmentSummary,
-        provenance: Provenance,
-    ) -> Arc<Self> {
         Arc::new(Self {
-            provenance,
+            known_since: context.environment.monotonic(),
             context: Arc::clone(context),
             name,
             summary: Some(summary),

@@ -81,8 +81,6 @@ pub(crate) struct SharedLog {
     pub(crate) frame_ends: Mutex<FrameEnds>,
     /// Whether synced entries stay in the page cache. It is only a hint, so its ordering is relaxed.
     pub(crate) expects_reads: AtomicBool,
-    /// Set by `LogReader::trust_file_times`.
-    pub(crate) trusts_file_times: AtomicBool,
     /// The callback to which readers report damage. Set once.
     pub(crate) listener: OnceLock<DamageListener>,
     /// The callback to which the writer reports that it is poisoned. Set once.

@@ -119,7 +119,6 @@ impl LogWriter {
             moving: Mutex::new(()),
             frame_ends: Mutex::default(),
             expects_reads: true.into(),
-            trusts_file_times: false.into(),
             listener: OnceLock::new(),
             poison_listener: OnceLock::new(),
             freed: Mutex::default(),

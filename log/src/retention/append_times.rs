@@ -3,14 +3,11 @@
 //! Append times never decrease. So if a leader's clock was ahead, all later entries repeat that leader's last append
 //! time until real time catches up. Until then, a segment ages by the monotonic clock from when it was sealed.
 
-use std::sync::atomic::Ordering;
-
 use tidelog_proto::ids::Offset;
 
 use crate::continuity::FrameMeta;
-use crate::identity::LOG_ENDING;
 use crate::reader::{LogReader, SegmentInfo};
-use crate::segment::{Provenance, Segment};
+use crate::segment::Segment;
 
 /// An append time that is at most this far ahead is taken as true: its entry is just newer than the caller's reading of
 /// the clock.
@@ -36,40 +33,29 @@ pub struct ActiveSegment {
     pub log_bytes: u64,
 }
 
+impl Segment {
+    /// Returns an upper bound for the time of the last append to this sealed segment. The time of its file is none: it
+    /// comes from the local wall clock, which may have been behind.
+    fn sealed_by_ms(&self, now_ms: i64) -> i64 {
+        let known_for = self.context.environment.monotonic().saturating_sub(self.known_since);
+        now_ms.saturating_sub(i64::try_from(known_for.as_millis()).unwrap_or(i64::MAX))
+    }
+}
+
 impl LogReader {
-    /// Lets the segments from before the log was opened age from their files' modification times, instead of from the
-    /// opening. Those come from the local wall clock, so call it only if no other clock can contradict that.
-    pub fn trust_file_times(&self) {
-        self.shared.trusts_file_times.store(true, Ordering::Relaxed);
-    }
-
-    /// Returns an upper bound for the time of the last append to a sealed segment, without using append times.
-    fn sealed_by_ms(&self, segment: &Segment, now_ms: i64) -> i64 {
-        let context = &self.shared.context;
-        let (known_since, modified_ms) = match segment.provenance {
-            Provenance::Recovered(at) if self.shared.trusts_file_times.load(Ordering::Relaxed) => {
-                (at, context.environment.modified_ms(&context.path(segment.name, LOG_ENDING)))
-            }
-            Provenance::Recovered(at) | Provenance::Written(at) => (at, None),
-        };
-        let known_for = context.environment.monotonic().saturating_sub(known_since);
-        let known_ms = now_ms.saturating_sub(i64::try_from(known_for.as_millis()).unwrap_or(i64::MAX));
-        modified_ms.map_or(known_ms, |modified_ms| modified_ms.min(known_ms))
-    }
-
     /// Lists the segments like [`LogReader::segments`]. A last append time in the future is replaced by the time at
-    /// which the segment was sealed.
+    /// which the segment was sealed, or the log was opened.
     #[must_use]
     pub fn segments_at(&self, now_ms: i64) -> Vec<SegmentInfo> {
         let view = self.shared.view.load();
         let mut segments = Vec::with_capacity(view.segments.len());
-        // A segment is at least as old as the next one.
-        let mut later_ms = now_ms;
+        // A segment that was rewritten is at least as old as the next one.
+        let mut sealed_ms = now_ms;
         for (number, segment) in view.segments.iter().enumerate().rev() {
             let mut summary = segment.summary;
             if let Some(summary) = summary.as_mut().filter(|it| is_far_ahead(it.last_append_time_ms, now_ms)) {
-                summary.last_append_time_ms = self.sealed_by_ms(segment, now_ms).min(later_ms);
-                later_ms = summary.last_append_time_ms;
+                sealed_ms = sealed_ms.min(segment.sealed_by_ms(now_ms));
+                summary.last_append_time_ms = sealed_ms;
             }
             segments.push(SegmentInfo { name: segment.name, summary, log_bytes: view.segment_bytes(number) });
         }
@@ -77,7 +63,7 @@ impl LogReader {
         segments
     }
 
-    /// Returns the state of the active segment at `now_ms`. Queries the file system if append times are in the future.
+    /// Returns the state of the active segment at `now_ms`.
     #[must_use]
     pub fn active_segment(&self, now_ms: i64) -> ActiveSegment {
         let view = self.shared.view.load();
@@ -86,7 +72,7 @@ impl LogReader {
         let first_append_time_ms = match view.end.first_append_time_ms {
             // The previous segment was sealed when this one was created.
             Some(first_ms) if is_far_ahead(first_ms, now_ms) => {
-                view.segments.iter().nth_back(1).map(|before| self.sealed_by_ms(before, now_ms))
+                view.segments.iter().nth_back(1).map(|before| before.sealed_by_ms(now_ms))
             }
             first_ms => first_ms,
         };

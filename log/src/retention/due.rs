@@ -13,7 +13,7 @@ impl LogReader {
     #[must_use]
     pub fn may_need_retention(&self, config: &LogConfig, now_ms: i64) -> bool {
         let view = self.shared.view.load();
-        // Append times in the future are replaced by estimates, which need the file system.
+        // Append times in the future are replaced by estimates, which need the list of segments.
         if view.end.last_append_time_ms > now_ms {
             return true;
         }

@@ -191,12 +191,12 @@ async fn file_time_alone_expires_no_record() {
     }
 
     drop((group, host));
-    let (_machine, _host, group) = start(machine.machine.crash(1)).await;
+    let (machine, _host, group) = start(machine.machine.crash(1)).await;
     clean_up(&group, &hourly(), NOW_MS).await;
     assert_eq!(values(&group), ["ahead", "behind"]);
-    group.reader().trust_file_times();
-    clean_up(&group, &hourly(), NOW_MS).await;
-    assert_eq!(values(&group), [""; 0], "a single broker has no other witness");
+    machine.machine.advance(Duration::from_secs(61 * 60));
+    clean_up(&group, &hourly(), NOW_MS + HOUR_MS).await;
+    assert_eq!(values(&group), [""; 0]);
 }
 
 /// Sends the first batch of a producer, and returns whether it counted as a duplicate.
