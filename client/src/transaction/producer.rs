@@ -148,14 +148,23 @@ impl TransactionalProducer {
     }
 
     /// Begins a transaction for the records that `consumer` has returned, and [sends their
-    /// offsets](Transaction::send_offsets). However early the work fails, no later transaction can skip these records.
+    /// offsets](Transaction::send_offsets). If it fails or is cancelled, however early, and the consumer reads on, the
+    /// next offsets are refused. If the consumer has not read on, the next transaction counts as its repetition.
     ///
     /// # Errors
     /// See [`TransactionalProducer::begin`] and [`Transaction::send_offsets`].
-    pub async fn begin_with_offsets(&mut self, consumer: &Consumer) -> Result<Transaction<'_>, TransactionError> {
-        let transaction = self.begin().await?;
-        transaction.send_offsets(consumer).await?;
-        Ok(transaction)
+    pub fn begin_with_offsets<'a>(
+        &'a mut self,
+        consumer: &Consumer,
+    ) -> impl Future<Output = Result<Transaction<'a>, TransactionError>> {
+        // The call counts as an abort until the transaction exists, and guards the input itself.
+        self.aborts.push();
+        async move {
+            let transaction = self.begin().await?;
+            transaction.producer.aborts.pop();
+            transaction.send_offsets(consumer).await?;
+            Ok(transaction)
+        }
     }
 
     /// Ends the last transaction if it was dropped or its outcome is unknown. Returns whether it is committed.

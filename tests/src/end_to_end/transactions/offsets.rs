@@ -165,13 +165,19 @@ async fn an_abort_before_the_first_record_guards_its_input_too() {
 async fn a_transaction_that_begins_with_its_offsets_guards_them_when_it_is_dropped() {
     let (_running, client, mut producer) = start(1).await;
     let mut consumer = member(&client, "in").build().await.unwrap();
-    next(&mut consumer).await;
-    drop(producer.begin_with_offsets(&consumer).await.unwrap());
-    next(&mut consumer).await;
-    let error = producer.begin_with_offsets(&consumer).await.unwrap_err();
-    assert!(error.to_string().contains("Consumer::rewind"), "{error}");
+    for is_cancelled in [false, true] {
+        next(&mut consumer).await;
 
-    consumer.rewind().await.unwrap();
+        if is_cancelled {
+            drop(producer.begin_with_offsets(&consumer));
+        } else {
+            drop(producer.begin_with_offsets(&consumer).await.unwrap());
+        }
+        next(&mut consumer).await;
+        let error = producer.begin_with_offsets(&consumer).await.unwrap_err();
+        assert!(error.to_string().contains("Consumer::rewind"), "{error}");
+        consumer.rewind().await.unwrap();
+    }
     copy_and_commit(&mut consumer, 2, &mut producer).await;
     assert_eq!(committed(&client, "out").await, "a b");
 }
