@@ -14,18 +14,22 @@ const LIMITS: [&str; 6] = [
     "retention_ms",
 ];
 
-/// Sets each limit for the cluster that would drop without `broker`, and warns of what it cannot keep.
+/// Sets each limit for the cluster that could drop without `broker`, and warns of what it cannot keep.
 pub(super) async fn keep_defaults(admin: &Admin, broker: BrokerId) {
     // Brokers before 0.4.0 do not know this call, and each follows its own file.
     let Ok(configs) = admin.describe_cluster_configs().await else { return };
     for ClusterConfig { key, value, is_set, mut brokers, .. } in configs {
         let Some(own) = brokers.remove(&broker) else { continue };
-        if is_set || brokers.is_empty() || brokers.values().any(|other| *other == own) {
+        // Another broker with the same value may be leaving too.
+        if is_set || brokers.values().all(|other| *other == own) {
             continue;
         }
-        let subject = format!("only the config of broker {broker} has {key}={own}");
+        let subject = format!("the configs of brokers differ, and that of broker {broker} has {key}={own}");
         if key == "cleanup_policy" {
-            note(format_args!("{subject}; without it, topics follow the policy of the other brokers"));
+            note(format_args!(
+                "{subject}; without it, the policy of the others may delete records; to choose one, run: \
+                 tidelog cluster config set {key}=POLICY"
+            ));
         } else if own == value && LIMITS.contains(&key.as_str()) {
             match admin.alter_cluster_configs([ConfigChange::Set { key: key.clone(), value }]).await {
                 Ok(_) => note(format_args!(
