@@ -43,6 +43,10 @@ struct Known {
     rejection: Option<String>,
     /// The brokers that run on an older copy, and were admitted by brokers that could not know.
     restored: BTreeSet<BrokerId>,
+    /// Whether `restored` has had a broker since the start.
+    has_met_restored: bool,
+    /// The stored marks of the brokers that have not been found in the same run since the start.
+    unconfirmed: BTreeMap<BrokerId, DirectoryMark>,
 }
 
 impl Marks {
@@ -71,7 +75,7 @@ impl Marks {
             Some(stored) => DirectoryMark { count_at_start: stored.count, ..stored },
             None => DirectoryMark { series: environment.random_u64(), count: 0, count_at_start: 0 },
         };
-        let known = Mutex::new(Known { own, others, ..Known::default() });
+        let known = Mutex::new(Known { own, unconfirmed: others.clone(), others, ..Known::default() });
         Ok(Self { environment, path, me, known, writing: Mutex::default() })
     }
 
@@ -121,6 +125,12 @@ impl Marks {
     pub(crate) fn note(&self, broker: BrokerId, mark: DirectoryMark) {
         let is_outdated = self.is_outdated(broker, mark);
         let mut known = self.known.lock();
+        let is_same_run =
+            |stored: &DirectoryMark| stored.series == mark.series && stored.count_at_start == mark.count_at_start;
+        if known.unconfirmed.get(&broker).is_some_and(is_same_run) {
+            known.unconfirmed.remove(&broker);
+        }
+        known.has_met_restored |= is_outdated;
         if known.others.insert(broker, mark).is_some_and(|seen| seen.series != mark.series) {
             known.restored.remove(&broker);
         } else if is_outdated {
@@ -131,6 +141,15 @@ impl Marks {
 
     pub(crate) fn restored(&self) -> BTreeSet<BrokerId> {
         self.known.lock().restored.clone()
+    }
+
+    pub(crate) fn has_met_restored(&self) -> bool {
+        self.known.lock().has_met_restored
+    }
+
+    /// Checks whether `broker` may have restarted, on whatever directory, while this broker was down.
+    pub(crate) fn may_have_restarted(&self, broker: BrokerId) -> bool {
+        self.known.lock().unconfirmed.contains_key(&broker)
     }
 
     pub(crate) fn note_rejection(&self, reason: &str) {

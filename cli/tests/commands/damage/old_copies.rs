@@ -113,8 +113,10 @@ fn a_replica_that_a_restored_majority_has_moved_away_is_kept() {
     fs::remove_dir_all(dir_of(&cluster, 3)).unwrap();
     fs::rename(copy, dir_of(&cluster, 3)).unwrap();
 
-    let _majority = [start(&cluster, 2), start(&cluster, 3)];
+    let [_second, third] = [start(&cluster, 2), start(&cluster, 3)];
     eventually(&Shell::at(&address_of(&cluster, 2)), "cluster reassign t/0 2,3");
+    // Broker 1 cannot ask broker 3 for its mark.
+    drop(third);
     let dir = cluster.log_dir(1, 0);
     let mut first = start(&cluster, 1);
     // If its metadata are in conflict, the broker stops, and leaves the replica in place.

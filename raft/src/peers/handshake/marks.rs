@@ -49,15 +49,22 @@ impl Peers {
         self.0.marks.restored()
     }
 
-    /// Asks the live brokers for their marks, and checks whether any runs on an older copy of its data directory.
+    /// Asks the live brokers for their marks, and checks whether any has run on an older copy of its data directory.
     pub fn meets_restored_broker(&self) -> BoxFuture<'_, bool> {
         async move {
             let others = self.others();
             let live = others.iter().filter(|broker| !self.is_down(**broker));
             join_all(live.map(|broker| self.fetch_mark(*broker, false))).await;
-            self.restored_brokers().iter().any(|broker| others.contains(broker))
+            self.0.marks.has_met_restored()
         }
         .boxed()
+    }
+
+    /// Checks whether another broker may have restarted while this one was down. Only then can it have run on an older
+    /// copy unnoticed. Call [`Peers::meets_restored_broker`] first.
+    #[must_use]
+    pub fn may_have_missed_restart(&self) -> bool {
+        self.others().iter().any(|broker| self.0.marks.may_have_restarted(*broker))
     }
 
     async fn fetch_mark(&self, broker: BrokerId, advance: bool) {

@@ -137,9 +137,11 @@ async fn reconcile(
         return Topics::new();
     }
     let wanted = wanted_here(node, state, topics);
-    close(node, state, take_unwanted(node, topics, &wanted)).await;
+    let unwanted = take_unwanted(node, topics, &wanted);
+    let closed = unwanted.iter().map(|partition| partition.group.identity()).collect();
+    close(node, state, unwanted).await;
     node.offline.lock().retain(|identity| !topics.contains(&identity.topic_id) || wanted.contains_key(identity));
-    let (removed, mut failed) = delete_removed(node, state, topics).await;
+    let (removed, mut failed) = delete_removed(node, state, topics, &closed).await;
     failed.extend(open_missing(node, &wanted).await);
     failed.extend(apply_settings(node, &wanted).await);
     routing::update(node);
@@ -262,11 +264,12 @@ async fn close(node: &Node, state: &MetadataState, partitions: Vec<Arc<OpenParti
 
 /// Deletes the files of replicas removed from their groups. Returns the metadata commands that confirm the deletions,
 /// and the topics of those that failed. Must run before replicas are opened, so that a replica that was removed and added
-/// again starts empty.
+/// again starts empty. `closed` are the replicas that were open until now.
 async fn delete_removed(
     node: &Node,
     state: &MetadataState,
     topics: &Topics,
+    closed: &BTreeSet<LogIdentity>,
 ) -> (Vec<(TopicId, MetadataCommand)>, Topics) {
     let me = node.config.node_id;
     let partitions = topics.iter().filter_map(|topic_id| state.topic(*topic_id)).flat_map(|topic| topic.partitions());
@@ -281,12 +284,14 @@ async fn delete_removed(
         // An open partition has been assigned to this broker again. In that case the removed replica's files are
         // already deleted.
         let is_open = node.partitions().contains_key(&identity);
+        // No leader has compared a replica that was moved while this broker was down.
+        let is_suspect = is_cluster_suspect || !closed.contains(&identity) && node.peers().may_have_missed_restart();
         let outcome = match partition.replica_on(me) {
             _ if is_open => Ok(()),
             Some(_) => old_replicas::set_aside(node, identity, partition).await,
             // A replica that was leaving during a recovery may have records that the chosen one lacks. So may
             // any replica beside a broker that has gone back in time.
-            None if is_cluster_suspect || old_replicas::is_recovered(partition) => {
+            None if is_suspect || old_replicas::is_recovered(partition) => {
                 old_replicas::set_aside(node, identity, partition).await
             }
             None => node
@@ -326,9 +331,6 @@ async fn open_one(node: Arc<Node>, identity: LogIdentity, wanted: WantedReplica)
     let config = settings.log_config(&LogConfig::default());
     match node.host.open_group(identity, replica.incarnation(), founding, config, durability, kind).await {
         Ok(group) => {
-            if node.metadata.state().borrow().brokers().len() == 1 {
-                group.reader().trust_file_times();
-            }
             let group = Arc::new(group);
             let hosted =
                 Arc::new(HostedPartition::new(Arc::clone(&group) as _, settings, node.plane.metrics.topic(&topic)));
