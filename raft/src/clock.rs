@@ -22,6 +22,9 @@ pub(crate) const STEP_MAX_MS: u64 = 2_000;
 /// How long a jump of the majority's time must last until the clock follows it: ten times its size, up to this.
 const DOUBT: Duration = Duration::from_secs(10 * 60);
 
+/// How long clocks that have disagreed must agree, if there is no further one. No reading of a live broker is that old.
+const SETTLING: Duration = Duration::from_secs(2);
+
 /// A time that has passed according to a majority of the brokers. Whatever deletes or expires by time takes this type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConfirmedTime(i64);
@@ -79,13 +82,6 @@ impl ClusterClock {
         self.read(self.estimate.read().map(|estimate| estimate.latest))
     }
 
-    /// Returns the timestamp for a record that this broker writes for a client. In doubt, it is that of the local wall
-    /// clock: the later time may come from another broker's wrong clock, and leaders reject timestamps in the future.
-    #[must_use]
-    pub fn timestamp_ms(&self) -> i64 {
-        self.read(self.estimate.read().filter(|estimate| estimate.doubt.is_none()).map(|estimate| estimate.latest))
-    }
-
     /// Returns the time by which data may be deleted. With `None`, the caller must keep the data.
     #[must_use]
     pub fn confirmed(&self) -> Option<ConfirmedTime> {
@@ -106,8 +102,10 @@ impl ClusterClock {
         certain.map_or(0, |estimate| self.local_origin().saturating_sub(estimate.latest))
     }
 
-    /// Like [`ClusterClock::now_ms`], but in doubt it is the earlier time.
-    pub(crate) fn earliest_ms(&self) -> i64 {
+    /// Like [`ClusterClock::now_ms`], but in doubt it is the earlier time. It suits the start of a delay, and the
+    /// timestamp of a client's record: leaders reject timestamps in the future.
+    #[must_use]
+    pub fn earliest_ms(&self) -> i64 {
         self.read(self.estimate.read().map(|estimate| estimate.earliest))
     }
 
@@ -144,7 +142,7 @@ struct Estimate {
     /// The origin that a majority last agreed on. It stays true while brokers are down, as the monotonic clock runs on.
     trusted: Option<i64>,
     doubt: Option<ClockDoubt>,
-    /// The monotonic time of the jump that `doubt` describes.
+    /// The monotonic time of the jump that `doubt` describes, or that has ended the disagreement.
     jumped_at: Option<Duration>,
 }
 
@@ -171,10 +169,18 @@ impl Estimate {
         let earliest = origins[spare];
         let latest = origins[majority - 1].max(earliest);
         let Some(trusted) = last.and_then(|last| last.trusted) else {
-            return match latest.abs_diff(earliest) {
-                ..=STEP_MAX_MS => Self::certain(latest),
-                by_ms => Self::untrusted(earliest, latest, ClockDoubt::Disagreement { by_ms }),
-            };
+            let by_ms = latest.abs_diff(earliest);
+            if by_ms > STEP_MAX_MS {
+                return Self::untrusted(earliest, latest, ClockDoubt::Disagreement { by_ms });
+            }
+            // One clock has jumped to the last reading of another, which may have jumped too.
+            if let Some(last @ Self { doubt: Some(ClockDoubt::Disagreement { .. }), .. }) = last {
+                let jumped_at = last.jumped_at.unwrap_or(now);
+                if spare == 0 && now.saturating_sub(jumped_at) < SETTLING {
+                    return Self { jumped_at: Some(jumped_at), ..last };
+                }
+            }
+            return Self::certain(latest);
         };
         // A majority has contradicted the trusted time, and one clock against another does not restore it.
         let is_undecided = latest.abs_diff(earliest) > STEP_MAX_MS;
@@ -255,10 +261,8 @@ mod tests {
             let broker = Broker::one_of(3);
             assert_eq!(broker.compare(own_ms, &[other_ms]), (Some(own_ms.min(other_ms)), own_ms.max(other_ms)));
             assert_eq!(broker.clock.doubt(), Some(ClockDoubt::Disagreement { by_ms: DAY_MS.unsigned_abs() }));
-            assert_eq!(broker.clock.timestamp_ms() - broker.true_ms(), own_ms);
             assert_eq!(broker.compare(own_ms, &[other_ms, 0]), (Some(0), 0));
             assert_eq!(broker.clock.doubt(), None);
-            assert_eq!(broker.clock.timestamp_ms(), broker.true_ms());
         }
     }
 
@@ -283,6 +287,16 @@ mod tests {
         broker.compare(DAY_MS, &[DAY_MS, 0]);
         assert_eq!(broker.compare(DAY_MS, &[0, 0]), (Some(0), DAY_MS));
         assert_eq!(broker.compare(DAY_MS, &[0]), (Some(0), DAY_MS));
+    }
+
+    #[test]
+    fn clocks_that_are_wrong_in_turn_confirm_no_wrong_time() {
+        let broker = Broker::one_of(3);
+        for (own_ms, other_ms) in [(0, DAY_MS), (DAY_MS, DAY_MS), (DAY_MS, 0), (0, 0)] {
+            assert_eq!(broker.compare(own_ms, &[other_ms]), (Some(0), DAY_MS));
+        }
+        broker.machine.advance(SETTLING);
+        assert_eq!(broker.compare(0, &[0]), (Some(0), 0));
     }
 
     #[test]

@@ -196,7 +196,7 @@ impl Hub {
     }
 
     fn timestamp_ms(&self) -> i64 {
-        self.node().clock().timestamp_ms()
+        self.node().clock().earliest_ms()
     }
 
     fn metadata(&self) -> MetadataState {

@@ -7,6 +7,7 @@ use std::task::{Context, Poll, ready};
 use futures_util::FutureExt;
 use tidelog_broker::removal::Removal;
 use tidelog_client::{Delivery, embedded};
+use tidelog_raft::ClusterClock;
 use tokio::sync::oneshot;
 
 use super::Hub;
@@ -62,7 +63,7 @@ impl Hub {
             return Sending::Ended(self.missed(&queue));
         }
         let _counted = queue.storage.get().map(|storage| Counted::new(&storage.unconfirmed));
-        let headers = record_headers(&queue, message, self.now_ms());
+        let headers = record_headers(&queue, message, self.node().clock());
         let headers = headers.borrowed();
         let failure = match embedded::try_send(
             &self.producer,
@@ -189,7 +190,9 @@ pub(crate) fn reply_queue(name: &str) -> Option<Arc<Declared>> {
     Some(Arc::new(Declared::new(id_of_key(id.as_bytes())?, entry)))
 }
 
-pub(super) fn record_headers<'a>(queue: &'a Declared, message: &'a Message, now_ms: i64) -> Headers<'a> {
+pub(super) fn record_headers<'a>(queue: &'a Declared, message: &'a Message, clock: &ClusterClock) -> Headers<'a> {
+    // While clocks disagree, the later one could hold a delayed message back for weeks.
+    let now_ms = if message.delay_ms > 0 { clock.earliest_ms() } else { clock.now_ms() };
     let only_for = (*queue.topic() != queue.native).then(|| queue.native.as_str());
     let (ttl_ms, priority_max) = (queue.options.ttl_ms, queue.options.priority_max);
     message.record_headers(&Terms { ttl_ms, priority_max, only_for, now_ms })

@@ -72,7 +72,7 @@ impl Hub {
                     self.missed(queue);
                     continue;
                 }
-                let headers = record_headers(queue, message, self.now_ms());
+                let headers = record_headers(queue, message, self.node().clock());
                 let headers = headers.borrowed();
                 drop(
                     transaction

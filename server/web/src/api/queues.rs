@@ -32,7 +32,7 @@ const MEMBER: &str = "http";
 
 pub(super) async fn submit(mut call: Call<'_>) -> Result<Reply> {
     let (name, access, cluster) = (queue_name(&call.names[0])?, call.rights.full()?, &call.api.cluster);
-    let mut record = write::parameters(&mut call.query, cluster.node().clock().now_ms())?;
+    let mut record = write::parameters(&mut call.query, cluster.node().clock())?;
     let wait = call.query.wait()?;
     let reader = wait.map(|_| access.permit(name.clone())).transpose()?;
     let (queue, topic) = cluster.queue(&access.permit::<DescribeGroup>(name)?).await?;

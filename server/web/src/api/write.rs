@@ -13,6 +13,7 @@ use tidelog_client::{Delivery, RecordMetadata};
 use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::queue::{DELAY_MAX, DELIVER_AT, EXPIRES_AT, MESSAGE_ID, PRIORITY, PRIORITY_MAX};
 use tidelog_proto::record_json::{self, JsonRecord};
+use tidelog_raft::ClusterClock;
 use tokio::task::consume_budget;
 
 use super::reply::{self, Reply};
@@ -36,7 +37,7 @@ type Numbered = (JsonRecord, Option<usize>);
 
 pub(super) async fn records(mut call: Call<'_>) -> Result<Reply> {
     let permit = call.rights.write(&topic_name(&call.names[0])?)?;
-    let common = parameters(&mut call.query, call.api.cluster.node().clock().now_ms())?;
+    let common = parameters(&mut call.query, call.api.cluster.node().clock())?;
     let body = call.body(if call.rights.ticket.is_some() { WRITE_BYTES_MAX } else { body::BYTES_MAX }).await?;
     if !has_lines(&call) {
         let delivery = call.api.send_one(&call.rights, &permit, JsonRecord { value: Some(body), ..common }).await?;
@@ -111,7 +112,7 @@ impl Api {
 }
 
 /// Returns the record that the parameters describe, without a value.
-pub(super) fn parameters(query: &mut Query, now_ms: i64) -> Result<JsonRecord> {
+pub(super) fn parameters(query: &mut Query, clock: &ClusterClock) -> Result<JsonRecord> {
     let (key, partition) = (query.text("key")?.map(Bytes::from), query.number("partition", 0..=u32::MAX)?);
     let mut headers = Vec::new();
     for header in query.all("header") {
@@ -119,9 +120,10 @@ pub(super) fn parameters(query: &mut Query, now_ms: i64) -> Result<JsonRecord> {
         headers.push((name.to_owned(), Some(value.to_owned().into())));
     }
     let delay = query.duration("delay", DELAY_MAX)?;
-    let due_ms = after(now_ms, delay.unwrap_or_default());
+    // While clocks disagree, a record is due by the earlier one, and expires by the later one.
+    let due_ms = after(clock.now_ms(), delay.unwrap_or_default());
     for (name, value) in [
-        (DELIVER_AT, delay.map(|_| due_ms.to_string())),
+        (DELIVER_AT, delay.map(|delay| after(clock.earliest_ms(), delay).to_string())),
         (EXPIRES_AT, query.duration("ttl", DELAY_MAX)?.map(|ttl| after(due_ms, ttl).to_string())),
         (PRIORITY, query.number("priority", 0..=PRIORITY_MAX.into())?.map(|number| number.to_string())),
         (MESSAGE_ID, query.text("message_id")?),

@@ -55,6 +55,8 @@ pub(super) struct Waits {
     started: Option<Instant>,
     /// The latest time before `started` at which the cluster is known to have run.
     last_stored_ms: i64,
+    /// The time of the last [`Dispatcher::note_time`].
+    last_now_ms: i64,
 }
 
 impl Dispatcher {
@@ -85,6 +87,14 @@ impl Dispatcher {
     /// Allows for an outage of the cluster before `started`, unless expired records are kept as dead letters.
     pub(crate) fn allow_for_downtime(&mut self, started: Instant, has_dead_letter_topic: bool) {
         self.waits.started = (self.policy.drops_expired || !has_dead_letter_topic).then_some(started);
+    }
+
+    /// Notes the time. If it has gone back, the cached records were read by a clock that was ahead.
+    pub(crate) fn note_time(&mut self, now: Now) {
+        if now.ms < self.waits.last_now_ms {
+            self.loaded.start_lifetimes_by(now.ms);
+        }
+        self.waits.last_now_ms = now.ms;
     }
 
     /// Notes whether a member has room for a record. Call it before and after deliveries.

@@ -67,6 +67,17 @@ impl Loaded {
         }
     }
 
+    /// Lets no time to live start after `now_ms`, except by a delay.
+    pub(super) fn start_lifetimes_by(&mut self, now_ms: i64) {
+        #[expect(clippy::iter_over_hash_type, reason = "the order has no effect")]
+        for record in self.records.values_mut() {
+            let latest_ms = now_ms.max(record.terms.deliver_ms.unwrap_or(now_ms));
+            if let Some(lifetime) = &mut record.terms.lifetime {
+                lifetime.from_ms = lifetime.from_ms.min(latest_ms);
+            }
+        }
+    }
+
     /// Removes all records but one.
     pub(super) fn keep_only(&mut self, offset: Option<Offset>) {
         let kept = offset.and_then(|offset| self.take(offset));

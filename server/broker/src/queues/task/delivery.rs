@@ -82,6 +82,7 @@ impl QueueTask {
     pub(super) fn note_demand(&mut self, now: Now) {
         let is_wanted = self.is_wanted();
         for led in self.led.values_mut() {
+            led.dispatcher.note_time(now);
             led.dispatcher.note_demand(is_wanted, now);
             led.dispatcher.deliverable(now);
         }

@@ -53,6 +53,20 @@ fn nothing_expires_by_a_time_that_no_majority_confirms() {
     assert_eq!(leader.drain(), [0]);
 }
 
+/// A record that was read while clocks disagreed held up its delay queue for as long as one had been ahead.
+#[test]
+fn a_time_to_live_starts_at_the_latest_when_a_wrong_clock_is_corrected() {
+    let mut leader = Leader::new(DROPPING, &[]);
+    let right = leader.now;
+    leader.now = Now { ms: right.ms + 86_400_000, ..right };
+    leader.produce("", &[]);
+    leader.run();
+    leader.dispatcher.note_time(leader.now);
+    leader.now = right;
+    leader.dispatcher.note_time(right);
+    assert_expires_in(&mut leader, 10_000);
+}
+
 /// A leader whose clock was 40 days ahead stored a backoff, and its successor waited that long.
 #[test]
 fn a_backoff_keeps_its_length_if_it_began_while_clocks_disagreed() {
