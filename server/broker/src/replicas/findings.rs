@@ -29,7 +29,7 @@ pub fn findings(node: &Node, name: &dyn Fn(LogIdentity) -> String) -> Vec<Findin
     let restored = restored.into_iter().map(|broker| {
         format!(
             "broker {broker} runs on an older copy of its data directory, so acknowledged records may be missing: look \
-             for files *.truncated on this broker, and run tidelog cluster replace {broker}"
+             for *.truncated and *.damaged on this broker, and run tidelog cluster replace {broker}"
         )
     });
     let findings = [
