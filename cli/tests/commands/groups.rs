@@ -98,12 +98,12 @@ impl Member {
     fn leave(mut self) {
         tell(&format!("member {} leaves", self.number));
         self.process.signal(Signal::CONT);
-        self.process.signal(Signal::INT);
+        self.process.signal(Signal::TERM);
         let ended = self.process.wait();
         self.noting.join().unwrap();
         let has_read = || self.arrivals.lock().unwrap().values().flatten().any(|seen| seen.member == self.number);
         // A process that is still starting has no signal handler yet, so the signal kills it.
-        let was_starting = ended == 128 + Signal::INT.as_raw() && !has_read();
+        let was_starting = ended == 128 + Signal::TERM.as_raw() && !has_read();
         // A member that leaves before it notices its removal reports that its last commit failed.
         let could_not_commit = ended == 1 && self.was_removed;
         assert!(ended == 0 || was_starting || could_not_commit, "member {} ends with {ended}", self.number);

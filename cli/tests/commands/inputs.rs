@@ -236,8 +236,9 @@ fn an_interrupted_command_fails_and_names_where_to_resume() {
     let started = Instant::now();
     let mut consumer = broker.spawn("consume t -o end -n 1");
     // The exact delay does not matter: a signal that arrives before the handler is installed also ends the program.
+    // SIGINT would not, because the background jobs of a shell start with that signal ignored.
     pass(Duration::from_millis(300));
-    consumer.signal(Signal::INT);
+    consumer.signal(Signal::TERM);
     assert_ne!(consumer.wait(), 0, "the command ended before it read one record");
     assert!(started.elapsed() < Duration::from_secs(30));
 }
