@@ -78,6 +78,24 @@ async fn produce(client: &Client, count: u32) {
     send(client, (0..count).map(|number| Record::to("orders").partition(number % PARTITIONS).value("v"))).await;
 }
 
+/// Regression test: the next member started such partitions at their end, and skipped records.
+#[tokio::test]
+async fn a_member_that_closes_at_once_commits_the_start_of_every_partition() {
+    let (running, client) = Running::with_topic("orders", PARTITIONS).await;
+    produce(&client, PARTITIONS).await;
+    let starts = [(Position::Start, 0), (Position::End, 1)];
+    for (number, (start, expected)) in starts.into_iter().enumerate() {
+        let group = format!("brief-{number}");
+        let consumer = member(&client, &group).start(start).build().await.unwrap();
+        consumer.rebalances().await.unwrap().next().await.unwrap();
+        consumer.close().await.unwrap();
+        let partitions = client.admin().describe_group(&group).await.unwrap().partitions;
+        let committed: Vec<_> = partitions.iter().map(|it| Some(it.committed.as_ref()?.offset)).collect();
+        assert_eq!(committed, [Some(Offset::new(expected)); PARTITIONS as usize], "{start:?}");
+    }
+    running.stop().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn members_share_partitions_and_take_over_those_of_a_leaving_member() {
     let (running, client) = Running::with_topic("orders", PARTITIONS).await;

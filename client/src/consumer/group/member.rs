@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tidelog_proto::api::{FieldError, v1};
 use tidelog_proto::error_code::ErrorCode;
@@ -14,7 +15,11 @@ use super::rebalance_events::{AssignedPartition, Rebalance, Revocation};
 use super::staged::StagedOffsets;
 use crate::consumer::commit_position::PartitionLease;
 use crate::consumer::shared::ConsumerShared;
+use crate::events;
 use crate::{BrokerError, CallError, CommitError};
+
+/// How long a closing member waits for leaders to resolve its start positions.
+const STARTS_AWAITED: Duration = Duration::from_secs(5);
 
 /// The state of a group member, which persists across reconnections to the coordinator.
 pub(crate) struct Member {
@@ -32,6 +37,8 @@ pub(crate) struct Member {
     pub(crate) alive_until: Option<Instant>,
     /// The deadline for leaving the group; `None` until the consumer is closed or dropped.
     pub(crate) leave_until: Option<Instant>,
+    /// Until when a closing member waits for start offsets; `None` if it does not wait.
+    pub(crate) starts_awaited_until: Option<Instant>,
     /// The commits that are waiting to be sent or answered, oldest first.
     pub(crate) waiting: VecDeque<PendingCommit>,
     /// The channel for rebalance events, if the application listens for them.
@@ -83,8 +90,28 @@ impl Member {
                 self.fetching.wake.notify_one();
                 let _ = reply.send(());
             }
-            Some(Command::Leave) | None => self.leave_until = Some(Instant::now() + self.commits.request_timeout),
+            Some(Command::Leave) => {
+                self.leave_until = Some(Instant::now() + self.commits.request_timeout);
+                self.starts_awaited_until = Some(Instant::now() + STARTS_AWAITED.min(self.commits.request_timeout / 2));
+            }
+            // The fetcher of a dropped consumer has stopped, and resolves no more start positions.
+            None => self.leave_until = Some(Instant::now() + self.commits.request_timeout),
         }
+    }
+
+    /// Checks whether a closing member still waits for start offsets. If it left without committing one, the next member
+    /// would resolve the start anew, and could skip the records in between.
+    pub(crate) fn awaits_starts(&mut self) -> bool {
+        let Some(until) = self.starts_awaited_until else { return false };
+        let unresolved = self.membership.unresolved(&self.fetching.state.lock().fetcher);
+        if !unresolved.is_empty() && Instant::now() < until {
+            return true;
+        }
+        if let Some(first) = unresolved.first() {
+            events::starts_unresolved(&first.topic, first.partition.get(), unresolved.len());
+        }
+        self.starts_awaited_until = None;
+        false
     }
 
     /// Returns the offsets for a transaction; `None` if the member has lost records that the application has taken.

@@ -15,7 +15,7 @@ use crate::OffsetCommit;
 use crate::Position;
 use crate::consumer::commit_position::{CommitPosition, LostPosition};
 use crate::consumer::fetch::fetcher::Fetcher;
-use crate::consumer::fetch::partition::{Assignment, Slot};
+use crate::consumer::fetch::partition::{Assignment, Phase, Slot};
 
 /// Selects which records a group member commits automatically.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -142,6 +142,16 @@ impl Membership {
     pub(crate) fn assigned(&self) -> Vec<AssignedPartition> {
         let read = self.partitions.iter().filter(|(_, held)| !held.progress.is_revoked());
         read.map(|(key, held)| held.named(*key)).collect()
+    }
+
+    /// Returns the partitions without a committed offset whose start position a leader has yet to resolve.
+    pub(crate) fn unresolved(&self, fetcher: &Fetcher) -> Vec<AssignedPartition> {
+        let is_unresolved = |held: &Held| {
+            let assignment = fetcher.assignment(held.slot);
+            let is_read = !assignment.is_paused && matches!(assignment.phase, Phase::Closed | Phase::Open { .. });
+            is_read && assignment.position.is_none() && held.progress.committed().is_none()
+        };
+        self.partitions.iter().filter(|(_, held)| is_unresolved(held)).map(|(key, held)| held.named(*key)).collect()
     }
 
     /// Returns the offsets to commit. If `of_all` is set, includes every partition; otherwise only urgent commits.

@@ -92,10 +92,13 @@ impl Session {
             if member.leave_until.is_some_and(|until| until <= Instant::now()) {
                 return Ok(());
             }
+            // This comes before the step, which commits the start offsets that are known by now.
+            let awaits_starts = member.awaits_starts();
             self.step(member, has_finished);
             // A member that has reconnected can commit only after it has received its assignment.
             let is_rejoining = self.heartbeat_interval.is_none() && member.is_member;
-            if let Some(until) = member.leave_until.filter(|_| self.committing.is_none() && !is_rejoining) {
+            let may_leave = self.committing.is_none() && !is_rejoining && !awaits_starts;
+            if let Some(until) = member.leave_until.filter(|_| may_leave) {
                 let is_new = self.heartbeat_interval.is_none() && !member.is_member;
                 if has_finished || self.refused || is_new {
                     return timeout_at(until, self.leave(member, responses)).await.unwrap_or(Ok(()));
@@ -115,6 +118,7 @@ impl Session {
                 () = sleep_until(self.heartbeat_due) => {}
                 () = sleep_until(self.commit_due) => {}
                 () = sleep_until(deadline) => {}
+                () = sleep_until(member.starts_awaited_until.unwrap_or(deadline)), if awaits_starts => {}
             }
         }
     }

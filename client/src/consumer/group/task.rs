@@ -74,6 +74,7 @@ impl MemberHandle {
                 has_staged: false,
                 alive_until: None,
                 leave_until: None,
+                starts_awaited_until: None,
                 waiting: VecDeque::new(),
                 listener: None,
                 commits: commits.clone(),
