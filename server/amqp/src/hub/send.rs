@@ -191,11 +191,11 @@ pub(crate) fn reply_queue(name: &str) -> Option<Arc<Declared>> {
 }
 
 pub(super) fn record_headers<'a>(queue: &'a Declared, message: &'a Message, clock: &ClusterClock) -> Headers<'a> {
-    // While clocks disagree, the later one could hold a delayed message back for weeks.
-    let now_ms = if message.delay_ms > 0 { clock.earliest_ms() } else { clock.now_ms() };
+    let now_ms = clock.now_ms();
+    let doubt_ms = if message.delay_ms > 0 { (now_ms - clock.earliest_ms()).max(0) } else { 0 };
     let only_for = (*queue.topic() != queue.native).then(|| queue.native.as_str());
     let (ttl_ms, priority_max) = (queue.options.ttl_ms, queue.options.priority_max);
-    message.record_headers(&Terms { ttl_ms, priority_max, only_for, now_ms })
+    message.record_headers(&Terms { ttl_ms, priority_max, only_for, now_ms, doubt_ms })
 }
 
 /// A deletion with `if-empty` may not have counted the message.

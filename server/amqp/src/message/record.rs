@@ -46,7 +46,10 @@ pub(crate) struct Terms<'a> {
     pub(crate) priority_max: u8,
     /// The queue's name, if its topic has another one.
     pub(crate) only_for: Option<&'a str>,
+    /// The latest time that it can be.
     pub(crate) now_ms: i64,
+    /// How much earlier it can be, while clocks disagree.
+    pub(crate) doubt_ms: i64,
 }
 
 /// The headers of a record.
@@ -73,10 +76,12 @@ impl Message {
         add(EXCHANGE, (!self.exchange.is_empty()).then(|| self.exchange.as_bytes().into()));
         add(DEATHS, (self.deaths > 0).then(|| number(self.deaths.into())));
         add(ONLY_FOR_QUEUE, terms.only_for.map(|queue| queue.as_bytes().into()));
-        add(DELIVER_AT, (self.delay_ms > 0).then(|| number(due_ms)));
+        // The later clock could hold a delayed message back for weeks, so the earlier one counts. The time to live
+        // makes up for what that may take from the delay.
+        add(DELIVER_AT, (self.delay_ms > 0).then(|| number(due_ms - terms.doubt_ms)));
         let expires_ms = Self::expires_ms(&properties, terms.ttl_ms, due_ms);
         add(EXPIRES_AT, expires_ms.map(number));
-        add(TTL, expires_ms.map(|ms| number(ms - due_ms)));
+        add(TTL, expires_ms.map(|ms| number((ms - due_ms).saturating_add(terms.doubt_ms.min(self.delay_ms)))));
         // Rounding up keeps every priority above none.
         let priority = u32::from(Self::priority(&properties, terms.priority_max)) * u32::from(PRIORITY_MAX);
         let priority = priority.div_ceil(terms.priority_max.max(PRIORITY_MAX).into());

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde_json::json;
 use tidelog_proto::api::v1;
-use tidelog_proto::queue::{DELIVER_AT, EXPIRES_AT, ONLY_FOR_QUEUE, PRIORITY};
+use tidelog_proto::queue::{DELIVER_AT, EXPIRES_AT, ONLY_FOR_QUEUE, PRIORITY, TTL};
 
 use super::table;
 use crate::message::Message;
@@ -12,7 +12,7 @@ use crate::message::record::{Terms, header};
 use crate::wire::properties::{Properties, Property};
 use crate::wire::table::Value;
 
-const PLAIN: Terms<'static> = Terms { ttl_ms: None, priority_max: 0, only_for: None, now_ms: 1000 };
+const PLAIN: Terms<'static> = Terms { ttl_ms: None, priority_max: 0, only_for: None, now_ms: 1000, doubt_ms: 0 };
 
 fn message(values: &[(Property, &[u8])]) -> Message {
     let properties = values.iter().fold(Properties::default(), |all, (it, value)| all.with(*it, Some(value))).encode();
@@ -55,6 +55,15 @@ fn delays_expirations_and_priorities_become_native_headers() {
         let sent = message(&[(Property::Expiration, expiration.as_bytes()), (Property::Priority, &[priority])]);
         let record = stored(&Message { delay_ms, ..sent }, &Terms { ttl_ms, priority_max, ..PLAIN });
         assert_eq!([DELIVER_AT, EXPIRES_AT, PRIORITY].map(|key| text(&record, key)), expected);
+    }
+}
+
+#[test]
+fn a_delayed_message_is_due_by_the_earlier_clock_and_expires_by_the_later() {
+    for (doubt_ms, expected) in [(100, ["1400", "1700", "300"]), (900, ["600", "1700", "700"])] {
+        let sent = Message { delay_ms: 500, ..message(&[]) };
+        let record = stored(&sent, &Terms { ttl_ms: Some(200), doubt_ms, ..PLAIN });
+        assert_eq!([DELIVER_AT, EXPIRES_AT, TTL].map(|key| text(&record, key)), expected);
     }
 }
 
