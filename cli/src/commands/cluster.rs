@@ -52,11 +52,15 @@ pub(crate) enum ClusterCommand {
     Add(Broker),
     /// Move all replicas off a broker, then remove it from the cluster. If interrupted, run the command again to
     /// resume.
+    ///
+    /// If the broker's config keeps data longer than that of another broker, its value is set for the cluster.
     #[command(after_help = "Example:
   tidelog cluster remove 4")]
     Remove(Broker),
     /// Prepare the cluster for restarting a broker with an empty data directory. After the restart, the broker copies
     /// its replicas from the other brokers. From cluster version 3 on, a restart with the old directory cancels this.
+    ///
+    /// If the broker's config keeps data longer than that of another broker, its value is set for the cluster.
     #[command(after_help = "Example, after the disk of broker 2 was replaced:
   tidelog cluster replace 2
   tidelog serve --node-id 2 --data-dir NEW --join BROKER1:7420")]

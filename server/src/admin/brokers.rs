@@ -1,6 +1,7 @@
 //! Calls that describe, replace and remove brokers.
 
 pub(crate) mod cluster_configs;
+mod departure;
 pub(crate) mod describe;
 pub(crate) mod remove;
 pub(crate) mod replace;

@@ -11,7 +11,7 @@ use tidelog_console::views::health::{Group, is_led, some_of};
 use tokio::time::{Instant, sleep};
 
 use super::blocked_moves::unless_blocked;
-use super::kept_defaults::keep_defaults;
+use super::kept_defaults::DifferingDefaults;
 use super::leaders::{Offline, rebalance};
 use super::targets::{answers, check_members, describe, named_partition, partitions};
 use crate::error::{ClusterError, CommandError};
@@ -99,7 +99,7 @@ impl Broker {
     /// call resumes the removal.
     pub(super) async fn remove(&self, options: Options) -> Result<Outcome, CommandError> {
         let (admin, broker) = (self.connection.admin().await?, self.broker);
-        keep_defaults(&admin, BrokerId::new(broker)).await;
+        let defaults = DifferingDefaults::of(&admin, BrokerId::new(broker)).await;
         let progress = Progress::partitions(options.quiet);
         let removed = async {
             while let BrokerRemoval::Moving { partitions_left } = admin.remove_broker(BrokerId::new(broker)).await? {
@@ -110,6 +110,7 @@ impl Broker {
         };
         unless_blocked(&admin, None, removed).await?;
         drop(progress);
+        defaults.note_kept(&admin).await;
         options.print_line(
             format_args!("broker {broker} was removed from the cluster; stop it, and delete its data directory"),
             || json!({ "type": "removed", "broker": broker }),
@@ -121,8 +122,9 @@ impl Broker {
         let id = BrokerId::new(broker);
         let can_cancel = admin.describe_cluster().await?.cluster_version >= 3;
         let all = partitions(&admin).await;
-        keep_defaults(&admin, id).await;
+        let defaults = DifferingDefaults::of(&admin, id).await;
         admin.replace_broker(id).await?;
+        defaults.note_kept(&admin).await;
         // The caller may lack the permission to describe topics, which only the note needs.
         let all = all.unwrap_or_else(|error| {
             note(format_args!("cannot check whether broker {broker} has the only replica of a partition: {error}"));

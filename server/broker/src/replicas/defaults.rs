@@ -13,9 +13,11 @@ use std::time::Duration;
 
 use tidelog_log::CleanupPolicy;
 use tidelog_proto::api::v1;
+use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::BrokerId;
 use tidelog_raft::metadata::{
-    ClusterConfigs, ConfigValue, MetadataState, OFFSETS_RETENTION, TopicConfigKey, TopicConfigs, TopicSettings,
+    ClusterConfigs, ConfigChange, ConfigValue, MetadataState, OFFSETS_RETENTION, TopicConfigKey, TopicConfigs,
+    TopicSettings,
 };
 
 pub(crate) use self::share::share;
@@ -98,6 +100,37 @@ impl Defaults {
     /// Returns how long the offsets of a group without members are kept; `None` while that is not confirmed.
     pub(crate) fn offsets_retention(&self) -> Option<Duration> {
         self.is_confirmed.then(|| Duration::from_secs(self.offsets_retention_minutes.saturating_mul(60)))
+    }
+
+    /// Returns the configs that the cluster must set to keep as much data without the file of `broker`. Another broker
+    /// with the same value does not count, because it may be leaving too.
+    ///
+    /// # Errors
+    /// The file suspends the cleanup policy of other brokers. No config of the cluster can express that.
+    pub fn kept_by(&self, broker: BrokerId) -> Result<Vec<ConfigChange>, v1::Error> {
+        let Some(own) = self.of_brokers.get(&broker) else { return Ok(Vec::new()) };
+        if self.has_no_policy {
+            let message = format!(
+                "the configs of brokers differ in cleanup_policy, so records could be deleted without broker {broker}; \
+                 first choose one with: tidelog cluster config set cleanup_policy=POLICY"
+            );
+            return Err(v1::Error::new(ErrorCode::InvalidConfig, message));
+        }
+        let mut changes = Vec::new();
+        let minutes = Some(self.offsets_retention_minutes);
+        if self.of_cluster.offsets_retention_minutes.is_none()
+            && own.offsets_retention_minutes == minutes
+            && self.of_brokers.values().any(|other| other.offsets_retention_minutes < minutes)
+        {
+            changes.push(ConfigChange { key: OFFSETS_RETENTION.to_owned(), value: minutes.map(|it| it.to_string()) });
+        }
+        for &key in TopicConfigKey::ALL.iter().filter(|key| self.of_cluster.topic.get(**key).is_none()) {
+            let most = keeps(key, &self.topic);
+            if keeps(key, &own.topic) == most && self.of_brokers.values().any(|other| keeps(key, &other.topic) < most) {
+                changes.push(ConfigChange { key: key.to_string(), value: Some(value(key, &own.topic).to_string()) });
+            }
+        }
+        Ok(changes)
     }
 
     /// Lists all defaults with the value of each broker, sorted by key.

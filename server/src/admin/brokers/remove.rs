@@ -2,7 +2,6 @@
 
 use tidelog_broker::access::permission::AlterCluster;
 use tidelog_broker::access::permit::Permit;
-use tidelog_broker::cluster::change;
 use tidelog_broker::replicas::Node;
 use tidelog_broker::reply_error::CallError;
 use tidelog_proto::api::v1;
@@ -10,6 +9,7 @@ use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::BrokerId;
 use tidelog_raft::metadata::MetadataCommand;
 
+use super::departure;
 use crate::admin::replicas::assign::{assign_all, down_brokers};
 
 /// Moves the broker's replicas to other brokers, or removes the broker if it has no replicas.
@@ -24,6 +24,9 @@ pub(crate) async fn remove_broker(
     let partitions_left = u32::try_from(partitions).unwrap_or(u32::MAX);
     let response = |error| Ok(v1::RemoveBrokerResponse { partitions_left, removed: false, error });
     if partitions > 0 {
+        if let Err(error) = departure::kept_configs(node, &state, broker_id) {
+            return response(Some(error));
+        }
         let down = down_brokers(node, &state);
         return match state.vacate_avoiding(broker_id, &down) {
             Ok(moves) => response(assign_all(node, permit, moves).await.err().map(|(_, error)| error)),
@@ -35,7 +38,7 @@ pub(crate) async fn remove_broker(
             Err(error) => response(Some((&error).into())),
         };
     }
-    match change::propose(node, permit, &MetadataCommand::RemoveBroker { broker_id }).await {
+    match departure::propose(node, permit, broker_id, &MetadataCommand::RemoveBroker { broker_id }).await {
         Ok(()) if broker_id == node.config.node_id => {
             // The request asks this broker to remove itself. It could not report completion, because a removed broker
             // may never learn that it has left the metadata group.

@@ -52,6 +52,19 @@ fn the_file_that_keeps_most_applies_until_the_cluster_sets_the_config() {
 }
 
 #[test]
+fn each_broker_with_the_value_that_keeps_most_leaves_it_to_the_cluster() {
+    let kept = |files, broker| defaults(&reported(files)).kept_by(BrokerId::new(broker));
+    let files =
+        ["retention_ms=none offsets_retention_minutes=30d", "retention_ms=none retention_bytes=9 headers_max=1"];
+    assert_eq!(kept(&files, 1), Ok(changes("retention_bytes=none")));
+    assert_eq!(kept(&files, 2), Ok(changes("offsets_retention_minutes=30d retention_bytes=none retention_ms=none")));
+    assert_eq!(kept(&files, 3), Ok(changes("retention_ms=none")));
+    assert_eq!(kept(&["", ""], 2), Ok(Vec::new()));
+    assert_eq!(kept(&["cleanup_policy=compact,delete"], 1), Ok(changes("cleanup_policy=delete")));
+    assert!(kept(&["cleanup_policy=compact"], 2).unwrap_err().message.contains("config set cleanup_policy"));
+}
+
+#[test]
 fn one_file_alone_confirms_nothing() {
     assert_eq!(defaults(&reported(&[])).offsets_retention(), None);
     assert!(defaults(&reported(&[""])).is_confirmed);
