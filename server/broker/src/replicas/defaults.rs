@@ -120,7 +120,7 @@ impl Defaults {
         let minutes = Some(self.offsets_retention_minutes);
         if self.of_cluster.offsets_retention_minutes.is_none()
             && own.offsets_retention_minutes == minutes
-            && self.of_brokers.values().any(|other| other.offsets_retention_minutes < minutes)
+            && self.of_brokers.values().filter_map(|other| other.offsets_retention_minutes).min() < minutes
         {
             changes.push(ConfigChange { key: OFFSETS_RETENTION.to_owned(), value: minutes.map(|it| it.to_string()) });
         }
