@@ -56,11 +56,6 @@ impl Aborts {
         self.0.push_back(AbortTime::advance());
     }
 
-    /// Takes the latest abort back.
-    pub(crate) fn pop(&mut self) {
-        self.0.pop_back();
-    }
-
     /// Checks whether an abort has happened between two readings of [`AbortTime::now`].
     pub(crate) fn any_between(&self, first: AbortTime, last: AbortTime) -> bool {
         self.0.get(self.0.partition_point(|abort| *abort <= first)).is_some_and(|abort| *abort <= last)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::commit_position::CommitPosition;
 use super::group::commands::Command;
-use super::group::staged::StagedOffsets;
+use super::group::staged::{InputGuard, StagedOffsets};
 use super::{AutoCommit, CommitError, ConsumedRecord, ConsumedRecords, Consumer, Current, NotAssigned};
 use crate::OffsetCommit;
 
@@ -71,6 +71,10 @@ impl Consumer {
         member.commits.ask(Command::Rewind).await?;
         self.fetching.input.lock().settle_all();
         Ok(())
+    }
+
+    pub(crate) fn guard_input(&self) -> InputGuard {
+        InputGuard::new(&self.fetching)
     }
 
     /// Returns the offsets after all records that were returned, for a transaction.

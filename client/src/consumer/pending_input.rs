@@ -20,8 +20,10 @@ pub(crate) struct PendingInput {
     first: AbortTime,
     /// When the last one was returned.
     last: AbortTime,
-    /// The count that the offsets of an aborted transaction covered; `None` if no such input is pending.
-    aborted: Option<u64>,
+    /// The highest count that an aborted transaction covered.
+    aborted: u64,
+    /// The highest such count after which the consumer has returned more.
+    passed: u64,
     /// Whether offsets were refused. They stay refused until the input is settled.
     is_skipping: bool,
 }
@@ -38,6 +40,7 @@ impl PendingInput {
         if self.returned == self.settled {
             self.first = self.last;
         }
+        self.passed = self.aborted;
         self.returned += 1;
     }
 
@@ -46,7 +49,6 @@ impl PendingInput {
         if count > self.settled {
             self.settled = count;
             self.first = self.last;
-            self.aborted = None;
             self.is_skipping = false;
             if count == self.returned {
                 self.slots.clear();
@@ -68,15 +70,38 @@ impl PendingInput {
 
     /// Notes the end of a transaction whose offsets covered the first `count`.
     pub(crate) fn abort_unless_settled(&mut self, count: u64) {
-        if count > self.settled {
-            self.aborted = self.aborted.max(Some(count));
-        }
+        self.aborted = self.aborted.max(count);
     }
 
     /// Checks whether the consumer has returned more since an abort during which it had pending input.
     pub(crate) fn skips_aborted(&mut self, aborts: &Aborts) -> bool {
-        self.is_skipping |=
-            self.aborted.is_some_and(|count| count < self.returned) || aborts.any_between(self.first, self.last);
+        let passed = if self.aborted < self.returned { self.aborted } else { self.passed };
+        self.is_skipping |= passed > self.settled || aborts.any_between(self.first, self.last);
         self.is_skipping
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression test: the late commit of one record hid the aborts of the next ones.
+    #[test]
+    fn a_late_commit_settles_only_its_own_input() {
+        for (aborts, reads_on, skips) in [(0, true, false), (1, false, false), (1, true, true), (2, false, true)] {
+            let mut input = PendingInput::default();
+            input.count(Slot(0));
+            for _ in 0..aborts {
+                input.count(Slot(0));
+                input.abort_unless_settled(input.returned());
+            }
+            if reads_on {
+                input.count(Slot(0));
+            }
+            input.settle(1);
+            assert_eq!(input.skips_aborted(&Aborts::default()), skips, "{aborts} {reads_on}");
+            input.settle_all();
+            assert!(!input.skips_aborted(&Aborts::default()));
+        }
     }
 }

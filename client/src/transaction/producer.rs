@@ -157,12 +157,11 @@ impl TransactionalProducer {
         &'a mut self,
         consumer: &Consumer,
     ) -> impl Future<Output = Result<Transaction<'a>, TransactionError>> {
-        // The call counts as an abort until the transaction exists, and guards the input itself.
-        self.aborts.push();
+        let guard = consumer.guard_input();
         async move {
             let transaction = self.begin().await?;
-            transaction.producer.aborts.pop();
             transaction.send_offsets(consumer).await?;
+            guard.release();
             Ok(transaction)
         }
     }

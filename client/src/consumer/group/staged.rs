@@ -110,6 +110,32 @@ impl Drop for StagedOffsets {
     }
 }
 
+/// Counts the pending input of a consumer as aborted when it is dropped. It stands in for offsets that are not staged yet.
+pub(crate) struct InputGuard {
+    fetching: Arc<ConsumerShared>,
+    /// The number of records and batches that the consumer had returned; `None` after the release.
+    returned: Option<u64>,
+}
+
+impl InputGuard {
+    pub(crate) fn new(fetching: &Arc<ConsumerShared>) -> Self {
+        let returned = Some(fetching.input.lock().returned());
+        Self { fetching: Arc::clone(fetching), returned }
+    }
+
+    pub(crate) fn release(mut self) {
+        self.returned = None;
+    }
+}
+
+impl Drop for InputGuard {
+    fn drop(&mut self) {
+        if let Some(returned) = self.returned {
+            self.fetching.input.lock().abort_unless_settled(returned);
+        }
+    }
+}
+
 fn refused(code: ErrorCode, message: &str) -> CommitError {
     CommitError::Refused(BrokerError::of_code(code, message))
 }
