@@ -215,7 +215,7 @@ impl Consumer {
     /// If the last commit has failed or its outcome is unknown; the group may then deliver processed records again.
     /// That includes a session that expired with uncommitted records, unless the member has rejoined and the
     /// application has asked for records since. [`CallError::Closed`] if the runtime has already stopped the consumer's
-    /// task.
+    /// task. Also if a new group could not store where it starts in a partition.
     pub async fn close(mut self) -> Result<(), CallError> {
         self.settle();
         self.close_after_failure().await
@@ -361,7 +361,7 @@ impl Consumer {
         if !state.lost.is_empty() && self.fetching.has_session() {
             state.lost.clear();
         }
-        let popped = state.fetcher.pop();
+        let popped = if state.holds_records_back { None } else { state.fetcher.pop() };
         if popped.is_some() && state.fetcher.credit.has_grants() {
             self.fetching.wake.notify_one();
         }

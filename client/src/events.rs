@@ -28,11 +28,6 @@ pub(crate) fn subscribed_topic_unavailable(group: &str, topic: &TopicName, error
     warn!(target: TARGET, group, %topic, %error, "subscribed topic unavailable, waiting for it");
 }
 
-/// Warns that a member leaves `count` partitions without an offset, and names the first.
-pub(crate) fn starts_unresolved(topic: &TopicName, partition: u32, count: usize) {
-    warn!(target: TARGET, %topic, partition, count, "leaving partitions without an offset; the next member chooses their start");
-}
-
 /// Warns that a group member commits records which the application may not have processed.
 pub(crate) fn read_ahead(topic: &TopicName) {
     warn!(target: TARGET, %topic, "committing records that the application still holds; use a GroupWorker or AutoCommit::Marked");

@@ -42,6 +42,8 @@ pub(crate) struct FetchingState {
     /// Wakes the consumer while it is waiting for a batch.
     pub(crate) reader: Option<Waker>,
     pub(crate) is_closed: bool,
+    /// Whether the consumer returns nothing yet, because its group has still to store start offsets.
+    pub(crate) holds_records_back: bool,
     /// The error that ended the consumer's stream of records, kept until the application receives it.
     pub(crate) failure: Option<ConsumeError>,
     /// The partitions that a group member has lost with uncommitted records, which make closing fail. Cleared when the
@@ -56,6 +58,7 @@ impl ConsumerShared {
                 fetcher,
                 reader: None,
                 is_closed: false,
+                holds_records_back: false,
                 failure: None,
                 lost: Vec::new(),
             }),

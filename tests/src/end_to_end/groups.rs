@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt as _};
 use tidelog_client::{
-    AdminError, AutoCommit, Client, CommitError, Consumer, ConsumerBuilder, ErrorCode, Offset, OffsetCommit, Position,
-    Rebalance, Record,
+    AdminError, AutoCommit, Client, CommitError, Consumer, ConsumerBuilder, ErrorCode, NewTopic, Offset, OffsetCommit,
+    Position, Rebalance, Record,
 };
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::groups_client::GroupsClient;
@@ -94,6 +94,42 @@ async fn a_member_that_closes_at_once_commits_the_start_of_every_partition() {
         assert_eq!(committed, [Some(Offset::new(expected)); PARTITIONS as usize], "{start:?}");
     }
     running.stop().await;
+}
+
+/// Regression test: a member that failed on its first record left partitions without an offset.
+#[tokio::test]
+async fn every_start_is_committed_before_the_first_record_even_if_its_partition_is_paused() {
+    let (running, client) = Running::with_topic("orders", PARTITIONS).await;
+    produce(&client, PARTITIONS).await;
+    let mut consumer = member(&client, "billing").build().await.unwrap();
+    consumer.rebalances().await.unwrap().next().await.unwrap();
+    consumer.pause("orders", 0).unwrap();
+    assert_ne!(next(&mut consumer).await.partition.get(), 0);
+    let partitions = client.admin().describe_group("billing").await.unwrap().partitions;
+    assert_eq!(partitions.iter().filter(|it| it.committed.is_some()).count(), PARTITIONS as usize);
+    consumer.resume("orders", 0).unwrap();
+    while next(&mut consumer).await.partition.get() != 0 {}
+    consumer.close().await.unwrap();
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; `just slow` runs it"]
+async fn closing_fails_while_an_offline_partition_has_no_start() {
+    let mut cluster = TestCluster::start(3).await.unwrap();
+    let client = Client::connect(cluster.bootstrap()).await.unwrap();
+    client.admin().create_topic(NewTopic::new("orders").partitions(PARTITIONS).replication_factor(1)).await.unwrap();
+    produce(&client, PARTITIONS).await;
+    let mut other = member(&client, "other").build().await.unwrap();
+    next(&mut other).await;
+    other.close().await.unwrap();
+    cluster.kill(3).unwrap();
+
+    let mut consumer = member(&client, "billing").build().await.unwrap();
+    next(&mut consumer).await;
+    let error = consumer.close().await.unwrap_err().to_string();
+    assert!(error.contains("no start offset for orders/") && error.contains("and 1 more"), "{error}");
+    cluster.stop().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

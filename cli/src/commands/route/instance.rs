@@ -300,7 +300,9 @@ pub(super) async fn leave(router: Router, sink: Sink) {
         Sink::Local(producer) => drop(producer.close().await),
         Sink::Mirror(producer) => drop(producer.close().await),
     }
-    drop(router.consumer.close_after_failure().await);
+    if let Err(error) = router.consumer.close_after_failure().await {
+        note(format_args!("{error}"));
+    }
 }
 
 fn checksum(text: &str) -> u32 {

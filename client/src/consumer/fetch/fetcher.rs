@@ -158,7 +158,8 @@ impl Fetcher {
         let assignment = &mut self.assignments[slot.0];
         match assignment.phase {
             Phase::Finished | Phase::Failed | Phase::Revoked => {}
-            Phase::Closed if assignment.is_paused => {}
+            // A group member opens even a paused partition to resolve its start.
+            Phase::Closed if assignment.is_paused && !assignment.lacks_start() => {}
             Phase::Closed if assignment.is_past_end() => assignment.phase = Phase::Finished,
             Phase::Closed if assignment.retry_at > moment.now && !has_found_route(assignment, streams) => {
                 step.wake_at(assignment.retry_at);
@@ -267,6 +268,9 @@ impl Fetcher {
         }
         assignment.failures = 0;
         assignment.high_watermark = Some(high_watermark);
+        if assignment.is_paused {
+            self.stop(slot, Phase::Closed);
+        }
     }
 
     fn batches(

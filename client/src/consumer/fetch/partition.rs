@@ -176,6 +176,11 @@ impl Assignment {
         }
     }
 
+    /// Checks whether the group has no offset for this partition, and no broker has resolved its start.
+    pub(crate) fn lacks_start(&self) -> bool {
+        offset_of(self.next).is_none() && self.progress.as_ref().is_some_and(|progress| progress.committed().is_none())
+    }
+
     /// Changes the position. The caller drops the buffered batches.
     pub(crate) fn seek(&mut self, to: Position) {
         self.next = to;

@@ -144,16 +144,15 @@ fn take(
     generation: u32,
     event: FetchEvent,
 ) -> Option<Stale> {
-    let is_opened = matches!(event, FetchEvent::Opened { .. });
+    let has_batches = matches!(event, FetchEvent::Batches { .. });
     let mut state = fetching.state.lock();
     let taken = state.fetcher.take(stream, fetch_id, generation, event, fetching.moment());
     wake_reader(state);
-    if is_opened {
-        // The start offset is known now. Wake the group member's task, which commits it.
+    if !has_batches {
+        // The start offset is known now, or may never be. Wake the group member's task, which waits to commit it.
         fetching.member_wake.notify_one();
-    } else {
-        fetching.wake.notify_one();
     }
+    fetching.wake.notify_one();
     taken
 }
 

@@ -14,12 +14,12 @@ use super::membership::{AutoCommit, GroupSettings, Membership};
 use super::rebalance_events::{AssignedPartition, Rebalance, Revocation};
 use super::staged::StagedOffsets;
 use crate::consumer::commit_position::PartitionLease;
-use crate::consumer::shared::ConsumerShared;
-use crate::events;
+use crate::consumer::shared::{ConsumerShared, wake_reader};
 use crate::{BrokerError, CallError, CommitError};
 
-/// How long a closing member waits for leaders to resolve its start positions.
-const STARTS_AWAITED: Duration = Duration::from_secs(5);
+/// How long a member waits for the group to store its start offsets: before its first record, and when it closes. The
+/// fetcher leaves a silent leader within this time.
+const STARTS_AWAITED: Duration = Duration::from_secs(10);
 
 /// The state of a group member, which persists across reconnections to the coordinator.
 pub(crate) struct Member {
@@ -37,7 +37,7 @@ pub(crate) struct Member {
     pub(crate) alive_until: Option<Instant>,
     /// The deadline for leaving the group; `None` until the consumer is closed or dropped.
     pub(crate) leave_until: Option<Instant>,
-    /// Until when a closing member waits for start offsets; `None` if it does not wait.
+    /// Until when the member waits for start offsets; `None` if it does not wait.
     pub(crate) starts_awaited_until: Option<Instant>,
     /// The commits that are waiting to be sent or answered, oldest first.
     pub(crate) waiting: VecDeque<PendingCommit>,
@@ -95,22 +95,27 @@ impl Member {
                 self.starts_awaited_until = Some(Instant::now() + STARTS_AWAITED.min(self.commits.request_timeout / 2));
             }
             // The fetcher of a dropped consumer has stopped, and resolves no more start positions.
-            None => self.leave_until = Some(Instant::now() + self.commits.request_timeout),
+            None => {
+                self.leave_until = Some(Instant::now() + self.commits.request_timeout);
+                self.starts_awaited_until = None;
+            }
         }
     }
 
-    /// Checks whether a closing member still waits for start offsets. If it left without committing one, the next member
-    /// would resolve the start anew, and could skip the records in between.
+    /// Checks whether the member still waits for the group to store its start offsets, and otherwise lets the consumer
+    /// return records. Without such an offset, the next member would resolve the start anew, and could skip records.
     pub(crate) fn awaits_starts(&mut self) -> bool {
         let Some(until) = self.starts_awaited_until else { return false };
-        let unresolved = self.membership.unresolved(&self.fetching.state.lock().fetcher);
-        if !unresolved.is_empty() && Instant::now() < until {
+        let mut state = self.fetching.state.lock();
+        if Instant::now() < until && !self.membership.without_start(&state.fetcher).is_empty() {
             return true;
         }
-        if let Some(first) = unresolved.first() {
-            events::starts_unresolved(&first.topic, first.partition.get(), unresolved.len());
+        state.holds_records_back = false;
+        wake_reader(state);
+        // A closing member may still get more partitions.
+        if self.leave_until.is_none() {
+            self.starts_awaited_until = None;
         }
-        self.starts_awaited_until = None;
         false
     }
 
@@ -153,7 +158,12 @@ impl Member {
             self.last_error = None;
         }
         let mut state = self.fetching.state.lock();
+        let is_first = self.membership.is_empty() && self.leave_until.is_none();
         let changes = self.membership.take(assignment, &mut state.fetcher, self.settings.start)?;
+        if is_first {
+            state.holds_records_back = true;
+            self.starts_awaited_until = Some(Instant::now() + STARTS_AWAITED);
+        }
         let (revoked, progress): (Vec<_>, Vec<_>) = changes.revoked.into_iter().unzip();
         let listened = self.listener.is_some() && !revoked.is_empty();
         let hold = |progress| PartitionLease::new(progress, &self.fetching.member_wake);
@@ -201,7 +211,7 @@ impl Member {
         let has_lost = !self.fetching.state.lock().lost.iter().all(|lost| self.membership.covers(lost));
         let is_committed = !has_lost && !self.is_last_commit_refused && !self.has_uncommitted();
         if is_committed || self.settings.auto_commit == AutoCommit::Off {
-            return Ok(());
+            return self.check_starts();
         }
         let (address, after) = (self.commits.addresses.to_string(), self.commits.request_timeout);
         Err(match self.last_error {
@@ -212,6 +222,19 @@ impl Member {
             }
             None => CallError::TimedOut { address, after },
         })
+    }
+
+    /// Fails if the member leaves a partition for which the group has no start offset.
+    fn check_starts(&self) -> Result<(), CallError> {
+        let partitions = self.membership.without_start(&self.fetching.state.lock().fetcher);
+        let Some(AssignedPartition { topic, partition }) = partitions.first() else { return Ok(()) };
+        let others = if partitions.len() > 1 { format!(" and {} more", partitions.len() - 1) } else { String::new() };
+        let message = format!(
+            "the group has no start offset for {topic}/{partition}{others}, because a leader has not answered; a member \
+             that starts at the end would skip records there, so start the next one at the first record or at a time"
+        );
+        let error = BrokerError::of_code(ErrorCode::LeaderNotAvailable, message);
+        Err(CallError::Refused { address: self.commits.addresses.to_string(), error })
     }
 
     fn has_uncommitted(&self) -> bool {

@@ -61,8 +61,9 @@ struct Held {
     progress: Arc<CommitPosition>,
     /// The committed offset at which reading started; `None` if the group had no committed offset.
     start_offset: Option<Offset>,
-    /// Where reading starts if the group has no committed offset.
-    start: Position,
+    /// Where reading starts if the group has no committed offset; `None` if the group has every member start at the
+    /// first record.
+    start: Option<Position>,
     /// Whether the newest assignment contains the partition. This can be true for a revoked partition that the group
     /// has assigned again: the member completes the revocation first, and then restarts reading.
     is_wanted: bool,
@@ -116,7 +117,7 @@ impl Membership {
             let name = Arc::new(name);
             for partition in &topic.partitions {
                 let committed = partition.committed_offset.map(|offset| api::offset("committed_offset", offset));
-                let position = if partition.from_start { Position::Start } else { start };
+                let position = (!partition.from_start).then_some(start);
                 let key = (topic_id, PartitionId::new(partition.partition));
                 wanted.insert(key, (Arc::clone(&name), committed.transpose()?, position));
             }
@@ -144,14 +145,17 @@ impl Membership {
         read.map(|(key, held)| held.named(*key)).collect()
     }
 
-    /// Returns the partitions without a committed offset whose start position a leader has yet to resolve.
-    pub(crate) fn unresolved(&self, fetcher: &Fetcher) -> Vec<AssignedPartition> {
-        let is_unresolved = |held: &Held| {
-            let assignment = fetcher.assignment(held.slot);
-            let is_read = !assignment.is_paused && matches!(assignment.phase, Phase::Closed | Phase::Open { .. });
-            is_read && assignment.position.is_none() && held.progress.committed().is_none()
+    pub(crate) fn is_empty(&self) -> bool {
+        self.partitions.is_empty()
+    }
+
+    /// Returns the partitions whose start offset has yet to be resolved or committed.
+    pub(crate) fn without_start(&self, fetcher: &Fetcher) -> Vec<AssignedPartition> {
+        let is_pending = |held: &Held| {
+            let is_read = matches!(fetcher.assignment(held.slot).phase, Phase::Closed | Phase::Open { .. });
+            is_read && held.progress.committed().is_none() && !matches!(held.start, None | Some(Position::Offset(_)))
         };
-        self.partitions.iter().filter(|(_, held)| is_unresolved(held)).map(|(key, held)| held.named(*key)).collect()
+        self.partitions.iter().filter(|(_, held)| is_pending(held)).map(|(key, held)| held.named(*key)).collect()
     }
 
     /// Returns the offsets to commit. If `of_all` is set, includes every partition; otherwise only urgent commits.
@@ -324,11 +328,11 @@ impl Held {
         key: Key,
         topic: Arc<TopicName>,
         committed: Option<Offset>,
-        start: Position,
+        start: Option<Position>,
         fetcher: &mut Fetcher,
     ) -> Self {
         let progress = CommitPosition::new(committed);
-        let position = committed.map_or(start, Position::Offset);
+        let position = committed.map(Position::Offset).or(start).unwrap_or(Position::Start);
         let mut new = Assignment::new(Arc::clone(&topic), key.1, position.into(), None);
         (new.topic_id, new.progress) = (Some(key.0), Some(Arc::clone(&progress)));
         Self { slot: fetcher.assign(new), topic, progress, start_offset: committed, start, is_wanted: true }

@@ -92,7 +92,6 @@ impl Session {
             if member.leave_until.is_some_and(|until| until <= Instant::now()) {
                 return Ok(());
             }
-            // This comes before the step, which commits the start offsets that are known by now.
             let awaits_starts = member.awaits_starts();
             self.step(member, has_finished);
             // A member that has reconnected can commit only after it has received its assignment.
