@@ -81,9 +81,9 @@ pub async fn refresh_topic(client: &Client, topic: &TopicName) -> Result<(), Cal
     client.cluster.metadata.find(topic.clone()).await.map(drop)
 }
 
-/// Checks that a queue could deliver a record.
-pub async fn check_task(queue: &Queue, record: &Record) -> Result<(), QueueError> {
-    queue.check_task(record).await
+/// Checks that a queue could deliver a record that is submitted at `now_ms`.
+pub async fn check_task(queue: &Queue, record: &Record, now_ms: i64) -> Result<(), QueueError> {
+    queue.check_task(record, || now_ms).await
 }
 
 /// Opens a `Consume` stream to the broker at an address, without a timeout.

@@ -9,7 +9,6 @@ use super::definition::{Queue, QueueListing};
 use super::error::QueueError;
 use crate::Record;
 use crate::cluster::Target;
-use crate::record::wall_clock_ms;
 
 /// The configs of a queue that can rule out the delivery of a task.
 #[derive(Clone, Copy, Debug)]
@@ -23,13 +22,13 @@ pub(super) struct TaskLimits {
 impl Queue {
     /// Checks that the queue could deliver a record. Calls a broker only for the first delayed record, and before it
     /// rejects one, because the configs may have changed.
-    pub(crate) async fn check_task(&self, record: &Record) -> Result<(), QueueError> {
+    pub(crate) async fn check_task(&self, record: &Record, now_ms: impl Fn() -> i64) -> Result<(), QueueError> {
         if values(record, ONLY_FOR_QUEUE).last().is_some_and(|name| name != self.name().as_bytes()) {
             let expected = "the name of the queue to which the task is submitted";
             return Err(QueueError::InvalidHeader { header: ONLY_FOR_QUEUE, expected });
         }
         let known = *self.limits.lock();
-        if known.check(record, wall_clock_ms()).is_ok() {
+        if known.check(record, now_ms()).is_ok() {
             return Ok(());
         }
         let request = v1::PutQueueRequest { name: self.name().to_owned(), ..v1::PutQueueRequest::default() };
@@ -37,7 +36,7 @@ impl Queue {
         let delay_max = current.delay_max_ms.map_or(DELAY_MAX, Duration::from_millis);
         let limits = TaskLimits { delay_max, ..TaskLimits::of(&current.queue.unwrap_or_default().into()) };
         *self.limits.lock() = limits;
-        limits.check(record, wall_clock_ms())
+        limits.check(record, now_ms())
     }
 }
 

@@ -11,6 +11,7 @@ use super::definition::Queue;
 use super::error::QueueError;
 use super::records::change::RecordAction;
 use super::status::{RecordState, RecordStatus, TaskId, TaskStatus};
+use crate::record::wall_clock_ms;
 use crate::{Delivery, ProducerBuilder, Record};
 
 /// The longest time that a single status request waits at the broker.
@@ -39,7 +40,7 @@ impl Queue {
     /// reserved for another queue. The check ignores the queue's filter, and may miss that the queue was deleted, or a
     /// limit was lowered, after the queue was opened.
     pub async fn submit(&self, record: Record) -> Result<Task, QueueError> {
-        self.check_task(&record).await?;
+        self.check_task(&record, wall_clock_ms).await?;
         let stored = self.send(record).await?.await?;
         let partition = stored.partition.get();
         Ok(self.task_at(partition, stored.offset.ok_or(QueueError::UnknownOffset { partition })?.get()))

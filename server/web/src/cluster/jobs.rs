@@ -203,8 +203,10 @@ impl Cluster {
             record.header(name, value.clone().unwrap_or_default())
         };
         let record = task.headers.iter().fold(Record::to(""), add);
-        let check =
-            async { embedded::check_task(&self.client.queue(queue.name.as_str()).open().await?, &record).await };
+        let now_ms = self.node().clock().earliest_ms();
+        let check = async {
+            embedded::check_task(&self.client.queue(queue.name.as_str()).open().await?, &record, now_ms).await
+        };
         check.await.map_err(|error| if let QueueError::Call(error) = error { error.into() } else { invalid(error) })
     }
 
