@@ -6,7 +6,7 @@
 //! - `dispatcher`: decides which records of a partition are delivered, and what to commit. Pure
 //! - `task`: does the I/O for the dispatchers of a queue, and writes its dead letters
 //! - `partition`, `members`: the state of a task; `commands`: its interface
-//! - `record`, `reader`, `history`: records, failures and results, as read from the log
+//! - `record`, `reader`, `sightings`, `history`: records, failures and results, as read from the log
 //! - `budget`, `retention`, `overdue`: the limits of memory, and of how long records are held
 //! - `owner`, `holds`: the permissions with which a queue writes dead letters and holds records
 //! - `transactions`: passes the end of a transaction to the queues whose records it has accepted
@@ -27,6 +27,7 @@ mod partition;
 mod reader;
 mod record;
 pub mod retention;
+mod sightings;
 mod task;
 mod transactions;
 

@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use prost::Message as _;
 use tidelog_log::{ReadBatches, ReadError, ReadPlace};
 use tidelog_proto::api::v1;
@@ -14,8 +15,10 @@ use tidelog_proto::ids::Offset;
 use tidelog_raft::ClusterClock;
 use tidelog_raft::metadata::QueuePolicy;
 use tidelog_raft::queues::FailureCause;
+use tokio::time::Instant;
 
-use super::record::{QueuedRecord, Terms};
+use super::record::{QueuedRecord, Terms, millis};
+use super::sightings::Sightings;
 use crate::limits::MESSAGE_BYTES_MAX;
 use crate::partitions::hosted::HostedPartition;
 
@@ -39,6 +42,7 @@ pub(crate) struct RecordReader {
     pub(super) clock: ClusterClock,
     pub(super) queue: GroupId,
     pub(super) policy: Arc<QueuePolicy>,
+    pub(super) sightings: Arc<Mutex<Sightings>>,
 }
 
 /// Consecutive records, and where the next read starts.
@@ -214,7 +218,7 @@ impl RecordReader {
     }
 
     /// Looks up when a batch was appended. After a clock was ahead, the log repeats that clock's time until it is reached.
-    /// The present is then the only safe bound, as it is if the batch was deleted or damaged after it was read.
+    /// Its first sighting is then the only safe bound, as it is if the batch was deleted or damaged after it was read.
     fn append_time(&self, batch: &RecordBatch) -> AppendTime {
         let header = batch.header();
         let now_ms = self.clock.now_ms();
@@ -222,7 +226,13 @@ impl RecordReader {
             Ok(Some(stored_ms)) if stored_ms <= now_ms + SIMULTANEOUS_MS => {
                 AppendTime { latest_ms: stored_ms.min(now_ms), is_known: true }
             }
-            _ => AppendTime { latest_ms: now_ms, is_known: header.max_timestamp() >= now_ms - SIMULTANEOUS_MS },
+            _ => {
+                let high_watermark = *self.hosted.log().high_watermark().borrow();
+                let mut sightings = self.sightings.lock();
+                sightings.note(high_watermark, Instant::now());
+                let latest_ms = now_ms - millis(sightings.age(header.base_offset(), Instant::now()));
+                AppendTime { latest_ms, is_known: header.max_timestamp() >= latest_ms - SIMULTANEOUS_MS }
+            }
         }
     }
 

@@ -147,6 +147,7 @@ impl QueueTask {
                 clock: self.node.clock().clone(),
                 queue: self.queue.name.clone(),
                 policy: Arc::clone(&self.policy),
+                sightings: Arc::default(),
             },
             last_stable_offset,
             retained_from: Offset::ZERO,
