@@ -1,5 +1,7 @@
 //! The configs that must be equal on all brokers.
 
+use std::collections::BTreeSet;
+
 use super::{
     ConfigChange, ConfigKind, ConfigValue, MetadataError, TopicConfigError, TopicConfigKey, TopicConfigs,
     canonical_config, parse_quantity,
@@ -7,6 +9,9 @@ use super::{
 
 /// The key of [`ClusterConfigs::offsets_retention_minutes`].
 pub const OFFSETS_RETENTION: &str = "offsets_retention_minutes";
+
+/// Precedes the key of a change that sets a minimum.
+const MINIMUM: &str = "minimum.";
 
 /// Up to ten years.
 pub(super) const OFFSETS_RETENTION_KIND: ConfigKind = ConfigKind::Number { min: 1, max: 10 * 366 * 24 * 60 };
@@ -19,6 +24,8 @@ pub struct ClusterConfigs {
     pub topic: TopicConfigs,
     /// How long the offsets of a consumer group without members are kept.
     pub offsets_retention_minutes: Option<u64>,
+    /// The keys whose values yield to the config of a broker that keeps more.
+    minimums: BTreeSet<String>,
 }
 
 impl ClusterConfigs {
@@ -32,6 +39,18 @@ impl ClusterConfigs {
         ConfigChange { key: OFFSETS_RETENTION.to_owned(), value: value.map(minutes) }
     }
 
+    /// Returns the change that sets a minimum. Any other change of the key replaces it.
+    #[must_use]
+    pub fn minimum(key: &str, value: ConfigValue) -> ConfigChange {
+        ConfigChange { key: format!("{MINIMUM}{key}"), value: Some(value.to_string()) }
+    }
+
+    /// Checks whether the value of `key` yields to the config of a broker that keeps more.
+    #[must_use]
+    pub fn is_minimum(&self, key: &str) -> bool {
+        self.minimums.contains(key)
+    }
+
     /// Returns the configs after applying all changes.
     ///
     /// # Errors
@@ -39,17 +58,24 @@ impl ClusterConfigs {
     pub fn altered(&self, changes: &[ConfigChange]) -> Result<Self, MetadataError> {
         let mut offsets_retention_minutes = self.offsets_retention_minutes;
         let mut of_topics = Vec::new();
-        for change in changes {
+        let mut minimums = self.minimums.clone();
+        for mut change in changes.iter().cloned() {
+            if let Some(key) = change.key.strip_prefix(MINIMUM).filter(|_| change.value.is_some()) {
+                change.key = key.to_owned();
+                minimums.insert(change.key.clone());
+            } else {
+                minimums.remove(&change.key);
+            }
             if change.key == OFFSETS_RETENTION {
                 offsets_retention_minutes = change.value.as_deref().map(minutes).transpose()?;
             } else if TopicConfigKey::from_key(&change.key).is_some() {
-                of_topics.push(change.clone());
+                of_topics.push(change);
             } else {
                 let nearest = TopicConfigKey::nearest(&change.key);
-                return Err(TopicConfigError::UnknownKey { key: change.key.clone(), nearest }.into());
+                return Err(TopicConfigError::UnknownKey { key: change.key, nearest }.into());
             }
         }
-        Ok(Self { topic: self.topic.altered(&of_topics)?, offsets_retention_minutes })
+        Ok(Self { topic: self.topic.altered(&of_topics)?, offsets_retention_minutes, minimums })
     }
 
     /// Returns the changes that lead from no configs to these.
@@ -57,8 +83,13 @@ impl ClusterConfigs {
     pub fn as_changes(&self) -> Vec<ConfigChange> {
         let of_topics = self.topic.iter().map(|(key, value)| (key.as_str(), value));
         let of_groups = self.offsets_retention_minutes.map(|minutes| (OFFSETS_RETENTION, ConfigValue::Number(minutes)));
-        let all = of_topics.chain(of_groups);
-        all.map(|(key, value)| ConfigChange { key: key.to_owned(), value: Some(value.to_string()) }).collect()
+        let change = |(key, value): (&str, ConfigValue)| {
+            if self.is_minimum(key) {
+                return Self::minimum(key, value);
+            }
+            ConfigChange { key: key.to_owned(), value: Some(value.to_string()) }
+        };
+        of_topics.chain(of_groups).map(change).collect()
     }
 }
 

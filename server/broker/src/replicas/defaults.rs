@@ -39,8 +39,10 @@ pub struct Defaults {
     /// Whether the configs of a majority of the brokers are known. Until then, nothing may be deleted by these defaults.
     pub(crate) is_confirmed: bool,
     of_brokers: Reports,
+    /// The configs of the cluster that are in force.
+    of_cluster: ClusterConfigs,
     /// The parts of the metadata that these defaults follow from.
-    of_cluster: Arc<ClusterConfigs>,
+    stored: Arc<ClusterConfigs>,
     replicated: Arc<Reports>,
 }
 
@@ -52,7 +54,7 @@ impl Defaults {
         let own = own_configs(config);
         let mut topic = own.topic.clone();
         of_brokers.insert(config.node_id, own);
-        let of_cluster = Arc::clone(metadata.cluster_configs());
+        let of_cluster = without_exceeded_minimums(metadata.cluster_configs(), &of_brokers);
         for &key in TopicConfigKey::ALL {
             for other in of_brokers.values() {
                 if keeps(key, &other.topic) > keeps(key, &topic) {
@@ -73,6 +75,7 @@ impl Defaults {
             is_confirmed: 2 * of_brokers.len() > metadata.brokers().len(),
             of_brokers,
             of_cluster,
+            stored: Arc::clone(metadata.cluster_configs()),
             replicated: Arc::clone(metadata.broker_configs()),
         }
     }
@@ -84,7 +87,7 @@ impl Defaults {
 
     /// Checks whether these defaults include all configs of `metadata`.
     pub(crate) fn follows(&self, metadata: &MetadataState) -> bool {
-        self.of_cluster == *metadata.cluster_configs() && self.replicated == *metadata.broker_configs()
+        self.stored == *metadata.cluster_configs() && self.replicated == *metadata.broker_configs()
     }
 
     /// Returns the settings of a topic with these `configs`.
@@ -102,7 +105,7 @@ impl Defaults {
         self.is_confirmed.then(|| Duration::from_secs(self.offsets_retention_minutes.saturating_mul(60)))
     }
 
-    /// Returns the configs that the cluster must set to keep as much data without the file of `broker`. Another broker
+    /// Returns the minimums that the cluster must set to keep as much data without the file of `broker`. Another broker
     /// with the same value does not count, because it may be leaving too.
     ///
     /// # Errors
@@ -110,10 +113,8 @@ impl Defaults {
     pub fn kept_by(&self, broker: BrokerId) -> Result<Vec<ConfigChange>, v1::Error> {
         let Some(own) = self.of_brokers.get(&broker) else { return Ok(Vec::new()) };
         if self.has_no_policy {
-            let message = format!(
-                "the configs of brokers differ in cleanup_policy, so records could be deleted without broker {broker}; \
-                 first choose one with: tidelog cluster config set cleanup_policy=POLICY"
-            );
+            let message = "the configs of brokers differ in cleanup_policy, and a change of the brokers could put one \
+                           in force; first choose one with: tidelog cluster config set cleanup_policy=POLICY";
             return Err(v1::Error::new(ErrorCode::InvalidConfig, message));
         }
         let mut changes = Vec::new();
@@ -122,12 +123,13 @@ impl Defaults {
             && own.offsets_retention_minutes == minutes
             && self.of_brokers.values().filter_map(|other| other.offsets_retention_minutes).min() < minutes
         {
-            changes.push(ConfigChange { key: OFFSETS_RETENTION.to_owned(), value: minutes.map(|it| it.to_string()) });
+            changes
+                .push(ClusterConfigs::minimum(OFFSETS_RETENTION, ConfigValue::Number(self.offsets_retention_minutes)));
         }
         for &key in TopicConfigKey::ALL.iter().filter(|key| self.of_cluster.topic.get(**key).is_none()) {
             let most = keeps(key, &self.topic);
             if keeps(key, &own.topic) == most && self.of_brokers.values().any(|other| keeps(key, &other.topic) < most) {
-                changes.push(ConfigChange { key: key.to_string(), value: Some(value(key, &own.topic).to_string()) });
+                changes.push(ClusterConfigs::minimum(key.as_str(), value(key, &own.topic)));
             }
         }
         Ok(changes)
@@ -211,6 +213,24 @@ pub fn findings(node: &Node) -> Vec<Finding> {
         findings.push(Finding { rule: AlertRule::CleanUpPaused, group: None, message: message.to_owned() });
     }
     findings
+}
+
+/// Returns the configs of the cluster, except for minimums that keep less than the file of a broker.
+fn without_exceeded_minimums(stored: &ClusterConfigs, of_brokers: &Reports) -> ClusterConfigs {
+    let mut configs = stored.clone();
+    for file in of_brokers.values() {
+        for &key in TopicConfigKey::ALL {
+            // Deleting by age does not keep all that compaction keeps, so a policy never yields.
+            let yields = stored.is_minimum(key.as_str()) && key != TopicConfigKey::CleanupPolicy;
+            if yields && keeps(key, &file.topic) > keeps(key, &stored.topic) {
+                configs.topic.copy_from(&TopicConfigs::default(), key);
+            }
+        }
+        if stored.is_minimum(OFFSETS_RETENTION) && file.offsets_retention_minutes > stored.offsets_retention_minutes {
+            configs.offsets_retention_minutes = None;
+        }
+    }
+    configs
 }
 
 fn value(key: TopicConfigKey, configs: &TopicConfigs) -> ConfigValue {

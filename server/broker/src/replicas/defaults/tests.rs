@@ -11,6 +11,10 @@ fn changes(text: &str) -> Vec<ConfigChange> {
     pairs.map(|(key, value)| ClusterConfigs::canonical(key, Some(value.to_owned()))).collect()
 }
 
+fn minimums(text: &str) -> Vec<ConfigChange> {
+    changes(text).into_iter().map(|change| ConfigChange { key: format!("minimum.{}", change.key), ..change }).collect()
+}
+
 /// Returns a cluster of three in which brokers 2 and 3 have reported `files`.
 fn reported(files: &[&str]) -> MetadataState {
     let mut metadata = cluster(ClusterVersion::FOURTH);
@@ -56,12 +60,26 @@ fn each_broker_with_the_value_that_keeps_most_leaves_it_to_the_cluster() {
     let kept = |files, broker| defaults(&reported(files)).kept_by(BrokerId::new(broker));
     let files =
         ["retention_ms=none offsets_retention_minutes=30d", "retention_ms=none retention_bytes=9 headers_max=1"];
-    assert_eq!(kept(&files, 1), Ok(changes("retention_bytes=none")));
-    assert_eq!(kept(&files, 2), Ok(changes("offsets_retention_minutes=30d retention_bytes=none retention_ms=none")));
-    assert_eq!(kept(&files, 3), Ok(changes("retention_ms=none")));
+    assert_eq!(kept(&files, 1), Ok(minimums("retention_bytes=none")));
+    assert_eq!(kept(&files, 2), Ok(minimums("offsets_retention_minutes=30d retention_bytes=none retention_ms=none")));
+    assert_eq!(kept(&files, 3), Ok(minimums("retention_ms=none")));
     assert_eq!(kept(&["", ""], 2), Ok(Vec::new()));
-    assert_eq!(kept(&["cleanup_policy=compact,delete"], 1), Ok(changes("cleanup_policy=delete")));
+    assert_eq!(kept(&["cleanup_policy=compact,delete"], 1), Ok(minimums("cleanup_policy=delete")));
     assert!(kept(&["cleanup_policy=compact"], 2).unwrap_err().message.contains("config set cleanup_policy"));
+}
+
+/// Regression test: the value of a replaced broker overrode a longer retention in all files.
+#[test]
+fn a_minimum_yields_to_a_file_that_keeps_more_and_to_a_config_of_the_cluster() {
+    let days = |days: u64| format!("retention_ms={days}d offsets_retention_minutes={days}d");
+    let mut metadata = reported(&[&days(20)]);
+    for (changes, expected) in [(minimums(&days(30)), 30), (minimums(&days(10)), 20), (changes(&days(10)), 10)] {
+        apply(&mut metadata, &MetadataCommand::AlterClusterConfigs { changes });
+        let defaults = defaults(&metadata);
+        assert!(defaults.follows(&metadata));
+        assert_eq!(defaults.settings(&TopicConfigs::default()).retention_ms, Some(expected * 86_400_000));
+        assert_eq!(defaults.offsets_retention(), Some(Duration::from_secs(expected * 86_400)));
+    }
 }
 
 #[test]
