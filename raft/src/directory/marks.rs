@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{Buf, BufMut};
 use parking_lot::Mutex;
@@ -20,6 +21,12 @@ const FILE: &str = "marks";
 
 /// The payload is a list of `broker_id u32 | series u64 | count u64 | count_at_start u64`, little-endian.
 const ENTRY_BYTES: usize = 28;
+
+/// For this long after it has learned of a restart, a broker may still be catching up on what it has missed with it.
+const RECENT: Duration = Duration::from_secs(60);
+
+/// The count of an additional entry, which says that its broker runs on an older copy.
+const RESTORED: u64 = u64::MAX;
 
 /// The marks of this broker and the others.
 #[derive(Debug)]
@@ -43,10 +50,12 @@ struct Known {
     rejection: Option<String>,
     /// The brokers that run on an older copy, and were admitted by brokers that could not know.
     restored: BTreeSet<BrokerId>,
-    /// Whether `restored` has had a broker since the start.
+    /// Whether a broker has entered or left `restored` since the start.
     has_met_restored: bool,
     /// The stored marks of the brokers that have not been found in the same run since the start.
     unconfirmed: BTreeMap<BrokerId, DirectoryMark>,
+    /// The monotonic time at which another broker was last found in a new run.
+    restart_noticed: Option<Duration>,
 }
 
 impl Marks {
@@ -61,6 +70,7 @@ impl Marks {
             read => read?.unwrap_or_default(),
         };
         let mut others = BTreeMap::new();
+        let mut restored = BTreeSet::new();
         let mut rest = payload.as_slice();
         while rest.len() >= ENTRY_BYTES {
             let broker = BrokerId::new(rest.get_u32_le());
@@ -69,13 +79,17 @@ impl Marks {
                 count: rest.get_u64_le(),
                 count_at_start: rest.get_u64_le(),
             };
-            others.insert(broker, mark);
+            if mark.count == RESTORED {
+                restored.insert(broker);
+            } else {
+                others.insert(broker, mark);
+            }
         }
         let own = match others.remove(&me) {
             Some(stored) => DirectoryMark { count_at_start: stored.count, ..stored },
             None => DirectoryMark { series: environment.random_u64(), count: 0, count_at_start: 0 },
         };
-        let known = Mutex::new(Known { own, unconfirmed: others.clone(), others, ..Known::default() });
+        let known = Mutex::new(Known { own, unconfirmed: others.clone(), others, restored, ..Known::default() });
         Ok(Self { environment, path, me, known, writing: Mutex::default() })
     }
 
@@ -102,12 +116,16 @@ impl Marks {
         let Some(own) = self.to_store() else { return Ok(()) };
         let own = DirectoryMark { count: own.count.saturating_add(1), ..own };
         let mut payload = Vec::new();
-        for (broker, mark) in self.known.lock().others.iter().chain([(&self.me, &own)]) {
+        let known = self.known.lock();
+        let flag = DirectoryMark { count: RESTORED, ..DirectoryMark::default() };
+        let restored = known.restored.iter().map(|broker| (broker, &flag));
+        for (broker, mark) in restored.chain(&known.others).chain([(&self.me, &own)]) {
             payload.put_u32_le(broker.get());
             payload.put_u64_le(mark.series);
             payload.put_u64_le(mark.count);
             payload.put_u64_le(mark.count_at_start);
         }
+        drop(known);
         small_file::write(self.environment.as_ref(), &self.path, SmallFileKind::DirectoryMarks, &payload)?;
         self.known.lock().own = own;
         Ok(())
@@ -130,9 +148,13 @@ impl Marks {
         if known.unconfirmed.get(&broker).is_some_and(is_same_run) {
             known.unconfirmed.remove(&broker);
         }
+        if known.others.get(&broker).is_some_and(|seen| !is_same_run(seen)) {
+            known.restart_noticed = Some(self.environment.monotonic());
+        }
         known.has_met_restored |= is_outdated;
         if known.others.insert(broker, mark).is_some_and(|seen| seen.series != mark.series) {
-            known.restored.remove(&broker);
+            let was_restored = known.restored.remove(&broker);
+            known.has_met_restored |= was_restored;
         } else if is_outdated {
             tracing::error!(%broker, "broker runs on an older copy of its data directory");
             known.restored.insert(broker);
@@ -143,13 +165,19 @@ impl Marks {
         self.known.lock().restored.clone()
     }
 
-    pub(crate) fn has_met_restored(&self) -> bool {
-        self.known.lock().has_met_restored
+    /// Checks whether one of `members` runs on an older copy, or any broker has done so since the start.
+    pub(crate) fn has_met_restored(&self, members: &[BrokerId]) -> bool {
+        let known = self.known.lock();
+        known.has_met_restored || members.iter().any(|broker| known.restored.contains(broker))
     }
 
     /// Checks whether `broker` may have restarted, on whatever directory, while this broker was down.
     pub(crate) fn may_have_restarted(&self, broker: BrokerId) -> bool {
         self.known.lock().unconfirmed.contains_key(&broker)
+    }
+
+    pub(crate) fn has_just_noticed_restart(&self) -> bool {
+        self.known.lock().restart_noticed.is_some_and(|noticed| self.environment.monotonic() < noticed + RECENT)
     }
 
     pub(crate) fn note_rejection(&self, reason: &str) {
@@ -195,5 +223,13 @@ mod tests {
         copy.advance().unwrap();
         witness.note(BROKER, copy.to_store().unwrap());
         assert_eq!(witness.restored(), BTreeSet::from([BROKER]));
+
+        witness.advance().unwrap();
+        let witness = run(0, BrokerId::new(1));
+        assert!(witness.has_met_restored(&[BROKER]), "the finding outlasts a restart");
+        assert!(!witness.has_met_restored(&[]), "but not the removal of its broker");
+        witness.note(BROKER, DirectoryMark::default());
+        witness.advance().unwrap();
+        assert!(!run(0, BrokerId::new(1)).has_met_restored(&[BROKER]), "nor its replacement");
     }
 }

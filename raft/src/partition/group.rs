@@ -223,6 +223,15 @@ impl Group {
         self.replica.raft.voter_ids().collect()
     }
 
+    /// Checks whether this replica's own log says that it is no voter, or is about to be none.
+    #[must_use]
+    pub fn is_leaving(&self) -> bool {
+        let metrics = self.replica.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let next_voters = metrics.membership_config.membership().get_joint_config().last();
+        next_voters.is_none_or(|voters| !voters.contains(&self.replica.id))
+    }
+
     /// Returns by how many entries each other replica lags, counting entries in flight as missing. Empty if this
     /// replica is not the leader.
     #[must_use]

@@ -128,6 +128,30 @@ fn a_replica_that_a_restored_majority_has_moved_away_is_kept() {
     assert!(String::from_utf8_lossy(&bytes).contains("acknowledged"));
 }
 
+/// Regression: the open replica of a paused broker counted as compared with its leader.
+#[test]
+#[ignore = "slow; `just slow` runs it"]
+fn a_replica_that_is_moved_during_a_pause_is_kept_if_another_broker_has_restarted() {
+    let (cluster, [second, third]) = three_brokers();
+    for _ in 0..2 {
+        let marks = || fs::read(dir_of(&cluster, 2).join("marks")).ok();
+        let before = marks();
+        poll("the broker saves its marks", || (marks() != before).then_some(()));
+    }
+    // The leader restarts, so that no stream holds entries for the paused broker.
+    let first = Shell::at(&address_of(&cluster, 1));
+    eventually(&first, "cluster transfer-leader t/0 3");
+    second.signal(Signal::STOP);
+    drop(third);
+    let _third = start(&cluster, 3);
+    eventually(&first, "cluster transfer-leader t/0 3");
+    eventually(&first, "cluster reassign t/0 3,1");
+    let dir = cluster.log_dir(2, 0);
+    second.signal(Signal::CONT);
+    poll("the broker has dealt with the replica", || (!dir.exists()).then_some(()));
+    assert!(dir.with_extension("damaged").exists());
+}
+
 /// Regression: the lost brokers formed a second cluster under the same id, and took writes.
 #[test]
 fn lost_brokers_that_return_after_a_forced_recovery_are_fenced() {

@@ -55,7 +55,7 @@ impl Peers {
             let others = self.others();
             let live = others.iter().filter(|broker| !self.is_down(**broker));
             join_all(live.map(|broker| self.fetch_mark(*broker, false))).await;
-            self.0.marks.has_met_restored()
+            self.0.marks.has_met_restored(&others)
         }
         .boxed()
     }
@@ -65,6 +65,12 @@ impl Peers {
     #[must_use]
     pub fn may_have_missed_restart(&self) -> bool {
         self.others().iter().any(|broker| self.0.marks.may_have_restarted(*broker))
+    }
+
+    /// Like [`Peers::may_have_missed_restart`], for a broker that may have been paused or cut off until now.
+    #[must_use]
+    pub fn may_have_just_missed_restart(&self) -> bool {
+        self.0.marks.has_just_noticed_restart() || self.others().into_iter().any(|broker| self.is_down(broker))
     }
 
     async fn fetch_mark(&self, broker: BrokerId, advance: bool) {

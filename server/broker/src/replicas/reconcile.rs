@@ -5,7 +5,7 @@
 
 mod deleted_topics;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -138,7 +138,7 @@ async fn reconcile(
     }
     let wanted = wanted_here(node, state, topics);
     let unwanted = take_unwanted(node, topics, &wanted);
-    let closed = unwanted.iter().map(|partition| partition.group.identity()).collect();
+    let closed = unwanted.iter().map(|partition| (partition.group.identity(), partition.group.is_leaving())).collect();
     close(node, state, unwanted).await;
     node.offline.lock().retain(|identity| !topics.contains(&identity.topic_id) || wanted.contains_key(identity));
     let (removed, mut failed) = delete_removed(node, state, topics, &closed).await;
@@ -264,12 +264,12 @@ async fn close(node: &Node, state: &MetadataState, partitions: Vec<Arc<OpenParti
 
 /// Deletes the files of replicas removed from their groups. Returns the metadata commands that confirm the deletions,
 /// and the topics of those that failed. Must run before replicas are opened, so that a replica that was removed and added
-/// again starts empty. `closed` are the replicas that were open until now.
+/// again starts empty. `closed` are the replicas that were open until now, each with whether its log has the move.
 async fn delete_removed(
     node: &Node,
     state: &MetadataState,
     topics: &Topics,
-    closed: &BTreeSet<LogIdentity>,
+    closed: &BTreeMap<LogIdentity, bool>,
 ) -> (Vec<(TopicId, MetadataCommand)>, Topics) {
     let me = node.config.node_id;
     let partitions = topics.iter().filter_map(|topic_id| state.topic(*topic_id)).flat_map(|topic| topic.partitions());
@@ -284,14 +284,17 @@ async fn delete_removed(
         // An open partition has been assigned to this broker again. In that case the removed replica's files are
         // already deleted.
         let is_open = node.partitions().contains_key(&identity);
-        // No leader has compared a replica that was moved while this broker was down.
-        let is_suspect = is_cluster_suspect || !closed.contains(&identity) && node.peers().may_have_missed_restart();
+        // No leader has compared a replica that was moved while this broker was down, paused or cut off.
+        let may_differ = match closed.get(&identity) {
+            Some(has_the_move) => !has_the_move && node.peers().may_have_just_missed_restart(),
+            None => node.peers().may_have_missed_restart(),
+        };
         let outcome = match partition.replica_on(me) {
             _ if is_open => Ok(()),
             Some(_) => old_replicas::set_aside(node, identity, partition).await,
             // A replica that was leaving during a recovery may have records that the chosen one lacks. So may
             // any replica beside a broker that has gone back in time.
-            None if is_suspect || old_replicas::is_recovered(partition) => {
+            None if is_cluster_suspect || may_differ || old_replicas::is_recovered(partition) => {
                 old_replicas::set_aside(node, identity, partition).await
             }
             None => node
