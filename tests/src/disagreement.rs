@@ -12,6 +12,8 @@ use tidelog_prove::until;
 use tidelog_raft::metadata::{ClusterVersion, MetadataCommand, MetadataOutcome, ScheduleCursor};
 use tidelog_raft::{Host, HostConfig};
 use tidelog_server::Broker;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
 use tokio::task::block_in_place;
 use tokio::time::timeout;
@@ -112,6 +114,27 @@ async fn a_clock_that_is_behind_from_the_start_does_not_age_new_records() {
     until("the third clock decides", async || problem(&client, &[2], "clock-skew").await.is_none().then_some(())).await;
     assert_eq!(kept_by(&client, 2).await, ["new"]);
     stop(brokers).await;
+}
+
+/// Regression: the broker set a task's expiry by the time of the cluster, and checked it by that of its process.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_http_task_is_checked_by_the_time_of_the_cluster() {
+    let machine = Machine::several(1).remove(0);
+    machine.set_clock(-MONTH_MS);
+    let broker = machine.start(&[]).await;
+    let client = Client::connect(&machine.address).await.unwrap();
+    create(&client, "jobs", 1).await;
+    client.queue("jobs").topic("jobs").open().await.unwrap();
+
+    let address = &machine.address;
+    let headers = format!("host: {address}\r\ncontent-length: 1\r\nconnection: close");
+    let request = format!("POST /v1/queues/jobs/tasks?ttl=1h HTTP/1.1\r\n{headers}\r\n\r\nx");
+    let mut stream = TcpStream::connect(address).await.unwrap();
+    stream.write_all(request.as_bytes()).await.unwrap();
+    let mut answer = String::new();
+    timeout(PATIENCE, stream.read_to_string(&mut answer)).await.unwrap().unwrap();
+    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+    broker.stop().await.unwrap();
 }
 
 /// Regression: seconds of a wrong clock dropped new jobs, and stopped schedules for as long as it had been ahead.
