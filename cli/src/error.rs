@@ -124,7 +124,7 @@ pub(crate) enum CommandError {
     /// Records were deleted before the group read them.
     #[error("{error}; {}", Resume { group })]
     Overtaken { group: String, error: ConsumeError },
-    #[error("the last commit of group {group} failed, so it may read the last records again: {error}")]
+    #[error("the last commit of group {group} failed, so it may not resume where it stopped: {error}")]
     NotCommitted { group: String, error: CallError },
     #[error("{0}")]
     Batch(#[from] BatchError),

@@ -110,8 +110,12 @@ impl Route {
                     copied = copied => copied,
                     failure = instance.watch_target() => Err(failure),
                 };
-                instance::leave(router, sink).await;
-                copied
+                let left = instance::leave(router, sink).await;
+                copied?;
+                left.map_err(|error| {
+                    let error = CommandError::NotCommitted { group: self.name.clone(), error };
+                    Failure { error, is_retriable: false }
+                })
             };
             match copied.await {
                 Err(Failure { error, is_retriable: true }) if !interrupt.is_asked() => {

@@ -6,8 +6,8 @@ use std::time::Duration;
 use chrono::Utc;
 use serde_json::json;
 use tidelog_client::{
-    AdminError, AutoCommit, Client, Compression, Consumer, ErrorCode, Filter, GroupDescription, Position, SendError,
-    TopicDescription, TopicListing, TransactionState,
+    AdminError, AutoCommit, CallError, Client, Compression, Consumer, ErrorCode, Filter, GroupDescription, Position,
+    SendError, TopicDescription, TopicListing, TransactionState,
 };
 use tidelog_console::views::groups::existing;
 use tidelog_console::views::routes::RouteMark;
@@ -295,14 +295,13 @@ impl Failure {
 }
 
 /// Ends an open transaction, and leaves the group without a commit. After a failure, the timeouts do both.
-pub(super) async fn leave(router: Router, sink: Sink) {
+/// Fails if a new group has no start offset for a partition.
+pub(super) async fn leave(router: Router, sink: Sink) -> Result<(), CallError> {
     match sink {
         Sink::Local(producer) => drop(producer.close().await),
         Sink::Mirror(producer) => drop(producer.close().await),
     }
-    if let Err(error) = router.consumer.close_after_failure().await {
-        note(format_args!("{error}"));
-    }
+    router.consumer.close_after_failure().await
 }
 
 fn checksum(text: &str) -> u32 {
