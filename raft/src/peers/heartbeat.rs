@@ -23,6 +23,12 @@ use crate::clock::{ClusterClock, STEP_MAX_MS};
 /// A broker counts as down if this broker has listened for this long, and no request has arrived from it.
 pub(super) const SILENCE: Duration = Duration::from_millis(1000);
 
+/// This broker counts as paused or cut off if no heartbeat at all arrives for this long.
+const ABSENCE: Duration = Duration::from_secs(2);
+
+/// How long a broker may take to learn what has changed in its absence.
+const CATCHING_UP: Duration = Duration::from_secs(15);
+
 /// The number of clock readings kept per broker. Several are needed, because a delayed heartbeat distorts its reading.
 const CLOCK_READINGS: usize = 4;
 
@@ -37,6 +43,28 @@ pub(crate) struct Heartbeats {
     news: watch::Sender<u64>,
     /// Whether this broker rejects records for lack of disk space.
     pub(crate) is_full: AtomicBool,
+    contact: Mutex<Contact>,
+}
+
+/// When this broker has heard from any other.
+#[derive(Debug, Default)]
+struct Contact {
+    last: Option<Instant>,
+    /// The end of the last absence.
+    resumed: Option<Instant>,
+}
+
+impl Contact {
+    fn is_lost(&self) -> bool {
+        self.last.is_some_and(|last| last.elapsed() >= ABSENCE)
+    }
+
+    fn note(&mut self) {
+        if self.is_lost() {
+            self.resumed = Some(Instant::now());
+        }
+        self.last = Some(Instant::now());
+    }
 }
 
 /// The state behind the lock of [`Heartbeats`].
@@ -129,6 +157,7 @@ impl Heartbeats {
             heard: Mutex::default(),
             news: watch::Sender::new(0),
             is_full: AtomicBool::new(false),
+            contact: Mutex::default(),
         }
     }
 
@@ -141,8 +170,15 @@ impl Heartbeats {
         self.news.subscribe()
     }
 
+    /// Checks whether this broker is paused or cut off, or was so a moment ago.
+    pub(super) fn was_just_absent(&self) -> bool {
+        let contact = self.contact.lock();
+        contact.is_lost() || contact.resumed.is_some_and(|resumed| resumed.elapsed() < CATCHING_UP)
+    }
+
     /// Records a heartbeat, and returns the response.
     pub(crate) fn take(&self, from: BrokerId, heartbeat: peer::Heartbeat) -> Reply {
+        self.contact.lock().note();
         let (version, is_news) = {
             let PeerHeartbeats { brokers, news, rerouted } = &mut *self.heard();
             let broker = brokers.get_or_default(from);
@@ -319,6 +355,21 @@ mod tests {
         liveness.expire(Duration::ZERO);
         liveness.note_requests(PEER);
         assert!(!liveness.heard().is_up(PEER), "only a heartbeat brings it back");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn broker_is_absent_from_a_gap_in_all_heartbeats_until_it_has_caught_up() {
+        let liveness = Heartbeats::new(Arc::new(SimulatedEnvironment::new(1)));
+        advance(ABSENCE).await;
+        answer(&liveness, peer::Heartbeat::default());
+        assert!(!liveness.was_just_absent(), "a start is no absence");
+        advance(ABSENCE).await;
+        for _ in 0..CATCHING_UP.as_secs() {
+            assert!(liveness.was_just_absent());
+            answer(&liveness, peer::Heartbeat::default());
+            advance(Duration::from_secs(1)).await;
+        }
+        assert!(!liveness.was_just_absent());
     }
 
     #[test]

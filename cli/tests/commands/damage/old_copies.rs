@@ -2,9 +2,10 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use rustix::process::Signal;
-use tidelog_testkit::{Process, poll};
+use tidelog_testkit::{Process, pass, poll};
 
 use super::{address_of, copy_dir, dir_of, eventually, log_of, start, wait_for_alert};
 use crate::dev_cluster::DevCluster;
@@ -128,6 +129,24 @@ fn a_replica_that_a_restored_majority_has_moved_away_is_kept() {
     assert!(String::from_utf8_lossy(&bytes).contains("acknowledged"));
 }
 
+/// Regression: a leaving replica often misses the last entries of its move, and was kept for that alone.
+#[test]
+#[ignore = "slow; `just slow` runs it"]
+fn ordinary_moves_beside_a_stopped_broker_keep_no_replica() {
+    let cluster = DevCluster::up(4);
+    cluster.done("topic create t -p 12 -r 3");
+    for partition in 0..12 {
+        cluster.done(&format!("cluster reassign t/{partition} 1,2,3"));
+    }
+    cluster.done("dev kill 4");
+    for partition in 0..12 {
+        let dir = cluster.log_dir(3, partition);
+        eventually(&cluster, &format!("cluster reassign t/{partition} 1,2"));
+        poll("the broker has dealt with the replica", || (!dir.exists()).then_some(()));
+        assert!(!dir.with_extension("damaged").exists(), "{partition}");
+    }
+}
+
 /// Regression: the open replica of a paused broker counted as compared with its leader.
 #[test]
 #[ignore = "slow; `just slow` runs it"]
@@ -147,6 +166,8 @@ fn a_replica_that_is_moved_during_a_pause_is_kept_if_another_broker_has_restarte
     eventually(&first, "cluster transfer-leader t/0 3");
     eventually(&first, "cluster reassign t/0 3,1");
     let dir = cluster.log_dir(2, 0);
+    // A shorter pause is no absence.
+    pass(Duration::from_secs(2));
     second.signal(Signal::CONT);
     poll("the broker has dealt with the replica", || (!dir.exists()).then_some(()));
     assert!(dir.with_extension("damaged").exists());

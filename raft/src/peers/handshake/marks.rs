@@ -67,10 +67,11 @@ impl Peers {
         self.others().iter().any(|broker| self.0.marks.may_have_restarted(*broker))
     }
 
-    /// Like [`Peers::may_have_missed_restart`], for a broker that may have been paused or cut off until now.
+    /// Like [`Peers::may_have_missed_restart`], for a pause or a cut that has just ended.
     #[must_use]
     pub fn may_have_just_missed_restart(&self) -> bool {
-        self.0.marks.has_just_noticed_restart() || self.others().into_iter().any(|broker| self.is_down(broker))
+        let is_any_down = || self.others().into_iter().any(|broker| self.is_down(broker));
+        self.liveness().was_just_absent() && (self.0.marks.has_just_noticed_restart() || is_any_down())
     }
 
     async fn fetch_mark(&self, broker: BrokerId, advance: bool) {
