@@ -112,10 +112,11 @@ impl Route {
                 };
                 let left = instance::leave(router, sink).await;
                 copied?;
-                left.map_err(|error| {
-                    let error = CommandError::NotCommitted { group: self.name.clone(), error };
-                    Failure { error, is_retriable: false }
-                })
+                // Only a route that starts at the end needs its start offsets.
+                let Some(error) = left.err().filter(|_| self.skip_existing) else { return Ok(()) };
+                note(format_args!("to skip no new record, run the route again without --skip-existing"));
+                let error = CommandError::NotCommitted { group: self.name.clone(), error };
+                Err(Failure { error, is_retriable: false })
             };
             match copied.await {
                 Err(Failure { error, is_retriable: true }) if !interrupt.is_asked() => {
