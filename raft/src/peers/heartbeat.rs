@@ -23,7 +23,7 @@ use crate::clock::{ClusterClock, STEP_MAX_MS};
 /// A broker counts as down if this broker has listened for this long, and no request has arrived from it.
 pub(super) const SILENCE: Duration = Duration::from_millis(1000);
 
-/// This broker counts as paused or cut off if no heartbeat at all arrives for this long.
+/// This broker counts as paused or cut off if it hears no majority for this long.
 const ABSENCE: Duration = Duration::from_secs(2);
 
 /// How long a broker may take to learn what has changed in its absence.
@@ -46,7 +46,7 @@ pub(crate) struct Heartbeats {
     contact: Mutex<Contact>,
 }
 
-/// When this broker has heard from any other.
+/// When this broker has heard a majority.
 #[derive(Debug, Default)]
 struct Contact {
     last: Option<Instant>,
@@ -170,6 +170,15 @@ impl Heartbeats {
         self.news.subscribe()
     }
 
+    /// Notes whether this broker hears a majority of the `brokers`, which include itself. Call it regularly.
+    pub(super) fn check_contact(&self, brokers: impl ExactSizeIterator<Item = BrokerId>) {
+        let count = brokers.len();
+        let heard = 1 + brokers.filter(|broker| self.heard().is_up(*broker)).count();
+        if 2 * heard > count {
+            self.contact.lock().note();
+        }
+    }
+
     /// Checks whether this broker is paused or cut off, or was so a moment ago.
     pub(super) fn was_just_absent(&self) -> bool {
         let contact = self.contact.lock();
@@ -178,7 +187,6 @@ impl Heartbeats {
 
     /// Records a heartbeat, and returns the response.
     pub(crate) fn take(&self, from: BrokerId, heartbeat: peer::Heartbeat) -> Reply {
-        self.contact.lock().note();
         let (version, is_news) = {
             let PeerHeartbeats { brokers, news, rerouted } = &mut *self.heard();
             let broker = brokers.get_or_default(from);
@@ -358,18 +366,21 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn broker_is_absent_from_a_gap_in_all_heartbeats_until_it_has_caught_up() {
+    async fn broker_is_absent_from_the_loss_of_its_majority_until_it_has_caught_up() {
         let liveness = Heartbeats::new(Arc::new(SimulatedEnvironment::new(1)));
+        let hear_one_of = async |count: u32, span: Duration| {
+            for _ in 0..span.as_secs() {
+                answer(&liveness, peer::Heartbeat::default());
+                liveness.check_contact((0..count).map(|number| BrokerId::new(PEER.get() + number)));
+                advance(Duration::from_secs(1)).await;
+            }
+            liveness.was_just_absent()
+        };
         advance(ABSENCE).await;
-        answer(&liveness, peer::Heartbeat::default());
-        assert!(!liveness.was_just_absent(), "a start is no absence");
-        advance(ABSENCE).await;
-        for _ in 0..CATCHING_UP.as_secs() {
-            assert!(liveness.was_just_absent());
-            answer(&liveness, peer::Heartbeat::default());
-            advance(Duration::from_secs(1)).await;
-        }
-        assert!(!liveness.was_just_absent());
+        assert!(!hear_one_of(3, ABSENCE).await, "a start is no absence");
+        assert!(hear_one_of(5, ABSENCE).await, "a neighbour does not hide a cut");
+        assert!(hear_one_of(3, ABSENCE).await);
+        assert!(!hear_one_of(3, CATCHING_UP).await);
     }
 
     #[test]
