@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use tidelog_proto::api::{self, FieldError, v1};
 use tidelog_proto::ids::{BrokerId, LeaderEpoch, PartitionId, TopicId, TopicName};
-use tidelog_proto::sorted_map::SortedMap;
 
 use crate::{BrokerError, CallError, Leader};
 
@@ -20,9 +19,9 @@ pub(crate) struct Metadata {
     version: u64,
     /// The cluster's id; empty before the first answer.
     cluster_id: String,
-    brokers: SortedMap<BrokerId, Arc<str>>,
+    brokers: BTreeMap<BrokerId, Arc<str>>,
     /// The racks of the brokers that have one.
-    racks: SortedMap<BrokerId, Arc<str>>,
+    racks: BTreeMap<BrokerId, Arc<str>>,
     topics: BTreeMap<TopicName, Arc<Topic>>,
     /// The error to report once all known brokers turn out to belong to another cluster; `None` otherwise.
     replaced: Option<CallError>,
@@ -203,7 +202,7 @@ impl Metadata {
         metadata.topics.insert(name.clone(), Arc::new(topic));
         // Keep an address that is already known: it came from a metadata response, which is more reliable than the
         // leader hint in an error.
-        metadata.brokers.get_or_insert_with(leader.broker, || Arc::from(leader.address.as_str()));
+        metadata.brokers.entry(leader.broker).or_insert_with(|| Arc::from(leader.address.as_str()));
         Some(metadata)
     }
 }

@@ -12,7 +12,7 @@
 //! - [`record_json`]: records as JSON objects
 //! - [`security`]: secrets, rules and logins
 //! - [`text`]: times, durations and sizes as users write them
-//! - [`sorted_map`]: a map and a set that are cheap to compile, for all crates
+//! - [`sorted_map`]: a map and a set of release 0.3.0
 //! - [`api`]: the messages of the network API and, with the features `client` and `server`, its stubs
 //!
 //! Every decoder accepts any input: it returns a typed error, and its time and memory are bounded by the input and its

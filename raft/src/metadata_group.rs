@@ -6,7 +6,7 @@
 mod fencing;
 pub(crate) mod voters;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
 use std::sync::Arc;
@@ -19,7 +19,6 @@ use parking_lot::Mutex;
 use tidelog_proto::api::peer;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{BrokerId, RaftIndex};
-use tidelog_proto::sorted_map::{SortedMap, filled};
 use tidelog_state::ReplicaId;
 use tidelog_state::metadata::security::Security;
 use tidelog_state::metadata::{
@@ -58,7 +57,7 @@ pub struct MetadataGroup {
     local: LocalMetadata,
     peers: Peers,
     /// While this replica leads: since when each member has been offline or behind.
-    absences: Mutex<SortedMap<ReplicaId, Instant>>,
+    absences: Mutex<BTreeMap<ReplicaId, Instant>>,
 }
 
 /// The part of the metadata replica that serves requests from other brokers. Clones share the same replica.
@@ -263,7 +262,7 @@ impl MetadataGroup {
     /// Lists the brokers that are voters, as known to this replica.
     #[must_use]
     pub fn voters(&self) -> BTreeSet<BrokerId> {
-        filled(self.local.replica().raft.voter_ids().map(ReplicaId::broker))
+        self.local.replica().raft.voter_ids().map(ReplicaId::broker).collect()
     }
 
     /// Makes one membership change, so that the metadata group gradually matches the registered brokers. The voters are
@@ -299,7 +298,7 @@ impl MetadataGroup {
                 let presence = if is_present {
                     absences.remove(&id);
                     Presence::Present
-                } else if now - *absences.get_or_insert_with(id, || now) < absence_max {
+                } else if now - *absences.entry(id).or_insert_with(|| now) < absence_max {
                     Presence::Absent
                 } else {
                     Presence::Lost

@@ -51,7 +51,6 @@ use tidelog_log::LogIdentity;
 use tidelog_proto::api::peer;
 use tidelog_proto::api::peer::peer_client::PeerClient;
 use tidelog_proto::ids::{BrokerId, LeaderEpoch};
-use tidelog_proto::sorted_map::SortedMap;
 use tidelog_state::ReplicaId;
 use tidelog_state::metadata::METADATA_LOG;
 use tidelog_state::metadata::{ClusterId, MetadataState};
@@ -113,7 +112,7 @@ struct Shared {
     addresses: AddressBook,
     connector: Connector,
     /// The link to each other broker. A link is opened on first use and then kept.
-    links: Mutex<SortedMap<BrokerId, Arc<Link>>>,
+    links: Mutex<BTreeMap<BrokerId, Arc<Link>>>,
     groups: Groups,
     cuts: Cuts,
     pace: Pace,
@@ -217,7 +216,7 @@ impl Peers {
     /// Returns the link to a broker. Its streams are opened in the background.
     pub(crate) fn link(&self, to: BrokerId) -> Arc<Link> {
         let mut links = self.0.links.lock();
-        Arc::clone(links.get_or_insert_with(to, || Arc::new(Link::new(self, to))))
+        Arc::clone(links.entry(to).or_insert_with(|| Arc::new(Link::new(self, to))))
     }
 
     /// Lists the other brokers.

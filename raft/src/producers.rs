@@ -10,11 +10,10 @@ pub(crate) mod fence;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use tidelog_proto::batch::ProducerStamp;
 use tidelog_proto::ids::{Offset, ProducerEpoch, ProducerId, RaftIndex, Sequence};
-use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 
 /// How many recent batches are remembered per producer. A producer may have at most this many in flight. Retrying an
 /// older batch returns an error instead of the original offset.
@@ -45,9 +44,9 @@ pub struct Producers {
     config: ProducersConfig,
     by_id: HashMap<ProducerId, Producer>,
     /// The producers in `by_id`, keyed by the Raft index of their last batch, so the least recently active comes first.
-    by_last_index: SortedMap<RaftIndex, ProducerId>,
+    by_last_index: BTreeMap<RaftIndex, ProducerId>,
     /// The producers with an open transaction. They are never dropped, or a retry would be stored twice in it.
-    in_transaction: SortedSet<ProducerId>,
+    in_transaction: BTreeSet<ProducerId>,
 }
 
 /// An entry that makes every replica drop the expired producers, and then the least recently active ones. It is stored
@@ -184,7 +183,7 @@ impl Producers {
     /// Creates an empty state.
     #[must_use]
     pub fn new(config: ProducersConfig) -> Self {
-        Self { config, by_id: HashMap::new(), by_last_index: SortedMap::new(), in_transaction: SortedSet::new() }
+        Self { config, by_id: HashMap::new(), by_last_index: BTreeMap::new(), in_transaction: BTreeSet::new() }
     }
 
     /// Returns the state of a producer; `None` if it is unknown or expired.

@@ -1,6 +1,6 @@
 //! Consumer groups: members, partitions and committed offsets.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_proto::api::grpc::{Method, Payload};
 use tidelog_proto::api::v1::groups_client;
@@ -8,7 +8,6 @@ use tidelog_proto::api::{self, Assignor, FieldError, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::{COORDINATOR_TOPIC, GroupId};
 use tidelog_proto::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId, TopicName};
-use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 
 use super::{Admin, AdminError, CheckedOffset, Refusal, Subject, topic_name, topic_ref};
 use crate::cluster::Target;
@@ -114,7 +113,7 @@ impl Admin {
         let mut coordinators = self.coordinators().await?;
         loop {
             let mut listed = BTreeMap::new();
-            for broker in coordinators.values().copied().collect::<SortedSet<_>>() {
+            for broker in coordinators.values().copied().collect::<BTreeSet<_>>() {
                 let (subject, target) = (Subject::Broker(broker), Target::Broker(broker));
                 let request = v1::ListGroupsRequest {};
                 let answer = self.about(subject, target, groups_client::LIST_GROUPS, request, Ok).await?;
@@ -137,16 +136,16 @@ impl Admin {
 
     /// Returns the leader of each partition of `__coordinator`, keyed by partition and leader epoch. These leaders are
     /// the group coordinators.
-    pub(super) async fn coordinators(&self) -> Result<SortedMap<(PartitionId, LeaderEpoch), BrokerId>, AdminError> {
+    pub(super) async fn coordinators(&self) -> Result<BTreeMap<(PartitionId, LeaderEpoch), BrokerId>, AdminError> {
         let described = match self.describe_topic(COORDINATOR_TOPIC).await {
             Ok(described) => described,
             // `__coordinator` is created on first use. If it does not exist, there are no groups.
             Err(AdminError::Refused { error, .. }) if error.code == Some(ErrorCode::UnknownTopicOrPartition) => {
-                return Ok(SortedMap::new());
+                return Ok(BTreeMap::new());
             }
             Err(error) => return Err(error),
         };
-        let mut coordinators = SortedMap::new();
+        let mut coordinators = BTreeMap::new();
         for partition in described.partitions {
             let leader = partition.leader.ok_or(AdminError::Call(CallError::NoLeader))?;
             coordinators.insert((partition.partition, partition.leader_epoch), leader);

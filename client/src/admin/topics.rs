@@ -1,11 +1,12 @@
 //! Creates, describes and deletes topics, and adds partitions.
 
+use std::collections::BTreeSet;
+
 use futures_util::future::join_all;
 use tidelog_proto::api::v1::admin_client;
 use tidelog_proto::api::{self, FieldError, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId, TopicName};
-use tidelog_proto::sorted_map::SortedSet;
 
 use super::{Admin, AdminError, ConfigEntry, Subject, done, only, topic_name, topic_ref};
 use crate::cluster::Target;
@@ -219,7 +220,7 @@ impl Admin {
     /// See [`Admin::describe_topic`].
     pub async fn describe_topic_at_leaders(&self, topic: &str) -> Result<TopicDescription, AdminError> {
         let mut described = self.describe_topic(topic).await?;
-        let leaders: SortedSet<BrokerId> =
+        let leaders: BTreeSet<BrokerId> =
             described.partitions.iter().filter_map(|partition| partition.leader).collect();
         let answers =
             leaders.into_iter().map(|leader| async move { (leader, self.describe_topic_at(topic, leader).await) });

@@ -1,6 +1,6 @@
 //! Transactional ids, and the transactions that are open in partitions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use tidelog_proto::api::grpc::{Method, Payload};
@@ -9,7 +9,6 @@ use tidelog_proto::api::v1::transactions_client;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::TransactionalId;
 use tidelog_proto::ids::{BrokerId, Offset, PartitionId};
-use tidelog_proto::sorted_map::SortedSet;
 
 use super::{Admin, AdminError, Refusal, Subject, only, topic_name, topic_ref};
 use crate::BrokerError;
@@ -107,7 +106,7 @@ impl Admin {
         let mut coordinators = self.coordinators().await?;
         loop {
             let mut listed = BTreeMap::new();
-            for broker in coordinators.values().copied().collect::<SortedSet<_>>() {
+            for broker in coordinators.values().copied().collect::<BTreeSet<_>>() {
                 let (subject, target) = (Subject::Broker(broker), Target::Broker(broker));
                 let request = v1::ListTransactionsRequest { transactional_id: None };
                 let answer = self.about(subject, target, transactions_client::LIST_TRANSACTIONS, request, Ok).await?;

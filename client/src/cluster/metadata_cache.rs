@@ -10,7 +10,6 @@ use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::COORDINATOR_TOPIC;
 use tidelog_proto::ids::{PartitionId, TopicName};
-use tidelog_proto::sorted_map::filled;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -314,7 +313,7 @@ impl RefreshTask {
 
     /// Sends the request to one broker after another until one answers.
     async fn refresh(&self, combined: &RefreshRequest) -> Result<Arc<Errors>, CallError> {
-        let topics: BTreeSet<TopicName> = filled(combined.topics.iter().cloned());
+        let topics: BTreeSet<TopicName> = combined.topics.iter().cloned().collect();
         let request = v1::MetadataRequest {
             topics: topics.into_iter().map(|name| v1::TopicRef::from(&TopicSelector::Name(name))).collect(),
             all_topics: false,

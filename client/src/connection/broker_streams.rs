@@ -1,10 +1,10 @@
 //! The open streams of a producer or consumer, at most one to each broker.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::{Stream, stream};
 use tidelog_proto::ids::BrokerId;
-use tidelog_proto::sorted_map::SortedMap;
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 
@@ -21,7 +21,7 @@ pub(crate) struct StreamId(pub(crate) u64);
 pub(crate) struct BrokerStreams<R> {
     /// How many requests each stream can queue.
     requests_max: usize,
-    by_broker: SortedMap<BrokerId, OpenStream<R>>,
+    by_broker: BTreeMap<BrokerId, OpenStream<R>>,
     next_id: u64,
 }
 
@@ -35,7 +35,7 @@ pub(crate) struct OpenStream<R> {
 
 impl<R> BrokerStreams<R> {
     pub(crate) const fn new(requests_max: usize) -> Self {
-        Self { requests_max, by_broker: SortedMap::new(), next_id: 0 }
+        Self { requests_max, by_broker: BTreeMap::new(), next_id: 0 }
     }
 
     /// Starts a stream to the broker of `route`. Calls `run` with the new stream's id and request queue, and spawns the

@@ -1,5 +1,6 @@
 //! The connection pool: one connection to each broker, opened on first use. The streams of queue consumers use separate
 //! connections.
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -10,7 +11,6 @@ use tidelog_proto::api::grpc::CLIENT_HEADER;
 use tidelog_proto::api::v1::broker_client::{self, BrokerClient};
 use tidelog_proto::api::{Messages, produce_body, v1};
 use tidelog_proto::ids::BrokerId;
-use tidelog_proto::sorted_map::SortedMap;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 use tonic::body::Body;
@@ -58,12 +58,12 @@ pub(crate) struct Connections {
     connector: Connector,
     /// The connection to each address, and when it was last handed out. All tasks of the client share the map, and hold
     /// the lock only for a lookup.
-    by_address: Mutex<SortedMap<String, (Channel, Instant)>>,
+    by_address: Mutex<BTreeMap<String, (Channel, Instant)>>,
     /// Maps advertised addresses to broker ids, for error messages. Bootstrap addresses are left out.
-    advertised: Mutex<SortedMap<Arc<str>, BrokerId>>,
+    advertised: Mutex<BTreeMap<Arc<str>, BrokerId>>,
     /// For each address, the connection on which queue consumers open new streams. The references are weak, so that a
     /// connection closes when its last stream ends.
-    for_members: Mutex<SortedMap<String, Weak<Channel>>>,
+    for_members: Mutex<BTreeMap<String, Weak<Channel>>>,
 }
 
 impl Connections {
@@ -71,9 +71,9 @@ impl Connections {
         Self {
             settings,
             connector,
-            by_address: Mutex::new(SortedMap::new()),
-            advertised: Mutex::new(SortedMap::new()),
-            for_members: Mutex::new(SortedMap::new()),
+            by_address: Mutex::new(BTreeMap::new()),
+            advertised: Mutex::new(BTreeMap::new()),
+            for_members: Mutex::new(BTreeMap::new()),
         }
     }
 
@@ -186,7 +186,7 @@ impl Connections {
 
     /// Sets the map from advertised addresses to broker ids, for error messages. The caller leaves out bootstrap
     /// addresses.
-    pub(crate) fn set_advertised(&self, advertised: SortedMap<Arc<str>, BrokerId>) {
+    pub(crate) fn set_advertised(&self, advertised: BTreeMap<Arc<str>, BrokerId>) {
         *self.advertised.lock() = advertised;
     }
 

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use tidelog_proto::api::{Acks, TopicSelector, v1};
 use tidelog_proto::ids::{Offset, PartitionId, ProducerEpoch, ProducerId, TopicName};
-use tidelog_proto::sorted_map::{SortedMap, SortedSet, filled};
 
 use super::accumulator::{Accumulator, GatheredBatch};
 use super::batch::{Appended, BatchNumber, Completion, Encoded, Slot};
@@ -47,14 +46,14 @@ pub(super) struct Round<'a, T> {
     now: Duration,
     metadata: &'a Metadata,
     /// For each stream, the batches to send in its next request.
-    pub(super) requests: SortedMap<StreamId, Vec<v1::ProduceBatch>>,
+    pub(super) requests: BTreeMap<StreamId, Vec<v1::ProduceBatch>>,
     pub(super) completions: Vec<Completion<T>>,
     /// The topics with an unknown or silent leader.
     pub(super) unrouted: BTreeSet<TopicName>,
     /// Whether a producer id must be requested.
     pub(super) wants_identity: bool,
     /// The streams on which a batch has waited longer than `ack_timeout` for its ack, or waits for a replaced leader.
-    pub(super) stuck: SortedSet<StreamId>,
+    pub(super) stuck: BTreeSet<StreamId>,
 }
 
 impl<'a, T> Round<'a, T> {
@@ -62,11 +61,11 @@ impl<'a, T> Round<'a, T> {
         Self {
             now,
             metadata,
-            requests: SortedMap::new(),
+            requests: BTreeMap::new(),
             completions: Vec::new(),
             unrouted: BTreeSet::new(),
             wants_identity: false,
-            stuck: SortedSet::new(),
+            stuck: BTreeSet::new(),
         }
     }
 }
@@ -231,7 +230,7 @@ impl<T: Default> Dispatcher<T> {
                 // to the old one are acknowledged or have failed.
                 return;
             }
-            let request = round.requests.get_or_default(stream);
+            let request = round.requests.entry(stream).or_default();
             let request_bytes: usize = request.iter().map(|batch| batch.record_batch.len()).sum();
             let next_bytes = window.next_bytes().unwrap_or_default();
             if !request.is_empty() && request_bytes.saturating_add(next_bytes) > settings.request_bytes {
@@ -305,7 +304,7 @@ impl<T: Default> Dispatcher<T> {
     /// Returns all topics that the producer has written to.
     pub(super) fn topics(&self) -> Vec<TopicName> {
         let windows = self.windows.values().chain(self.idle.values());
-        let topics: BTreeSet<TopicName> = filled(windows.map(|window| window.topic.clone()));
+        let topics: BTreeSet<TopicName> = windows.map(|window| window.topic.clone()).collect();
         topics.into_iter().collect()
     }
 

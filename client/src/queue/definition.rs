@@ -7,7 +7,6 @@ use parking_lot::Mutex;
 use tidelog_proto::api::v1::queues_client;
 use tidelog_proto::api::{FieldError, v1};
 use tidelog_proto::ids::{PartitionId, TopicName};
-use tidelog_proto::sorted_map::filled;
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
@@ -176,7 +175,7 @@ impl QueueListing {
 
 impl From<v1::QueueListing> for QueueListing {
     fn from(queue: v1::QueueListing) -> Self {
-        let configs = filled(queue.configs.into_iter().map(|config| (config.key, (config.value, config.is_default))));
+        let configs = queue.configs.into_iter().map(|config| (config.key, (config.value, config.is_default))).collect();
         Self { name: queue.name, topic: queue.topic, dead_letter_topic: queue.dead_letter_topic, configs }
     }
 }

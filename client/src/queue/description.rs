@@ -1,11 +1,10 @@
 //! Describes the delivery state of a queue.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use tidelog_proto::api::v1::{self, queues_client};
-use tidelog_proto::sorted_map::SortedSet;
 use tokio::time::{Instant, sleep};
 
 use super::definition::Queue;
@@ -138,7 +137,7 @@ impl Queue {
     async fn describe_at_leaders(&self) -> Result<Vec<v1::DescribeQueueResponse>, CallError> {
         self.cluster.metadata.find((*self.topic).clone()).await?;
         let Ok(topic) = self.known_topic() else { return Ok(Vec::new()) };
-        let leaders: SortedSet<BrokerId> = topic.partitions.iter().filter_map(|partition| partition.leader).collect();
+        let leaders: BTreeSet<BrokerId> = topic.partitions.iter().filter_map(|partition| partition.leader).collect();
         let describe = |leader| {
             let request = v1::DescribeQueueRequest { name: self.name().to_owned() };
             self.cluster.call_once(Target::Broker(leader), 0, queues_client::DESCRIBE_QUEUE, request)

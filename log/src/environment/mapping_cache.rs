@@ -5,12 +5,12 @@
 //! limit, it evicts mappings that were not used recently (the second-chance algorithm). A hit takes no lock of the
 //! cache, and a reader that holds bytes of an evicted mapping keeps that mapping alive.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::{Mutex, MutexGuard};
-use tidelog_proto::sorted_map::SortedMap;
 
 /// An amount of cached mappings: what a [`MappingCache`] holds, or may hold.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -34,7 +34,7 @@ struct Queue {
     /// The sum of the weights in `entries`.
     used: Weight,
     /// The queue of entries, by [`Entry::ticket`].
-    entries: SortedMap<u64, (AnyEntry, Weight)>,
+    entries: BTreeMap<u64, (AnyEntry, Weight)>,
     next_ticket: u64,
     evictions: u64,
 }
@@ -61,7 +61,7 @@ pub(crate) struct Cached<T> {
 
 impl Default for MappingCache {
     fn default() -> Self {
-        let (used, entries) = (Weight::default(), SortedMap::new());
+        let (used, entries) = (Weight::default(), BTreeMap::new());
         Self(Arc::new(Mutex::new(Queue { limits: LIMITS, used, entries, next_ticket: 0, evictions: 0 })))
     }
 }

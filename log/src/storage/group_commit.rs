@@ -5,10 +5,8 @@
 
 mod gathered;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
-
-use tidelog_proto::sorted_map::SortedMap;
 
 use super::config::StorageConfig;
 use super::owned_log::OwnedLog;
@@ -47,7 +45,7 @@ const PREFILL_INTERVAL: Duration = Duration::from_millis(20);
 /// current or the next group commit.
 pub(super) struct GroupCommit {
     config: StorageConfig,
-    logs: SortedMap<LogKey, OwnedLog>,
+    logs: BTreeMap<LogKey, OwnedLog>,
     /// The logs that the next group commit will sync. They stay here until they are moved into a `SyncJob`. No log is
     /// listed twice.
     round: Vec<LogKey>,
@@ -90,7 +88,7 @@ impl GroupCommit {
     pub(super) fn new(config: StorageConfig) -> Self {
         Self {
             config,
-            logs: SortedMap::new(),
+            logs: BTreeMap::new(),
             round: Vec::new(),
             round_bytes: 0,
             written_before_round: 0,

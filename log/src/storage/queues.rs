@@ -1,8 +1,6 @@
 //! The bounded queues between the submitting threads and the writing thread: one queue per log, served in turn.
 
-use std::collections::VecDeque;
-
-use tidelog_proto::sorted_map::SortedMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use super::request::{Request, SubmitError};
 use super::work::{Effects, LogKey, Work};
@@ -21,7 +19,7 @@ const TURN_BYTES: u64 = 1024 * 1024;
 pub(super) struct Queues {
     bytes_max: u64,
     requests_max: usize,
-    logs: SortedMap<LogKey, LogQueue>,
+    logs: BTreeMap<LogKey, LogQueue>,
     /// The logs that have requests and wait to be served, in serving order. No log is listed twice.
     ready: VecDeque<LogKey>,
     /// Total size of the queued frames of all logs. `requests` is the total number of queued requests.
@@ -53,7 +51,7 @@ impl Queues {
         Self {
             bytes_max,
             requests_max,
-            logs: SortedMap::new(),
+            logs: BTreeMap::new(),
             ready: VecDeque::new(),
             bytes: 0,
             requests: 0,

@@ -1,9 +1,8 @@
 //! The jobs for the disk: a group commit, a checkpoint, or a write-out. [`ReadyJobs::take`] decides which is next.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
-
-use tidelog_proto::sorted_map::SortedMap;
 
 use super::work::LogKey;
 use crate::environment::{Environment, Filesystem, map_together};
@@ -88,7 +87,7 @@ pub(super) enum SyncJob {
 #[derive(Default)]
 pub(super) struct SyncRound {
     /// The syncs that have yet to run, one per log. If a log joins again, its newer sync replaces the older one.
-    pub(super) waiting: SortedMap<LogKey, PendingSync>,
+    pub(super) waiting: BTreeMap<LogKey, PendingSync>,
     /// Bytes that were written to these logs since their last sync.
     pub(super) bytes: u64,
     /// The finished syncs.

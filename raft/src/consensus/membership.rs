@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message;
-use tidelog_proto::sorted_map::filled;
 use tidelog_state::ReplicaId;
 
 /// The members of a group.
@@ -46,7 +45,7 @@ pub(crate) fn decode_membership(bytes: &[u8]) -> Result<Membership, MembershipEr
         return Err(MembershipError::NotOurs);
     }
     let set = |set: ReplicaSet| set.replicas.into_iter().map(ReplicaId::from_number).collect::<BTreeSet<_>>();
-    let members: BTreeMap<_, _> = filled(stored.members.into_iter().map(|id| (ReplicaId::from_number(id), ())));
+    let members: BTreeMap<_, _> = stored.members.into_iter().map(|id| (ReplicaId::from_number(id), ())).collect();
     Membership::new(stored.voters.into_iter().map(set).collect(), members).map_err(|_| MembershipError::Members)
 }
 

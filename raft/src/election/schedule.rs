@@ -3,10 +3,10 @@
 //! A broker that loses many leaders at once cannot elect them all at once: requests would time out behind each other,
 //! and their repetitions would add to the load. So attempts wait in one queue, and failed ones back off.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tidelog_log::LogIdentity;
-use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 use tidelog_state::metadata::METADATA_LOG;
 use tokio::time::Instant;
 
@@ -26,11 +26,11 @@ const DOUBLINGS_MAX: u32 = 3;
 /// The replicas without a leader.
 #[derive(Debug, Default)]
 pub(super) struct Schedule {
-    unled: SortedMap<LogIdentity, Unled>,
+    unled: BTreeMap<LogIdentity, Unled>,
     /// The entries of `unled` that wait for their attempt.
-    queue: SortedSet<(Turn, LogIdentity)>,
+    queue: BTreeSet<(Turn, LogIdentity)>,
     /// The groups with an attempt in progress.
-    attempting: SortedSet<LogIdentity>,
+    attempting: BTreeSet<LogIdentity>,
     /// The number of turns that were given out.
     turns: i64,
 }

@@ -11,7 +11,6 @@ use prost::Message;
 use tidelog_log::environment::Environment;
 use tidelog_log::small_file::{self, SmallFileError, SmallFileKind};
 use tidelog_proto::ids::BrokerId;
-use tidelog_proto::sorted_map::filled;
 use tidelog_state::metadata::{Address, MetadataState};
 use tokio::sync::watch;
 
@@ -70,7 +69,7 @@ impl AddressBook {
         let known =
             stored.filter_map(|broker| Some((BrokerId::new(broker.broker_id), Address::new(broker.address).ok()?)));
         let has_seeds = !seeds.is_empty();
-        let registered: BTreeMap<BrokerId, Address> = filled(known);
+        let registered: BTreeMap<BrokerId, Address> = known.collect();
         // Seed addresses override the stored ones, because brokers answered at the seed addresses a moment ago.
         let mut known = registered.clone();
         known.extend(seeds);
@@ -134,7 +133,7 @@ impl AddressBook {
     /// # Errors
     /// The file could not be written. The new addresses are used nevertheless.
     pub(crate) fn learn(&self, metadata: &MetadataState) -> io::Result<()> {
-        let now: BTreeMap<_, _> = filled(metadata.brokers().map(|(id, broker)| (id, broker.address.clone())));
+        let now: BTreeMap<_, _> = metadata.brokers().map(|(id, broker)| (id, broker.address.clone())).collect();
         let before = std::mem::replace(&mut *self.registered.lock(), now.clone());
         let mut brokers = BTreeMap::new();
         let is_news = self.known.send_if_modified(|known| {
@@ -142,7 +141,7 @@ impl AddressBook {
                 let found = known.get(&broker).filter(|_| before.get(&broker) == Some(&registered));
                 (broker, found.cloned().unwrap_or(registered))
             };
-            brokers = filled(now.into_iter().map(current));
+            brokers = now.into_iter().map(current).collect();
             // Keep a removed broker's address until this broker restarts. The removed broker may still be a member of
             // the metadata group.
             let removed = known.iter().filter(|(broker, _)| metadata.was_removed(**broker));

@@ -4,11 +4,12 @@
 //! has no quorum to register the new ones. So each broker probes its configured addresses, the last known addresses,
 //! and any further addresses in the replies.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use bytes::Bytes;
 use futures_util::future::join_all;
 use tidelog_proto::api::peer;
 use tidelog_proto::ids::BrokerId;
-use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 use tidelog_state::metadata::Address;
 
 use super::{Found, Peers};
@@ -29,10 +30,10 @@ impl Peers {
     /// Probes `addresses` and the last known broker addresses, and updates the address of each peer that it finds.
     /// Announces `me` as the address of this broker. Returns any brokers of other clusters found at `addresses`.
     pub async fn discover(&self, addresses: &[Address], me: &Address) -> Vec<Stranger> {
-        let mut next: SortedSet<Address> =
+        let mut next: BTreeSet<Address> =
             addresses.iter().cloned().chain(self.addresses().all().into_values()).collect();
-        let (mut asked, mut strangers) = (SortedSet::from_iter([me.clone()]), Vec::new());
-        let mut found_at: SortedMap<BrokerId, Vec<Address>> = SortedMap::new();
+        let (mut asked, mut strangers) = (BTreeSet::from_iter([me.clone()]), Vec::new());
+        let mut found_at: BTreeMap<BrokerId, Vec<Address>> = BTreeMap::new();
         while !next.is_empty() && asked.len() < ADDRESSES_MAX {
             let answers = join_all(next.iter().map(|address| self.introduce(address, me))).await;
             let here: Vec<Address> = std::mem::take(&mut next).into_iter().collect();
@@ -48,7 +49,7 @@ impl Peers {
                 next.extend(
                     found.brokers.into_iter().map(|known| known.address).filter(|other| !asked.contains(other)),
                 );
-                found_at.get_or_default(found.broker_id).push(address);
+                found_at.entry(found.broker_id).or_default().push(address);
             }
         }
         found_at.remove(&self.me().identity.broker_id);

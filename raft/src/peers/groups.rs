@@ -1,6 +1,6 @@
 //! The replicas open on this broker, by group.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,7 +9,6 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::{Mutex, MutexGuard};
 use tidelog_log::LogIdentity;
-use tidelog_proto::sorted_map::SortedMap;
 use tidelog_state::ReplicaId;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -23,7 +22,7 @@ use crate::state_machine::RaftHandle;
 
 /// All open replicas.
 pub(crate) struct Groups {
-    open: watch::Sender<SortedMap<LogIdentity, Open>>,
+    open: watch::Sender<BTreeMap<LogIdentity, Open>>,
     /// Followers that lost acknowledged entries, in groups that this broker leads.
     lost: Mutex<BTreeSet<(LogIdentity, ReplicaId)>>,
     /// The groups that the failure detector must check again, because the local replica has changed.
@@ -82,7 +81,7 @@ impl Open {
 impl Groups {
     pub(crate) fn new() -> Self {
         let (changed, stopped, active) = Default::default();
-        Self { open: watch::Sender::new(SortedMap::new()), lost: Mutex::default(), changed, stopped, active }
+        Self { open: watch::Sender::new(BTreeMap::new()), lost: Mutex::default(), changed, stopped, active }
     }
 
     pub(crate) fn add(&self, group: LogIdentity, opened: Open) {
@@ -92,7 +91,7 @@ impl Groups {
     }
 
     /// Returns all open replicas. While the guard is held, no replica can be opened or closed.
-    pub(crate) fn all(&self) -> watch::Ref<'_, SortedMap<LogIdentity, Open>> {
+    pub(crate) fn all(&self) -> watch::Ref<'_, BTreeMap<LogIdentity, Open>> {
         self.open.borrow()
     }
 
@@ -162,7 +161,7 @@ impl Groups {
     }
 }
 
-fn found(open: &SortedMap<LogIdentity, Open>, group: LogIdentity, replica: ReplicaId) -> Option<&Open> {
+fn found(open: &BTreeMap<LogIdentity, Open>, group: LogIdentity, replica: ReplicaId) -> Option<&Open> {
     open.get(&group).filter(|open| open.replica == replica)
 }
 

@@ -13,7 +13,6 @@ use tidelog_log::environment::Environment;
 use tidelog_proto::api::peer;
 use tidelog_proto::api::peer::answer::Message as Reply;
 use tidelog_proto::ids::BrokerId;
-use tidelog_proto::sorted_map::{SortedMap, filled};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -70,7 +69,7 @@ impl Contact {
 /// The state behind the lock of [`Heartbeats`].
 #[derive(Debug, Default)]
 pub(crate) struct PeerHeartbeats {
-    brokers: SortedMap<BrokerId, Broker>,
+    brokers: BTreeMap<BrokerId, Broker>,
     /// What the failure detector has not seen yet.
     news: PeerNews,
     /// The groups whose leader may have changed since [`PeerHeartbeats::take_rerouted`].
@@ -189,7 +188,7 @@ impl Heartbeats {
     pub(crate) fn take(&self, from: BrokerId, heartbeat: peer::Heartbeat) -> Reply {
         let (version, is_news) = {
             let PeerHeartbeats { brokers, news, rerouted } = &mut *self.heard();
-            let broker = brokers.get_or_default(from);
+            let broker = brokers.entry(from).or_default();
             let was_down = broker.up_until.replace(Instant::now() + SILENCE).is_none();
             (broker.is_gone, broker.is_full) = (false, heartbeat.is_full);
             if let Some(time_ms) = heartbeat.time_ms {
@@ -249,7 +248,7 @@ impl Heartbeats {
     pub(crate) fn note_gone(&self, broker: BrokerId) {
         {
             let PeerHeartbeats { brokers, news, rerouted } = &mut *self.heard();
-            let broker = brokers.get_or_default(broker);
+            let broker = brokers.entry(broker).or_default();
             if mem::replace(&mut broker.is_gone, true) {
                 return;
             }
@@ -279,7 +278,7 @@ impl PeerHeartbeats {
     /// Returns the origin of each broker's clock. Only covers live brokers that report their time.
     pub(super) fn clock_origins(&self) -> BTreeMap<BrokerId, i64> {
         let up = self.brokers.iter().filter(|(_, broker)| broker.is_up());
-        filled(up.filter_map(|(id, broker)| Some((*id, broker.clock_origin()?))))
+        up.filter_map(|(id, broker)| Some((*id, broker.clock_origin()?))).collect()
     }
 
     /// Checks whether a broker has fallen silent or refuses connections. One that has just joined is neither up nor down.

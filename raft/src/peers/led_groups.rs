@@ -1,12 +1,11 @@
 //! The groups that this broker claims to lead, and how its heartbeats report them.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::peer;
 use tidelog_proto::ids::RaftTerm;
-use tidelog_proto::sorted_map::{SortedMap, filled};
 use tidelog_state::ReplicaId;
 
 use super::wire;
@@ -26,7 +25,7 @@ pub(crate) struct LeaderClaim {
 pub(crate) struct LedGroups {
     /// Increases by one with every change.
     version: u64,
-    groups: SortedMap<LogIdentity, LeaderClaim>,
+    groups: BTreeMap<LogIdentity, LeaderClaim>,
     /// The group of each recent change, newest first.
     changes: VecDeque<LogIdentity>,
 }
@@ -34,7 +33,7 @@ pub(crate) struct LedGroups {
 impl LedGroups {
     /// Creates an empty set. `boot_counter` fills the high bits of the version, which thus increases across restarts.
     pub(super) fn new(boot_counter: u64) -> Self {
-        Self { version: boot_counter << 32, groups: SortedMap::new(), changes: VecDeque::new() }
+        Self { version: boot_counter << 32, groups: BTreeMap::new(), changes: VecDeque::new() }
     }
 
     /// Sets or withdraws the claim to a group. Returns whether that is a change.
@@ -58,7 +57,7 @@ impl LedGroups {
             Some(0) => {}
             Some(missed) if known.accepts_changes && missed <= self.changes.len() => {
                 let mut changes = peer::LeadershipChanges { since_version: known.version, ..Default::default() };
-                for group in filled::<BTreeSet<_>, _>(self.changes.range(..missed).copied()) {
+                for group in self.changes.range(..missed).copied().collect::<BTreeSet<_>>() {
                     let claim = self.groups.get(&group);
                     let list = if claim.is_some() { &mut changes.led } else { &mut changes.resigned };
                     list.push(leadership(group, claim));

@@ -10,7 +10,6 @@ use std::time::Duration;
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
-use tidelog_proto::sorted_map::filled;
 use tidelog_state::ReplicaId;
 use tokio::time::{Instant, timeout};
 
@@ -187,7 +186,7 @@ impl Replica {
                 let _ = self.transfer_leadership(|id| to.contains(&id)).await;
                 return Ok(Reconfiguration::InProgress);
             }
-            Step::AddLearners(ids) => ChangeMembers::AddNodes(filled(ids.into_iter().map(|id| (id, ())))),
+            Step::AddLearners(ids) => ChangeMembers::AddNodes(ids.into_iter().map(|id| (id, ())).collect()),
             Step::SetVoters(ids) => ChangeMembers::ReplaceAllVoters(ids),
             Step::Remove(ids) => ChangeMembers::RemoveNodes(ids),
         };

@@ -10,7 +10,7 @@ use tidelog_proto::group::{GroupId, InstanceId, MemberId, TransactionalId};
 use tidelog_proto::ids::{
     BrokerId, LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId, RaftIndex, TopicId, TopicName,
 };
-use tidelog_proto::sorted_map::{SortedMap, filled};
+use tidelog_proto::sorted_map::SortedMap;
 
 use crate::replica_id::ReplicaId;
 
@@ -165,26 +165,21 @@ impl<T: Stored<S> + Ord, S> Stored<Vec<S>> for BTreeSet<T> {
     }
 
     fn restored(stored: Vec<S>, field: &'static str) -> Result<Self, StoredError> {
-        Vec::<T>::restored(stored, field).map(filled)
+        Vec::<T>::restored(stored, field).map(Self::from_iter)
     }
 }
 
-impl<K: Ord, V: StoredEntry<K, S>, S> Stored<Vec<S>> for BTreeMap<K, V> {
+impl<K: Ord, V: StoredEntry<K, S>, S> Stored<Vec<S>> for SortedMap<K, V> {
     fn stored(&self) -> Vec<S> {
         self.iter().map(|(key, value)| value.stored_entry(key)).collect()
     }
 
     fn restored(stored: Vec<S>, _: &'static str) -> Result<Self, StoredError> {
-        let mut map = Self::new();
-        for entry in stored {
-            let (key, value) = V::restored_entry(entry)?;
-            map.insert(key, value);
-        }
-        Ok(map)
+        stored.into_iter().map(V::restored_entry).collect()
     }
 }
 
-impl<K: Ord, V: StoredEntry<K, S>, S> Stored<Vec<S>> for SortedMap<K, V> {
+impl<K: Ord, V: StoredEntry<K, S>, S> Stored<Vec<S>> for BTreeMap<K, V> {
     fn stored(&self) -> Vec<S> {
         self.iter().map(|(key, value)| value.stored_entry(key)).collect()
     }

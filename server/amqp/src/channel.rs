@@ -27,7 +27,6 @@ use source::{Source, Unacked};
 use tidelog_broker::access::Access;
 use tidelog_broker::access::changes::Outcome;
 use tidelog_broker::access::quota::Rate;
-use tidelog_proto::sorted_map::SortedMap;
 use tokio::sync::mpsc;
 
 use crate::hub::{Hub, Signal};
@@ -65,7 +64,7 @@ pub(crate) struct Channel {
     confirms: Confirms,
     /// Set after `tx.select`.
     transaction: Option<tx::Transaction>,
-    sources: SortedMap<u64, Source>,
+    sources: BTreeMap<u64, Source>,
     last_source: u64,
     last_served: u64,
     unacked: BTreeMap<u64, Unacked>,
@@ -92,7 +91,7 @@ impl Channel {
             number,
             confirms: Confirms::default(),
             transaction: None,
-            sources: SortedMap::new(),
+            sources: BTreeMap::new(),
             last_source: 0,
             last_served: 0,
             unacked: BTreeMap::new(),
@@ -262,7 +261,7 @@ impl Channel {
         // The messages return first, so that the next single active consumer gets them in order.
         let settled = self.settled().await;
         let cancelled = self.cancel(all).await;
-        self.sources = SortedMap::new();
+        self.sources = BTreeMap::new();
         poll_fn(|context| self.poll_confirms(context)).await.and(settled).and(cancelled)
     }
 

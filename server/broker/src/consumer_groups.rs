@@ -42,7 +42,7 @@ mod sessions;
 mod tests;
 
 use std::cell::LazyCell;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -53,7 +53,6 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tidelog_proto::group::{GroupId, MemberId};
 use tidelog_proto::security::{Operation, Resource};
-use tidelog_proto::sorted_map::SortedSet;
 use tidelog_raft::coordinator::{
     ConsumerGroup, CoordinatorCommand, CoordinatorState, GroupChange, GroupError, GroupOutcome,
 };
@@ -240,10 +239,10 @@ impl Groups {
         let (mut metadata, mut ticks) = (self.metadata.clone(), interval(TICK));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut planned_for = metadata.borrow().clone();
-        let (mut balancing, mut busy) = (FuturesUnordered::new(), SortedSet::new());
+        let (mut balancing, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
         loop {
             let changed = self.sessions.lock().as_mut().map(Sessions::take_changed).unwrap_or_default();
-            let (later, now): (SortedSet<_>, SortedSet<_>) =
+            let (later, now): (BTreeSet<_>, BTreeSet<_>) =
                 changed.into_iter().partition(|group_id| busy.contains(group_id));
             for group_id in now {
                 busy.insert(group_id.clone());
@@ -348,7 +347,7 @@ impl Groups {
         let mut patterns = self.patterns.lock();
         let assigned = LazyCell::new(|| {
             let topics = group.owners().filter_map(|(partition, _)| metadata.topic(partition.topic_id));
-            topics.map(|topic| topic.name.as_str()).collect::<SortedSet<_>>()
+            topics.map(|topic| topic.name.as_str()).collect::<BTreeSet<_>>()
         });
         // Until a member has connected to this coordinator, its pattern adds no topic to the group.
         let may_read = |member_id: &MemberId, topic: &str| match callers.get(member_id) {

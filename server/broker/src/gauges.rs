@@ -3,6 +3,7 @@
 
 mod queues;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Weak};
 
@@ -12,7 +13,6 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use tidelog_proto::ids::{BrokerId, TopicId};
-use tidelog_proto::sorted_map::SortedMap;
 
 use crate::consumer_groups::lag::{group_count, unknown_count};
 use crate::gauges::queues::QueueMetrics;
@@ -155,9 +155,9 @@ impl Replicas {
     fn summarize(node: &Node) -> Self {
         let state = node.metadata.state().borrow().clone();
         let (mut leaders, mut followers, mut unled, mut under_replicated) = (0, 0, 0, 0);
-        let (mut behind, mut log_bytes) = (SortedMap::<BrokerId, u64>::new(), SortedMap::new());
+        let (mut behind, mut log_bytes) = (BTreeMap::<BrokerId, u64>::new(), BTreeMap::new());
         let mut offline = node.offline.lock().len() as u64;
-        let mut topic_bytes = SortedMap::<TopicId, u64>::new();
+        let mut topic_bytes = BTreeMap::<TopicId, u64>::new();
         status::look(node, |statuses| {
             for (identity, Status { health, is_serving, entries_behind, log_bytes, .. }) in statuses {
                 match (health.is_led, is_serving) {
@@ -168,15 +168,15 @@ impl Replicas {
                 under_replicated += u64::from(*is_serving && !health.out_of_sync.is_empty());
                 offline += u64::from(health.out_of_sync.contains(&node.config.node_id));
                 for (broker, entries) in entries_behind {
-                    let most = behind.get_or_default(*broker);
+                    let most = behind.entry(*broker).or_default();
                     *most = *entries.max(most);
                 }
-                *topic_bytes.get_or_default(identity.topic_id) += log_bytes;
+                *topic_bytes.entry(identity.topic_id).or_default() += log_bytes;
             }
         });
         for (topic, bytes) in topic_bytes.into_iter().filter_map(|(id, bytes)| Some((state.topic(id)?, bytes))) {
             let name = if log_bytes.len() < NAMES_MAX { topic.name.as_str() } else { OTHER_TOPICS };
-            *log_bytes.get_or_default(name) += bytes;
+            *log_bytes.entry(name).or_default() += bytes;
         }
         let role = |role: &str, count| (Label("role", role.to_owned()), count);
         Self {

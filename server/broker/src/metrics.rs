@@ -7,9 +7,9 @@ pub(crate) mod process;
 
 use parking_lot::Mutex;
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::atomic::AtomicU64;
-use tidelog_proto::sorted_map::SortedSet;
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::text::encode;
@@ -46,7 +46,7 @@ macro_rules! metrics {
             /// Totals over all topics.
             traffic: Traffic,
             /// The topics whose metrics are labelled with their name, at most `NAMES_MAX`.
-            topics: Mutex<SortedSet<TopicName>>,
+            topics: Mutex<BTreeSet<TopicName>>,
             $(#[doc = $help] $visibility $field: $type,)*
         }
 

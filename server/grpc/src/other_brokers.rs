@@ -4,6 +4,7 @@
 //! forwarded at most once: the receiving broker rejects records of partitions that it does not lead. The records count
 //! against the forwarding broker's in-flight limits until the leader answers or the client's deadline passes.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -21,7 +22,6 @@ use tidelog_proto::api::{decode_status_details, peer, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::BrokerId;
-use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::metadata::Address;
 use tidelog_raft::peers::{Connector, Peers};
 use tokio::sync::OnceCell;
@@ -38,9 +38,9 @@ const FORWARDED: &str = "tidelog-forwarded";
 pub struct Forwarder {
     connector: Connector,
     /// The address of each broker, and the connection to it. A broken connection reopens by itself.
-    channels: Mutex<SortedMap<u32, (String, Channel)>>,
+    channels: Mutex<BTreeMap<u32, (String, Channel)>>,
     /// The connections for transactions. One that fails is replaced, because only a new one is authenticated.
-    lanes: Mutex<SortedMap<(BrokerId, Lane), LazyChannel>>,
+    lanes: Mutex<BTreeMap<(BrokerId, Lane), LazyChannel>>,
 }
 
 /// A connection that its first caller opens.
@@ -182,7 +182,7 @@ impl Forwarder {
         peers: &Peers,
         key: (BrokerId, Lane),
     ) -> Result<ParticipationClient<Channel>, v1::Error> {
-        let lane = Arc::clone(self.lanes.lock().get_or_default(key));
+        let lane = Arc::clone(self.lanes.lock().entry(key).or_default());
         let channel =
             lane.get_or_try_init(|| peers.channel(key.0)).await.map_err(|status| self.unanswered(key, &status))?;
         Ok(ParticipationClient::new(channel.clone()))

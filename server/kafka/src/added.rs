@@ -4,10 +4,11 @@
 //! also gives up its connection, and adds the partitions of its next transaction on another one. So a connection
 //! that has not added to the open transaction must prove that it stays open.
 
+use std::collections::BTreeMap;
+
 use parking_lot::Mutex;
 use tidelog_broker::connections::origin::Origin;
 use tidelog_proto::group::TransactionalId;
-use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::transactions::TransactionNumber;
 use tokio::time::Instant;
 
@@ -17,7 +18,7 @@ const IDS_MAX: usize = 1024;
 /// The transactions to which one connection has added partitions.
 pub(crate) struct AddedTransactions {
     connected_at: Instant,
-    latest: Mutex<SortedMap<TransactionalId, TransactionNumber>>,
+    latest: Mutex<BTreeMap<TransactionalId, TransactionNumber>>,
 }
 
 impl AddedTransactions {

@@ -5,6 +5,7 @@
 //!
 //! The broker leaves aborted batches out of committed reads, so the list of aborted transactions is always empty.
 
+use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +23,6 @@ use tidelog_log::{LogIdentity, ReadPlace};
 use tidelog_proto::api::{IsolationLevel, Position, TopicSelector, v1};
 use tidelog_proto::batch::{BatchBuilder, BatchHeader, Compression, NewRecord, ProducerStamp};
 use tidelog_proto::ids::{Offset, ProducerEpoch, ProducerId, TopicId};
-use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::ProduceError;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -45,7 +45,7 @@ const BY_ID: i16 = 13;
 const THROTTLED_WAIT_MIN: Duration = Duration::from_millis(100);
 
 /// Where the previous request of a connection has stopped reading. It saves a lookup in the index.
-type Places = SortedMap<LogIdentity, ReadPlace>;
+type Places = BTreeMap<LogIdentity, ReadPlace>;
 
 /// What a connection remembers of its fetches.
 #[derive(Default)]
@@ -53,7 +53,7 @@ pub(crate) struct Fetching {
     places: Places,
     /// The number of the request in which each partition last had its turn. It outlasts requests without the partition,
     /// because Java's consumer leaves out those whose records it is still processing.
-    served: SortedMap<LogIdentity, u64>,
+    served: BTreeMap<LogIdentity, u64>,
     requests: u64,
 }
 

@@ -1,6 +1,6 @@
 //! `ConsumerGroupHeartbeat`, the only request of a member in the consumer protocol of KIP-848.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_broker::access::permission::ReadGroup;
 use tidelog_broker::consumer_groups::classic::Refusal;
@@ -10,7 +10,6 @@ use tidelog_proto::api::Assignor;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::{InstanceId, MemberId};
 use tidelog_proto::ids::{TopicId, TopicName};
-use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::metadata::{ClusterVersion, Rack};
 use tokio::time::Instant;
 
@@ -30,9 +29,9 @@ pub const fn assignor_name(assignor: Assignor) -> &'static str {
 }
 
 /// Returns the numbers of partitions for each of their topics.
-pub fn by_topic(partitions: &BTreeSet<LogIdentity>) -> SortedMap<TopicId, Vec<i32>> {
-    let mut topics = SortedMap::<_, Vec<_>>::new();
-    partitions.iter().for_each(|it| topics.get_or_default(it.topic_id).push(signed(it.partition.get())));
+pub fn by_topic(partitions: &BTreeSet<LogIdentity>) -> BTreeMap<TopicId, Vec<i32>> {
+    let mut topics = BTreeMap::<_, Vec<_>>::new();
+    partitions.iter().for_each(|it| topics.entry(it.topic_id).or_default().push(signed(it.partition.get())));
     topics
 }
 

@@ -1,5 +1,7 @@
 //! `Metadata` and `DescribeCluster`.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use tidelog_broker::cluster::describe;
 use tidelog_broker::metadata_calls;
@@ -8,7 +10,6 @@ use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::COORDINATOR_TOPIC;
 use tidelog_proto::ids::BrokerId;
 use tidelog_proto::security::Resource;
-use tidelog_proto::sorted_map::SortedSet;
 
 use super::call::{Call, each, selector, signed, topic_ref};
 use super::codec::{describe_cluster, metadata};
@@ -19,7 +20,7 @@ pub(crate) async fn metadata(call: &Call, request: metadata::Request) -> metadat
     // In version 0, an empty list stands for all topics.
     let named = request.topics.filter(|topics| call.version > 0 || !topics.is_empty());
     let all_topics = named.is_none();
-    let named: SortedSet<_> = named.into_iter().flatten().map(|topic| (topic.name, topic.topic_id)).collect();
+    let named: BTreeSet<_> = named.into_iter().flatten().map(|topic| (topic.name, topic.topic_id)).collect();
     let reference = |(name, id): &(Option<String>, [u8; 16])| match name {
         Some(name) if *id == [0; 16] || !name.is_empty() => topic_ref(name),
         _ => v1::TopicRef { by: Some(v1::topic_ref::By::Id(Bytes::copy_from_slice(id))) },

@@ -1,5 +1,7 @@
 //! `OffsetCommit`, `OffsetFetch` and `OffsetDelete`.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use tidelog_broker::access::permission::{
     DeleteGroup, DescribeGroup, DescribeTopic, NamedTopic, Permission, ReadGroup, ReadTopic, SeekGroup,
 };
@@ -9,7 +11,6 @@ use tidelog_broker::consumer_groups::commits::Author;
 use tidelog_log::LogIdentity;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{LeaderEpoch, Offset};
-use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 use tidelog_raft::CoordinateError;
 use tidelog_raft::coordinator::{CommittedOffset, GroupChange, GroupError, GroupLimit, GroupOutcome, StagedBy};
 use tokio::time::Instant;
@@ -21,7 +22,7 @@ use super::failure::{Failure, GROUP_SUBSCRIBED_TO_TOPIC, UNSTABLE_OFFSET_COMMIT,
 use super::groups::{claim, coordinator};
 
 /// The committed offsets of a group by topic and partition, or why one cannot be returned.
-type Fetched = SortedMap<String, SortedMap<i32, Result<Option<CommittedOffset>, i16>>>;
+type Fetched = BTreeMap<String, BTreeMap<i32, Result<Option<CommittedOffset>, i16>>>;
 
 /// Authorizes an operation on a topic, and finds one of its partitions.
 pub(crate) fn partition<P: Permission<Target = NamedTopic>>(
@@ -56,7 +57,7 @@ pub(crate) fn checked(
 }
 
 pub(crate) async fn commit(call: &Call, mut request: offset_commit::Request) -> offset_commit::Response {
-    let (mut offsets, mut topics, mut named) = (SortedMap::new(), Vec::new(), Vec::new());
+    let (mut offsets, mut topics, mut named) = (BTreeMap::new(), Vec::new(), Vec::new());
     for offset_commit::OffsetCommitRequestTopic { name, partitions } in std::mem::take(&mut request.topics) {
         let partitions = partitions.into_iter().map(|asked| {
             let offset = (asked.committed_offset, asked.committed_leader_epoch, asked.committed_metadata);
@@ -84,8 +85,8 @@ pub(crate) async fn commit(call: &Call, mut request: offset_commit::Request) -> 
 async fn store(
     call: &Call,
     request: &offset_commit::Request,
-    offsets: SortedMap<LogIdentity, Option<CommittedOffset>>,
-) -> Result<SortedMap<LogIdentity, i16>, Failure> {
+    offsets: BTreeMap<LogIdentity, Option<CommittedOffset>>,
+) -> Result<BTreeMap<LogIdentity, i16>, Failure> {
     let removed =
         Vec::from_iter(offsets.iter().filter(|(_, offset)| offset.is_none()).map(|(partition, _)| *partition));
     let offsets = offsets.into_iter().filter_map(|(partition, offset)| Some((partition, offset?))).collect();
@@ -124,7 +125,7 @@ async fn store(
     // After STALE_MEMBER_EPOCH, Java's consumer repeats the commit until it gets another epoch.
     let error_code =
         if is_stale { code(ErrorCode::StaleMemberEpoch) } else { Failure::from(Refusal::IllegalGeneration).code };
-    let GroupOutcome::Committed { refused } = outcome else { return Ok(SortedMap::new()) };
+    let GroupOutcome::Committed { refused } = outcome else { return Ok(BTreeMap::new()) };
     Ok(refused.into_iter().map(|partition| (partition, error_code)).collect())
 }
 
@@ -160,7 +161,7 @@ pub(crate) async fn fetch(call: &Call, request: offset_fetch::Request) -> offset
         response.error_code = error_code;
     }
     // A group is answered once, so that a small request cannot cause a huge response.
-    let groups: SortedMap<_, _> = request.groups.into_iter().map(|group| (group.group_id, group.topics)).collect();
+    let groups: BTreeMap<_, _> = request.groups.into_iter().map(|group| (group.group_id, group.topics)).collect();
     for (group_id, topics) in groups {
         let asked = topics.map(|topics| topics.into_iter().map(|it| (it.name, it.partition_indexes)).collect());
         let (fetched, error_code) = committed(call, &group_id, asked, request.require_stable).await;
@@ -191,7 +192,7 @@ async fn committed(
     if let (None, Ok(Some(group))) = (&asked, &group) {
         for (partition, _) in group.offsets() {
             if let Some(topic) = state.topic(partition.topic_id).filter(|it| call.access.sees_topic(it.name.as_str())) {
-                let offsets = fetched.get_or_default(topic.name.to_string());
+                let offsets = fetched.entry(topic.name.to_string()).or_default();
                 offsets.insert(signed(partition.partition.get()), current(partition));
             }
         }
@@ -205,9 +206,8 @@ async fn committed(
                 found => found.map_or(Ok(None), current),
             }
         };
-        let offsets: Vec<_> =
-            SortedSet::from_iter(numbers).into_iter().map(|number| (number, offset(number))).collect();
-        fetched.get_or_default(topic).extend(offsets);
+        let offsets: Vec<_> = BTreeSet::from_iter(numbers).into_iter().map(|number| (number, offset(number))).collect();
+        fetched.entry(topic).or_default().extend(offsets);
     }
     (fetched, group.err().unwrap_or(0))
 }
@@ -224,7 +224,7 @@ async fn deleted(
     request: offset_delete::Request,
 ) -> Result<Vec<offset_delete::OffsetDeleteResponseTopic>, Failure> {
     let (groups, group_id) = coordinator::<DeleteGroup>(call, &request.group_id).await?;
-    let (group, mut subscribed) = (groups.stored(&group_id), SortedSet::new());
+    let (group, mut subscribed) = (groups.stored(&group_id), BTreeSet::new());
     if let Some(generation) = group.as_ref().and_then(|group| group.generation()) {
         for member in generation.members.values() {
             let subscription = read_embedded::<Subscription>(&member.subscription);
@@ -242,8 +242,8 @@ async fn deleted(
     let asked: Vec<_> = asked.collect();
     let change = GroupChange::DeleteOffsets { partitions: asked.iter().flatten().copied().collect() };
     let refused = match groups.change(&group_id, change).await.map_err(|error| failure(&error))? {
-        GroupOutcome::Committed { refused } => SortedSet::from_iter(refused),
-        _ => SortedSet::new(),
+        GroupOutcome::Committed { refused } => BTreeSet::from_iter(refused),
+        _ => BTreeSet::new(),
     };
     let mut asked = asked.into_iter();
     let topics = request.topics.into_iter().map(|topic| {

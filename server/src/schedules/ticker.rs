@@ -4,6 +4,7 @@
 //! the metadata advances the cursor. A leader that takes over between them produces the same batch again, which the
 //! partition detects.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,7 +24,6 @@ use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{PartitionId, ProducerEpoch, Sequence};
 use tidelog_proto::key_hash::partition_for_key;
 use tidelog_proto::queue::{SCHEDULE, SCHEDULED_AT};
-use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::metadata::{MetadataCommand, MetadataState, Schedule, ScheduleCursor, Topic};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -51,7 +51,7 @@ type Key = (GroupId, String);
 
 /// Why the last step of a schedule has failed.
 #[derive(Default)]
-struct Failures(Mutex<SortedMap<Key, String>>);
+struct Failures(Mutex<BTreeMap<Key, String>>);
 
 pub(crate) async fn run(node: Arc<Node>) {
     let mut leadership = node.metadata.leadership();
@@ -73,14 +73,14 @@ pub(crate) fn findings(node: &Node) -> Vec<Finding> {
     failures(node).lock().iter().map(finding).collect()
 }
 
-fn failures(node: &Node) -> &Mutex<SortedMap<Key, String>> {
+fn failures(node: &Node) -> &Mutex<BTreeMap<Key, String>> {
     &node.plane.extensions.get_or_init(Failures::default).0
 }
 
 /// Follows each schedule of the metadata.
 async fn lead(node: &Node) {
     let (mut metadata, mut known) = (node.metadata.state(), MetadataState::default());
-    let (mut current, mut followed) = (SortedMap::<Key, watch::Sender<Arc<Schedule>>>::new(), FuturesUnordered::new());
+    let (mut current, mut followed) = (BTreeMap::<Key, watch::Sender<Arc<Schedule>>>::new(), FuturesUnordered::new());
     loop {
         let now = metadata.borrow_and_update().clone();
         for (old, new) in now.changed_queues(&known) {
@@ -98,7 +98,7 @@ async fn lead(node: &Node) {
                         followed.push(follow(node, key.clone(), receiver));
                         sender
                     };
-                    current.get_or_insert_with(key.clone(), start).send_replace(Arc::clone(schedule));
+                    current.entry(key.clone()).or_insert_with(start).send_replace(Arc::clone(schedule));
                 }
             }
         }

@@ -1,5 +1,6 @@
 //! The measurements of a benchmark.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,7 +8,6 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
-use tidelog_proto::sorted_map::SortedMap;
 
 use super::schedule::Schedule;
 
@@ -35,7 +35,7 @@ struct State {
     /// The results of each second from the start, up to the last one that has any.
     seconds: Vec<Second>,
     /// A latency histogram for each second of the run that has not been printed yet.
-    open: SortedMap<u64, Histogram<u32>>,
+    open: BTreeMap<u64, Histogram<u32>>,
     failed: u64,
     first_failure: Option<String>,
     /// When the benchmark was stopped, if before its scheduled end.
@@ -114,7 +114,7 @@ impl Measured {
         let state = State {
             latencies: Histogram::new_with_max(LATENCY_MAX, 3).expect("the bounds are allowed"),
             seconds: Vec::new(),
-            open: SortedMap::new(),
+            open: BTreeMap::new(),
             failed: 0,
             first_failure: None,
             stopped_at: None,
@@ -142,7 +142,7 @@ impl Measured {
         let State { latencies, seconds, open, .. } = &mut *self.lock();
         let second = second_at(seconds, number);
         let new = || Histogram::new_with_max(LATENCY_MAX, 2).expect("the bounds are allowed");
-        let mut of_second = second.latencies.is_none().then(|| open.get_or_insert_with(number, new));
+        let mut of_second = second.latencies.is_none().then(|| open.entry(number).or_insert_with(new));
         for Done { due, records, bytes } in records {
             let micros = u64::try_from(at.saturating_duration_since(*due).as_micros()).unwrap_or(u64::MAX).max(1);
             if *due >= self.schedule.warm_end {

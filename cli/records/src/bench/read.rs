@@ -1,11 +1,11 @@
 //! The clients that consume.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tidelog_client::{Client, ConsumeError, ConsumedBatch, ConsumedRecord, Consumer, Offset, OutOfRange, Position};
 use tidelog_proto::batch::BatchError;
-use tidelog_proto::sorted_map::SortedMap;
 use tokio::time::{sleep_until, timeout_at};
 
 use super::Clients;
@@ -108,7 +108,7 @@ pub fn follow_all(consumers: Vec<Consumer>, measured: &Arc<Measured>, has_acks: 
 async fn follow(mut consumer: Consumer, measured: Arc<Measured>, has_acks: bool) -> Result<(), RunError> {
     let (start, end) = (measured.schedule.start, measured.schedule.end);
     // For each partition, the number of the next record of each client.
-    let mut next: Vec<SortedMap<u64, u64>> = Vec::new();
+    let mut next: Vec<BTreeMap<u64, u64>> = Vec::new();
     loop {
         let now = Instant::now();
         if now >= end + LATE || (now >= end && measured.is_all_read()) {
@@ -126,8 +126,8 @@ async fn follow(mut consumer: Consumer, measured: Arc<Measured>, has_acks: bool)
             continue;
         }
         let place = record.partition.get() as usize;
-        next.resize_with(next.len().max(place + 1), SortedMap::new);
-        let expected = next[place].get_or_default(client);
+        next.resize_with(next.len().max(place + 1), BTreeMap::new);
+        let expected = next[place].entry(client).or_default();
         if has_acks && number != *expected {
             let (partition, offset) = (record.partition, record.offset);
             let found = format_args!("found record {number} of client {client}, expected {expected}");

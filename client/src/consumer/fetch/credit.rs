@@ -4,7 +4,7 @@
 //! Each stream has an equal share of the buffer, because credit cannot be taken back: an idle stream that held all the
 //! credit would starve the others.
 
-use tidelog_proto::sorted_map::SortedMap;
+use std::collections::BTreeMap;
 
 pub(crate) use crate::connection::broker_streams::StreamId;
 
@@ -21,7 +21,7 @@ pub(crate) struct Credit {
     shares: i64,
     /// The total bytes in the buffer, including batches that arrived on streams that have since been lost.
     pub(crate) buffered_bytes: i64,
-    streams: SortedMap<StreamId, Balance>,
+    streams: BTreeMap<StreamId, Balance>,
 }
 
 /// The credit of one stream.
@@ -39,7 +39,7 @@ const GRANT_PART: i64 = 4;
 
 impl Credit {
     pub(crate) fn new(buffer_bytes: u32) -> Self {
-        Self { buffer_bytes: buffer_bytes.into(), shares: 1, buffered_bytes: 0, streams: SortedMap::new() }
+        Self { buffer_bytes: buffer_bytes.into(), shares: 1, buffered_bytes: 0, streams: BTreeMap::new() }
     }
 
     /// Sets the maximum number of concurrent streams.
@@ -49,7 +49,7 @@ impl Credit {
 
     /// Adds a new stream, which starts with zero credit.
     pub(crate) fn open(&mut self, stream: StreamId) {
-        self.streams.get_or_default(stream);
+        self.streams.entry(stream).or_default();
     }
 
     pub(crate) fn is_open(&self, stream: StreamId) -> bool {

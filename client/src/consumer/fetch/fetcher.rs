@@ -10,7 +10,6 @@ use tidelog_proto::batch::{BatchError, DecodeLimits, RecordBatch};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::filter::Filter;
 use tidelog_proto::ids::{Offset, TopicName};
-use tidelog_proto::sorted_map::SortedSet;
 
 use super::credit::{Credit, StreamId};
 use super::partition::{Assignment, Phase, Ready, Slot, offset_of};
@@ -132,7 +131,7 @@ impl Fetcher {
             if (is_sending || streams.has_room(stream))
                 && let Some(bytes) = self.credit.grant(stream)
             {
-                step.requests.get_or_default(stream).credit_bytes = bytes;
+                step.requests.entry(stream).or_default().credit_bytes = bytes;
             }
         }
         step
@@ -144,7 +143,7 @@ impl Fetcher {
             Phase::Open { stream, .. } => Some(stream),
             Phase::Closed | Phase::Finished | Phase::Failed | Phase::Revoked => None,
         };
-        let used: SortedSet<StreamId> = self.assignments.iter().filter_map(read_on).collect();
+        let used: BTreeSet<StreamId> = self.assignments.iter().filter_map(read_on).collect();
         step.idle = self.credit.streams().filter(|stream| !used.contains(stream)).collect();
         for stream in &step.idle {
             self.credit.close(*stream);

@@ -1,13 +1,12 @@
 //! The fetcher's inputs and outputs: the streams it uses, the events it handles, and the work it requests.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tidelog_proto::api::{IsolationLevel, TopicSelector, v1};
 use tidelog_proto::batch::{BatchError, RecordBatch};
 use tidelog_proto::filter::Filter;
 use tidelog_proto::ids::{Offset, PartitionId, TopicName};
-use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 
 use super::credit::StreamId;
 use super::partition::Assignment;
@@ -60,13 +59,13 @@ pub(crate) enum CloseReason {
 #[derive(Debug, Default)]
 pub(crate) struct FetchStep {
     /// One request for each stream.
-    pub(crate) requests: SortedMap<StreamId, v1::FetchRequest>,
+    pub(crate) requests: BTreeMap<StreamId, v1::FetchRequest>,
     /// The topics with an unknown leader.
     pub(crate) unrouted: BTreeSet<TopicName>,
     /// The streams whose broker has not answered an `open` or `seek` command in time.
-    pub(crate) stuck: SortedSet<StreamId>,
+    pub(crate) stuck: BTreeSet<StreamId>,
     /// The streams to close, because they have no open partitions.
-    pub(crate) idle: SortedSet<StreamId>,
+    pub(crate) idle: BTreeSet<StreamId>,
     /// When the next step is due. An event may trigger it earlier.
     pub(crate) wakes_at: Option<Duration>,
 }
@@ -125,7 +124,7 @@ impl FetchStep {
     }
 
     fn push(&mut self, stream: StreamId, fetch_id: u32, command: v1::fetch_command::Command) {
-        let request = self.requests.get_or_default(stream);
+        let request = self.requests.entry(stream).or_default();
         request.commands.push(v1::FetchCommand { fetch_id, command: Some(command) });
     }
 }

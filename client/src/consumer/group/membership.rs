@@ -8,7 +8,6 @@ use bytes::Bytes;
 use tidelog_proto::api::{self, FieldError, v1};
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{Offset, PartitionId, TopicId, TopicName};
-use tidelog_proto::sorted_map::SortedMap;
 
 use super::rebalance_events::AssignedPartition;
 use crate::OffsetCommit;
@@ -350,8 +349,8 @@ impl Held {
 
 /// Groups partitions by topic. The keys are in ascending order.
 fn topic_partitions(keys: impl Iterator<Item = Key>) -> Vec<v1::TopicPartitions> {
-    let mut by_topic: SortedMap<TopicId, Vec<u32>> = SortedMap::new();
-    keys.for_each(|(topic_id, partition)| by_topic.get_or_default(topic_id).push(partition.get()));
+    let mut by_topic: BTreeMap<TopicId, Vec<u32>> = BTreeMap::new();
+    keys.for_each(|(topic_id, partition)| by_topic.entry(topic_id).or_default().push(partition.get()));
     let named = by_topic.into_iter().map(|(topic_id, partitions)| v1::TopicPartitions {
         topic_id: Bytes::copy_from_slice(topic_id.as_bytes()),
         partitions,

@@ -5,15 +5,16 @@
 //! brokers report a backlog, all free credit goes to them in drain requests. A drain request makes the broker push the
 //! records that it has, and give back the rest of its credit.
 
+use std::collections::BTreeMap;
+
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::consume_request::Step;
 use tidelog_proto::ids::BrokerId;
-use tidelog_proto::sorted_map::SortedMap;
 
 /// The flow control credit of a queue consumer: how many records each broker may still push.
 #[derive(Debug, Default)]
 pub(super) struct Credits {
-    streams: SortedMap<BrokerId, Credit>,
+    streams: BTreeMap<BrokerId, Credit>,
     last_turn: u64,
 }
 

@@ -7,7 +7,6 @@ use std::time::Duration;
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::settlement::Outcome;
 use tidelog_proto::ids::BrokerId;
-use tidelog_proto::sorted_map::SortedMap;
 
 use crate::BrokerError;
 use crate::queue::error::SettleError;
@@ -44,7 +43,7 @@ pub(super) struct Held {
     newest: BTreeMap<u32, (u64, BrokerId)>,
     /// For each partition, the rounds of renewals that have started since its leader last confirmed or delivered a
     /// record. A partition without such rounds has no entry.
-    unconfirmed_rounds: SortedMap<u32, u32>,
+    unconfirmed_rounds: BTreeMap<u32, u32>,
     /// The number of refused outcomes whose answer the application did not ask for. `None` until the consumer stops,
     /// because an occasional lost lock in a long run is no failure of its shutdown.
     refused: Option<usize>,
@@ -205,12 +204,12 @@ impl Held {
     }
 
     /// Handles the answer of a broker. Returns the partitions with a retriable error; their settlements are sent again.
-    pub(super) fn answered(&mut self, broker: BrokerId, result: v1::SettlementResult) -> SortedMap<u32, BrokerError> {
+    pub(super) fn answered(&mut self, broker: BrokerId, result: v1::SettlementResult) -> BTreeMap<u32, BrokerError> {
         let refused = result.refused.into_iter();
         let mut refused: HashMap<(u32, u64), BrokerError> =
             refused.map(|item| ((item.partition, item.offset), item.error.unwrap_or_default().into())).collect();
         // A message is sorted by partition, so each insertion appends.
-        let mut retried = SortedMap::new();
+        let mut retried = BTreeMap::new();
         let place = self.sent.iter().position(|(message, _)| *message == (broker, result.sequence));
         let Some((_, settlements)) = place.and_then(|place| self.sent.remove(place)) else { return retried };
         for settlement in settlements {

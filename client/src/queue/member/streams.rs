@@ -1,5 +1,6 @@
 //! The `Consume` streams of a member, at most one to each broker.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::stream;
@@ -7,7 +8,6 @@ use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::consume_request::Step;
 use tidelog_proto::api::v1::queues_client::QueuesClient;
 use tidelog_proto::ids::BrokerId;
-use tidelog_proto::sorted_map::SortedMap;
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tonic::Status;
@@ -34,7 +34,7 @@ pub(super) struct Event {
 
 pub(super) struct Streams {
     connections: Arc<Connections>,
-    open: SortedMap<BrokerId, Stream>,
+    open: BTreeMap<BrokerId, Stream>,
     last_id: u64,
     sender: mpsc::Sender<Event>,
     pub(super) events: mpsc::Receiver<Event>,
@@ -54,7 +54,7 @@ struct Stream {
 impl Streams {
     pub(super) fn new(connections: Arc<Connections>) -> Self {
         let (sender, events) = mpsc::channel(EVENTS_MAX);
-        Self { connections, open: SortedMap::new(), last_id: 0, sender, events }
+        Self { connections, open: BTreeMap::new(), last_id: 0, sender, events }
     }
 
     pub(super) fn brokers(&self) -> Vec<BrokerId> {

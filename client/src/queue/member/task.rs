@@ -4,7 +4,7 @@
 //! It keeps a stream to every replica of the topic, not only to the leaders. A new leader can then announce itself, and
 //! the member reports its locks within one round trip, even if the former leader hangs.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,6 @@ use std::time::Duration;
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::consume_request::Step;
 use tidelog_proto::ids::{BrokerId, LeaderEpoch, PartitionId, TopicId};
-use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -82,12 +81,12 @@ pub(crate) struct MemberTask {
     /// The last known leader of each partition.
     routes: Vec<Option<(BrokerId, LeaderEpoch)>>,
     /// The brokers in `routes`.
-    leaders: SortedSet<BrokerId>,
+    leaders: BTreeSet<BrokerId>,
     /// The partitions whose settlements are held back after a retriable error.
     paused: HashSet<u32>,
-    timers: SortedMap<Timer, Instant>,
+    timers: BTreeMap<Timer, Instant>,
     /// For each timer, the number of consecutive retries and the time of the last retry.
-    retries: SortedMap<Timer, (u32, Instant)>,
+    retries: BTreeMap<Timer, (u32, Instant)>,
     /// Set while a proxy member waits for the brokers to give back their credit.
     withdrawal: Option<oneshot::Sender<()>>,
     is_stopped: bool,
@@ -112,10 +111,10 @@ impl MemberTask {
             suspects: Suspects::default(),
             topic_id: None,
             routes: Vec::new(),
-            leaders: SortedSet::new(),
+            leaders: BTreeSet::new(),
             paused: HashSet::new(),
-            timers: SortedMap::new(),
-            retries: SortedMap::new(),
+            timers: BTreeMap::new(),
+            retries: BTreeMap::new(),
             withdrawal: None,
             is_stopped: false,
             is_closing: false,
@@ -253,7 +252,7 @@ impl MemberTask {
                 self.back_off(Timer::Retry);
             }
         }
-        let leaders: SortedSet<BrokerId> = self.routes.iter().flatten().map(|(leader, _)| *leader).collect();
+        let leaders: BTreeSet<BrokerId> = self.routes.iter().flatten().map(|(leader, _)| *leader).collect();
         for &former in self.leaders.iter().filter(|broker| !leaders.contains(broker)) {
             self.timers.insert(Timer::FormerLeader(former), Instant::now() + FORMER_LEADER_TIMEOUT);
         }
@@ -432,13 +431,13 @@ impl MemberTask {
     /// Sets a timer to fire after `delay`. If the timer is already set to fire earlier, it stays unchanged.
     fn start_timer(&mut self, timer: Timer, delay: Duration) {
         let due = Instant::now() + delay;
-        let set = self.timers.get_or_insert_with(timer, || due);
+        let set = self.timers.entry(timer).or_insert_with(|| due);
         *set = due.min(*set);
     }
 
     /// Sets a timer to fire after its next backoff delay. Does nothing if the timer is already running.
     fn back_off(&mut self, timer: Timer) {
-        self.timers.get_or_insert_with(timer, || {
+        self.timers.entry(timer).or_insert_with(|| {
             let recent = self.retries.get(&timer).filter(|(_, last)| last.elapsed() < BACKOFF_RESET);
             let retries = recent.map_or(1, |(retries, _)| retries.saturating_add(1));
             let due = Instant::now() + self.queue.cluster.backoff.random_delay(retries);

@@ -1,11 +1,11 @@
 //! A disk with a file system: inodes, directories, and a capacity.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use rustix::io::Errno;
-use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 
 mod directory;
 mod extents;
@@ -29,9 +29,9 @@ pub(super) struct InodeId(u64);
 /// The simulated disk and its page cache: all state that survives when the process is killed.
 #[derive(Clone, Debug)]
 pub(super) struct Disk {
-    inodes: SortedMap<InodeId, Inode>,
+    inodes: BTreeMap<InodeId, Inode>,
     next_inode: u64,
-    directories: SortedMap<PathBuf, Directory>,
+    directories: BTreeMap<PathBuf, Directory>,
     capacity_bytes: u64,
 }
 
@@ -40,9 +40,9 @@ impl Disk {
     pub(super) fn new() -> Self {
         let directories = ["/", ""].map(|path| (PathBuf::from(path), Directory::default()));
         Self {
-            inodes: SortedMap::new(),
+            inodes: BTreeMap::new(),
             next_inode: 0,
-            directories: SortedMap::from_iter(directories),
+            directories: BTreeMap::from_iter(directories),
             capacity_bytes: CAPACITY_BYTES,
         }
     }
@@ -265,7 +265,7 @@ impl Disk {
     /// Drops the inodes that are unreachable: they are not open, have no name, and cannot get a name back through a
     /// crash.
     fn drop_unreachable(&mut self) {
-        let named: SortedSet<InodeId> = self.directories.values().flat_map(Directory::inodes).collect();
+        let named: BTreeSet<InodeId> = self.directories.values().flat_map(Directory::inodes).collect();
         self.inodes.retain(|id, inode| inode.handles > 0 || named.contains(id));
     }
 
@@ -281,12 +281,12 @@ impl Disk {
     /// Returns the disk after a power loss. Everything that survives is durable.
     pub(super) fn after_power_loss(&self, seed: u64) -> Self {
         let mut loss = PowerLoss::new(seed);
-        let directories: SortedMap<PathBuf, Directory> =
+        let directories: BTreeMap<PathBuf, Directory> =
             self.directories.iter().map(|(path, directory)| (path.clone(), directory.survivor(&mut loss))).collect();
         let inodes = directories
             .values()
             .flat_map(Directory::inodes)
-            .collect::<SortedSet<InodeId>>()
+            .collect::<BTreeSet<InodeId>>()
             .into_iter()
             .map(|id| (id, self.inode(id).survivor(&mut loss)))
             .collect();

@@ -1,10 +1,10 @@
 //! Planned faults.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 
 use rustix::io::Errno;
-use tidelog_proto::sorted_map::SortedMap;
 
 /// When the power fails relative to an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +57,7 @@ pub(super) struct Faults {
     pub(super) down: bool,
     crash_at: Option<(u64, CrashPoint)>,
     /// How many requests of each kind have been made so far.
-    seen: SortedMap<FaultTarget, u64>,
+    seen: BTreeMap<FaultTarget, u64>,
     /// The requests that fail, by number. Each kind of request is numbered separately.
     failing: Vec<(FaultTarget, Range<u64>)>,
 }
@@ -124,7 +124,7 @@ impl Faults {
     }
 
     fn fails(&mut self, target: FaultTarget) -> bool {
-        let seen = self.seen.get_or_default(target);
+        let seen = self.seen.entry(target).or_default();
         let number = *seen;
         *seen += 1;
         self.failing.iter().any(|(failing, which)| *failing == target && which.contains(&number))

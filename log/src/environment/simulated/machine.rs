@@ -1,5 +1,6 @@
 //! One run of a simulated machine. One lock guards its disk, clocks and faults, and another guards its tasks.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
 use std::path::Path;
@@ -7,7 +8,6 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use rustix::io::Errno;
-use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 
 use super::disk::{Disk, InodeId};
 use super::faults::{CrashPoint, FaultTarget, Faults, Verdict, machine_is_down};
@@ -33,9 +33,9 @@ pub(super) struct State {
     pub(super) disk: Disk,
     pub(super) faults: Faults,
     /// Slices of mappings that readers may still hold.
-    pub(super) published: SortedMap<InodeId, PublishedRanges>,
+    pub(super) published: BTreeMap<InodeId, PublishedRanges>,
     /// Locked files.
-    pub(super) locks: SortedSet<InodeId>,
+    pub(super) locks: BTreeSet<InodeId>,
     /// How many dirty bytes other processes have in the page cache.
     pub(super) dirty_elsewhere_bytes: u64,
     /// Whether `syncfs` succeeds after a failed write, as on old kernels.
@@ -60,8 +60,8 @@ impl Machine {
         let state = State {
             disk,
             faults: Faults::default(),
-            published: SortedMap::new(),
-            locks: SortedSet::new(),
+            published: BTreeMap::new(),
+            locks: BTreeSet::new(),
             dirty_elsewhere_bytes: 0,
             is_syncfs_silent: false,
             now_ms,

@@ -54,7 +54,7 @@ impl Mapping for SimulatedMapping {
         let mut content = vec![0; self.locate(&state, &range)?];
         state.disk.inode(*inode).read(&mut content, range.start);
         let published = Arc::new(PublishedBytes { position_bytes: range.start, content });
-        state.published.get_or_default(*inode).note(&published);
+        state.published.entry(*inode).or_default().note(&published);
         Ok(Bytes::from_owner(PublishedSlice { published }))
     }
 

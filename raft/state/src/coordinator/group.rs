@@ -9,7 +9,6 @@ use tidelog_log::LogIdentity;
 use tidelog_proto::api::Assignor;
 use tidelog_proto::group::{InstanceId, MemberId};
 use tidelog_proto::ids::{LeaderEpoch, Offset, RaftIndex, TopicId, TopicName};
-use tidelog_proto::sorted_map::{SortedMap, filled};
 
 use super::classic::{ClassicRole, EndedGeneration, Generation};
 use crate::metadata::Rack;
@@ -47,9 +46,9 @@ const ENTRY_BYTES: usize = 64;
 pub struct ConsumerGroup {
     pub(super) epoch: GroupEpoch,
     pub(super) last_active_ms: i64,
-    pub(super) members: SortedMap<MemberId, Member>,
+    pub(super) members: BTreeMap<MemberId, Member>,
     /// The owner of each assigned partition. Every owner is a current member of the group.
-    pub(super) owners: SortedMap<LogIdentity, Owner>,
+    pub(super) owners: BTreeMap<LogIdentity, Owner>,
     pub(super) offsets: BTreeMap<LogIdentity, CommittedOffset>,
     /// How many partitions each topic had when it was first assigned in this group. The count is 0 for a topic that was
     /// added after the group's first assignment.
@@ -103,7 +102,7 @@ impl Member {
             instance_id: None,
             client_id: String::new(),
             rack: None,
-            topics: filled(topics),
+            topics: topics.into_iter().collect(),
             pattern: None,
             assignor: Assignor::default(),
             session_timeout_ms: Self::SESSION_TIMEOUT_MS,
@@ -141,8 +140,8 @@ impl ConsumerGroup {
         Self {
             epoch,
             last_active_ms,
-            members: SortedMap::new(),
-            owners: SortedMap::new(),
+            members: BTreeMap::new(),
+            owners: BTreeMap::new(),
             offsets: BTreeMap::new(),
             partition_counts: BTreeMap::new(),
             generation: None,
@@ -220,7 +219,7 @@ impl ConsumerGroup {
     /// Removes the partition count of each topic that has neither partition owners nor committed offsets.
     pub(super) fn forget_unread_topics(&mut self) {
         let known: BTreeSet<TopicId> =
-            filled(self.owners.keys().chain(self.offsets.keys()).map(|partition| partition.topic_id));
+            self.owners.keys().chain(self.offsets.keys()).map(|partition| partition.topic_id).collect();
         let before = self.partition_counts.len();
         self.partition_counts.retain(|topic_id, _| known.contains(topic_id));
         self.bytes -= (before - self.partition_counts.len()) * ENTRY_BYTES;

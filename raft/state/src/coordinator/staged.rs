@@ -6,7 +6,6 @@ use std::sync::Arc;
 use tidelog_log::LogIdentity;
 use tidelog_proto::group::{GroupId, TransactionalId};
 use tidelog_proto::ids::{Offset, ProducerId};
-use tidelog_proto::sorted_map::SortedMap;
 
 use super::{
     CommittedOffset, ConsumerGroup, CoordinatorState, GroupChange, GroupEpoch, GroupError, GroupLimit, GroupOutcome,
@@ -21,7 +20,7 @@ type Offsets = BTreeMap<LogIdentity, CommittedOffset>;
 pub(super) struct StagedOffsets {
     pub(super) offsets: Offsets,
     /// When each offset was staged. A member that has got its partition since must wait for the outcome.
-    pub(super) epochs: SortedMap<LogIdentity, GroupEpoch>,
+    pub(super) epochs: BTreeMap<LogIdentity, GroupEpoch>,
 }
 
 /// Returns what staged offsets add to the size of the state. It covers the group that their commit may create.
@@ -53,7 +52,7 @@ impl CoordinatorState {
     }
 
     fn staged_of(&self, group_id: &GroupId) -> impl Iterator<Item = &StagedOffsets> {
-        self.staged.get(group_id).into_iter().flat_map(SortedMap::values)
+        self.staged.get(group_id).into_iter().flat_map(BTreeMap::values)
     }
 
     /// Rejects a change by an operator that the commit of a transaction would undo.
@@ -86,9 +85,9 @@ impl CoordinatorState {
             self.end_staged(epoch, producer_id, Outcome::Abort);
         }
         self.ledger.begin(begin, Offset::ZERO, time_ms).map_err(GroupError::Transaction)?;
-        let of_group = self.staged.get_or_default(group_id.clone());
+        let of_group = self.staged.entry(group_id.clone()).or_default();
         self.bytes -= of_group.get(&producer_id).map_or(0, |before| staged_bytes(group_id, &before.offsets));
-        let staged = of_group.get_or_default(producer_id);
+        let staged = of_group.entry(producer_id).or_default();
         staged.epochs.extend(offsets.keys().map(|partition| (*partition, epoch)));
         staged.offsets.extend(offsets.clone());
         self.bytes += staged_bytes(group_id, &staged.offsets);
@@ -102,7 +101,7 @@ impl CoordinatorState {
         is_superseded: impl Fn(&LogIdentity, &CommittedOffset) -> bool,
     ) {
         for StagedOffsets { offsets, epochs } in
-            self.staged.get_mut(group_id).into_iter().flat_map(SortedMap::values_mut)
+            self.staged.get_mut(group_id).into_iter().flat_map(BTreeMap::values_mut)
         {
             self.bytes -= staged_bytes(group_id, offsets);
             offsets.retain(|partition, offset| !is_superseded(partition, offset));
@@ -142,7 +141,7 @@ impl CoordinatorState {
             let name_bytes = group_id.as_str().len();
             self.bytes -= self.group(&group_id).map_or(0, |group| name_bytes + group.bytes());
             let new = || Arc::new(ConsumerGroup::new(epoch, i64::MIN));
-            let group = Arc::make_mut(self.groups.get_or_insert_with(group_id, new));
+            let group = Arc::make_mut(self.groups.entry(group_id).or_insert_with(new));
             for (partition, offset) in offsets {
                 group.last_active_ms = group.last_active_ms.max(offset.time_ms);
                 group.set_offset(partition, Some(offset));

@@ -1,10 +1,10 @@
 //! All groups of a coordinator.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::ProducerId;
-use tidelog_proto::sorted_map::SortedMap;
 
 use super::staged::StagedOffsets;
 use super::{ConsumerGroup, CoordinatorCommand, GroupChange};
@@ -16,14 +16,14 @@ use crate::transactions::{Ledger, TransactionLimits, TransactionalIds};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CoordinatorState {
     /// The consumer groups by ID. A group without members, offsets and an ended generation is removed.
-    pub(super) groups: SortedMap<GroupId, Arc<ConsumerGroup>>,
+    pub(super) groups: BTreeMap<GroupId, Arc<ConsumerGroup>>,
     /// Estimated encoded size of all groups, including their names and staged offsets.
     pub(super) bytes: usize,
     pub(super) transactions: TransactionalIds,
     /// The transactions of `staged`.
     pub(super) ledger: Ledger,
     /// The offsets of open transactions, by group and producer. The group need not exist.
-    pub(super) staged: SortedMap<GroupId, SortedMap<ProducerId, StagedOffsets>>,
+    pub(super) staged: BTreeMap<GroupId, BTreeMap<ProducerId, StagedOffsets>>,
 }
 
 impl CoordinatorState {

@@ -13,7 +13,6 @@ use tidelog_log::LogIdentity;
 use tidelog_proto::api::{Assignor, v1};
 use tidelog_proto::group::{GroupId, MemberId};
 use tidelog_proto::ids::{RaftIndex, TopicId};
-use tidelog_proto::sorted_map::SortedMap;
 
 use self::messages::command::Change;
 use super::{
@@ -103,7 +102,7 @@ impl CoordinatorState {
     /// Fails if the bytes are not exactly what this release writes, or if no sequence of commands leads to the state.
     pub fn decode(bytes: &Bytes) -> Result<Self, StoredGroupError> {
         let mut stored: messages::Groups = decode(bytes)?;
-        let groups: SortedMap<GroupId, Arc<ConsumerGroup>> =
+        let groups: BTreeMap<GroupId, Arc<ConsumerGroup>> =
             Stored::restored(std::mem::take(&mut stored.groups), "groups")?;
         let mut state = Self::restored_transactions(stored)?;
         state.bytes += groups.iter().map(|(group_id, group)| group_id.as_str().len() + group.bytes()).sum::<usize>();
@@ -134,10 +133,10 @@ impl StoredEntry<GroupId, messages::Group> for Arc<ConsumerGroup> {
     fn restored_entry(stored: messages::Group) -> Result<(GroupId, Self), StoredError> {
         let epoch = Stored::restored(stored.epoch, "epoch")?;
         let mut group = ConsumerGroup::new(epoch, stored.last_active_ms);
-        for (member_id, member) in SortedMap::restored(stored.members, "members")? {
+        for (member_id, member) in BTreeMap::restored(stored.members, "members")? {
             group.put_member(member_id, member);
         }
-        for (partition, owner) in SortedMap::<_, Owner>::restored(stored.owners, "owners")? {
+        for (partition, owner) in BTreeMap::<_, Owner>::restored(stored.owners, "owners")? {
             if group.member(&owner.member_id).is_none() {
                 return Err(StoredError::NotOurs);
             }

@@ -1,11 +1,10 @@
 //! What a change of the metadata has touched, and the totals that follow from it. Their cost depends on the changed
 //! topics and not on all topics.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tidelog_proto::ids::{BrokerId, TopicId};
-use tidelog_proto::sorted_map::SortedMap;
 
 use super::shared_map::SharedMap;
 use super::{MetadataState, Queue, Topic};
@@ -19,7 +18,7 @@ type Topics = SharedMap<TopicId, Arc<Topic>>;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Totals {
     /// The assigned replicas and the preferred leaderships of each broker that has replicas.
-    pub(super) loads: SortedMap<BrokerId, (usize, usize)>,
+    pub(super) loads: BTreeMap<BrokerId, (usize, usize)>,
     /// See [`MetadataState::unsettled_topics`].
     unsettled: BTreeSet<TopicId>,
 }
@@ -64,7 +63,7 @@ impl Totals {
     /// Adds the replicas of a topic to the loads, or subtracts them.
     fn count(&mut self, topic: &Topic, combine: fn(usize, usize) -> usize) {
         for (position, replica) in topic.partitions.iter().flat_map(|partition| partition.replicas.iter().enumerate()) {
-            let load = self.loads.get_or_default(replica.broker());
+            let load = self.loads.entry(replica.broker()).or_default();
             *load = (combine(load.0, 1), combine(load.1, usize::from(position == 0)));
             if load.0 == 0 {
                 self.loads.remove(&replica.broker());

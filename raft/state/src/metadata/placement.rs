@@ -14,11 +14,11 @@ mod leaders;
 mod racks;
 
 use std::cmp::{Ordering, Reverse};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::BrokerId;
-use tidelog_proto::sorted_map::SortedMap;
 use tidelog_proto::text::Counted;
 
 use super::{Assignment, MetadataState, Rack, Topic};
@@ -48,10 +48,10 @@ impl MetadataState {
     /// the loads of that topic.
     #[must_use]
     pub fn broker_loads_of<'a>(&self, topics: impl IntoIterator<Item = &'a Arc<Topic>>) -> Vec<BrokerLoad> {
-        let mut counts: SortedMap<BrokerId, (usize, usize)> = SortedMap::new();
+        let mut counts: BTreeMap<BrokerId, (usize, usize)> = BTreeMap::new();
         for partition in topics.into_iter().flat_map(|topic| &topic.partitions) {
             for (position, replica) in partition.replicas.iter().enumerate() {
-                let (replicas, leaders) = counts.get_or_default(replica.broker());
+                let (replicas, leaders) = counts.entry(replica.broker()).or_default();
                 *replicas += 1;
                 *leaders += usize::from(position == 0);
             }
@@ -60,7 +60,7 @@ impl MetadataState {
     }
 
     /// Returns the load of every registered broker, given the replicas and the preferred leaderships of each.
-    fn loads_from(&self, counts: &SortedMap<BrokerId, (usize, usize)>) -> Vec<BrokerLoad> {
+    fn loads_from(&self, counts: &BTreeMap<BrokerId, (usize, usize)>) -> Vec<BrokerLoad> {
         let load = |(broker_id, broker): (BrokerId, &super::Broker)| {
             let (replicas, leaders) = counts.get(&broker_id).copied().unwrap_or_default();
             BrokerLoad { broker_id, rack: broker.rack.clone(), replicas, leaders }

@@ -18,7 +18,6 @@ use std::sync::Arc;
 use tidelog_proto::ids::BrokerId;
 use tidelog_proto::security::scram::{Mechanism, Verifier};
 use tidelog_proto::security::{AccessMode, Effect, Grantee, Name, Operation, Quota, Resource, Rule};
-use tidelog_proto::sorted_map::{SortedMap, filled};
 
 pub use self::built_in::{admin, built_in_roles, monitor};
 pub use self::command::{SecurityCommand, SecurityError, UserChange};
@@ -50,7 +49,7 @@ pub struct Security {
     /// When a password was last reset with the cluster secret.
     pub recovered_ms: Option<i64>,
     /// The user of each certificate name. Follows from `users`.
-    pub(in crate::metadata) certificates: SortedMap<String, Name>,
+    pub(in crate::metadata) certificates: BTreeMap<String, Name>,
     /// The users for which a JWT stands by their name alone. Follows from `users` and `tokens`.
     pub(in crate::metadata) jwt_namesakes: BTreeSet<Name>,
 }
@@ -215,7 +214,7 @@ impl Security {
         let names = |(user, held): (&Name, &Arc<User>)| -> Vec<_> {
             held.certificate_names.iter().map(|name| (name.clone(), user.clone())).collect()
         };
-        self.certificates = filled(self.users.iter().flat_map(names));
+        self.certificates = self.users.iter().flat_map(names).collect();
     }
 }
 

@@ -8,7 +8,6 @@ use tidelog_proto::api::TopicSelector;
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{BrokerId, ProducerId, RaftIndex, TopicId, TopicName};
 use tidelog_proto::security::{AUDIT_TOPIC, AccessMode};
-use tidelog_proto::sorted_map::SortedMap;
 
 use super::changes::Totals;
 use super::security::Security;
@@ -30,7 +29,7 @@ pub struct MetadataState {
     pub(super) metadata_version: RaftIndex,
     /// The ID and version of the cluster; `None` until the cluster is created. All other fields are empty until then.
     pub(super) cluster: Option<Cluster>,
-    pub(super) brokers: Arc<SortedMap<BrokerId, Broker>>,
+    pub(super) brokers: Arc<BTreeMap<BrokerId, Broker>>,
     /// Brokers that were removed from the cluster and have not registered again.
     pub(super) removed: Arc<SharedMap<BrokerId, RemovedBroker>>,
     /// Data directories that were replaced. No broker may register with one of them again.

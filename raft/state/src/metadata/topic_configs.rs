@@ -31,7 +31,7 @@ pub use settings::{FlushMode, TopicSettings};
 pub use spelling::canonical_config;
 pub use value::{ConfigKind, ConfigValue};
 
-use tidelog_proto::sorted_map::SortedMap;
+use std::collections::BTreeMap;
 
 use super::ClusterVersion;
 use super::command::ConfigChange;
@@ -41,8 +41,8 @@ use super::command::ConfigChange;
 /// Every value is valid for its key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TopicConfigs {
-    set: SortedMap<TopicConfigKey, ConfigValue>,
-    kafka: SortedMap<KafkaConfig, String>,
+    set: BTreeMap<TopicConfigKey, ConfigValue>,
+    kafka: BTreeMap<KafkaConfig, String>,
 }
 
 /// Effective value of a config.

@@ -5,7 +5,6 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use tidelog_proto::ids::{Offset, RaftIndex};
-use tidelog_proto::sorted_map::SortedMap;
 
 use super::{
     DeadLetterWriter, Ending, Forget, MessageId, OffsetMap, QueueChange, QueueNumber, RecordPhase, Seek,
@@ -15,7 +14,7 @@ use super::{
 /// The queues of one partition, as of its last applied entry. Clones share unchanged queues.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PartitionQueues {
-    pub(super) queues: SortedMap<QueueNumber, Arc<QueueState>>,
+    pub(super) queues: BTreeMap<QueueNumber, Arc<QueueState>>,
 }
 
 /// The delivery state of one queue in one partition.
@@ -101,7 +100,7 @@ impl PartitionQueues {
         }
         let is_current = self.get(change.queue).map_or(0, |state| state.summary.version) == change.version;
         if is_current {
-            Arc::make_mut(self.queues.get_or_default(change.queue)).apply(change, index);
+            Arc::make_mut(self.queues.entry(change.queue).or_default()).apply(change, index);
         }
         is_current
     }

@@ -1,11 +1,11 @@
 //! Encodes queue changes for the log, and the whole queue state for snapshots.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
 use tidelog_proto::ids::{Offset, ProducerId};
-use tidelog_proto::sorted_map::{SortedMap, filled};
 
 use self::messages::records::Phase;
 use super::{
@@ -76,7 +76,7 @@ impl PartitionQueues {
     /// Fails for any other bytes.
     pub fn decode(bytes: &Bytes) -> Result<Self, StoredQueueError> {
         let stored = messages::Queues::decode(bytes.clone()).map_err(|_| StoredQueueError)?;
-        let state = Self { queues: SortedMap::restored(stored.queues, "queues")? };
+        let state = Self { queues: BTreeMap::restored(stored.queues, "queues")? };
         if state.encode() == *bytes { Ok(state) } else { Err(StoredQueueError) }
     }
 }
@@ -151,7 +151,7 @@ impl StoredEntry<QueueNumber, messages::Queue> for Arc<QueueState> {
             return Err(StoredError::NotOurs);
         }
         let state = QueueState {
-            unsettled: filled(runs.iter().flat_map(RecordRun::records)),
+            unsettled: runs.iter().flat_map(RecordRun::records).collect(),
             message_ids: Vec::restored(stored.message_ids, "message_ids")?.into(),
             fenced_locks: stored.fenced_locks,
             lock_blocks: stored.lock_blocks,

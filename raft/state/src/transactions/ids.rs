@@ -1,12 +1,11 @@
 //! The transactional ids of one coordinator, and the commands that change them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tidelog_log::LogIdentity;
 use tidelog_proto::group::TransactionalId;
 use tidelog_proto::ids::{ProducerId, RaftIndex};
-use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 
 use super::producer::Raise;
 use super::{
@@ -97,9 +96,9 @@ pub struct TransactionReply {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TransactionalIds {
     limits: TransactionLimits,
-    by_id: SortedMap<TransactionalId, Arc<TransactionalProducer>>,
+    by_id: BTreeMap<TransactionalId, Arc<TransactionalProducer>>,
     /// The ids with an active transaction.
-    active: SortedSet<TransactionalId>,
+    active: BTreeSet<TransactionalId>,
     /// The estimated size of `by_id` in a snapshot.
     bytes: usize,
 }

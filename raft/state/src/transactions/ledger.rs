@@ -1,10 +1,10 @@
 //! The transactions of one participant.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use tidelog_proto::group::TransactionalId;
 use tidelog_proto::ids::{Offset, ProducerEpoch, ProducerId};
-use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 
 use super::{AbortedRanges, Outcome, ProducerIdAndEpoch, TransactionError, TransactionLimits, TransactionNumber};
 
@@ -71,11 +71,11 @@ pub(super) struct Ended {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ledger {
     pub(super) limits: TransactionLimits,
-    pub(super) open: SortedMap<ProducerId, OpenTransaction>,
+    pub(super) open: BTreeMap<ProducerId, OpenTransaction>,
     /// The `first_offset` of each entry of `open`.
-    pub(super) unstable: SortedSet<Offset>,
+    pub(super) unstable: BTreeSet<Offset>,
     /// Rejects a `Begin` that its `End` has overtaken.
-    pub(super) ended: SortedMap<ProducerId, Ended>,
+    pub(super) ended: BTreeMap<ProducerId, Ended>,
     /// Stays empty in a participant without records.
     pub aborted: AbortedRanges,
 }

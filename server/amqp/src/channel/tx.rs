@@ -3,8 +3,9 @@
 //! Publishes to stored queues and acks of their messages are atomic. Nacks, and all that concerns exclusive queues,
 //! follow once these are committed.
 
+use std::collections::BTreeMap;
+
 use tidelog_client::Job;
-use tidelog_proto::sorted_map::SortedMap;
 
 use super::Channel;
 use super::settle::Verdict;
@@ -44,12 +45,12 @@ impl Channel {
     pub(super) async fn commit(&mut self) -> Result<()> {
         self.barrier().await?;
         let Transaction { mut messages, settlements, charge: _charge, .. } = self.take_transaction()?;
-        let (mut jobs, mut later) = (SortedMap::<u64, Vec<Job>>::new(), Vec::new());
+        let (mut jobs, mut later) = (BTreeMap::<u64, Vec<Job>>::new(), Vec::new());
         for (tag, Unacked { source, lock, since }, verdict) in settlements {
             match (lock, self.sources.get_mut(&source)) {
                 (Lock::Stored(job), Some(from)) if verdict == Verdict::Ack && !from.has_ended() => {
                     from.unacked -= 1;
-                    jobs.get_or_default(source).push(job);
+                    jobs.entry(source).or_default().push(job);
                 }
                 // If the commit fails, the channel closes and requeues them.
                 (lock, _) => {

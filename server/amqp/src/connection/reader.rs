@@ -1,5 +1,6 @@
 //! Passes methods and whole messages to their channels, within the memory of the connection.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -7,7 +8,6 @@ use std::task::Poll;
 use std::time::Duration;
 
 use tidelog_broker::access::quota::Rate;
-use tidelog_proto::sorted_map::SortedMap;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -43,7 +43,7 @@ pub(super) struct Reader {
     hub: Arc<Hub>,
     session: Arc<Session>,
     channel_max: u16,
-    channels: SortedMap<u16, Slot>,
+    channels: BTreeMap<u16, Slot>,
     /// The task of each channel holds a sender.
     tasks: (mpsc::Sender<Infallible>, mpsc::Receiver<Infallible>),
 }
@@ -68,7 +68,7 @@ struct Publish {
 
 impl Reader {
     pub(super) fn new(hub: Arc<Hub>, session: Arc<Session>, input: Input, channel_max: u16) -> Self {
-        Self { input, hub, session, channel_max, channels: SortedMap::new(), tasks: mpsc::channel(1) }
+        Self { input, hub, session, channel_max, channels: BTreeMap::new(), tasks: mpsc::channel(1) }
     }
 
     pub(super) async fn run(&mut self) -> Result<Infallible, End> {
@@ -95,7 +95,7 @@ impl Reader {
 
     /// Ends the commands of all channels. The receiver closes when their tasks have ended.
     pub(super) fn stop(&mut self) -> mpsc::Receiver<Infallible> {
-        self.channels = SortedMap::new();
+        self.channels = BTreeMap::new();
         std::mem::replace(&mut self.tasks, mpsc::channel(1)).1
     }
 

@@ -6,7 +6,7 @@
 //! Like a binding, a dead-letter exchange is authorized when it is declared, and outlasts its author. Only letters whose
 //! way the declaration has not fixed within the virtual host need the current rights of the queue's owner.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,6 @@ use tidelog_proto::api::v1::{self, settlement};
 use tidelog_proto::ids::{TopicId, TopicName};
 use tidelog_proto::queue::{DLQ_CAUSE, DLQ_INCOMPLETE, DLQ_TOPIC_ID};
 use tidelog_proto::security::AccessMode;
-use tidelog_proto::sorted_map::SortedMap;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -58,7 +57,7 @@ type Barred<'a> = &'a (dyn Fn(&TopicName, Option<&str>) -> Option<String> + Sync
 
 /// The last failure of each queue, and its time.
 #[derive(Default)]
-pub(super) struct Stuck(Mutex<SortedMap<String, (Instant, String)>>);
+pub(super) struct Stuck(Mutex<BTreeMap<String, (Instant, String)>>);
 
 impl Hub {
     /// Returns an alert for each queue whose dead letters this broker has just failed to forward.

@@ -3,6 +3,7 @@
 //! While such a broker is offline, its messages wait until it is back, or the sweep has removed its queues. A nack would
 //! make the publisher repeat a message that its other queues have.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -13,7 +14,6 @@ use tidelog_client::embedded;
 use tidelog_proto::api::peer::amqp_server::Amqp;
 use tidelog_proto::api::peer::{RelayRequest, RelayResponse, RelayedMessage, amqp_client};
 use tidelog_proto::ids::BrokerId;
-use tidelog_proto::sorted_map::SortedMap;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Request, Response, Status};
@@ -45,9 +45,9 @@ type Waiting = (RelayedMessage, Waiter);
 #[derive(Default)]
 pub(super) struct Relay {
     /// The task for each broker. Connections limit the messages that wait.
-    senders: Mutex<SortedMap<BrokerId, mpsc::UnboundedSender<Waiting>>>,
+    senders: Mutex<BTreeMap<BrokerId, mpsc::UnboundedSender<Waiting>>>,
     /// The last request of each broker and its answer, in case it is repeated.
-    answered: Mutex<SortedMap<u32, (u64, RelayResponse)>>,
+    answered: Mutex<BTreeMap<u32, (u64, RelayResponse)>>,
 }
 
 /// The gRPC service `tidelog.peer.v1.Amqp`. The hub starts when the cluster first uses AMQP.
@@ -72,7 +72,7 @@ impl Hub {
             drop(reply.send(self.missed(queue)));
         } else {
             let waiter = Waiter { queue_id: queue.id, deadline: Instant::now() + PATIENCE, reply };
-            drop(self.relay.senders.lock().get_or_insert_with(to, start).send((message, waiter)));
+            drop(self.relay.senders.lock().entry(to).or_insert_with(start).send((message, waiter)));
         }
         outcome
     }
@@ -135,7 +135,7 @@ impl Hub {
 
     fn receive(&self, request: RelayRequest) -> RelayResponse {
         let mut answered = self.relay.answered.lock();
-        let (last, response) = answered.get_or_default(request.broker_id);
+        let (last, response) = answered.entry(request.broker_id).or_default();
         if std::mem::replace(last, request.request_id) != request.request_id {
             response.refused.clear();
             for (place, message) in (0..).zip(request.messages) {

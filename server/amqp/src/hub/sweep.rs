@@ -3,7 +3,7 @@
 //!
 //! A time has passed only if the cluster confirms that, and the leader has watched it pass.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +12,6 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use tidelog_broker::removal::Removal;
 use tidelog_proto::ids::BrokerId;
-use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::metadata::Queue;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -54,7 +53,7 @@ impl Hub {
     }
 
     async fn sweep_entries(&self, watched: &watch::Sender<Option<Watched>>) {
-        let mut last_up = SortedMap::<BrokerId, Instant>::new();
+        let mut last_up = BTreeMap::<BrokerId, Instant>::new();
         let mut since = Instant::now();
         let mut until = since;
         loop {

@@ -1,9 +1,9 @@
 //! The frames that wait for the socket. A message is added in one step, so its frames never mix with others.
 
+use std::collections::BTreeMap;
 use std::task::{Context, Waker};
 
 use parking_lot::Mutex;
-use tidelog_proto::sorted_map::SortedMap;
 use tokio::sync::Notify;
 
 use crate::message::Message;
@@ -31,7 +31,7 @@ struct State {
     /// The bytes that the writer has taken and not sent yet.
     taken: usize,
     /// The channels that wait for room.
-    waiting: SortedMap<u16, Waker>,
+    waiting: BTreeMap<u16, Waker>,
     is_closed: bool,
 }
 

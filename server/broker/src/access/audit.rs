@@ -3,13 +3,13 @@
 //! record.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use serde_json::json;
-use tidelog_proto::sorted_map::SortedMap;
 use tokio::sync::mpsc;
 
 use super::changes::Conclusion;
@@ -77,9 +77,9 @@ pub struct AuditLog {
 #[derive(Debug, Default)]
 struct Recent {
     /// Each event with the number of its repetitions.
-    repeated: SortedMap<Event, u64>,
+    repeated: BTreeMap<Event, u64>,
     /// The number of different events of each principal and address.
-    by_caller: SortedMap<(String, Option<IpAddr>), usize>,
+    by_caller: BTreeMap<(String, Option<IpAddr>), usize>,
 }
 
 impl Kind {
@@ -127,7 +127,7 @@ impl AuditLog {
         }
         if repeated.len() < EVENTS_MAX {
             repeated.insert((*event).clone(), 0);
-            *by_caller.get_or_default(caller) += 1;
+            *by_caller.entry(caller).or_default() += 1;
         } else if !event.kind.is_essential() {
             return self.note_dropped();
         }

@@ -6,6 +6,7 @@ mod issuers;
 #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
 mod signature;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +16,6 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tidelog_proto::security::crypto::sha256;
-use tidelog_proto::sorted_map::SortedMap;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -54,7 +54,7 @@ struct Fetches {
     /// Why the last fetch has failed, if it has.
     error: Option<String>,
     /// When each unknown key was first missed, by the fingerprint of its ID.
-    missed_at: SortedMap<u64, Instant>,
+    missed_at: BTreeMap<u64, Instant>,
 }
 
 /// Why a token is not accepted.

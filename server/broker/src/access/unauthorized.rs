@@ -1,11 +1,11 @@
 //! The callers that a required login would refuse. Operators read the list before they require logins.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use parking_lot::Mutex;
 use tidelog_proto::api::v1;
 use tidelog_proto::security::Name;
-use tidelog_proto::sorted_map::SortedMap;
 
 use crate::clock::now_ms;
 
@@ -17,7 +17,7 @@ type Key = (IpAddr, Option<Name>, String);
 
 /// The number of calls and the time of the last one, for each caller.
 #[derive(Debug, Default)]
-pub struct Unauthorized(Mutex<SortedMap<Key, (u64, i64)>>);
+pub struct Unauthorized(Mutex<BTreeMap<Key, (u64, i64)>>);
 
 impl Unauthorized {
     pub(crate) fn note(&self, address: IpAddr, user: Option<&Name>, lacking: String) {
@@ -26,7 +26,7 @@ impl Unauthorized {
             let oldest = entries.iter().min_by_key(|(_, (_, last_ms))| *last_ms).map(|(key, _)| key.clone());
             oldest.and_then(|oldest| entries.remove(&oldest));
         }
-        let (calls, last_ms) = entries.get_or_default(key);
+        let (calls, last_ms) = entries.entry(key).or_default();
         (*calls, *last_ms) = (*calls + 1, now_ms());
     }
 

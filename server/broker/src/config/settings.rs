@@ -1,9 +1,9 @@
 //! Config values as text, merged from file, environment and command line.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use tidelog_proto::api::v1;
-use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::metadata::{TopicConfigKey, TopicConfigs, canonical_config, nearest, parse_quantity};
 use toml::{Table, Value};
 
@@ -18,8 +18,8 @@ use super::value::collector_address;
 /// which the sources are read.
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
-    set: SortedMap<BrokerConfigKey, Set>,
-    topic: SortedMap<TopicConfigKey, Set>,
+    set: BTreeMap<BrokerConfigKey, Set>,
+    topic: BTreeMap<TopicConfigKey, Set>,
     ignored: Vec<IgnoredVariable>,
 }
 
@@ -227,7 +227,7 @@ fn plain(key: BrokerConfigKey, text: &str) -> String {
     number.map_or_else(|| text.to_owned(), |number| number.to_string())
 }
 
-fn replace_weaker<K: Ord>(into: &mut SortedMap<K, Set>, key: K, set: Set) {
+fn replace_weaker<K: Ord>(into: &mut BTreeMap<K, Set>, key: K, set: Set) {
     let is_weaker = into.get(&key).is_some_and(|current| rank(&set.source) < rank(&current.source));
     if !is_weaker {
         into.insert(key, set);

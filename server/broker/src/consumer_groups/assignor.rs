@@ -1,11 +1,10 @@
 //! The assignors: three ways to distribute partitions over a group's members. They do no I/O and are deterministic.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::Assignor;
 use tidelog_proto::ids::TopicId;
-use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 
 /// The input of an assignor: a group's members and the partitions to distribute. The assignors refer to members and
 /// partitions by their index in these lists.
@@ -20,7 +19,7 @@ pub(crate) struct AssignmentInput<'a> {
 /// A member that subscribes to topics.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Reader<'a> {
-    pub(crate) topics: SortedSet<TopicId>,
+    pub(crate) topics: BTreeSet<TopicId>,
     pub(crate) rack: Option<&'a str>,
 }
 
@@ -29,7 +28,7 @@ pub(crate) struct Reader<'a> {
 pub(crate) struct Shared<'a> {
     pub(crate) identity: LogIdentity,
     /// The racks that hold a replica of the partition.
-    pub(crate) racks: SortedSet<&'a str>,
+    pub(crate) racks: BTreeSet<&'a str>,
     /// The index of the member that currently owns the partition.
     pub(crate) owner: Option<usize>,
 }
@@ -53,9 +52,9 @@ impl AssignmentInput<'_> {
     }
 
     fn range(&self) -> Vec<Option<usize>> {
-        let mut by_topic: SortedMap<TopicId, Vec<usize>> = SortedMap::new();
+        let mut by_topic: BTreeMap<TopicId, Vec<usize>> = BTreeMap::new();
         for (place, partition) in self.partitions.iter().enumerate() {
-            by_topic.get_or_default(partition.identity.topic_id).push(place);
+            by_topic.entry(partition.identity.topic_id).or_default().push(place);
         }
         let mut readers = vec![None; self.partitions.len()];
         for partitions in by_topic.into_values() {

@@ -1,6 +1,6 @@
 //! The calls of the members of groups, and of their administrators.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::TryStreamExt as _;
@@ -11,7 +11,6 @@ use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::{GroupId, MemberId};
 use tidelog_proto::ids::{PartitionId, TopicName};
-use tidelog_proto::sorted_map::{SortedMap, filled};
 use tidelog_raft::CoordinateError;
 use tidelog_raft::coordinator::{ConsumerGroup, GroupChange, GroupError, GroupOutcome, Member};
 use tokio::sync::mpsc;
@@ -199,7 +198,7 @@ fn describe(
         topic_pattern: member.pattern.clone(),
     };
     let mut members: Vec<v1::GroupMember> = group.members().map(member).collect();
-    let mut owners: SortedMap<LogIdentity, &MemberId> =
+    let mut owners: BTreeMap<LogIdentity, &MemberId> =
         group.owners().map(|(it, owner)| (it, &owner.member_id)).collect();
     for (member_id, member) in group.generation().into_iter().flat_map(|generation| &generation.members) {
         let is_consumer = group.generation().is_some_and(|generation| generation.protocol_type == "consumer");
@@ -225,7 +224,7 @@ fn describe(
             ..v1::GroupMember::default()
         });
     }
-    let partitions: BTreeSet<LogIdentity> = filled(owners.keys().copied().chain(group.offsets().map(|(it, _)| it)));
+    let partitions: BTreeSet<LogIdentity> = owners.keys().copied().chain(group.offsets().map(|(it, _)| it)).collect();
     let partition = |partition: LogIdentity| v1::GroupPartition {
         topic_id: id_bytes(partition.topic_id),
         topic: metadata.topic(partition.topic_id).map(|topic| topic.name.to_string()).unwrap_or_default(),

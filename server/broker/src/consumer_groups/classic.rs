@@ -14,12 +14,12 @@ mod messages;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tidelog_proto::group::GroupId;
-use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::CoordinateError;
 use tidelog_raft::coordinator::{ConsumerGroup, CoordinatorState, EndedGeneration, GroupChange, GroupError};
 use tidelog_raft::metadata::ClusterVersion;
@@ -41,9 +41,9 @@ const BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The groups of one coordinator that have members, or expect some.
 #[derive(Debug)]
 pub struct ClassicGroups {
-    groups: SortedMap<GroupId, ClassicGroup>,
+    groups: BTreeMap<GroupId, ClassicGroup>,
     /// The groups that change their protocol, each with its conversion until that has begun. Their timers pause.
-    converting: SortedMap<GroupId, Option<Conversion>>,
+    converting: BTreeMap<GroupId, Option<Conversion>>,
     /// The size of all groups at the last tick, and of the joins since then.
     bytes: usize,
 }
@@ -53,7 +53,7 @@ impl ClassicGroups {
     pub(super) fn restored(state: &CoordinatorState, now: Instant) -> Self {
         let stored = state.groups().filter_map(|(group_id, group)| Some((group_id, group.generation()?)));
         let groups = stored.map(|(group_id, generation)| (group_id.clone(), ClassicGroup::restored(generation, now)));
-        Self { groups: groups.collect(), converting: SortedMap::new(), bytes: 0 }
+        Self { groups: groups.collect(), converting: BTreeMap::new(), bytes: 0 }
     }
 
     pub fn get(&self, group_id: &GroupId) -> Option<&ClassicGroup> {
@@ -87,7 +87,7 @@ impl ClassicGroups {
         self.bytes += join.bytes();
         let last =
             stored.and_then(|group| group.generation().map(|it| it.number).or(group.ended().map(|it| it.number)));
-        Ok(self.groups.get_or_insert_with(group_id.clone(), || ClassicGroup::after(last.unwrap_or(0))))
+        Ok(self.groups.entry(group_id.clone()).or_insert_with(|| ClassicGroup::after(last.unwrap_or(0))))
     }
 }
 

@@ -1,9 +1,9 @@
 //! Decides when groups without members expire. The caller passes the current time.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tidelog_proto::group::GroupId;
-use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::ConfirmedTime;
 use tokio::time::Instant;
 
@@ -20,7 +20,7 @@ const WITHOUT_OFFSETS: Duration = Duration::from_secs(10 * 60);
 /// only the idle time that this coordinator has measured on the monotonic clock counts. Once that reaches a day, the
 /// idle time under earlier coordinators or before a restart counts too.
 #[derive(Debug, Default)]
-pub(crate) struct IdleGroups(SortedMap<GroupId, Idle>);
+pub(crate) struct IdleGroups(BTreeMap<GroupId, Idle>);
 
 #[derive(Clone, Copy, Debug)]
 struct Idle {
@@ -40,7 +40,7 @@ impl IdleGroups {
         retention: Duration,
         confirmed: ConfirmedTime,
         now: Instant,
-    ) -> SortedMap<GroupId, i64> {
+    ) -> BTreeMap<GroupId, i64> {
         let before = std::mem::take(&mut self.0);
         let known = |(group_id, last_active_ms, has_offsets): (GroupId, i64, bool)| {
             let known = before.get(&group_id).copied().filter(|known| known.last_active_ms == last_active_ms);

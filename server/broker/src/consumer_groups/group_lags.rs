@@ -1,11 +1,11 @@
 //! The last known lag of consumer groups.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use tidelog_log::LogIdentity;
 use tidelog_proto::group::GroupId;
-use tidelog_proto::sorted_map::SortedMap;
 use tokio::time::Instant;
 
 use crate::replicas::Node;
@@ -33,7 +33,7 @@ pub(super) struct LagResult {
 /// The lag of the groups that this broker coordinates.
 #[derive(Debug, Default)]
 pub struct GroupLags {
-    pub(super) results: SortedMap<GroupId, LagResult>,
+    pub(super) results: BTreeMap<GroupId, LagResult>,
     /// The append times that the last measurement has used. They save the next one from reading logs.
     pub(super) appended_ms: AppendTimes,
     /// When the last complete measurement began; `None` before the first.
@@ -41,7 +41,7 @@ pub struct GroupLags {
 }
 
 /// When the first record at or after an offset of a partition was appended; `None` if compaction has left no record.
-pub(super) type AppendTimes = SortedMap<(LogIdentity, u64), Option<i64>>;
+pub(super) type AppendTimes = BTreeMap<(LogIdentity, u64), Option<i64>>;
 
 impl Node {
     /// Locks the lags of the groups that this broker coordinates.

@@ -8,7 +8,6 @@ use tidelog_log::LogIdentity;
 use tidelog_proto::api::{Assignor, TopicSelector, v1};
 use tidelog_proto::group::{GroupId, InstanceId, MemberId};
 use tidelog_proto::ids::{RaftIndex, TopicName};
-use tidelog_proto::sorted_map::filled;
 use tidelog_raft::CoordinateError;
 use tidelog_raft::coordinator::{ConsumerGroup, GroupChange, GroupEpoch, GroupError, Member};
 use tidelog_raft::metadata::Rack;
@@ -176,7 +175,7 @@ impl Groups {
     pub async fn remove_member(&self, group_id: &GroupId, member_id: &MemberId) -> Result<(), HeartbeatError> {
         self.change(group_id, GroupChange::Leave { member_ids: vec![member_id.clone()], time_ms: self.clock.now_ms() })
             .await?;
-        self.led(|sessions| sessions.schedule_rebalance(filled([group_id.clone()])))
+        self.led(|sessions| sessions.schedule_rebalance([group_id.clone()].into()))
     }
 
     fn join_of_kafka(&self, member_id: MemberId, member: Member) -> GroupChange {

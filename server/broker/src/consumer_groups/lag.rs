@@ -3,6 +3,7 @@
 //! Each measurement covers all groups. It asks once for the start and the end of each partition, and for an append time
 //! only where a group lags and has committed since the last measurement.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +12,6 @@ use tidelog_log::LogIdentity;
 use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::BrokerId;
-use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 use tidelog_raft::ReplicatedLog as _;
 use tidelog_raft::coordinator::ConsumerGroup;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
@@ -41,12 +41,12 @@ enum PartitionLag {
 #[derive(Default)]
 struct Reported {
     /// The log start offset and the log end offset of each partition.
-    ranges: SortedMap<LogIdentity, (u64, u64)>,
+    ranges: BTreeMap<LogIdentity, (u64, u64)>,
     appended_ms: AppendTimes,
 }
 
 /// The committed offsets of all groups, by partition.
-type Committed = SortedMap<LogIdentity, SortedSet<u64>>;
+type Committed = BTreeMap<LogIdentity, BTreeSet<u64>>;
 
 /// Computes the lag periodically.
 pub(crate) async fn run(node: Arc<Node>) {
@@ -65,12 +65,12 @@ pub async fn compute_lags(node: &Node) {
     let exists = |partition: &LogIdentity| metadata.topic(partition.topic_id).is_some();
     let mut committed = Committed::new();
     for (partition, offset) in groups.iter().flat_map(|(_, group)| group.offsets()) {
-        committed.get_or_default(partition).insert(offset.offset.get());
+        committed.entry(partition).or_default().insert(offset.offset.get());
     }
-    let mut by_leader = SortedMap::<BrokerId, Committed>::new();
+    let mut by_leader = BTreeMap::<BrokerId, Committed>::new();
     for (partition, offsets) in committed {
         if let Some(leader) = leader_of(node, partition).filter(|_| exists(&partition)) {
-            by_leader.get_or_default(leader).insert(partition, offsets);
+            by_leader.entry(leader).or_default().insert(partition, offsets);
         }
     }
     let (earlier, mut reported) = (std::mem::take(&mut node.lags().appended_ms), Reported::default());
@@ -80,7 +80,7 @@ pub async fn compute_lags(node: &Node) {
         reported.appended_ms.extend(answer.appended_ms);
     }
     let now_ms = node.clock().now_ms();
-    let mut results = SortedMap::new();
+    let mut results = BTreeMap::new();
     for (group_id, group) in groups {
         let mut result = LagResult { is_known: true, ..LagResult::default() };
         for (partition, offset) in group.offsets().filter(|(partition, _)| exists(partition)) {
@@ -161,7 +161,7 @@ async fn ask(node: &Node, leader: BrokerId, committed: &Committed, earlier: &App
     let mut reported = Reported::default();
     let both = |partition| [v1::NamedOffset::Earliest, v1::NamedOffset::Latest].map(|end| query(partition, end, None));
     let ends = list(node, leader, committed.keys().copied().flat_map(both).collect()).await;
-    let mut wanted = SortedSet::new();
+    let mut wanted = BTreeSet::new();
     for ((partition, offsets), ends) in committed.iter().zip(ends.chunks_exact(2)) {
         let offset = |listed: &Option<v1::ListedOffset>| listed.as_ref()?.offset;
         let Some((start, end)) = offset(&ends[0]).zip(offset(&ends[1])) else { continue };

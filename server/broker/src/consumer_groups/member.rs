@@ -9,7 +9,6 @@ use tidelog_proto::api::{Assignor, FieldError, TopicSelector, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::{GroupId, InstanceId, MemberId};
 use tidelog_proto::ids::{RaftIndex, TopicName};
-use tidelog_proto::sorted_map::filled;
 use tidelog_raft::coordinator::{Committer, GroupChange, GroupEpoch, GroupError, GroupOutcome, Member};
 use tidelog_raft::metadata::Rack;
 use tidelog_raft::{CoordinateError, ProduceError};
@@ -241,7 +240,7 @@ impl Membership {
     /// Schedules a rebalance of the group.
     fn schedule_rebalance(&self) {
         let group_id = self.subscription.group_id.clone();
-        self.groups.with_sessions(|sessions| sessions.schedule_rebalance(filled([group_id])));
+        self.groups.with_sessions(|sessions| sessions.schedule_rebalance([group_id].into()));
     }
 
     /// Proposes a change to the group. The member's session cannot expire while the change is pending.

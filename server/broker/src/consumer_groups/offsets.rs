@@ -8,7 +8,6 @@ use tidelog_proto::api::{self, FieldError, TopicSelector, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::{GroupId, GroupNameError};
 use tidelog_proto::ids::{LeaderEpoch, PartitionId, TopicId};
-use tidelog_proto::sorted_map::SortedMap;
 use tidelog_proto::text::Counted;
 use tidelog_raft::coordinator::CommittedOffset;
 use tidelog_raft::metadata::MetadataState;
@@ -40,9 +39,9 @@ pub(crate) fn partitions(topics: &[v1::TopicPartitions]) -> Result<BTreeSet<LogI
 
 /// Encodes partitions, grouped by topic ID.
 pub(crate) fn topic_partitions(partitions: impl IntoIterator<Item = LogIdentity>) -> Vec<v1::TopicPartitions> {
-    let mut by_topic: SortedMap<TopicId, Vec<u32>> = SortedMap::new();
+    let mut by_topic: BTreeMap<TopicId, Vec<u32>> = BTreeMap::new();
     for partition in partitions {
-        by_topic.get_or_default(partition.topic_id).push(partition.partition.get());
+        by_topic.entry(partition.topic_id).or_default().push(partition.partition.get());
     }
     let topics = by_topic.into_iter();
     topics.map(|(topic_id, partitions)| v1::TopicPartitions { topic_id: id_bytes(topic_id), partitions }).collect()

@@ -7,7 +7,6 @@ use tidelog_log::LogIdentity;
 use tidelog_proto::api::Assignor;
 use tidelog_proto::group::MemberId;
 use tidelog_proto::ids::{TopicId, TopicName};
-use tidelog_proto::sorted_map::{SortedMap, SortedSet, filled};
 use tidelog_raft::coordinator::{ConsumerGroup, Member, Transfer};
 use tidelog_raft::metadata::{MetadataState, Rack};
 
@@ -32,16 +31,16 @@ pub(crate) struct Plan {
     /// The partition count of every topic whose partitions must move, whether in this step or in a later one.
     pub(crate) partition_counts: BTreeMap<TopicId, u32>,
     /// Partitions that each member owns and keeps.
-    pub(crate) reading: SortedMap<MemberId, BTreeSet<LogIdentity>>,
+    pub(crate) reading: BTreeMap<MemberId, BTreeSet<LogIdentity>>,
     /// The members that have yet to release a revoked partition.
-    pub(crate) asked: SortedSet<MemberId>,
+    pub(crate) asked: BTreeSet<MemberId>,
     /// Whether an owner waits for the end of a transaction.
     pub(crate) is_withholding: bool,
 }
 
 /// A cache of compiled patterns, keyed by their source text.
 #[derive(Debug, Default)]
-pub(crate) struct Patterns(SortedMap<String, Option<Pattern>>);
+pub(crate) struct Patterns(BTreeMap<String, Option<Pattern>>);
 
 impl Patterns {
     fn get(&mut self, text: &str) -> Option<&Pattern> {
@@ -121,7 +120,7 @@ pub(crate) fn affected_topics(earlier: &MetadataState, now: &MetadataState) -> O
     let racks =
         |state: &MetadataState| state.brokers().map(|(id, broker)| (id, broker.rack.clone())).collect::<Vec<_>>();
     let is_local = Arc::ptr_eq(earlier.security(), now.security()) && racks(earlier) == racks(now);
-    is_local.then(|| filled(now.changed_topics(earlier).filter_map(|(old, new)| Some(new.or(old)?.name.clone()))))
+    is_local.then(|| now.changed_topics(earlier).filter_map(|(old, new)| Some(new.or(old)?.name.clone())).collect())
 }
 
 /// Returns whether a member of a group subscribes to one of `topics`, by name or by pattern.
@@ -135,8 +134,8 @@ pub(crate) fn subscribes(group: &ConsumerGroup, topics: &BTreeSet<TopicName>, pa
 
 /// Returns the assignor that most members ask for.
 pub fn assignor(group: &ConsumerGroup) -> Assignor {
-    let mut votes: SortedMap<Assignor, usize> = SortedMap::new();
-    group.members().for_each(|(_, member)| *votes.get_or_default(member.assignor) += 1);
+    let mut votes: BTreeMap<Assignor, usize> = BTreeMap::new();
+    group.members().for_each(|(_, member)| *votes.entry(member.assignor).or_default() += 1);
     // On a tie, the first assignor in the order of `Assignor` wins.
     votes.into_iter().rev().max_by_key(|(_, votes)| *votes).map_or(Assignor::default(), |(assignor, _)| assignor)
 }
@@ -153,19 +152,19 @@ fn shares<'a>(
         rack: member.rack.as_ref().map(Rack::as_str),
     });
     let readers: Vec<Reader<'a>> = readers.collect();
-    let wanted: SortedSet<TopicId> = readers.iter().flat_map(|reader| reader.topics.iter().copied()).collect();
+    let wanted: BTreeSet<TopicId> = readers.iter().flat_map(|reader| reader.topics.iter().copied()).collect();
     let topics = wanted.iter().filter_map(|topic_id| metadata.topic(*topic_id));
     let there = topics.flat_map(|topic| topic.partitions()).map(|(identity, partition)| {
         let brokers = partition.replicas.iter().filter_map(|replica| metadata.broker(replica.broker()));
         (identity, brokers.filter_map(|broker| broker.rack.as_ref()).map(Rack::as_str).collect())
     });
-    let mut partitions: SortedMap<LogIdentity, SortedSet<&str>> = there.collect();
+    let mut partitions: BTreeMap<LogIdentity, BTreeSet<&str>> = there.collect();
     // Also include partitions that still have an owner although no member subscribes to their topic, so that they are
     // revoked.
     for (partition, _) in group.owners() {
-        partitions.get_or_default(partition);
+        partitions.entry(partition).or_default();
     }
-    let places: SortedMap<&MemberId, usize> =
+    let places: BTreeMap<&MemberId, usize> =
         (0..).zip(members).map(|(place, (member_id, _))| (*member_id, place)).collect();
     let partitions = partitions.into_iter().map(|(identity, racks)| {
         let owner = group.owner(identity).and_then(|owner| places.get(&owner.member_id).copied());
@@ -180,9 +179,9 @@ fn topics_of(
     metadata: &MetadataState,
     patterns: &mut Patterns,
     may_read: impl Fn(&str) -> bool,
-) -> SortedSet<TopicId> {
+) -> BTreeSet<TopicId> {
     let named = member.topics.iter().filter_map(|name| metadata.topic_by_name(name));
-    let mut topics: SortedSet<TopicId> = named.map(|topic| topic.id).collect();
+    let mut topics: BTreeSet<TopicId> = named.map(|topic| topic.id).collect();
     if let Some(pattern) = member.pattern.as_deref().and_then(|text| patterns.get(text)) {
         let matching = metadata.topics().filter(|topic| !topic.internal && pattern.matches(&topic.name));
         topics.extend(matching.filter(|topic| may_read(topic.name.as_str())).map(|topic| topic.id));

@@ -2,12 +2,11 @@
 
 mod classic;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tidelog_log::LogIdentity;
 use tidelog_proto::group::{GroupId, MemberId};
-use tidelog_proto::sorted_map::{SortedMap, SortedSet, filled};
 use tidelog_raft::coordinator::{GroupEpoch, Member};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -32,12 +31,12 @@ pub(crate) type AssignmentReceiver = watch::Receiver<Option<SentAssignment>>;
 /// The sessions of all members that this coordinator serves, keyed by group and member ID.
 #[derive(Debug, Default)]
 pub(crate) struct Sessions {
-    groups: SortedMap<GroupId, SortedMap<MemberId, Session>>,
+    groups: BTreeMap<GroupId, BTreeMap<MemberId, Session>>,
     /// Groups that may need a rebalance.
-    changed: SortedSet<GroupId>,
+    changed: BTreeSet<GroupId>,
     /// Groups whose first assignment is complete, even if there was nothing to assign. Contains only groups with
     /// members.
-    assigned: SortedSet<GroupId>,
+    assigned: BTreeSet<GroupId>,
 }
 
 #[derive(Debug)]
@@ -76,7 +75,7 @@ impl Sessions {
     ) -> Self {
         let mut sessions = Self::default();
         for (group_id, member_id, member) in members {
-            sessions.groups.get_or_default(group_id.clone()).insert(member_id.clone(), Session::new(member, now));
+            sessions.groups.entry(group_id.clone()).or_default().insert(member_id.clone(), Session::new(member, now));
             sessions.changed.insert(group_id.clone());
             // Assume that the previous coordinator completed the group's first assignment. This is wrong only if that
             // coordinator stopped right after the members joined.
@@ -93,8 +92,8 @@ impl Sessions {
         (member, access): (&Member, Access),
         now: Instant,
     ) -> (u64, AssignmentReceiver) {
-        let members = self.groups.get_or_default(group_id.clone());
-        let session = members.get_or_insert_with(member_id.clone(), || Session::new(member, now));
+        let members = self.groups.entry(group_id.clone()).or_default();
+        let session = members.entry(member_id.clone()).or_insert_with(|| Session::new(member, now));
         let assignment = watch::Sender::new(None);
         let receiver = assignment.subscribe();
         *session =
@@ -217,7 +216,7 @@ impl Sessions {
         let is_free = |(partition, member_id): &(LogIdentity, &MemberId)| {
             members.get(*member_id).is_some_and(|session| session.has_given_up(*partition))
         };
-        filled(owners.filter(is_free).map(|(partition, _)| partition))
+        owners.filter(is_free).map(|(partition, _)| partition).collect()
     }
 
     /// Sends each member of a group its assignment, if it has changed. Members in `asked` must release a partition.
@@ -225,8 +224,8 @@ impl Sessions {
         &mut self,
         group_id: &GroupId,
         epoch: GroupEpoch,
-        reading: SortedMap<MemberId, BTreeSet<LogIdentity>>,
-        asked: &SortedSet<MemberId>,
+        reading: BTreeMap<MemberId, BTreeSet<LogIdentity>>,
+        asked: &BTreeSet<MemberId>,
         now: Instant,
     ) {
         for (member_id, partitions) in reading {
@@ -244,7 +243,7 @@ impl Sessions {
     }
 
     /// Returns the callers of a group's members, as far as they are known.
-    pub(crate) fn callers(&self, group_id: &GroupId) -> SortedMap<MemberId, Access> {
+    pub(crate) fn callers(&self, group_id: &GroupId) -> BTreeMap<MemberId, Access> {
         let members = self.groups.get(group_id).into_iter().flatten();
         members.filter_map(|(member_id, session)| Some((member_id.clone(), session.access.clone()?))).collect()
     }
@@ -258,14 +257,14 @@ impl Sessions {
     /// Ends the stream of each member that missed its rebalance timeout. Schedules a rebalance for each group with an
     /// expired session.
     pub(crate) fn note_expired(&mut self, now: Instant) {
-        for session in self.groups.values_mut().flat_map(SortedMap::values_mut) {
+        for session in self.groups.values_mut().flat_map(BTreeMap::values_mut) {
             if !session.is_late && session.asked.is_some_and(|asked| now >= asked + session.rebalance_timeout) {
                 session.is_late = true;
                 session.assignment = watch::Sender::new(None);
             }
         }
         let has_expired =
-            |members: &SortedMap<MemberId, Session>| members.values().any(|session| session.is_expired(now));
+            |members: &BTreeMap<MemberId, Session>| members.values().any(|session| session.is_expired(now));
         let expired = self.groups.iter().filter(|(_, members)| has_expired(members));
         self.changed.extend(expired.map(|(group_id, _)| group_id.clone()));
     }
@@ -288,7 +287,7 @@ impl Sessions {
         let session = |(member_id, member): (&'a MemberId, &'a Member)| {
             (member_id.clone(), before.remove(member_id).unwrap_or_else(|| Session::new(member, now)))
         };
-        let sessions: SortedMap<MemberId, Session> = members.map(session).collect();
+        let sessions: BTreeMap<MemberId, Session> = members.map(session).collect();
         if sessions.is_empty() {
             self.assigned.remove(group_id);
         } else {
@@ -319,12 +318,12 @@ impl Sessions {
     }
 
     /// Schedules a rebalance of each group in `groups`.
-    pub(crate) fn schedule_rebalance(&mut self, groups: SortedSet<GroupId>) {
+    pub(crate) fn schedule_rebalance(&mut self, groups: BTreeSet<GroupId>) {
         self.changed.extend(groups);
     }
 
     /// Takes the groups that may need a rebalance.
-    pub(crate) fn take_changed(&mut self) -> SortedSet<GroupId> {
+    pub(crate) fn take_changed(&mut self) -> BTreeSet<GroupId> {
         std::mem::take(&mut self.changed)
     }
 

@@ -1,14 +1,13 @@
 //! Tests the rebalance protocol without I/O.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::Assignor;
 use tidelog_proto::group::{GroupId, InstanceId, MemberId};
 use tidelog_proto::ids::{RaftIndex, TopicId, TopicName};
-use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::coordinator::{CoordinatorCommand, CoordinatorState, GroupChange, Member};
 use tidelog_raft::metadata::{ClusterVersion, MetadataCommand, MetadataState, Rack};
 
@@ -63,11 +62,11 @@ impl Group {
     }
 
     /// Rebalances until nothing changes. Members in `stubborn` release nothing.
-    fn settle(&mut self, stubborn: &[u8]) -> SortedMap<MemberId, BTreeSet<LogIdentity>> {
+    fn settle(&mut self, stubborn: &[u8]) -> BTreeMap<MemberId, BTreeSet<LogIdentity>> {
         let stubborn: Vec<MemberId> = stubborn.iter().copied().map(member_id).collect();
         let (mut patterns, mut given_up) = (Patterns::default(), BTreeSet::new());
         for _ in 0..100 {
-            let Some(group) = self.state.snapshot(&GroupId::new("g").unwrap()) else { return SortedMap::new() };
+            let Some(group) = self.state.snapshot(&GroupId::new("g").unwrap()) else { return BTreeMap::new() };
             let plan = plan(&group, &self.metadata, &mut patterns, &given_up, &|_, _| true);
             let is_given_up = |(partition, member_id): &(LogIdentity, &MemberId)| {
                 !plan.reading[*member_id].contains(partition) && !stubborn.contains(member_id)
@@ -88,7 +87,7 @@ impl Group {
     }
 }
 
-fn counts(reading: &SortedMap<MemberId, BTreeSet<LogIdentity>>) -> Vec<usize> {
+fn counts(reading: &BTreeMap<MemberId, BTreeSet<LogIdentity>>) -> Vec<usize> {
     reading.values().map(BTreeSet::len).collect()
 }
 
@@ -180,7 +179,7 @@ fn range_assignor_co_partitions_topics_and_round_robin_does_not() {
         let member = Member::of([name("orders"), name("payments")]);
         group.join(number, Member { assignor: Assignor::Range, ..member });
     }
-    let numbers = |reading: &SortedMap<MemberId, BTreeSet<LogIdentity>>| -> Vec<u32> {
+    let numbers = |reading: &BTreeMap<MemberId, BTreeSet<LogIdentity>>| -> Vec<u32> {
         reading[&member_id(0)].iter().map(|partition| partition.partition.get()).collect()
     };
     assert_eq!(numbers(&group.settle(&[])), [0, 1, 2, 0, 1, 2]);

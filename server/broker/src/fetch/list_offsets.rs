@@ -2,6 +2,7 @@
 //!
 //! Only leaders answer, because a follower may not have all acknowledged records and deletions yet.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
@@ -9,7 +10,6 @@ use futures_util::{StreamExt, stream};
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::{FieldError, IsolationLevel, Position, TopicSelector, offset, v1};
 use tidelog_proto::ids::{Offset, PartitionId};
-use tidelog_proto::sorted_map::SortedMap;
 use tokio::sync::OnceCell;
 
 use crate::access::Access;
@@ -55,7 +55,7 @@ pub fn list_offsets<'a>(
 
 /// The readable end of each partition, confirmed by a quorum, so it covers what was acknowledged before the request.
 /// A confirmation costs a round trip to the other replicas, so all queries of a partition share one.
-type Confirmed = SortedMap<LogIdentity, OnceCell<Result<Offset, Box<v1::Error>>>>;
+type Confirmed = BTreeMap<LogIdentity, OnceCell<Result<Offset, Box<v1::Error>>>>;
 
 /// A validated query. This broker has a replica of its partition.
 struct Asked {

@@ -18,7 +18,6 @@ use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tidelog_log::environment::Environment;
 use tidelog_proto::ids::BrokerId;
-use tidelog_proto::sorted_map::filled;
 use tidelog_raft::metadata::Address;
 use tidelog_raft::peers::{Connector, Found, Stranger};
 use tidelog_raft::{DirectoryIdentity, Host, HostConfig, HostError, blocking, lone_founder};
@@ -83,7 +82,7 @@ pub(crate) async fn find_cluster(
     let (address, found) = wait_for_cluster(&host_config.connector, &others).await;
     confirm_id(&host_config.connector, config.node_id, &address, &found).await?;
     let mut known_brokers: BTreeMap<_, _> =
-        filled(found.brokers.into_iter().map(|known| (known.broker_id, known.address)));
+        found.brokers.into_iter().map(|known| (known.broker_id, known.address)).collect();
     known_brokers.insert(found.broker_id, address);
     known_brokers.remove(&config.node_id);
     Ok(HostConfig { cluster_id: Some(found.cluster_id), known_brokers, ..host_config })

@@ -1,5 +1,6 @@
 //! `Broker.ProduceRecords`: accepts plain records and appends them as batches.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
@@ -8,7 +9,6 @@ use tidelog_proto::batch::{BatchBuilder, BuildError, Compression, PushError, Rec
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{Offset, PartitionId};
 use tidelog_proto::key_hash::partition_for_key;
-use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::{AppendedBatch, Leadership, ProduceError};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
@@ -33,7 +33,7 @@ const FORWARDED_AT_ONCE_MAX: usize = 16;
 const RECORDS_MAX: usize = 10_000;
 
 /// For each partition, the indexes of its records in the request.
-type Shares = SortedMap<u32, Vec<usize>>;
+type Shares = BTreeMap<u32, Vec<usize>>;
 
 /// The circumstances of a call.
 pub struct Call {
@@ -178,7 +178,7 @@ fn shares(topic: &Topic, request: &v1::ProduceRecordsRequest) -> Result<Shares, 
             (None, Some(key)) => partition_for_key(key, partition_count).get(),
             (None, None) => *chosen.get_or_insert_with(keyless),
         };
-        shares.get_or_default(partition).push(place);
+        shares.entry(partition).or_default().push(place);
     }
     Ok(shares)
 }

@@ -3,6 +3,7 @@
 //! The session has no task of its own: it runs only while its response stream is polled. A client that stops reading
 //! acknowledgements therefore gets back-pressure, and an idle stream costs nothing.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +16,6 @@ use tidelog_proto::batch::TimestampType;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::PartitionId;
 use tidelog_proto::security::{AMQP_TOPIC, AUDIT_TOPIC, PRESENCE_TOPIC};
-use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::{AppendedBatch, BatchObserver, Pending, ProduceError};
 use tokio::time::{Instant, timeout_at};
 
@@ -56,7 +56,7 @@ pub struct ProduceSession {
     /// A request that waits for room in the in-flight budget. While it waits, no further request is read, and its bytes
     /// still count towards the connection's receive budget.
     admitting: Option<BoxFuture<'static, (v1::ProduceRequest, BytesInFlight)>>,
-    queues: SortedMap<LogIdentity, PartitionQueue>,
+    queues: BTreeMap<LogIdentity, PartitionQueue>,
     /// The operations in progress. Each partition has at most one append, and each appended batch has a future that
     /// waits for its commit.
     steps: FuturesUnordered<BoxFuture<'static, Step>>,
@@ -104,7 +104,7 @@ impl ProduceSession {
             is_reading: true,
             ending: async move { ended(&mut ending).await }.boxed(),
             admitting: None,
-            queues: SortedMap::new(),
+            queues: BTreeMap::new(),
             steps: FuturesUnordered::new(),
             failed: FailedProducers::default(),
             ready: Vec::new(),
@@ -238,7 +238,7 @@ impl ProduceSession {
         };
         let key = hosted.log().identity();
         let new_queue = || PartitionQueue::new(info.topic.clone(), Arc::clone(&hosted));
-        let queue = self.queues.get_or_insert_with(key, new_queue);
+        let queue = self.queues.entry(key).or_insert_with(new_queue);
         queue.push(info, hosted, bytes, content);
         self.start_next(key)
     }

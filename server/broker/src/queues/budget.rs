@@ -1,12 +1,12 @@
 //! Limits the size of each partition's delivery state, and the memory that all queues on a broker use. When a limit is
 //! reached, queues read no new records, but keep delivering the records that they have already read.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use tidelog_log::LogIdentity;
-use tidelog_proto::sorted_map::SortedMap;
 
 /// Maximum encoded size of the delivery state of all queues in one partition. The state must fit into the partition's
 /// snapshots, whose size is limited.
@@ -25,7 +25,7 @@ const RECORD_BYTES: usize = 128;
 #[derive(Debug, Default)]
 pub(crate) struct Budget {
     memory: Arc<AtomicUsize>,
-    partitions: Mutex<SortedMap<LogIdentity, Weak<AtomicUsize>>>,
+    partitions: Mutex<BTreeMap<LogIdentity, Weak<AtomicUsize>>>,
 }
 
 /// How many bytes of replicated state and of memory one queue uses in one partition. Dropping the share returns those

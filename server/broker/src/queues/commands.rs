@@ -1,5 +1,6 @@
 //! The interface of a queue's task: its commands and reports.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicI64;
 use std::sync::{Arc, OnceLock};
 
@@ -7,7 +8,6 @@ use parking_lot::Mutex;
 use tidelog_proto::api::v1;
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{Offset, PartitionId, RaftIndex, TopicId};
-use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 use tidelog_raft::metadata::{MetadataState, Queue};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::Instant;
@@ -31,7 +31,7 @@ pub enum Command {
         drains: bool,
     },
     /// The errors are those of the items whose partition could not join their transaction, by index.
-    Settle(StreamId, v1::Settlements, SortedMap<usize, v1::Error>),
+    Settle(StreamId, v1::Settlements, BTreeMap<usize, v1::Error>),
     Leave(StreamId),
     /// A member's connection ended without [`Command::Leave`].
     Lost(StreamId),
@@ -68,9 +68,9 @@ pub struct Report {
 pub(crate) struct Counters {
     pub(crate) delivered: u64,
     /// The number of settled deliveries, by outcome.
-    pub(crate) settled: SortedMap<&'static str, u64>,
+    pub(crate) settled: BTreeMap<&'static str, u64>,
     /// The number of delivery failures, by cause.
-    pub(crate) failures: SortedMap<&'static str, u64>,
+    pub(crate) failures: BTreeMap<&'static str, u64>,
     /// When the queue last counted a record as missed, if ever.
     pub(super) last_missed: Option<Instant>,
 }
@@ -78,7 +78,7 @@ pub(crate) struct Counters {
 /// The running tasks of all queues, and what they share.
 #[derive(Debug, Default)]
 pub struct QueueTasks {
-    pub running: watch::Sender<SortedMap<GroupId, mpsc::Sender<Command>>>,
+    pub running: watch::Sender<BTreeMap<GroupId, mpsc::Sender<Command>>>,
     pub(super) budget: Budget,
     pub(super) overdue: Overdue,
     /// Set by the protocol that has such topics.
@@ -88,9 +88,9 @@ pub struct QueueTasks {
     pub(super) last_stored_ms: AtomicI64,
     /// The latest report of each queue. The monitor refreshes outdated reports every few seconds; metrics and alerts
     /// read them.
-    pub reports: Mutex<SortedMap<GroupId, Report>>,
+    pub reports: Mutex<BTreeMap<GroupId, Report>>,
     /// The queues whose entry in `reports` is outdated.
-    pub(super) changed: Mutex<SortedSet<GroupId>>,
+    pub(super) changed: Mutex<BTreeSet<GroupId>>,
     /// Wakes the monitor when `changed` gets an entry.
     pub(super) has_changed: Notify,
     /// The queues of each topic, and the metadata version of that index.
@@ -102,7 +102,7 @@ pub trait SpareHistory: std::fmt::Debug + Send + Sync {
     fn list(&self) -> Vec<TopicId>;
 }
 
-type QueuesByTopic = SortedMap<TopicId, Vec<Arc<Queue>>>;
+type QueuesByTopic = BTreeMap<TopicId, Vec<Arc<Queue>>>;
 
 impl Node {
     /// Returns the tasks of the queues on this broker.
@@ -128,7 +128,7 @@ impl QueueTasks {
         let (version, by_topic) = &mut *self.by_topic.lock();
         if std::mem::replace(version, metadata.metadata_version()) != metadata.metadata_version() {
             by_topic.clear();
-            metadata.queues().for_each(|queue| by_topic.get_or_default(queue.topic_id).push(Arc::clone(queue)));
+            metadata.queues().for_each(|queue| by_topic.entry(queue.topic_id).or_default().push(Arc::clone(queue)));
         }
         by_topic.get(&topic_id).cloned().unwrap_or_default()
     }

@@ -15,7 +15,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_proto::ids::{LeaderEpoch, Offset, ProducerId};
-use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 use tidelog_raft::metadata::QueuePolicy;
 use tidelog_raft::queues::{
     DeadLetterWriter, Delay, Ending, Failure, FailureCause, Forget, QueueNumber, QueueState, QueueSummary, RecordOrder,
@@ -121,14 +120,14 @@ pub(crate) struct Dispatcher {
     discarded: BTreeSet<Offset>,
     notices: Vec<Notice>,
     /// The records that wait for the outcome of a producer's transaction. Reflects uncommitted decisions.
-    in_transactions: SortedMap<ProducerId, Vec<Offset>>,
+    in_transactions: BTreeMap<ProducerId, Vec<Offset>>,
 
     /// The lock IDs that earlier dispatchers may have issued, except those invalidated by a seek.
     earlier_locks: std::ops::RangeInclusive<u64>,
     last_lock: u64,
     /// The newest locks whose records were delivered again. A settled record keeps no lock ID, so only this tells a
     /// late outcome from a repeated one.
-    superseded: SortedSet<u64>,
+    superseded: BTreeSet<u64>,
     /// The locks that are not committed yet, as (delivery time, offset, lock ID), oldest first. Entries are removed
     /// lazily, so some of these locks have already ended.
     volatile: VecDeque<(Instant, Offset, u64)>,
@@ -189,10 +188,10 @@ impl Dispatcher {
             waits: Waits::default(),
             discarded: BTreeSet::new(),
             notices: Vec::new(),
-            in_transactions: SortedMap::new(),
+            in_transactions: BTreeMap::new(),
             earlier_locks,
             last_lock,
-            superseded: SortedSet::new(),
+            superseded: BTreeSet::new(),
             volatile: VecDeque::new(),
             steps: VecDeque::new(),
             done: Ticket::default(),
@@ -210,7 +209,7 @@ impl Dispatcher {
             dispatcher.track(*offset, *record);
             dispatcher.enter(*offset, now);
             if let RecordPhase::InTransaction { producer_id, .. } = record.phase {
-                dispatcher.in_transactions.get_or_default(producer_id).push(*offset);
+                dispatcher.in_transactions.entry(producer_id).or_default().push(*offset);
             }
         }
         for (offset, order) in summary.blocked.iter() {

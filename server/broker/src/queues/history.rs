@@ -1,11 +1,12 @@
 //! Reads failures and results back from the log entries that committed them. The delivery state holds only the indexes
 //! of these entries. All reads may block.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use tidelog_log::{LogReader, ReadError};
 use tidelog_proto::frame::Frame;
 use tidelog_proto::ids::{Offset, RaftIndex};
-use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::queues::{Failure, QueueChange};
 
 /// The maximum number of failures that are read for a record.
@@ -19,12 +20,12 @@ const DECODED_MAX: usize = 32;
 pub(super) struct History<'a> {
     log: &'a LogReader,
     /// The cache. For each log entry: when it was appended, and the failures that it stores.
-    decoded: SortedMap<RaftIndex, (i64, Vec<Failure>)>,
+    decoded: BTreeMap<RaftIndex, (i64, Vec<Failure>)>,
 }
 
 impl<'a> History<'a> {
     pub(super) fn new(log: &'a LogReader) -> Self {
-        Self { log, decoded: SortedMap::new() }
+        Self { log, decoded: BTreeMap::new() }
     }
 
     /// Returns a record's most recent failures with their times, newest first. The list ends early if retention has

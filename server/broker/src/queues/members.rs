@@ -1,13 +1,12 @@
 //! The queue members connected to this broker, with their outgoing messages and their credit. A member's credit is the
 //! number of further records that it has asked for.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use prost::Message as _;
 use tidelog_proto::api::v1;
 use tidelog_proto::queue::HELD_BYTES_MAX;
-use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::Instant;
 
@@ -45,22 +44,22 @@ pub(super) type Answers = mpsc::UnboundedSender<Result<(v1::ConsumeResponse, Own
 /// are cleaned lazily, so they may contain streams that have ended.
 #[derive(Debug, Default)]
 pub(super) struct Members {
-    by_stream: SortedMap<StreamId, Member>,
-    by_id: SortedMap<Arc<str>, StreamId>,
+    by_stream: BTreeMap<StreamId, Member>,
+    by_id: BTreeMap<Arc<str>, StreamId>,
     /// The members that have asked for more records, in the round-robin order in which they are served.
     turns: VecDeque<StreamId>,
     /// The members that have asked for more records, but already hold their maximum number of bytes.
     laden: Vec<StreamId>,
     /// The members that are not asking for records. When records become available, each is sent `has_available` once.
-    uninformed: SortedSet<StreamId>,
+    uninformed: BTreeSet<StreamId>,
     /// The members that sent `drain_records`. Their unused credit is cancelled as soon as no record is available.
-    draining: SortedSet<StreamId>,
+    draining: BTreeSet<StreamId>,
     /// The members that have a response waiting for the next `flush`.
-    touched: SortedSet<StreamId>,
+    touched: BTreeSet<StreamId>,
     /// The disconnected members, each with a deadline. A member that reconnects by then keeps its records.
-    lost: SortedSet<(Instant, StreamId)>,
+    lost: BTreeSet<(Instant, StreamId)>,
     /// The detached members, each with the time until which it is listed. Their streams are not in `by_id`.
-    detached: SortedMap<Arc<str>, (Arc<Holder>, Instant)>,
+    detached: BTreeMap<Arc<str>, (Arc<Holder>, Instant)>,
 }
 
 #[derive(Debug)]

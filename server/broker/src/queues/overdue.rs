@@ -1,10 +1,10 @@
 //! Delays the end of a hold, so that its queue has time to write the dead letters.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidelog_log::LogIdentity;
-use tidelog_proto::sorted_map::SortedMap;
 
 use super::record::millis;
 
@@ -15,7 +15,7 @@ pub(super) const GRACE: Duration = Duration::from_secs(60 * 60);
 /// Since when the queues of each led partition have kept records beyond the end of their holds, in milliseconds since
 /// the Unix epoch. It belongs to the partition, so that a reader gains no time by replacing its queue.
 #[derive(Debug, Default)]
-pub(super) struct Overdue(Mutex<SortedMap<LogIdentity, i64>>);
+pub(super) struct Overdue(Mutex<BTreeMap<LogIdentity, i64>>);
 
 impl Overdue {
     /// Notes whether a partition is overdue now. Returns whether it has been for [`GRACE`].
@@ -25,6 +25,6 @@ impl Overdue {
             since_ms.remove(&partition);
             return false;
         }
-        now_ms.saturating_sub(*since_ms.get_or_insert_with(partition, || now_ms)) >= millis(GRACE)
+        now_ms.saturating_sub(*since_ms.entry(partition).or_insert_with(|| now_ms)) >= millis(GRACE)
     }
 }

@@ -4,6 +4,7 @@
 //! the disks of a majority are nearly full, the leader copies them to the dead-letter topic, so that retention can delete them. If
 //! they cannot be copied, the hold still ends, at the limit that `holds` sets.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +13,6 @@ use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, stream};
 use tidelog_log::{LogConfig, LogIdentity, LogReader};
 use tidelog_proto::ids::{Offset, RaftIndex};
-use tidelog_proto::sorted_map::SortedSet;
 use tidelog_raft::metadata::{Queue, QueuePolicy};
 use tidelog_raft::queues::{QueueChange, QueueNumber, QueueState};
 use tidelog_raft::{ConfirmedTime, Group, Hold, ReplicatedLog as _};
@@ -207,7 +207,7 @@ async fn ask_queues(
 /// Removes the state of deleted queues, if this broker leads the partition. `last` is the newest queue known to this
 /// broker. The state of any newer queue is kept.
 async fn remove_deleted(group: &Group, existing: &[Arc<Queue>], last: QueueNumber) {
-    let existing: SortedSet<QueueNumber> = existing.iter().map(|queue| queue.number).collect();
+    let existing: BTreeSet<QueueNumber> = existing.iter().map(|queue| queue.number).collect();
     let stored: Vec<QueueNumber> = group.look_at_queues(|queues| queues.iter().map(|(number, _)| number).collect());
     for number in stored.into_iter().filter(|number| *number <= last && !existing.contains(number)) {
         let epoch = group.leadership().borrow().epoch;

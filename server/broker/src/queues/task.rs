@@ -1,7 +1,7 @@
 //! The task that runs one queue on this broker. It delivers records from the partitions that the broker leads to the
 //! queue's members.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -12,7 +12,6 @@ use futures_util::stream::FuturesUnordered;
 use tidelog_log::ReadError;
 use tidelog_proto::api::v1;
 use tidelog_proto::ids::{LeaderEpoch, PartitionId, RaftIndex};
-use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 use tidelog_raft::metadata::{MetadataState, Queue, QueuePolicy};
 use tidelog_raft::queues::QueueChange;
 use tidelog_raft::{ProduceError, TransferDelay};
@@ -97,25 +96,25 @@ struct QueueTask {
     policy: Arc<QueuePolicy>,
     metadata: watch::Receiver<MetadataState>,
     partition_count: u32,
-    led: SortedMap<PartitionId, LedPartition>,
+    led: BTreeMap<PartitionId, LedPartition>,
     last_generation: u64,
     /// Replicas on this broker whose leadership is watched.
-    watched: SortedSet<PartitionId>,
+    watched: BTreeSet<PartitionId>,
     /// Whether a replica that is assigned to this broker may be missing from `watched`, because it is not open yet.
     lacks_replica: bool,
     members: Members,
     /// When the task last had a member. Taking over a partition also resets it, as the earlier members are unknown.
     last_member: Instant,
-    unanswered: SortedMap<MessageNumber, Unanswered>,
+    unanswered: BTreeMap<MessageNumber, Unanswered>,
     last_message: MessageNumber,
     events: FuturesUnordered<BoxFuture<'static, Event>>,
     /// The last lock ID that each partition's previous dispatcher issued, so that the next one does not reuse IDs.
-    last_locks: SortedMap<PartitionId, u64>,
+    last_locks: BTreeMap<PartitionId, u64>,
     /// For each partition, the leader epoch of its last leadership transfer, and the end of the resulting delivery
     /// pause. Kept here so that the pause survives a replacement of the dispatcher.
-    handed_over: SortedMap<PartitionId, (LeaderEpoch, Instant)>,
+    handed_over: BTreeMap<PartitionId, (LeaderEpoch, Instant)>,
     /// The time that each partition has lost, while it has a replica here but no dispatcher.
-    lost: SortedMap<PartitionId, LostTime>,
+    lost: BTreeMap<PartitionId, LostTime>,
     /// The partition at which the next round-robin pass of deliveries starts.
     turn: PartitionId,
     rate: RateLimit,
@@ -132,18 +131,18 @@ impl QueueTask {
             node,
             queue,
             partition_count: 0,
-            led: SortedMap::new(),
+            led: BTreeMap::new(),
             last_generation: 0,
-            watched: SortedSet::new(),
+            watched: BTreeSet::new(),
             lacks_replica: false,
             members: Members::default(),
             last_member: Instant::now(),
-            unanswered: SortedMap::new(),
+            unanswered: BTreeMap::new(),
             last_message: MessageNumber::default(),
             events: FuturesUnordered::new(),
-            last_locks: SortedMap::new(),
-            handed_over: SortedMap::new(),
-            lost: SortedMap::new(),
+            last_locks: BTreeMap::new(),
+            handed_over: BTreeMap::new(),
+            lost: BTreeMap::new(),
             turn: PartitionId::new(0),
             rate: RateLimit::new(Instant::now()),
             counters: Counters::default(),

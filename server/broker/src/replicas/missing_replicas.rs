@@ -7,12 +7,11 @@
 use std::collections::BTreeMap;
 
 use tidelog_proto::ids::TopicId;
-use tidelog_proto::sorted_map::{SortedMap, filled};
 use tidelog_raft::metadata::{MetadataState, Topic};
 
 /// The topics that still need more replicas. The list is kept only in memory, so a restart loses it.
 #[derive(Debug, Default)]
-pub struct GrowingTopics(SortedMap<TopicId, Growing>);
+pub struct GrowingTopics(BTreeMap<TopicId, Growing>);
 
 #[derive(Clone, Copy, Debug)]
 struct Growing {
@@ -36,7 +35,7 @@ impl GrowingTopics {
             let held_before = std::mem::replace(&mut growing.replicas_held, replicas_held(topic));
             topic.replicas_each() < growing.replicas_wanted && growing.replicas_held >= held_before
         });
-        filled(self.0.iter().map(|(topic_id, growing)| (*topic_id, growing.replicas_wanted)))
+        self.0.iter().map(|(topic_id, growing)| (*topic_id, growing.replicas_wanted)).collect()
     }
 }
 

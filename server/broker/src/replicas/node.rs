@@ -11,7 +11,6 @@ use parking_lot::{Mutex, MutexGuard};
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::ids::{BrokerId, RaftIndex, TopicId};
-use tidelog_proto::sorted_map::SortedSet;
 use tidelog_raft::metadata::{Address, MetadataCommand};
 use tidelog_raft::peers::Peers;
 use tidelog_raft::{ClusterClock, Host, Leadership, MetadataGroup, ReplicatedLog as _, Supervisor};
@@ -193,7 +192,7 @@ impl Node {
     /// them are open. Stops waiting after `LEADER_TIMEOUT`.
     pub fn wait_until_led<'a>(&'a self, topics: &'a [TopicSelector]) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            let ids: SortedSet<TopicId> = {
+            let ids: BTreeSet<TopicId> = {
                 let state = self.metadata.state().borrow().clone();
                 topics.iter().filter_map(|topic| state.select(topic)).map(|topic| topic.id).collect()
             };
@@ -202,7 +201,7 @@ impl Node {
     }
 
     /// Like [`Node::wait_until_led`], for `topics`, or for all topics if that is `None`.
-    pub(crate) async fn wait_until_settled(&self, topics: Option<&SortedSet<TopicId>>) {
+    pub(crate) async fn wait_until_settled(&self, topics: Option<&BTreeSet<TopicId>>) {
         let me = self.config.node_id;
         let led = async {
             self.wait_until_reconciled().await;

@@ -1,11 +1,11 @@
 //! Notices when this broker cannot reach the leaders to which it relays, so that its clients can move to another one.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_log::LogIdentity;
 use tidelog_proto::ids::BrokerId;
-use tidelog_proto::sorted_map::SortedMap;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -61,7 +61,7 @@ impl Node {
 
 /// Keeps [`Node::reach`] up to date, and passes each change of `is_cut_off` to `report`. Never returns.
 pub async fn run(node: Arc<Node>, report: Box<dyn Fn(bool) + Send>) {
-    let mut checks_down = SortedMap::<BrokerId, u32>::new();
+    let mut checks_down = BTreeMap::<BrokerId, u32>::new();
     loop {
         sleep(INTERVAL).await;
         let state = node.metadata.state().borrow().clone();

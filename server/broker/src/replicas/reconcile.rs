@@ -17,7 +17,6 @@ use tidelog_log::storage::Durability;
 use tidelog_log::{LogConfig, LogIdentity};
 use tidelog_proto::group::COORDINATOR_TOPIC;
 use tidelog_proto::ids::{PartitionId, TopicId, TopicName};
-use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 use tidelog_raft::metadata::{self, FlushMode, MetadataCommand, MetadataState, TopicSettings};
 use tidelog_raft::{Bootstrap, GroupKind, ReplicaId, ReplicatedLog as _};
 use tokio::sync::watch;
@@ -52,10 +51,10 @@ impl BackOff {
 }
 
 /// The topics that a round visits.
-type Topics = SortedSet<TopicId>;
+type Topics = BTreeSet<TopicId>;
 
 /// The replicas assigned to this broker.
-type Wanted = SortedMap<LogIdentity, WantedReplica>;
+type Wanted = BTreeMap<LogIdentity, WantedReplica>;
 
 /// A replica assigned to this broker, with its group membership and configs.
 #[derive(Clone)]

@@ -9,7 +9,6 @@ use parking_lot::Mutex;
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::TopicSelector;
 use tidelog_proto::ids::TopicId;
-use tidelog_proto::sorted_map::SortedSet;
 use tidelog_raft::Leadership;
 use tidelog_raft::metadata::MetadataState;
 use tokio::sync::Notify;
@@ -76,7 +75,7 @@ pub(super) fn update(node: &Node) {
 }
 
 /// Shows the brokers and the cluster version of `state` in the table, and what it says about `topics`.
-pub(super) fn publish(node: &Node, state: &MetadataState, topics: &SortedSet<TopicId>) {
+pub(super) fn publish(node: &Node, state: &MetadataState, topics: &BTreeSet<TopicId>) {
     node.plane.set_cluster_version(state.cluster_version());
     let _updating = node.routing.changed.lock();
     let current = node.plane.table.snapshot();

@@ -1,13 +1,13 @@
 //! The status of the replicas on this broker, for health, metrics and alerts. Only replicas that are in use or in
 //! trouble are examined, so an idle replica costs next to nothing.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use tidelog_log::LogIdentity;
 use tidelog_proto::ids::BrokerId;
-use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::{DamagedRecords, GroupHealth, ReplicatedLog as _};
 use tokio::time::Instant;
 
@@ -53,9 +53,9 @@ pub(crate) struct Statuses(Mutex<Known>);
 
 #[derive(Debug, Default)]
 struct Known {
-    statuses: SortedMap<LogIdentity, Status>,
+    statuses: BTreeMap<LogIdentity, Status>,
     /// The replicas whose status may change, with the time of their last activity.
-    active: SortedMap<LogIdentity, Instant>,
+    active: BTreeMap<LogIdentity, Instant>,
     /// When all replicas were last examined, and which brokers were reachable then.
     refreshed: Option<(Instant, Vec<(BrokerId, bool)>)>,
 }
@@ -90,14 +90,14 @@ fn is_waiting(open: &OpenPartition) -> bool {
 }
 
 /// Calls `look` with the current status of all open replicas.
-pub fn look<T>(node: &Node, look: impl FnOnce(&SortedMap<LogIdentity, Status>) -> T) -> T {
+pub fn look<T>(node: &Node, look: impl FnOnce(&BTreeMap<LogIdentity, Status>) -> T) -> T {
     let (mut known, now, reachable) = (known(node), Instant::now(), node.peers().reachable());
     let Known { statuses, active, refreshed } = &mut *known;
     if refreshed.as_ref().is_none_or(|(at, then)| now - *at >= REFRESH_ALL || *then != reachable) {
         *refreshed = Some((now, reachable));
         let long_ago = now.checked_sub(ACTIVE_FOR).unwrap_or(now);
         for partition in node.partitions().keys() {
-            active.get_or_insert_with(*partition, || long_ago);
+            active.entry(*partition).or_insert_with(|| long_ago);
         }
     }
     active.retain(|partition, since| {

@@ -1,5 +1,6 @@
 //! The calls of transactional producers, and of their operators.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tidelog_log::LogIdentity;
@@ -7,7 +8,6 @@ use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::error_code::{ErrorCode, ExtendedErrorCode};
 use tidelog_proto::group::{MemberId, TransactionalId};
 use tidelog_proto::ids::{Offset, PartitionId, ProducerId, RaftIndex};
-use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::ReplicatedLog as _;
 use tidelog_raft::coordinator::{Committer, GroupEpoch, StagedBy};
 use tidelog_raft::transactions::{
@@ -86,10 +86,10 @@ pub async fn list_transactions(
     if let Some(id) = request.transactional_id {
         let id = access.transaction::<DescribeTransaction>(transactional_id(&id)?)?;
         let (_, stored) = existing(node, &id).await?;
-        let mut by_topic: SortedMap<String, Vec<u32>> = SortedMap::new();
+        let mut by_topic: BTreeMap<String, Vec<u32>> = BTreeMap::new();
         for partition in stored.active.iter().flat_map(|active| &active.participants) {
             if let Some(topic) = topic_name(node, *partition).filter(|topic| access.sees_topic(topic)) {
-                by_topic.get_or_default(topic).push(partition.partition.get());
+                by_topic.entry(topic).or_default().push(partition.partition.get());
             }
         }
         let partitions =

@@ -1,6 +1,6 @@
 //! The transactional ids of one partition of `__coordinator`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +11,6 @@ use tidelog_proto::api::v1;
 use tidelog_proto::error_code::{ErrorCode, ExtendedErrorCode};
 use tidelog_proto::group::TransactionalId;
 use tidelog_proto::ids::LeaderEpoch;
-use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::coordinator::{CoordinatorCommand, GroupChange, GroupError, GroupOutcome};
 use tidelog_raft::transactions::{
     End, EndCause, Outcome, ProducerIdAndEpoch, TransactionCommand, TransactionError, TransactionNumber,
@@ -57,7 +56,7 @@ pub struct Transactions {
     /// Never take this lock while the replicated state is locked.
     led: Mutex<Led>,
     /// The transactions whose outcome this broker delivers. Each channel closes when all participants have applied it.
-    pub(super) delivering: Mutex<SortedMap<(TransactionalId, TransactionNumber), watch::Receiver<()>>>,
+    pub(super) delivering: Mutex<BTreeMap<(TransactionalId, TransactionNumber), watch::Receiver<()>>>,
 }
 
 /// What this broker has seen in one leadership. Timeouts count only that time, so neither a wrong wall clock nor an
@@ -66,9 +65,9 @@ pub struct Transactions {
 struct Led {
     epoch: LeaderEpoch,
     /// The latest transaction of each id that was active at the last tick or since.
-    active: SortedMap<TransactionalId, Seen>,
+    active: BTreeMap<TransactionalId, Seen>,
     /// How many transactions of an id new producers have aborted in a row, and when the last one did.
-    fencings: SortedMap<TransactionalId, (u32, Instant)>,
+    fencings: BTreeMap<TransactionalId, (u32, Instant)>,
     expired_at: Instant,
 }
 
@@ -254,7 +253,7 @@ impl Transactions {
             deliveries.wake.notify_one();
             delivering
         };
-        Some(self.delivering.lock().get_or_insert_with((id.clone(), stored.number), start).clone())
+        Some(self.delivering.lock().entry((id.clone(), stored.number)).or_insert_with(start).clone())
     }
 
     /// Aborts the transactions that have timed out, resumes deliveries, and removes expired ids.
@@ -264,7 +263,7 @@ impl Transactions {
         let is_expiry_due = {
             // Locked first, so that a transaction that begins meanwhile is not forgotten.
             let mut led = self.led();
-            let active: SortedMap<_, _> = self.replicated.look(|state| {
+            let active: BTreeMap<_, _> = self.replicated.look(|state| {
                 state.transactions().active().map(|(id, stored)| (id.clone(), Arc::clone(stored))).collect()
             });
             led.active.retain(|id, _| active.contains_key(id));
@@ -328,13 +327,13 @@ impl Transactions {
 
 impl Led {
     fn new(epoch: LeaderEpoch) -> Self {
-        Self { epoch, active: SortedMap::new(), fencings: SortedMap::new(), expired_at: Instant::now() }
+        Self { epoch, active: BTreeMap::new(), fencings: BTreeMap::new(), expired_at: Instant::now() }
     }
 
     /// Notes a transaction, unless this leader has seen it, or a later one of its id.
     fn see(&mut self, id: &TransactionalId, number: TransactionNumber) -> &mut Seen {
         let new = || Seen { number, since: Instant::now() };
-        let seen = self.active.get_or_insert_with(id.clone(), new);
+        let seen = self.active.entry(id.clone()).or_insert_with(new);
         if seen.number < number {
             *seen = new();
         }

@@ -3,6 +3,7 @@
 //! A `Begin` may arrive after its partition has forgotten the `End`. The coordinator then reports the transaction as
 //! finished, and the leader aborts it. If the coordinator has lost the transaction, only an operator knows the outcome.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
@@ -10,7 +11,6 @@ use parking_lot::Mutex;
 use tidelog_log::LogIdentity;
 use tidelog_proto::group::TransactionalId;
 use tidelog_proto::ids::{Offset, ProducerId};
-use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::ReplicatedLog as _;
 use tidelog_raft::transactions::{AbortedRanges, End, Outcome, Progress, TransactionNumber};
 use tokio::time::{Instant, sleep, timeout};
@@ -36,7 +36,7 @@ const OVERDUE: Duration = Duration::from_secs(30);
 /// The result of the latest look.
 #[derive(Default)]
 struct Monitor {
-    open: SortedMap<Key, Seen>,
+    open: BTreeMap<Key, Seen>,
     /// The partition with the most aborted ranges, and their number.
     ranges: Option<(usize, LogIdentity)>,
 }

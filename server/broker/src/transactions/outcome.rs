@@ -1,5 +1,6 @@
 //! Delivers the outcome of a transaction to its participants, and applies it there.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,7 +9,6 @@ use tidelog_log::LogIdentity;
 use tidelog_proto::api::{peer, v1};
 use tidelog_proto::group::TransactionalId;
 use tidelog_proto::ids::{BrokerId, ProducerId};
-use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::coordinator::{CoordinatorCommand, GroupChange};
 use tidelog_raft::transactions::{
     ActiveTransaction, End, Outcome, TransactionCommand, TransactionNumber, TransactionStep,
@@ -64,8 +64,10 @@ impl Delivery {
             if metadata.metadata_version() >= self.active.metadata_version {
                 remaining.retain(|partition| metadata.topic(partition.topic_id).is_some());
             }
-            let mut by_leader: SortedMap<Option<BrokerId>, Vec<LogIdentity>> = SortedMap::new();
-            remaining.drain(..).for_each(|partition| by_leader.get_or_default(leader(node, partition)).push(partition));
+            let mut by_leader: BTreeMap<Option<BrokerId>, Vec<LogIdentity>> = BTreeMap::new();
+            remaining
+                .drain(..)
+                .for_each(|partition| by_leader.entry(leader(node, partition)).or_default().push(partition));
             let sent = by_leader.iter().map(|(leader, partitions)| self.send(node, *leader, partitions));
             for (partitions, applied) in by_leader.values().zip(join_all(sent).await) {
                 let missing = partitions.iter().enumerate().filter(|(place, _)| applied.get(*place) != Some(&true));

@@ -1,5 +1,7 @@
 //! `DescribeTransactions`, `ListTransactions` and `DescribeProducers`.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use tidelog_broker::access::permission::ReadTopic;
 use tidelog_broker::fetch::locate;
 use tidelog_broker::transactions::calls;
@@ -8,7 +10,6 @@ use tidelog_kafka::codec::{describe_producers, describe_transactions, list_trans
 use tidelog_kafka::failure::Failure;
 use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
-use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 
 /// Kafka's names of the states. No transaction is ever in the last two.
 const STATES: [(v1::TransactionState, &str); 8] = [
@@ -25,7 +26,7 @@ const STATES: [(v1::TransactionState, &str); 8] = [
 /// Each id is answered once, so that a small request cannot cause a huge response.
 pub(super) async fn describe(call: &Call, request: describe_transactions::Request) -> describe_transactions::Response {
     let mut response = describe_transactions::Response::default();
-    for transactional_id in SortedSet::from_iter(request.transactional_ids) {
+    for transactional_id in BTreeSet::from_iter(request.transactional_ids) {
         response.transaction_states.extend(described(call, Some(transactional_id.clone())).await.unwrap_or_else(
             |Failure { code: error_code, .. }| {
                 vec![describe_transactions::TransactionState { error_code, transactional_id, ..Default::default() }]
@@ -41,7 +42,7 @@ pub(super) async fn list(call: &Call, request: list_transactions::Request) -> li
         Err(failure) => return list_transactions::Response { error_code: failure.code, ..Default::default() },
     };
     let (states, producers) =
-        (SortedSet::from_iter(request.state_filters), SortedSet::from_iter(request.producer_id_filters));
+        (BTreeSet::from_iter(request.state_filters), BTreeSet::from_iter(request.producer_id_filters));
     let long_open = 0..call.node.clock().now_ms().saturating_sub(request.duration_filter);
     let selected = all.into_iter().filter(|it| {
         (states.is_empty() || states.contains(&it.transaction_state))
@@ -93,8 +94,8 @@ pub(super) async fn describe_producers(
     call: &Call,
     request: describe_producers::Request,
 ) -> describe_producers::Response {
-    let mut asked: SortedMap<String, SortedSet<i32>> = SortedMap::new();
-    request.topics.into_iter().for_each(|topic| asked.get_or_default(topic.name).extend(topic.partition_indexes));
+    let mut asked: BTreeMap<String, BTreeSet<i32>> = BTreeMap::new();
+    request.topics.into_iter().for_each(|topic| asked.entry(topic.name).or_default().extend(topic.partition_indexes));
     let topics = asked.into_iter().map(|(name, numbers)| {
         let partitions = numbers.into_iter().map(|partition_index| {
             let (active_producers, Failure { code: error_code, message: error_message }) =

@@ -1,11 +1,10 @@
 //! The state of presence on one broker: what `__presence` holds, and what it should hold for this broker. Does no I/O.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
-use tidelog_proto::sorted_map::SortedMap;
 use tokio::time::Instant;
 
 use super::feed::Subscriber;
@@ -39,7 +38,7 @@ pub(super) struct Rooms {
 #[derive(Default)]
 struct Room {
     /// Each subject, with the number of brokers that have it.
-    subjects: SortedMap<String, u32>,
+    subjects: BTreeMap<String, u32>,
     watchers: Vec<Arc<Subscriber>>,
 }
 
@@ -62,7 +61,7 @@ impl Rooms {
             return;
         }
         self.change(&topic, &key, &|room| {
-            let brokers = room.subjects.get_or_default(subject.clone());
+            let brokers = room.subjects.entry(subject.clone()).or_default();
             *brokers = if is_present { *brokers + 1 } else { *brokers - 1 };
             let name = match *brokers {
                 0 => room.subjects.remove(&subject).map(|_| "left"),

@@ -1,12 +1,12 @@
 //! The names in one directory: the live ones, and the durable ones that survive a crash.
 
-use tidelog_proto::sorted_map::SortedMap;
+use std::collections::BTreeMap;
 
 use super::InodeId;
 use super::power_loss::PowerLoss;
 
 /// A map from file names to inodes.
-type Names = SortedMap<String, InodeId>;
+type Names = BTreeMap<String, InodeId>;
 
 /// A directory of a journalled file system: a crash keeps a prefix of the changes since the last sync and reverts the
 /// rest.

@@ -52,7 +52,7 @@ impl CoordinatorState {
                 return Err(StoredError::NotOurs);
             }
             state.bytes += staged_bytes(&group_id, &staged.offsets);
-            state.staged.get_or_default(group_id).insert(producer_id, staged);
+            state.staged.entry(group_id).or_default().insert(producer_id, staged);
         }
         Ok(state)
     }

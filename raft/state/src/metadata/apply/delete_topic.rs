@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use tidelog_proto::ids::{BrokerId, TopicId};
-use tidelog_proto::sorted_map::filled;
 
 use super::{Applied, MetadataError, MetadataLimit, MetadataOutcome, MetadataState};
 use crate::metadata::DeletedTopic;
@@ -22,7 +21,7 @@ impl MetadataState {
         Arc::make_mut(&mut self.topics).remove(&topic_id);
         Arc::make_mut(&mut self.names).remove(&topic.name);
         self.partition_count -= topic.partitions.len();
-        let pending = filled(self.brokers.keys().copied());
+        let pending = self.brokers.keys().copied().collect();
         Arc::make_mut(&mut self.deleted).insert(topic_id, DeletedTopic { pending });
         Ok(MetadataOutcome::TopicDeleted(topic_id))
     }

@@ -1,9 +1,9 @@
 //! Allocation of replica IDs for new partitions.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tidelog_proto::ids::{BrokerId, PartitionId};
-use tidelog_proto::sorted_map::SortedMap;
 
 use super::{MetadataError, MetadataLimit, MetadataState};
 use crate::metadata::command::Assignment;
@@ -14,7 +14,7 @@ use crate::replica_id::ReplicaId;
 pub(super) struct NewPartitions {
     pub(super) partitions: Vec<Partition>,
     /// The next unused incarnation number of each broker that gets a replica.
-    next_incarnations: SortedMap<BrokerId, u32>,
+    next_incarnations: BTreeMap<BrokerId, u32>,
 }
 
 impl MetadataState {
@@ -27,7 +27,7 @@ impl MetadataState {
         assignments: &[Assignment],
     ) -> Result<NewPartitions, MetadataError> {
         let mut new =
-            NewPartitions { partitions: Vec::with_capacity(assignments.len()), next_incarnations: SortedMap::new() };
+            NewPartitions { partitions: Vec::with_capacity(assignments.len()), next_incarnations: BTreeMap::new() };
         for (number, assignment) in (first_partition.get()..).zip(assignments) {
             let partition = PartitionId::new(number);
             let refused = |error| MetadataError::Assignment { partition, error };
@@ -37,7 +37,7 @@ impl MetadataState {
             for broker_id in assignment.brokers.iter().copied() {
                 let unknown = || refused(AssignmentError::UnknownBroker { broker_id });
                 let broker = self.broker(broker_id).ok_or_else(unknown)?;
-                let next = new.next_incarnations.get_or_insert_with(broker_id, || broker.next_incarnation);
+                let next = new.next_incarnations.entry(broker_id).or_insert_with(|| broker.next_incarnation);
                 replicas.push(ReplicaId::new(broker_id, *next));
                 *next = next.checked_add(1).ok_or(MetadataError::IncarnationsUsedUp { broker_id })?;
             }

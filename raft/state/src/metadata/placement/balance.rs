@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 
 use tidelog_log::LogIdentity;
 use tidelog_proto::ids::BrokerId;
-use tidelog_proto::sorted_map::filled;
 
 use super::layout::{Layout, Scope};
 use super::sort_positions;
@@ -189,7 +188,7 @@ impl Layout {
         };
         let offers = self.movable(to, from, Scope::All);
         let offers: BTreeSet<(Scope, u64, usize)> =
-            filled(offers.flat_map(|it| classes(it, to, from).map(move |class| (class, self.bytes(it), it))));
+            offers.flat_map(|it| classes(it, to, from).map(move |class| (class, self.bytes(it), it))).collect();
         let wishes =
             self.movable(from, to, Scope::All).flat_map(|it| classes(it, from, to).map(move |class| (it, class)));
         let exchanges = wishes.flat_map(|(large, class)| {

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use tidelog_proto::ids::{BrokerId, TopicId};
-use tidelog_proto::sorted_map::filled;
 
 use crate::metadata::placement::rack_mates;
 use crate::metadata::{Assignment, MetadataState, Move};
@@ -14,7 +13,7 @@ impl MetadataState {
     #[must_use]
     pub fn wanted_replicas(&self, is_available: impl Fn(BrokerId) -> bool) -> Vec<Move> {
         let waiting = self.unsettled_topics().filter_map(|topic| Some((topic.id, topic.replicas_wanted?)));
-        self.missing_replicas(&filled(waiting), is_available)
+        self.missing_replicas(&waiting.collect(), is_available)
     }
 
     /// Plans reassignments that add replicas until each partition has the number that `wanted` gives for its topic, or

@@ -1,13 +1,11 @@
 //! Evens out the preferred leaders by reordering the replicas of partitions, which copies no records.
 
-use std::collections::VecDeque;
-
-use tidelog_proto::sorted_map::SortedMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use super::layout::{Layout, Scope};
 
 /// The brokers that a search has reached, each with the broker and the partition through which it was reached.
-type Reached = SortedMap<usize, Option<(usize, usize)>>;
+type Reached = BTreeMap<usize, Option<(usize, usize)>>;
 
 impl Layout {
     /// Evens out the number of leaderships in `scope`. Returns whether any has moved.

@@ -1,12 +1,12 @@
 //! All queue configs, in one table of keys, bounds, defaults and descriptions.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::filter::{Filter, FilterError};
-use tidelog_proto::sorted_map::SortedMap;
 use tidelog_proto::text::Clock;
 
 use crate::metadata::command::ConfigChange;
@@ -128,7 +128,7 @@ pub const QUEUE_CONFIGS: [QueueConfigKey; 21] = [
 /// Configs set for a queue. Every value is valid for its key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct QueueConfigs {
-    set: SortedMap<&'static str, String>,
+    set: BTreeMap<&'static str, String>,
 }
 
 /// The effective configs of a queue.

@@ -1,6 +1,6 @@
 //! Applies changes of users, roles, tokens and access settings.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use tidelog_proto::ids::BrokerId;
@@ -8,7 +8,6 @@ use tidelog_proto::security::scram::Verifier;
 use tidelog_proto::security::{
     AccessMode, Effect, Grantee, JWT_PREFIX, Name, Operation, Resource, Rule, is_jwt_subject,
 };
-use tidelog_proto::sorted_map::{SortedMap, filled};
 
 use super::{
     JoinToken, Role, SUBJECT_PREFIX, Security, SecurityCommand, SecurityError, Token, User, UserChange, admin,
@@ -30,7 +29,7 @@ impl Security {
     pub(in crate::metadata) fn changed(
         &self,
         command: &SecurityCommand,
-        brokers: &SortedMap<BrokerId, Broker>,
+        brokers: &BTreeMap<BrokerId, Broker>,
     ) -> Result<Self, SecurityError> {
         let mut next = self.clone();
         next.change(command.clone(), brokers)?;
@@ -43,7 +42,7 @@ impl Security {
         Ok(next)
     }
 
-    fn change(&mut self, command: SecurityCommand, brokers: &SortedMap<BrokerId, Broker>) -> Result<(), SecurityError> {
+    fn change(&mut self, command: SecurityCommand, brokers: &BTreeMap<BrokerId, Broker>) -> Result<(), SecurityError> {
         match command {
             SecurityCommand::Initialize { verifiers } if brokers.is_empty() => {
                 self.put_admin(admin(), verifiers);
@@ -129,7 +128,7 @@ impl Security {
         self.common_rules.retain(|rule| !locks_out(rule));
         self.tokens.retain(|_, token| token.user != name);
         let user = Arc::make_mut(self.users.entry(name).or_default());
-        (user.roles, user.rules, user.certificate_names) = (filled([admin()]), BTreeSet::new(), BTreeSet::new());
+        (user.roles, user.rules, user.certificate_names) = ([admin()].into(), BTreeSet::new(), BTreeSet::new());
         (user.verifiers, user.enabled, user.generation) = (verifiers, true, self.version + 1);
     }
 

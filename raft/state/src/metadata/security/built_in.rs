@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use tidelog_proto::security::{Effect, Name, Rule};
-use tidelog_proto::sorted_map::filled;
 
 use super::Role;
 
@@ -33,8 +32,8 @@ pub fn built_in_roles() -> &'static BTreeMap<Name, Role> {
             Some(Rule { effect: Effect::Allow, resource: resource.parse().ok()?, operation: operation.parse().ok()? })
         };
         let role =
-            |rules: &str| Role { rules: filled(rules.split(", ").map(|text| rule(text).expect("it is a rule"))) };
-        filled(ROLES.map(|(text, rules)| (name(text), role(rules))))
+            |rules: &str| Role { rules: rules.split(", ").map(|text| rule(text).expect("it is a rule")).collect() };
+        ROLES.map(|(text, rules)| (name(text), role(rules))).into()
     });
     &PARSED
 }

@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tidelog_proto::security::{JWT_PREFIX, Name};
-use tidelog_proto::sorted_map::filled;
 
 use super::{Security, SecurityCommand};
 
@@ -29,7 +28,7 @@ impl Security {
     /// Rebuilds `jwt_namesakes` from the users and tokens.
     pub(in crate::metadata) fn index_jwt_namesakes(&mut self) {
         let bare = self.users.iter().filter(|(_, user)| user.verifiers.is_empty() && user.certificate_names.is_empty());
-        self.jwt_namesakes = filled(bare.filter(|(_, user)| !user.needs_jwt_link).map(|(name, _)| name.clone()));
+        self.jwt_namesakes = bare.filter(|(_, user)| !user.needs_jwt_link).map(|(name, _)| name.clone()).collect();
         for token in self.tokens.values() {
             self.jwt_namesakes.remove(&token.user);
         }

@@ -1,10 +1,9 @@
 //! Checks that a decoded state satisfies the invariants that every command preserves.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{BrokerId, RaftIndex, TopicId, TopicName};
-use tidelog_proto::sorted_map::{SortedSet, filled};
 
 use crate::metadata::apply::PRODUCER_IDS_END;
 use crate::metadata::topic::name_version;
@@ -115,13 +114,13 @@ impl MetadataState {
         }
         self.check_brokers()?;
         MetadataLimit::Partitions.check(self.partition_count)?;
-        let mut replicas = SortedSet::new();
+        let mut replicas = BTreeSet::new();
         for topic in self.topics.values() {
             self.check_topic(topic)?;
             for partition in &topic.partitions {
                 // Deduplicate the IDs, because a replica that is rebuilt under the same ID is listed in both `replicas`
                 // and `left`.
-                let held: SortedSet<ReplicaId> = filled(partition.all_replicas().copied());
+                let held: BTreeSet<ReplicaId> = partition.all_replicas().copied().collect();
                 for replica in held {
                     self.check_replica(replica)?;
                     if !replicas.insert(replica) {
@@ -149,7 +148,7 @@ impl MetadataState {
     }
 
     fn check_brokers(&self) -> Result<(), Contradiction> {
-        let mut directories = SortedSet::new();
+        let mut directories = BTreeSet::new();
         for (broker_id, broker) in self.brokers() {
             if self.is_given_up(broker.directory_id) || !directories.insert(broker.directory_id) {
                 return Err(Contradiction::DirectoryTwice { broker_id });
@@ -198,7 +197,7 @@ impl MetadataState {
         }
         for partition in &topic.partitions {
             MetadataLimit::ReplicasPerPartition.check(partition.replicas.len())?;
-            let brokers: SortedSet<_> = filled(partition.replicas.iter().map(|replica| replica.broker()));
+            let brokers: BTreeSet<_> = partition.replicas.iter().map(|replica| replica.broker()).collect();
             let mut joining = partition.joining.iter();
             let is_joining_held = joining.all(|id| partition.replicas.contains(id) || partition.leaving.contains(id));
             if brokers.is_empty() || brokers.len() != partition.replicas.len() || !is_joining_held {

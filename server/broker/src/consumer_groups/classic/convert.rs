@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use tidelog_proto::api::Assignor;
 use tidelog_proto::group::{GroupId, MemberId};
 use tidelog_proto::ids::TopicName;
-use tidelog_proto::sorted_map::filled;
 use tidelog_raft::CoordinateError;
 use tidelog_raft::coordinator::{
     ClassicMember, ClassicRole, ConsumerGroup, Generation, GroupChange, GroupError, Member, Transfer,
@@ -96,7 +95,7 @@ impl Groups {
             protocol_type: CONSUMER.to_owned(),
             protocol: role.protocol.clone(),
             leader,
-            members: filled(members),
+            members: members.collect(),
         };
         let change = GroupChange::Downgrade { epoch: group.epoch(), generation };
         self.convert(group_id, change, |group| group.is_none()).await == Some(Ok(()))
@@ -137,7 +136,8 @@ impl Groups {
             if let Some(generation) = generation {
                 classic
                     .groups
-                    .get_or_insert_with(group_id.clone(), || ClassicGroup::restored(generation, Instant::now()));
+                    .entry(group_id.clone())
+                    .or_insert_with(|| ClassicGroup::restored(generation, Instant::now()));
             } else {
                 classic.groups.remove(&group_id);
             }
@@ -146,7 +146,7 @@ impl Groups {
             let protocol = if generation.is_some() { "classic" } else { "consumer" };
             tracing::info!(group = %group_id, protocol, "Kafka group converted");
         }
-        self.with_sessions(|sessions| sessions.schedule_rebalance(filled([group_id])));
+        self.with_sessions(|sessions| sessions.schedule_rebalance([group_id].into()));
         drop(conversion.outcome.send(outcome));
     }
 }
@@ -193,7 +193,7 @@ fn upgraded(
     }
     members.insert(joining_id.clone(), joining);
     let topics = owners.keys().filter_map(|partition| metadata.topic(partition.topic_id));
-    let partition_counts = filled(topics.map(|topic| (topic.id, topic.partition_count())));
+    let partition_counts = topics.map(|topic| (topic.id, topic.partition_count())).collect();
     let transfers = owners.into_iter().map(|(partition, to)| Transfer { partition, from: None, to: Some(to.clone()) });
     Some(GroupChange::Upgrade {
         generation: generation.number,

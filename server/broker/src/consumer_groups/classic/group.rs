@@ -1,11 +1,11 @@
 //! The rules of one classic group. No I/O: the caller passes the time, and stores what [`ClassicGroup::take_write`]
 //! returns.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_proto::group::{InstanceId, MemberId};
-use tidelog_proto::sorted_map::{SortedMap, SortedSet, filled};
 use tidelog_raft::coordinator::{ClassicMember, EndedGeneration, Generation};
 use tokio::sync::oneshot::{self, Receiver, Sender};
 use tokio::time::Instant;
@@ -39,9 +39,9 @@ pub struct ClassicGroup {
     protocol_type: String,
     protocol: String,
     leader: Option<MemberId>,
-    members: SortedMap<MemberId, Member>,
+    members: BTreeMap<MemberId, Member>,
     /// The IDs that were given out and have not joined yet, each with its expiry.
-    invited: SortedMap<MemberId, Instant>,
+    invited: BTreeMap<MemberId, Instant>,
     /// Whether the leader has sent the assignment of this generation.
     is_assigned: bool,
     /// The generation in the replicated state.
@@ -166,7 +166,7 @@ impl ClassicGroup {
         &mut self,
         claim: &Claim,
         (protocol_type, protocol): (Option<&str>, Option<&str>),
-        mut assignments: SortedMap<String, Bytes>,
+        mut assignments: BTreeMap<String, Bytes>,
         now: Instant,
     ) -> Result<Answer<Synced>, Refusal> {
         let member_id = self.hear(claim, now)?;
@@ -362,7 +362,7 @@ impl ClassicGroup {
             protocol_type: self.protocol_type.clone(),
             protocol: self.protocol.clone(),
             leader: self.leader.as_ref().or(self.members.keys().next())?.clone(),
-            members: filled(members),
+            members: members.collect(),
         })
     }
 
@@ -416,15 +416,15 @@ impl ClassicGroup {
             return;
         };
         // Each member votes for the first of its strategies that all support.
-        let mut supporters = SortedMap::<&str, usize>::new();
+        let mut supporters = BTreeMap::<&str, usize>::new();
         for member in self.members.values() {
-            let names: SortedSet<&str> = member.protocols.iter().map(|(name, _)| name.as_str()).collect();
-            names.into_iter().for_each(|name| *supporters.get_or_default(name) += 1);
+            let names: BTreeSet<&str> = member.protocols.iter().map(|(name, _)| name.as_str()).collect();
+            names.into_iter().for_each(|name| *supporters.entry(name).or_default() += 1);
         }
-        let mut votes = SortedMap::<&str, usize>::new();
+        let mut votes = BTreeMap::<&str, usize>::new();
         for member in self.members.values() {
             let shared = member.protocols.iter().find(|(name, _)| supporters[name.as_str()] == self.members.len());
-            shared.into_iter().for_each(|(name, _)| *votes.get_or_default(name) += 1);
+            shared.into_iter().for_each(|(name, _)| *votes.entry(name).or_default() += 1);
         }
         self.protocol =
             votes.into_iter().max_by_key(|(_, votes)| *votes).map(|(name, _)| name.to_owned()).unwrap_or_default();

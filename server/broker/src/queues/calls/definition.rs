@@ -1,5 +1,6 @@
 //! `PutQueue`, `DeleteQueue` and `ListQueues`: the calls that manage the definitions of queues in the cluster metadata.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +10,6 @@ use tidelog_proto::error_code::{ErrorCode, ExtendedErrorCode};
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{BrokerId, Offset, PartitionId, TopicId, TopicName};
 use tidelog_proto::queue::{DLQ_QUEUE, DLQ_SUFFIX};
-use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 use tidelog_raft::ReplicatedLog as _;
 use tidelog_raft::metadata::{
     ClusterVersion, MetadataCommand, MetadataOutcome, MetadataState, PutQueue, QUEUE_CONFIGS, Queue, QueueConfigKey,
@@ -293,7 +293,7 @@ pub(super) fn unknown(name: &str) -> v1::Error {
 /// Checks whether a chain of queues can dead-letter a record from the topic `from` into the topic `to`. Used to reject
 /// cycles.
 fn leads_to(state: &MetadataState, from: TopicId, to: TopicId) -> bool {
-    let (mut seen, mut left) = (SortedSet::from_iter([from]), vec![from]);
+    let (mut seen, mut left) = (BTreeSet::from_iter([from]), vec![from]);
     while let Some(topic_id) = left.pop() {
         let next =
             state.queues().filter(|queue| queue.topic_id == topic_id).filter_map(|queue| queue.dead_letter_topic);
@@ -379,13 +379,13 @@ async fn offsets(
     place: v1::NamedOffset,
     isolation: v1::IsolationLevel,
 ) -> Result<Vec<Offset>, v1::Error> {
-    let mut by_leader: SortedMap<BrokerId, Vec<PartitionId>> = SortedMap::new();
+    let mut by_leader: BTreeMap<BrokerId, Vec<PartitionId>> = BTreeMap::new();
     for (identity, _) in topic.partitions() {
         let leader = leader_of(node, identity).ok_or_else(|| {
             let message = format!("partition {} of topic {} has no leader", identity.partition, topic.name);
             v1::Error::new(ErrorCode::LeaderNotAvailable, message)
         })?;
-        by_leader.get_or_default(leader).push(identity.partition);
+        by_leader.entry(leader).or_default().push(identity.partition);
     }
     let mut starts = vec![Offset::ZERO; topic.partitions.len()];
     for (leader, partitions) in by_leader {

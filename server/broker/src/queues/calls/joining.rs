@@ -1,12 +1,12 @@
 //! Makes partitions join the transactions in which a member accepts their records. That takes two commits, so it
 //! happens before the settlements reach the queue's task.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
 use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::ids::{PartitionId, TopicId};
-use tidelog_proto::sorted_map::SortedMap;
 
 use crate::access::Access;
 use crate::data_plane::DataPlane;
@@ -25,17 +25,20 @@ pub(super) struct Joiner {
 
 impl Joiner {
     /// Authorizes and opens the transactions of all accepts. Returns the errors by the index of their item.
-    pub(super) async fn join_all(&self, items: &[v1::Settlement]) -> SortedMap<usize, v1::Error> {
-        let mut places = SortedMap::<_, Vec<usize>>::new();
+    pub(super) async fn join_all(&self, items: &[v1::Settlement]) -> BTreeMap<usize, v1::Error> {
+        let mut places = BTreeMap::<_, Vec<usize>>::new();
         for (place, item) in items.iter().enumerate() {
             // The queue's task rejects a transaction with any other outcome.
             if let Some(v1::TransactionRef { transactional_id, producer_id, producer_epoch }) = &item.transaction
                 && item.outcome == Some(v1::settlement::Outcome::Accept(v1::Accept { result: None }))
             {
-                places.get_or_default((item.partition, *producer_id, *producer_epoch, transactional_id)).push(place);
+                places
+                    .entry((item.partition, *producer_id, *producer_epoch, transactional_id))
+                    .or_default()
+                    .push(place);
             }
         }
-        let (groups, mut errors) = (places.into_values().collect::<Vec<_>>(), SortedMap::new());
+        let (groups, mut errors) = (places.into_values().collect::<Vec<_>>(), BTreeMap::new());
         for groups in groups.chunks(JOINS_MAX) {
             let joined = join_all(groups.iter().map(|places| self.join(&items[places[0]]))).await;
             for (places, mut error) in groups.iter().zip(joined).filter_map(|(places, it)| Some((places, it.err()?))) {

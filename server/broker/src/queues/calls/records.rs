@@ -1,5 +1,6 @@
 //! `ListRecords`, `ChangeRecords`, `SeekQueue` and `AwaitRecord`: calls about the records of one partition.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +11,6 @@ use tidelog_proto::filter::Filter;
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{LeaderEpoch, Offset, PartitionId, RaftIndex};
 use tidelog_proto::queue::RECORDS_PER_CALL_MAX;
-use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 use tidelog_raft::{Leadership, ProduceError, ReplicatedLog as _};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -53,7 +53,7 @@ pub async fn list(
     let filter = (!request.filter.is_empty()).then(|| request.filter.parse::<Filter>()).transpose();
     let filter = filter.map_err(|error| invalid_request(error.to_string(), Some("filter".to_owned())))?;
     let states = request.states.iter().map(|state| RecordState::try_from(*state).ok().filter(|_| *state != 0));
-    let states: Option<SortedSet<RecordState>> = states.collect();
+    let states: Option<BTreeSet<RecordState>> = states.collect();
     let states =
         states.ok_or_else(|| invalid_request("a state is unknown to this broker", Some("states".to_owned())))?;
     let states: Arc<[RecordState]> = states.into_iter().collect();
@@ -119,7 +119,7 @@ pub async fn change(
         queue.recognize_duplicate(*offset, terms).await?;
     }
     // For each record in `left`, the requested offsets that mean it.
-    let mut asked: SortedMap<Offset, Vec<u64>> = left.iter().map(|(offset, _)| (*offset, vec![offset.get()])).collect();
+    let mut asked: BTreeMap<Offset, Vec<u64>> = left.iter().map(|(offset, _)| (*offset, vec![offset.get()])).collect();
     while !left.is_empty() {
         let apply = move |led: &mut LedPartition| {
             let may_grow = led.share.records_free() > 0;
@@ -150,7 +150,7 @@ pub async fn change(
                 // An original precedes its duplicates, so it is already listed if it must be retried.
                 (Changed::No, Some(original)) => {
                     originals.extend((!asked.contains_key(&original)).then_some(original));
-                    asked.get_or_default(original).extend(requested);
+                    asked.entry(original).or_default().extend(requested);
                 }
                 (Changed::Missing, _) => response.missing.extend(requested),
                 (Changed::Later, _) => {

@@ -1,8 +1,9 @@
 //! Batches the dispatcher's pending updates (steps) into changes to the replicated state. Once a change is committed,
 //! applies it to the dispatcher.
 
+use std::collections::BTreeMap;
+
 use tidelog_proto::ids::{Offset, RaftIndex};
-use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::queues::{
     Delay, Ending, Forget, OffsetMap, QueueChange, QueueSummary, RecordPhase, RecordRun, Seek, TaskResult,
     UnsettledRecord,
@@ -108,7 +109,7 @@ impl Dispatcher {
 
     /// Adds the oldest pending updates to `change`, up to its size limit. Returns how many it added.
     fn collect_steps(&self, change: &mut QueueChange) -> usize {
-        let (mut unsettled, mut settled, mut untracked) = (SortedMap::new(), Vec::new(), Vec::new());
+        let (mut unsettled, mut settled, mut untracked) = (BTreeMap::new(), Vec::new(), Vec::new());
         let (mut taken, mut bytes) = (0, 0);
         while let Some(step) = self.steps.get(taken).filter(|_| bytes < CHANGE_BYTES_MAX) {
             taken += 1;
@@ -163,7 +164,7 @@ impl Dispatcher {
             // A record with an ending, or a parked one, stays so until its own step is committed.
             let is_listed = || self.committed.ending(*offset).is_some() || self.is_parked(*offset);
             if untracked.binary_search(offset).is_err() && !is_listed() {
-                unsettled.get_or_insert_with(*offset, || record.state);
+                unsettled.entry(*offset).or_insert_with(|| record.state);
             }
         }
         settled.sort_unstable();

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use tidelog_proto::api::v1::{self, RecordState};
 use tidelog_proto::ids::{Offset, RaftIndex};
-use tidelog_proto::sorted_map::filled;
 use tidelog_raft::queues::{Delay, Ending, OffsetMap, RecordPhase};
 
 use super::{Dispatcher, Now, Tracked};
@@ -110,7 +109,7 @@ impl Dispatcher {
             (Some(_), None) => false,
             (None, _) => states.is_empty() || record.is_pending || wants(&[state_of(record)]),
         });
-        let mut found: BTreeSet<Offset> = filled(tracked.map(|(offset, _)| *offset).take(count));
+        let mut found: BTreeSet<Offset> = tracked.map(|(offset, _)| *offset).take(count).collect();
         if member.is_none() {
             let listed =
                 |map: &OffsetMap| map.iter_from(range.start).map(|(offset, _)| offset).take(count).collect::<Vec<_>>();

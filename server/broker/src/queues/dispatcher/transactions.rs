@@ -33,7 +33,7 @@ impl Dispatcher {
             // A pending seek is about to revoke the lock.
             RecordPhase::Locked { since_ms, is_cancelled, .. } if self.seek.is_none() => {
                 self.clear_suspicion(offset);
-                self.in_transactions.get_or_default(producer_id).push(offset);
+                self.in_transactions.entry(producer_id).or_default().push(offset);
                 self.move_to(offset, RecordPhase::InTransaction { producer_id, is_cancelled });
                 Settled::Pending { held_ms: Some(now.ms_since(since_ms)) }
             }
@@ -51,7 +51,7 @@ impl Dispatcher {
         for (producer_id, outcome) in ended.collect::<Vec<_>>() {
             for offset in self.in_transactions.remove(&producer_id).unwrap_or_default() {
                 if self.records.get(&offset).is_some_and(|record| record.is_pending) {
-                    self.in_transactions.get_or_default(producer_id).push(offset);
+                    self.in_transactions.entry(producer_id).or_default().push(offset);
                 } else if outcome == Outcome::Commit {
                     self.end(offset, Ending::Accepted);
                 } else {

@@ -69,10 +69,13 @@ impl QueueTask {
         let endings = endings.filter(|ending| *ending != Ending::Accepted).map(|ending| (ending, 1));
         let mut missed = 0;
         for (ending, count) in endings.chain([(Ending::Accepted, change.accepted), (Ending::Missed, change.missed)]) {
-            *self.counters.settled.get_or_default(ending.as_str()) += count;
+            *self.counters.settled.entry(ending.as_str()).or_default() += count;
             missed += if ending == Ending::Missed { count } else { 0 };
         }
-        change.failures.iter().for_each(|failure| *self.counters.failures.get_or_default(failure.cause.as_str()) += 1);
+        change
+            .failures
+            .iter()
+            .for_each(|failure| *self.counters.failures.entry(failure.cause.as_str()).or_default() += 1);
         if missed > 0 {
             self.counters.last_missed = Some(tokio::time::Instant::now());
             tracing::warn!(queue = %self.queue.name, partition = %number, missed, "records deleted before the queue settled them");

@@ -102,7 +102,7 @@ impl QueueTask {
             if now.is_serving {
                 self.take_over(number, &open, now.epoch);
             } else {
-                self.lost.get_or_default(number).note(!now.is_settled(self.node.config.node_id), Instant::now());
+                self.lost.entry(number).or_default().note(!now.is_settled(self.node.config.node_id), Instant::now());
             }
         }
         Some(now)

@@ -82,7 +82,7 @@ impl QueueTask {
         let free = led.share.records_free();
         led.place = records.get(free).map_or(place, |excess| ReadPlace::at(Offset::new(excess.content.offset)));
         records.truncate(free);
-        *self.counters.settled.get_or_default("skipped") +=
+        *self.counters.settled.entry("skipped").or_default() +=
             led.dispatcher.admit(records, led.place.offset(), now(self.node.clock()));
         if self.members.is_empty() {
             led.dispatcher.unload();

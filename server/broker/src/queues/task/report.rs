@@ -1,8 +1,9 @@
 //! Describes a queue for `DescribeQueue`, metrics and alerts.
 
+use std::collections::BTreeMap;
+
 use tidelog_proto::api::v1;
 use tidelog_proto::ids::PartitionId;
-use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::ReplicatedLog as _;
 
 use super::{Done, QueueTask};
@@ -28,7 +29,7 @@ impl QueueTask {
             let (member_id, client_id) = (holder.member_id.to_string(), holder.client_id.clone());
             (holder.member_id.clone(), v1::QueueMember { member_id, client_id, ..v1::QueueMember::default() })
         });
-        let mut members: SortedMap<_, _> = members.collect();
+        let mut members: BTreeMap<_, _> = members.collect();
         let mut ends = Vec::new();
         for (number, led) in &mut self.led {
             led.follow_log_start();

@@ -1,6 +1,6 @@
 //! Settles records for members, and answers once the outcomes are committed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,6 @@ use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{Offset, PartitionId, ProducerId};
 use tidelog_proto::queue::{RESULT_BYTES_MAX, RETRY_DELAY_MAX};
-use tidelog_proto::sorted_map::SortedMap;
 
 use super::{QueueTask, Unanswered};
 use crate::participation::{Transaction, transactional_id};
@@ -35,7 +34,7 @@ impl QueueTask {
         let is_back = !open.detached && self.members.stream_of(&open.member_id).is_some();
         let Some(holder) = self.members.join(stream, open, answers) else { return };
         let now = now(self.node.clock());
-        let mut kept = SortedMap::<u32, BTreeSet<Offset>>::new();
+        let mut kept = BTreeMap::<u32, BTreeSet<Offset>>::new();
         if open.detached {
             self.members.list_detached(&holder, now.instant + self.policy.lock.max(DETACHED_LISTED_MIN));
         }
@@ -44,7 +43,7 @@ impl QueueTask {
             let Some(led) = led.filter(|led| !led.is_of_later_leader(lock_id)) else { continue };
             for (offset, lock_id) in deliveries(first, count, lock_id) {
                 if led.dispatcher.renew(Offset::new(offset), lock_id, &holder, now) {
-                    kept.get_or_default(partition).insert(Offset::new(offset));
+                    kept.entry(partition).or_default().insert(Offset::new(offset));
                 } else {
                     self.members.tell(stream, |outgoing| {
                         outgoing.revoked.push(v1::RevokedRecord { partition, offset, lock_id });
@@ -61,7 +60,7 @@ impl QueueTask {
         &mut self,
         stream: StreamId,
         settlements: &v1::Settlements,
-        mut unjoined: SortedMap<usize, v1::Error>,
+        mut unjoined: BTreeMap<usize, v1::Error>,
     ) {
         let Some(holder) = self.members.holder(stream).filter(|_| self.members.is_connected(stream)) else { return };
         self.last_message.0 += 1;

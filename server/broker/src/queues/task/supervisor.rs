@@ -1,9 +1,9 @@
 //! Runs one task for each queue of the cluster. A change of the metadata wakes only the tasks that it concerns.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tidelog_proto::group::GroupId;
-use tidelog_proto::sorted_map::{SortedMap, SortedSet};
 use tidelog_raft::metadata::{MetadataState, Queue};
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinHandle;
@@ -37,7 +37,7 @@ enum Change {
 /// Starts and stops tasks as queues are created and deleted, until the node stops.
 pub(crate) async fn run(node: Arc<Node>) {
     let (mut metadata, mut stopping) = (node.metadata.state(), node.stopping.subscribe());
-    let (mut tasks, mut known) = (SortedMap::<GroupId, Running>::new(), Known::default());
+    let (mut tasks, mut known) = (BTreeMap::<GroupId, Running>::new(), Known::default());
     node.queues().started();
     let mut monitor = std::pin::pin!(monitor::run(&node));
     loop {
@@ -88,8 +88,7 @@ impl Known {
                 }
             }
         }
-        let topics: SortedSet<_> =
-            now.changed_topics(&self.0).filter_map(|(old, new)| Some(old.and(new)?.id)).collect();
+        let topics: BTreeSet<_> = now.changed_topics(&self.0).filter_map(|(old, new)| Some(old.and(new)?.id)).collect();
         if !topics.is_empty() {
             let concerned = now.queues().filter(|queue| topics.contains(&queue.topic_id));
             changes.extend(concerned.map(|queue| Change::Refresh(queue.name.clone())));
