@@ -21,6 +21,7 @@
 //! | `wire` | encodes and decodes Raft messages |
 
 mod address_book;
+mod comparison;
 mod connector;
 mod discovery;
 mod disk_space;
@@ -321,9 +322,8 @@ impl Peers {
     }
 
     /// Compares the guarded clock with the wall clocks of the brokers in `metadata`, which must be current. The clock
-    /// confirms no time until then. Also notes whether this broker hears a majority of them.
+    /// confirms no time until then.
     pub fn compare_clocks(&self, metadata: &MetadataState) {
-        self.0.liveness.check_contact(metadata.brokers().map(|(id, _)| id));
         let mut origins = self.0.liveness.heard().clock_origins();
         origins.retain(|broker, _| metadata.broker(*broker).is_some());
         self.clock().compare(origins.into_values().collect(), metadata.brokers().len());

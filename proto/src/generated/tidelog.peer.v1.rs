@@ -213,6 +213,18 @@ pub struct MarkRequest {
     #[prost(bool, tag = "1")]
     pub advance: bool,
 }
+/// The end of a log, which identifies all its entries.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct LogEnd {
+    /// The last entry.
+    #[prost(message, optional, tag = "1")]
+    pub last: ::core::option::Option<EntryId>,
+    /// The first entries of the latest terms.
+    #[prost(message, repeated, tag = "2")]
+    pub term_starts: ::prost::alloc::vec::Vec<TermStart>,
+}
 /// Identifies an entry of a Raft log.
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -271,7 +283,7 @@ pub struct Request {
     #[prost(fixed64, tag = "4")]
     pub to_replica: u64,
     /// The message.
-    #[prost(oneof = "request::Message", tags = "5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "request::Message", tags = "5, 6, 7, 8, 9, 10, 11")]
     pub message: ::core::option::Option<request::Message>,
 }
 /// Nested message and enum types in `Request`.
@@ -299,6 +311,9 @@ pub mod request {
         /// Like a heartbeat, this request is for the broker, and names no replica.
         #[prost(message, tag = "10")]
         Mark(super::MarkRequest),
+        /// Asks whether the receiver has committed the whole log of a replica that was moved away.
+        #[prost(message, tag = "11")]
+        Compare(super::LogEnd),
     }
 }
 /// Reports that a broker is up, and which groups it leads. One heartbeat covers all groups.
@@ -474,7 +489,7 @@ pub struct Answer {
     #[prost(uint64, tag = "1")]
     pub request_id: u64,
     /// The result. Not set if the request is invalid, or the replica does not exist on this broker or has failed.
-    #[prost(oneof = "answer::Message", tags = "2, 3, 4, 5, 6, 7, 8, 9")]
+    #[prost(oneof = "answer::Message", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10")]
     pub message: ::core::option::Option<answer::Message>,
 }
 /// Nested message and enum types in `Answer`.
@@ -508,6 +523,9 @@ pub mod answer {
         /// AppendEntries was rejected, because the leader's log contradicts this entry, which the follower has committed.
         #[prost(message, tag = "9")]
         Contradicted(super::EntryId),
+        /// Whether the receiver has committed the compared log (true), or other entries in its place (false).
+        #[prost(bool, tag = "10")]
+        HasLog(bool),
     }
 }
 /// The answer to a heartbeat.

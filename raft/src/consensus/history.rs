@@ -116,6 +116,20 @@ impl History {
         known.is_contradicted.then_some(committed)
     }
 
+    /// Checks whether this replica has committed all of a log with `terms` that ends at `last`; `None` if it cannot tell.
+    pub(crate) fn has_committed(&self, terms: &TermStarts, last: LogId) -> Option<bool> {
+        let known = self.known.lock();
+        if known.contradicts(terms, [last]) {
+            return Some(false);
+        }
+        known.committed.filter(|committed| committed.index() >= last.index())?;
+        if known.terms.entry_at(last.index())? != last {
+            return Some(false);
+        }
+        // Without the start of its term, the entry may be from a second leadership of that term.
+        terms.entry_at(last.index()).map(|_| true)
+    }
+
     pub(crate) fn is_contradicted(&self) -> bool {
         self.known.lock().is_contradicted
     }
@@ -209,5 +223,22 @@ mod tests {
         assert!(has_missed_recovery(&leader(term + 2, 2), Some(entry(9, 50))));
         assert!(!has_missed_recovery(&leader(term + 2, 1), Some(entry(term, 20))));
         assert!(has_missed_recovery(&leader(recovery_term(term), 1), Some(entry(term, 20))));
+    }
+
+    #[test]
+    fn a_log_is_committed_only_with_the_same_last_entry_and_start_of_its_term() {
+        let id = |term, index| LogId::new(CommittedLeaderId::new(term), index);
+        let start = |term, index| TermStart { term, index, append_time_ms: 0 };
+        let history = History::default();
+        history.note_snapshot(id(4, 12), &[start(2, 5), start(4, 9)].into_iter().collect());
+        history.note_committed(Some(id(4, 12)));
+        let has = |starts: &[TermStart], last| history.has_committed(&starts.iter().copied().collect(), last);
+        assert_eq!(has(&[start(2, 5)], id(2, 8)), Some(true));
+        assert_eq!(has(&[start(2, 5)], id(2, 9)), Some(false));
+        assert_eq!(has(&[start(2, 5)], id(2, 20)), Some(false));
+        assert_eq!(has(&[start(2, 6)], id(2, 8)), Some(false));
+        assert_eq!(has(&[start(4, 9)], id(4, 13)), None);
+        assert_eq!(has(&[start(1, 1)], id(1, 3)), None);
+        assert_eq!(has(&[], id(2, 8)), None);
     }
 }

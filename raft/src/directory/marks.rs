@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::{Buf, BufMut};
 use parking_lot::Mutex;
@@ -22,10 +21,8 @@ const FILE: &str = "marks";
 /// The payload is a list of `broker_id u32 | series u64 | count u64 | count_at_start u64`, little-endian.
 const ENTRY_BYTES: usize = 28;
 
-/// For this long after it has learned of a restart, a broker may still be catching up on what it has missed with it.
-const RECENT: Duration = Duration::from_secs(60);
-
-/// The count of an additional entry, which says that its broker runs on an older copy.
+/// The count of an additional entry, which says that its broker runs on an older copy. With the id of this
+/// broker, it says that another one has ever done so.
 const RESTORED: u64 = u64::MAX;
 
 /// The marks of this broker and the others.
@@ -52,10 +49,10 @@ struct Known {
     restored: BTreeSet<BrokerId>,
     /// Whether a broker has entered or left `restored` since the start.
     has_met_restored: bool,
-    /// The stored marks of the brokers that have not been found in the same run since the start.
-    unconfirmed: BTreeMap<BrokerId, DirectoryMark>,
-    /// The monotonic time at which another broker was last found in a new run.
-    restart_noticed: Option<Duration>,
+    /// Whether a broker has ever entered `restored`.
+    has_ever_met_restored: bool,
+    /// The mark of each other broker that was stored at the start, or else the first one since.
+    first: BTreeMap<BrokerId, DirectoryMark>,
 }
 
 impl Marks {
@@ -89,7 +86,15 @@ impl Marks {
             Some(stored) => DirectoryMark { count_at_start: stored.count, ..stored },
             None => DirectoryMark { series: environment.random_u64(), count: 0, count_at_start: 0 },
         };
-        let known = Mutex::new(Known { own, unconfirmed: others.clone(), others, restored, ..Known::default() });
+        let has_ever_met_restored = restored.remove(&me);
+        let known = Mutex::new(Known {
+            own,
+            first: others.clone(),
+            others,
+            restored,
+            has_ever_met_restored,
+            ..Known::default()
+        });
         Ok(Self { environment, path, me, known, writing: Mutex::default() })
     }
 
@@ -118,7 +123,8 @@ impl Marks {
         let mut payload = Vec::new();
         let known = self.known.lock();
         let flag = DirectoryMark { count: RESTORED, ..DirectoryMark::default() };
-        let restored = known.restored.iter().map(|broker| (broker, &flag));
+        let restored =
+            known.restored.iter().chain(known.has_ever_met_restored.then_some(&self.me)).map(|broker| (broker, &flag));
         for (broker, mark) in restored.chain(&known.others).chain([(&self.me, &own)]) {
             payload.put_u32_le(broker.get());
             payload.put_u64_le(mark.series);
@@ -143,14 +149,8 @@ impl Marks {
     pub(crate) fn note(&self, broker: BrokerId, mark: DirectoryMark) {
         let is_outdated = self.is_outdated(broker, mark);
         let mut known = self.known.lock();
-        let is_same_run =
-            |stored: &DirectoryMark| stored.series == mark.series && stored.count_at_start == mark.count_at_start;
-        if known.unconfirmed.get(&broker).is_some_and(is_same_run) {
-            known.unconfirmed.remove(&broker);
-        }
-        if known.others.get(&broker).is_some_and(|seen| !is_same_run(seen)) {
-            known.restart_noticed = Some(self.environment.monotonic());
-        }
+        known.first.entry(broker).or_insert(mark);
+        known.has_ever_met_restored |= is_outdated;
         known.has_met_restored |= is_outdated;
         if known.others.insert(broker, mark).is_some_and(|seen| seen.series != mark.series) {
             let was_restored = known.restored.remove(&broker);
@@ -171,13 +171,15 @@ impl Marks {
         known.has_met_restored || members.iter().any(|broker| known.restored.contains(broker))
     }
 
-    /// Checks whether `broker` may have restarted, on whatever directory, while this broker was down.
-    pub(crate) fn may_have_restarted(&self, broker: BrokerId) -> bool {
-        self.known.lock().unconfirmed.contains_key(&broker)
+    pub(crate) fn has_ever_met_restored(&self) -> bool {
+        self.known.lock().has_ever_met_restored
     }
 
-    pub(crate) fn has_just_noticed_restart(&self) -> bool {
-        self.known.lock().restart_noticed.is_some_and(|noticed| self.environment.monotonic() < noticed + RECENT)
+    /// Checks whether `broker` may have restarted since the previous run of this one. `current` is its answer, if any.
+    pub(crate) fn may_have_restarted(&self, broker: BrokerId, current: Option<DirectoryMark>) -> bool {
+        self.known.lock().first.get(&broker).is_some_and(|first| {
+            current.is_none_or(|mark| first.series != mark.series || first.count_at_start != mark.count_at_start)
+        })
     }
 
     pub(crate) fn note_rejection(&self, reason: &str) {
@@ -231,5 +233,6 @@ mod tests {
         witness.note(BROKER, DirectoryMark::default());
         witness.advance().unwrap();
         assert!(!run(0, BrokerId::new(1)).has_met_restored(&[BROKER]), "nor its replacement");
+        assert!(run(0, BrokerId::new(1)).has_ever_met_restored());
     }
 }

@@ -72,6 +72,15 @@ impl Host {
         Ok(aside)
     }
 
+    /// Checks whether a replica has saved records that it had to truncate.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub async fn has_truncated_records(&self, identity: LogIdentity) -> Result<bool, HostError> {
+        let dir = state_dir(&identity.dir(self.path()));
+        self.in_dir(dir, |environment, dir| Ok(!or_none(truncated::list(environment, dir))?.is_empty())).await
+    }
+
     /// Lists the old replicas of some partitions.
     ///
     /// # Errors

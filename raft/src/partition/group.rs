@@ -232,6 +232,12 @@ impl Group {
         next_voters.is_none_or(|voters| !voters.contains(&self.replica.id))
     }
 
+    /// Asks `replicas` whether they have committed all entries of this one, which is closed; `None` if none can tell.
+    pub async fn is_contained_in(&self, replicas: &[ReplicaId]) -> Option<bool> {
+        let last = self.replica.raft.data_metrics().borrow_watched().last_log?;
+        self.replica.peers.have_committed(replicas, &self.replica.log, last).await
+    }
+
     /// Returns by how many entries each other replica lags, counting entries in flight as missing. Empty if this
     /// replica is not the leader.
     #[must_use]

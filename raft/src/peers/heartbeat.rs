@@ -22,12 +22,6 @@ use crate::clock::{ClusterClock, STEP_MAX_MS};
 /// A broker counts as down if this broker has listened for this long, and no request has arrived from it.
 pub(super) const SILENCE: Duration = Duration::from_millis(1000);
 
-/// This broker counts as paused or cut off if it hears no majority for this long.
-const ABSENCE: Duration = Duration::from_secs(2);
-
-/// How long a broker may take to learn what has changed in its absence.
-const CATCHING_UP: Duration = Duration::from_secs(15);
-
 /// The number of clock readings kept per broker. Several are needed, because a delayed heartbeat distorts its reading.
 const CLOCK_READINGS: usize = 4;
 
@@ -42,28 +36,6 @@ pub(crate) struct Heartbeats {
     news: watch::Sender<u64>,
     /// Whether this broker rejects records for lack of disk space.
     pub(crate) is_full: AtomicBool,
-    contact: Mutex<Contact>,
-}
-
-/// When this broker has heard a majority.
-#[derive(Debug, Default)]
-struct Contact {
-    last: Option<Instant>,
-    /// The end of the last absence.
-    resumed: Option<Instant>,
-}
-
-impl Contact {
-    fn is_lost(&self) -> bool {
-        self.last.is_some_and(|last| last.elapsed() >= ABSENCE)
-    }
-
-    fn note(&mut self) {
-        if self.is_lost() {
-            self.resumed = Some(Instant::now());
-        }
-        self.last = Some(Instant::now());
-    }
 }
 
 /// The state behind the lock of [`Heartbeats`].
@@ -156,7 +128,6 @@ impl Heartbeats {
             heard: Mutex::default(),
             news: watch::Sender::new(0),
             is_full: AtomicBool::new(false),
-            contact: Mutex::default(),
         }
     }
 
@@ -167,21 +138,6 @@ impl Heartbeats {
     /// Watches a counter that increases when a broker gains or loses a leadership, goes down or comes up.
     pub(crate) fn news(&self) -> watch::Receiver<u64> {
         self.news.subscribe()
-    }
-
-    /// Notes whether this broker hears a majority of the `brokers`, which include itself. Call it regularly.
-    pub(super) fn check_contact(&self, brokers: impl ExactSizeIterator<Item = BrokerId>) {
-        let count = brokers.len();
-        let heard = 1 + brokers.filter(|broker| self.heard().is_up(*broker)).count();
-        if 2 * heard > count {
-            self.contact.lock().note();
-        }
-    }
-
-    /// Checks whether this broker is paused or cut off, or was so a moment ago.
-    pub(super) fn was_just_absent(&self) -> bool {
-        let contact = self.contact.lock();
-        contact.is_lost() || contact.resumed.is_some_and(|resumed| resumed.elapsed() < CATCHING_UP)
     }
 
     /// Records a heartbeat, and returns the response.
@@ -362,24 +318,6 @@ mod tests {
         liveness.expire(Duration::ZERO);
         liveness.note_requests(PEER);
         assert!(!liveness.heard().is_up(PEER), "only a heartbeat brings it back");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn broker_is_absent_from_the_loss_of_its_majority_until_it_has_caught_up() {
-        let liveness = Heartbeats::new(Arc::new(SimulatedEnvironment::new(1)));
-        let hear_one_of = async |count: u32, span: Duration| {
-            for _ in 0..span.as_secs() {
-                answer(&liveness, peer::Heartbeat::default());
-                liveness.check_contact((0..count).map(|number| BrokerId::new(PEER.get() + number)));
-                advance(Duration::from_secs(1)).await;
-            }
-            liveness.was_just_absent()
-        };
-        advance(ABSENCE).await;
-        assert!(!hear_one_of(3, ABSENCE).await, "a start is no absence");
-        assert!(hear_one_of(5, ABSENCE).await, "a neighbour does not hide a cut");
-        assert!(hear_one_of(3, ABSENCE).await);
-        assert!(!hear_one_of(3, CATCHING_UP).await);
     }
 
     #[test]

@@ -342,6 +342,11 @@ async fn reply(peers: &Peers, caller: BrokerId, group: LogIdentity, request: pee
             let response = raft.handle_transfer_leader(wire::read_transfer(&transfer)?).await.ok()?;
             Some(wire::transfer_answer(&response))
         }
+        Message::Compare(end) => {
+            let (_, log) = peers.groups().find(group, replica)?;
+            let last = wire::read_entry_id(end.last?)?;
+            log.history.has_committed(&wire::read_terms(&end.term_starts), last).map(Reply::HasLog)
+        }
         // These are not addressed to a replica, so they are not handled here.
         Message::Heartbeat(_) | Message::Mark(_) => None,
     }

@@ -64,7 +64,7 @@ pub(super) fn may_lead_to(vote: &Vote, applied: &LogId) -> bool {
 }
 
 /// Decodes the id of an entry; `None` if it is invalid.
-fn read_entry_id(id: peer::EntryId) -> Option<LogId> {
+pub(super) fn read_entry_id(id: peer::EntryId) -> Option<LogId> {
     let is_possible = id.term <= TERM_MAX && id.index <= INDEX_MAX;
     is_possible.then(|| LogId::new(CommittedLeaderId::new(id.term), id.index))
 }
@@ -76,6 +76,13 @@ fn read_if_said(id: Option<peer::EntryId>) -> Option<Option<LogId>> {
 
 fn term_start(TermStart { term, index, append_time_ms }: TermStart) -> peer::TermStart {
     peer::TermStart { term, index, append_time_ms }
+}
+
+pub(super) fn log_end(last: LogId, history: &History) -> peer::LogEnd {
+    peer::LogEnd {
+        last: Some(entry_id(&last)),
+        term_starts: history.terms_up_to(Some(last)).iter().map(term_start).collect(),
+    }
 }
 
 pub(super) fn read_terms(starts: &[peer::TermStart]) -> TermStarts {
@@ -148,7 +155,12 @@ pub(crate) fn read_appended(reply: Reply) -> Option<AppendResult<TypeConfig>> {
         Reply::Matched(matched) => Some(Ok(read_if_said(matched.last)?)),
         Reply::Conflict(at) => Some(Err(AppendError::Conflict { log_id: read_entry_id(at)?, hint: None })),
         Reply::HigherVote(higher) => Some(Err(AppendError::HigherVote(read_vote(&higher)?))),
-        Reply::Ballot(_) | Reply::Transfer(_) | Reply::Heartbeat(_) | Reply::Mark(_) | Reply::Contradicted(_) => None,
+        Reply::Ballot(_)
+        | Reply::Transfer(_)
+        | Reply::Heartbeat(_)
+        | Reply::Mark(_)
+        | Reply::Contradicted(_)
+        | Reply::HasLog(_) => None,
     }
 }
 

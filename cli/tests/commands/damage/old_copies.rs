@@ -2,10 +2,9 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use rustix::process::Signal;
-use tidelog_testkit::{Process, pass, poll};
+use tidelog_testkit::{Process, poll};
 
 use super::{address_of, copy_dir, dir_of, eventually, log_of, start, wait_for_alert};
 use crate::dev_cluster::DevCluster;
@@ -119,14 +118,18 @@ fn a_replica_that_a_restored_majority_has_moved_away_is_kept() {
     // Broker 1 cannot ask broker 3 for its mark.
     drop(third);
     let dir = cluster.log_dir(1, 0);
-    let mut first = start(&cluster, 1);
+    assert!(kept_records(&dir, &mut start(&cluster, 1)).contains("acknowledged"));
+}
+
+/// Waits until a broker has dealt with its moved replica in `dir`, and returns the segments that it has kept.
+fn kept_records(dir: &Path, broker: &mut Process) -> String {
     // If its metadata are in conflict, the broker stops, and leaves the replica in place.
     poll("the broker has dealt with the replica", || {
-        (!dir.exists() || first.0.try_wait().unwrap().is_some()).then_some(())
+        (!dir.exists() || broker.0.try_wait().unwrap().is_some()).then_some(())
     });
-    let kept = if dir.exists() { dir } else { dir.with_extension("damaged") };
+    let kept = if dir.exists() { dir.to_owned() } else { dir.with_extension("damaged") };
     let bytes: Vec<u8> = files(&kept, "log").into_iter().flat_map(|file| fs::read(file).unwrap()).collect();
-    assert!(String::from_utf8_lossy(&bytes).contains("acknowledged"));
+    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 /// Regression: a leaving replica often misses the last entries of its move, and was kept for that alone.
@@ -147,30 +150,28 @@ fn ordinary_moves_beside_a_stopped_broker_keep_no_replica() {
     }
 }
 
-/// Regression: the open replica of a paused broker counted as compared with its leader.
+/// Regression: a broker that learned of the move long after its return deleted the replica without a comparison.
 #[test]
 #[ignore = "slow; `just slow` runs it"]
-fn a_replica_that_is_moved_during_a_pause_is_kept_if_another_broker_has_restarted() {
-    let (cluster, [second, third]) = three_brokers();
-    for _ in 0..2 {
-        let marks = || fs::read(dir_of(&cluster, 2).join("marks")).ok();
-        let before = marks();
-        poll("the broker saves its marks", || (marks() != before).then_some(()));
-    }
-    // The leader restarts, so that no stream holds entries for the paused broker.
-    let first = Shell::at(&address_of(&cluster, 1));
-    eventually(&first, "cluster transfer-leader t/0 3");
+fn a_moved_replica_with_records_that_the_others_lack_is_kept() {
+    let (cluster, [mut second, third]) = three_brokers();
+    eventually(&cluster, "cluster transfer-leader t/0 3");
+    let dir = cluster.log_dir(2, 0);
+    cluster.done("dev kill 1");
+    let third_shell = Shell::at(&address_of(&cluster, 3));
+    eventually(&third_shell, "topic alter t -c retention_ms=none");
+    let copy = snapshot(&cluster, &third);
+    third_shell.done("produce t -z none --value acknowledged");
     second.signal(Signal::STOP);
     drop(third);
-    let _third = start(&cluster, 3);
-    eventually(&first, "cluster transfer-leader t/0 3");
-    eventually(&first, "cluster reassign t/0 3,1");
-    let dir = cluster.log_dir(2, 0);
-    // A shorter pause is no absence.
-    pass(Duration::from_secs(2));
+    fs::remove_dir_all(dir_of(&cluster, 3)).unwrap();
+    fs::rename(copy, dir_of(&cluster, 3)).unwrap();
+
+    let _majority = [start(&cluster, 1), start(&cluster, 3)];
+    eventually(&third_shell, "cluster transfer-leader t/0 3");
+    eventually(&third_shell, "cluster reassign t/0 3,1");
     second.signal(Signal::CONT);
-    poll("the broker has dealt with the replica", || (!dir.exists()).then_some(()));
-    assert!(dir.with_extension("damaged").exists());
+    assert!(kept_records(&dir, &mut second).contains("acknowledged"));
 }
 
 /// Regression: the lost brokers formed a second cluster under the same id, and took writes.

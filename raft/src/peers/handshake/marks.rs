@@ -49,38 +49,34 @@ impl Peers {
         self.0.marks.restored()
     }
 
-    /// Asks the live brokers for their marks, and checks whether any has run on an older copy of its data directory.
-    pub fn meets_restored_broker(&self) -> BoxFuture<'_, bool> {
-        async move {
-            let others = self.others();
-            let live = others.iter().filter(|broker| !self.is_down(**broker));
-            join_all(live.map(|broker| self.fetch_mark(*broker, false))).await;
-            self.0.marks.has_met_restored(&others)
+    /// Asks the other brokers for their marks, and checks whether any has run on an older copy of its data directory.
+    /// Returns `None` if that may have gone unnoticed, because a broker has restarted or does not answer.
+    pub async fn meets_restored_broker(&self) -> Option<bool> {
+        let others = self.others();
+        let restarts = others.iter().map(|&broker| async move {
+            let mark = if self.is_down(broker) { None } else { self.fetch_mark(broker, false).await };
+            self.0.marks.may_have_restarted(broker, mark)
+        });
+        let is_unknown = join_all(restarts).await.contains(&true);
+        if self.0.marks.has_met_restored(&others) {
+            return Some(true);
         }
-        .boxed()
+        (!is_unknown).then_some(false)
     }
 
-    /// Checks whether another broker may have restarted while this one was down. Only then can it have run on an older
-    /// copy unnoticed. Call [`Peers::meets_restored_broker`] first.
+    /// Checks whether this broker has ever found another on an older copy, also in an earlier run.
     #[must_use]
-    pub fn may_have_missed_restart(&self) -> bool {
-        self.others().iter().any(|broker| self.0.marks.may_have_restarted(*broker))
+    pub fn has_ever_met_restored_broker(&self) -> bool {
+        self.0.marks.has_ever_met_restored()
     }
 
-    /// Like [`Peers::may_have_missed_restart`], for a pause or a cut that has just ended.
-    #[must_use]
-    pub fn may_have_just_missed_restart(&self) -> bool {
-        let is_any_down = || self.others().into_iter().any(|broker| self.is_down(broker));
-        self.liveness().was_just_absent() && (self.0.marks.has_just_noticed_restart() || is_any_down())
-    }
-
-    async fn fetch_mark(&self, broker: BrokerId, advance: bool) {
+    async fn fetch_mark(&self, broker: BrokerId, advance: bool) -> Option<peer::DirectoryMark> {
         let message = Some(Message::Mark(peer::MarkRequest { advance }));
         let link = self.link(broker);
         let reply = link.urgent.ask(peer::Request { message, ..peer::Request::default() }, ASK_TIMEOUT);
-        if let Ok(Some(Reply::Mark(mark))) = timeout(ASK_TIMEOUT, reply).await {
-            self.0.marks.note(broker, mark);
-        }
+        let Ok(Some(Reply::Mark(mark))) = timeout(ASK_TIMEOUT, reply).await else { return None };
+        self.0.marks.note(broker, mark);
+        Some(mark)
     }
 
     async fn advance_mark(&self) -> io::Result<()> {

@@ -28,14 +28,23 @@ pub(super) fn kept(node: &Node) -> Vec<OldReplica> {
     known(node).kept.clone()
 }
 
-/// Checks whether a forced recovery has started the group again with one voter, which may lack records of the others.
-pub(super) fn is_recovered(partition: &Partition) -> bool {
-    partition.initial_voters.len() == 1
+/// Checks whether the files of a replica may have acknowledged records that even a complete replica lacks.
+pub(super) async fn may_have_last_copy(
+    node: &Node,
+    identity: LogIdentity,
+    partition: &Partition,
+) -> Result<bool, HostError> {
+    // A forced recovery starts the group again with one voter, which may lack records of the others.
+    if partition.initial_voters.len() == 1 {
+        return Ok(true);
+    }
+    Ok(node.peers().has_ever_met_restored_broker() && node.host.has_truncated_records(identity).await?)
 }
 
 /// Sets the files of this broker's previous replica of a partition aside.
 pub(super) async fn set_aside(node: &Node, identity: LogIdentity, partition: &Partition) -> Result<(), HostError> {
-    let successor = partition.replica_on(node.config.node_id).filter(|_| !is_recovered(partition));
+    let must_stay = may_have_last_copy(node, identity, partition).await?;
+    let successor = partition.replica_on(node.config.node_id).filter(|_| !must_stay);
     let dir = node.host.quarantine_until(identity, successor).await?;
     tracing::warn!(partition = %identity, dir = %dir.display(), "rebuilding replica; old files set aside");
     known(node).to_visit.insert(identity);

@@ -4,6 +4,7 @@
 //! A round visits only the topics that have changed, or for which something has failed.
 
 mod deleted_topics;
+mod moved_replicas;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -17,13 +18,13 @@ use tidelog_log::storage::Durability;
 use tidelog_log::{LogConfig, LogIdentity};
 use tidelog_proto::group::COORDINATOR_TOPIC;
 use tidelog_proto::ids::{PartitionId, TopicId, TopicName};
-use tidelog_raft::metadata::{self, FlushMode, MetadataCommand, MetadataState, TopicSettings};
+use tidelog_raft::metadata::{self, FlushMode, MetadataState, TopicSettings};
 use tidelog_raft::{Bootstrap, GroupKind, ReplicaId, ReplicatedLog as _};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use super::open_partition::OpenPartition;
-use super::{Node, defaults, old_replicas, routing};
+use super::{Node, defaults, routing};
 use crate::partitions::hosted::HostedPartition;
 use crate::removal::Removal;
 use crate::replicas::rebuild::{replace_lost, replace_own};
@@ -137,10 +138,10 @@ async fn reconcile(
     }
     let wanted = wanted_here(node, state, topics);
     let unwanted = take_unwanted(node, topics, &wanted);
-    let closed = unwanted.iter().map(|partition| (partition.group.identity(), partition.group.is_leaving())).collect();
-    close(node, state, unwanted).await;
+    close(node, state, unwanted.clone()).await;
+    let contained = moved_replicas::compare(state, unwanted).await;
     node.offline.lock().retain(|identity| !topics.contains(&identity.topic_id) || wanted.contains_key(identity));
-    let (removed, mut failed) = delete_removed(node, state, topics, &closed).await;
+    let (removed, mut failed) = moved_replicas::delete(node, state, topics, &contained).await;
     failed.extend(open_missing(node, &wanted).await);
     failed.extend(apply_settings(node, &wanted).await);
     routing::update(node);
@@ -259,58 +260,6 @@ async fn close(node: &Node, state: &MetadataState, partitions: Vec<Arc<OpenParti
     if let Err(error) = all_ended(ending).await {
         tracing::warn!(%error, "failed to close unassigned partition cleanly");
     }
-}
-
-/// Deletes the files of replicas removed from their groups. Returns the metadata commands that confirm the deletions,
-/// and the topics of those that failed. Must run before replicas are opened, so that a replica that was removed and added
-/// again starts empty. `closed` are the replicas that were open until now, each with whether its log has the move.
-async fn delete_removed(
-    node: &Node,
-    state: &MetadataState,
-    topics: &Topics,
-    closed: &BTreeMap<LogIdentity, bool>,
-) -> (Vec<(TopicId, MetadataCommand)>, Topics) {
-    let me = node.config.node_id;
-    let partitions = topics.iter().filter_map(|topic_id| state.topic(*topic_id)).flat_map(|topic| topic.partitions());
-    let left = partitions.flat_map(|(identity, partition)| {
-        let left = partition.left.iter().filter(|replica| replica.broker() == me);
-        left.map(move |replica| (identity, *replica, partition))
-    });
-    let left: Vec<(LogIdentity, ReplicaId, &metadata::Partition)> = left.collect();
-    let (mut removed, mut failed) = (Vec::new(), Topics::new());
-    let is_cluster_suspect = !left.is_empty() && node.peers().meets_restored_broker().await;
-    for (identity, replica, partition) in left {
-        // An open partition has been assigned to this broker again. In that case the removed replica's files are
-        // already deleted.
-        let is_open = node.partitions().contains_key(&identity);
-        // No leader has compared a replica that was moved while this broker was down, paused or cut off.
-        let may_differ = match closed.get(&identity) {
-            Some(has_the_move) => !has_the_move && node.peers().may_have_just_missed_restart(),
-            None => node.peers().may_have_missed_restart(),
-        };
-        let outcome = match partition.replica_on(me) {
-            _ if is_open => Ok(()),
-            Some(_) => old_replicas::set_aside(node, identity, partition).await,
-            // A replica that was leaving during a recovery may have records that the chosen one lacks. So may
-            // any replica beside a broker that has gone back in time.
-            None if is_cluster_suspect || may_differ || old_replicas::is_recovered(partition) => {
-                old_replicas::set_aside(node, identity, partition).await
-            }
-            None => node
-                .host
-                .remove_group(identity)
-                .await
-                .inspect(|()| node.plane.metrics.removed(Removal::ReplicaMoved, 1)),
-        };
-        if let Err(error) = outcome {
-            failed.insert(identity.topic_id);
-            tracing::error!(partition = %identity, %error, "failed to delete files of removed replica, will retry");
-            continue;
-        }
-        let (topic_id, partition) = (identity.topic_id, identity.partition);
-        removed.push((topic_id, MetadataCommand::ReplicaRemoved { topic_id, partition, replica }));
-    }
-    (removed, failed)
 }
 
 /// Opens the assigned replicas that are not open yet. Returns the topics of those that failed to open.
