@@ -3,7 +3,7 @@
 //!
 //! - [`v1`]: the messages. The features `client` and `server` add the gRPC stubs, and the HTTP bodies for streaming
 //!   record batches
-//! - `grpc`: with either feature, unary calls that are compiled once for all methods
+//! - `grpc`: with either feature, unary calls by a method's constant
 //! - [`peer`]: the same for the unpublished API between brokers
 //! - [`otlp`]: traces in OpenTelemetry's protocol; [`TraceContext`]: identifies a trace and one of its spans
 //! - [`TopicSelector`], [`Position`], [`Acks`], [`IsolationLevel`]: fields with the same meaning in many messages

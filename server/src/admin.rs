@@ -56,11 +56,8 @@ macro_rules! admin_calls {
             Ok(response)
         })*
 
-        tidelog_proto::implement_service!(Admin for AdminService {
-            $(fn $call(v1::$request) -> v1::$response;)*
-        });
-
-        impl AdminService {
+        #[tonic::async_trait]
+        impl Admin for AdminService {
             $(async fn $call(&self, request: Request<v1::$request>) -> Result<Response<v1::$response>, Status> {
                 respond($call(&self.node, access_of(&self.node.plane.gate, &request), request.into_inner()).await)
             })*

@@ -91,20 +91,7 @@ fn write_code(compiler: &mut protox::Compiler, out_dir: &Path) -> io::Result<()>
         generator.boxed(format!("{PUBLISHED}.{field}"));
     }
     let files = compiler.include_source_info(true).file_descriptor_set();
-    let mut skipped = Vec::from(SECRET.map(|message| format!(".{PUBLISHED}.{message}")));
-    // prost's `Debug` is compiled with its message, and the standard one only where it is used. They differ only for
-    // enum fields, whose names the standard one cannot print.
-    for file in files.file.iter().filter(|file| [PUBLISHED, PEER, OTLP].contains(&file.package())) {
-        for message in &file.message_type {
-            let has_enum = message.field.iter().any(|field| field.r#type().as_str_name() == "TYPE_ENUM");
-            let has_types = !message.enum_type.is_empty() || !message.nested_type.is_empty();
-            if !has_enum && !has_types && !SECRET.contains(&message.name()) {
-                let path = format!(".{}.{}", file.package(), message.name());
-                generator.type_attribute(&path, "#[derive(Debug)]");
-                skipped.push(path);
-            }
-        }
-    }
+    let skipped = SECRET.map(|message| format!(".{PUBLISHED}.{message}"));
     generator.skip_debug(skipped).compile_fds(files)
 }
 

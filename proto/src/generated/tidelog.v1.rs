@@ -48,9 +48,7 @@ pub struct Error {
     pub sequence: ::core::option::Option<ExpectedSequence>,
 }
 /// Leader of a partition or of the metadata group.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct LeaderHint {
     /// Broker id.
     #[prost(uint32, tag = "1")]
@@ -63,9 +61,7 @@ pub struct LeaderHint {
     pub leader_epoch: ::core::option::Option<u32>,
 }
 /// Readable offsets of a partition.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct OffsetRange {
     /// Log start offset, inclusive.
     #[prost(uint64, tag = "1")]
@@ -75,9 +71,7 @@ pub struct OffsetRange {
     pub high_watermark: u64,
 }
 /// An exceeded limit. The name states the unit of both values, such as bytes. Without a unit, they are counts.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ExceededLimit {
     /// Name of the limit, such as `batch_bytes_max`.
     #[prost(string, tag = "1")]
@@ -93,9 +87,7 @@ pub struct ExceededLimit {
     pub config_key: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// A rejected config.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct InvalidConfig {
     /// Config key.
     #[prost(string, tag = "1")]
@@ -108,9 +100,7 @@ pub struct InvalidConfig {
     pub allowed: ::prost::alloc::string::String,
 }
 /// State of an idempotent producer in one partition.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ExpectedSequence {
     /// Expected first sequence of the next batch, at most 2^31 - 1.
     #[prost(uint32, tag = "1")]
@@ -445,9 +435,7 @@ impl ErrorCode {
 ///
 /// A topic that is deleted and created again under the same name gets a new id. Clients that use ids therefore never
 /// access a different topic than the one they looked up.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct TopicRef {
     /// Exactly one. If neither is set, the error is INVALID_REQUEST.
     #[prost(oneof = "topic_ref::By", tags = "1, 2")]
@@ -456,9 +444,7 @@ pub struct TopicRef {
 /// Nested message and enum types in `TopicRef`.
 pub mod topic_ref {
     /// Exactly one. If neither is set, the error is INVALID_REQUEST.
-    #[derive(Debug)]
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
-    #[prost(skip_debug)]
     pub enum By {
         /// Topic id: a UUID, exactly 16 bytes.
         #[prost(bytes, tag = "1")]
@@ -469,9 +455,7 @@ pub mod topic_ref {
     }
 }
 /// A broker and its address.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct BrokerAddress {
     /// Broker id.
     #[prost(uint32, tag = "1")]
@@ -485,9 +469,7 @@ pub struct BrokerAddress {
     pub rack: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// Metadata of a topic.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct TopicMetadata {
     /// Topic name. Empty only in errors about an unknown id or an invalid request.
     #[prost(string, tag = "1")]
@@ -506,9 +488,7 @@ pub struct TopicMetadata {
     pub error: ::core::option::Option<Error>,
 }
 /// Metadata of a partition.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct PartitionMetadata {
     /// Partition number within the topic.
     #[prost(uint32, tag = "1")]
@@ -528,9 +508,7 @@ pub struct PartitionMetadata {
     pub moving: bool,
 }
 /// Requests metadata of brokers and topics.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct MetadataRequest {
     /// Requested topics. If empty while `all_topics` is false, only brokers are returned.
     #[prost(message, repeated, tag = "1")]
@@ -544,9 +522,7 @@ pub struct MetadataRequest {
     pub allow_auto_topic_creation: bool,
 }
 /// Brokers and topics as known to this broker, which may briefly lag behind others.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct MetadataResponse {
     /// Cluster id, which never changes. A client that receives a different one is connected to the wrong cluster.
     #[prost(string, tag = "1")]
@@ -585,9 +561,7 @@ pub struct Config {
     pub sensitive: bool,
 }
 /// A config of a topic to create.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct NewConfig {
     /// The key.
     #[prost(string, tag = "1")]
@@ -597,9 +571,7 @@ pub struct NewConfig {
     pub value: ::prost::alloc::string::String,
 }
 /// A change of one config.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ConfigChange {
     /// The key. Configs that are not listed keep their values. A duplicate key is INVALID_REQUEST.
     #[prost(string, tag = "1")]
@@ -609,9 +581,7 @@ pub struct ConfigChange {
     pub value: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// Changes the configs of topics.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct AlterTopicConfigsRequest {
     /// The changes by topic, each topic at most once.
     #[prost(message, repeated, tag = "1")]
@@ -621,9 +591,7 @@ pub struct AlterTopicConfigsRequest {
     pub validate_only: bool,
 }
 /// Config changes of one topic, applied atomically.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct TopicConfigChanges {
     /// The topic.
     #[prost(message, optional, tag = "1")]
@@ -633,27 +601,21 @@ pub struct TopicConfigChanges {
     pub changes: ::prost::alloc::vec::Vec<ConfigChange>,
 }
 /// The results of an `AlterTopicConfigsRequest`.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct AlterTopicConfigsResponse {
     /// One result per topic, in request order.
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<AlterTopicConfigsResult>,
 }
 /// The result of the config changes of one topic.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct AlterTopicConfigsResult {
     /// The error, if nothing was changed. Absent: all changes are committed.
     #[prost(message, optional, tag = "1")]
     pub error: ::core::option::Option<Error>,
 }
 /// A topic or broker that has configs.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ConfigResource {
     /// Exactly one must be set; none is INVALID_REQUEST.
     #[prost(oneof = "config_resource::Resource", tags = "1, 2")]
@@ -662,9 +624,7 @@ pub struct ConfigResource {
 /// Nested message and enum types in `ConfigResource`.
 pub mod config_resource {
     /// Exactly one must be set; none is INVALID_REQUEST.
-    #[derive(Debug)]
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
-    #[prost(skip_debug)]
     pub enum Resource {
         /// A topic.
         #[prost(message, tag = "1")]
@@ -675,27 +635,21 @@ pub mod config_resource {
     }
 }
 /// Requests the configs of topics and brokers.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DescribeConfigsRequest {
     /// The topics and brokers.
     #[prost(message, repeated, tag = "1")]
     pub resources: ::prost::alloc::vec::Vec<ConfigResource>,
 }
 /// The configs of topics and brokers.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DescribeConfigsResponse {
     /// One result per resource, in request order.
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<DescribeConfigsResult>,
 }
 /// The configs of one resource.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DescribeConfigsResult {
     /// All effective configs, sorted by key. Empty on error.
     #[prost(message, repeated, tag = "1")]
@@ -705,23 +659,17 @@ pub struct DescribeConfigsResult {
     pub error: ::core::option::Option<Error>,
 }
 /// Requests the configs of the cluster.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DescribeClusterConfigsRequest {}
 /// The configs of the cluster.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DescribeClusterConfigsResponse {
     /// The default of each topic config, and `offsets_retention_minutes`, sorted by key.
     #[prost(message, repeated, tag = "1")]
     pub configs: ::prost::alloc::vec::Vec<ClusterConfig>,
 }
 /// A default that holds for the whole cluster.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ClusterConfig {
     /// The key.
     #[prost(string, tag = "1")]
@@ -737,9 +685,7 @@ pub struct ClusterConfig {
     pub brokers: ::prost::alloc::vec::Vec<BrokerConfigValue>,
 }
 /// The value that one broker has for a config.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct BrokerConfigValue {
     /// The broker.
     #[prost(uint32, tag = "1")]
@@ -749,9 +695,7 @@ pub struct BrokerConfigValue {
     pub value: ::prost::alloc::string::String,
 }
 /// Changes configs of the cluster atomically.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct AlterClusterConfigsRequest {
     /// The changes, at least one. After a reset, the configs of the brokers apply again.
     #[prost(message, repeated, tag = "1")]
@@ -761,9 +705,7 @@ pub struct AlterClusterConfigsRequest {
     pub validate_only: bool,
 }
 /// The result of an `AlterClusterConfigsRequest`.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct AlterClusterConfigsResponse {
     /// The error, if nothing was changed. Absent: all changes are committed.
     #[prost(message, optional, tag = "1")]
@@ -810,9 +752,7 @@ impl ConfigSource {
     }
 }
 /// Creates topics.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct CreateTopicsRequest {
     /// The topics, each name at most once.
     #[prost(message, repeated, tag = "1")]
@@ -822,9 +762,7 @@ pub struct CreateTopicsRequest {
     pub validate_only: bool,
 }
 /// A topic to create.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct NewTopic {
     /// The name: 1 to 249 characters of `A-Z a-z 0-9 . _ -`, but not `.` or `..`.
     #[prost(string, tag = "1")]
@@ -846,18 +784,14 @@ pub struct NewTopic {
     pub creation_id: ::core::option::Option<u64>,
 }
 /// The results of a `CreateTopicsRequest`.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct CreateTopicsResponse {
     /// One result per topic, in request order.
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<CreateTopicsResult>,
 }
 /// The result of creating one topic.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct CreateTopicsResult {
     /// Exactly one is set.
     #[prost(oneof = "create_topics_result::Result", tags = "1, 2")]
@@ -866,9 +800,7 @@ pub struct CreateTopicsResult {
 /// Nested message and enum types in `CreateTopicsResult`.
 pub mod create_topics_result {
     /// Exactly one is set.
-    #[derive(Debug)]
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
-    #[prost(skip_debug)]
     pub enum Result {
         /// The topic was created, or could be with `validate_only`.
         #[prost(message, tag = "1")]
@@ -879,9 +811,7 @@ pub mod create_topics_result {
     }
 }
 /// A created topic.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct CreatedTopic {
     /// The topic ID, 16 bytes. Empty with `validate_only`.
     #[prost(bytes = "bytes", tag = "1")]
@@ -897,27 +827,21 @@ pub struct CreatedTopic {
     pub replicas_wanted: ::core::option::Option<u32>,
 }
 /// Lists all topics.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ListTopicsRequest {
     /// Whether to include internal topics.
     #[prost(bool, tag = "1")]
     pub include_internal: bool,
 }
 /// All topics.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ListTopicsResponse {
     /// The topics, sorted by name.
     #[prost(message, repeated, tag = "1")]
     pub topics: ::prost::alloc::vec::Vec<TopicListing>,
 }
 /// Summary of a topic.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct TopicListing {
     /// The name.
     #[prost(string, tag = "1")]
@@ -936,27 +860,21 @@ pub struct TopicListing {
     pub replication_factor: u32,
 }
 /// Describes topics.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DescribeTopicsRequest {
     /// The topics.
     #[prost(message, repeated, tag = "1")]
     pub topics: ::prost::alloc::vec::Vec<TopicRef>,
 }
 /// Descriptions of topics.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DescribeTopicsResponse {
     /// One result per topic, in request order.
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<DescribeTopicsResult>,
 }
 /// The description of one topic.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DescribeTopicsResult {
     /// Exactly one is set.
     #[prost(oneof = "describe_topics_result::Result", tags = "1, 2")]
@@ -965,9 +883,7 @@ pub struct DescribeTopicsResult {
 /// Nested message and enum types in `DescribeTopicsResult`.
 pub mod describe_topics_result {
     /// Exactly one is set.
-    #[derive(Debug)]
     #[derive(Clone, PartialEq, ::prost::Oneof)]
-    #[prost(skip_debug)]
     pub enum Result {
         /// The topic.
         #[prost(message, tag = "1")]
@@ -978,9 +894,7 @@ pub mod describe_topics_result {
     }
 }
 /// A topic with its partitions and configs.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct TopicDescription {
     /// The name.
     #[prost(string, tag = "1")]
@@ -1008,9 +922,7 @@ pub struct TopicDescription {
     pub holds: ::prost::alloc::vec::Vec<RetentionHold>,
 }
 /// A queue that keeps its unsettled records beyond the retention of their topic.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct RetentionHold {
     /// The queue. Absent: the caller may neither describe the queue nor alter the topic's configs.
     #[prost(string, optional, tag = "1")]
@@ -1030,9 +942,7 @@ pub struct RetentionHold {
     pub hold_max_ms: u64,
 }
 /// A partition and its replica on the broker that receives the call.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct PartitionDescription {
     /// The leader and the replicas.
     #[prost(message, optional, tag = "1")]
@@ -1048,9 +958,7 @@ pub struct PartitionDescription {
     pub leaving_ids: ::prost::alloc::vec::Vec<u32>,
 }
 /// The log of one replica, at the time of the response.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ReplicaDescription {
     /// The log start offset: the first offset that is kept.
     #[prost(uint64, tag = "1")]
@@ -1066,36 +974,28 @@ pub struct ReplicaDescription {
     pub log_bytes: u64,
 }
 /// Deletes topics.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DeleteTopicsRequest {
     /// The topics. A topic ID never matches a newer topic with the same name.
     #[prost(message, repeated, tag = "1")]
     pub topics: ::prost::alloc::vec::Vec<TopicRef>,
 }
 /// The results of a `DeleteTopicsRequest`.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DeleteTopicsResponse {
     /// One result per topic, in request order.
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<DeleteTopicsResult>,
 }
 /// The result of deleting one topic.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DeleteTopicsResult {
     /// The error, if the topic was not deleted. Absent: it is deleted; its files are removed in the background.
     #[prost(message, optional, tag = "1")]
     pub error: ::core::option::Option<Error>,
 }
 /// Adds partitions to topics.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct CreatePartitionsRequest {
     /// The topics, each at most once.
     #[prost(message, repeated, tag = "1")]
@@ -1105,9 +1005,7 @@ pub struct CreatePartitionsRequest {
     pub validate_only: bool,
 }
 /// The new partition count of a topic.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct TopicPartitionCount {
     /// The topic.
     #[prost(message, optional, tag = "1")]
@@ -1117,36 +1015,28 @@ pub struct TopicPartitionCount {
     pub partition_count: u32,
 }
 /// The results of a `CreatePartitionsRequest`.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct CreatePartitionsResponse {
     /// One result per topic, in request order.
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<CreatePartitionsResult>,
 }
 /// The result of adding partitions to one topic.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct CreatePartitionsResult {
     /// The error, if no partitions were added. Absent: the topic has the requested number.
     #[prost(message, optional, tag = "1")]
     pub error: ::core::option::Option<Error>,
 }
 /// Deletes the first records of partitions.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DeleteRecordsRequest {
     /// The partitions, each at most once.
     #[prost(message, repeated, tag = "1")]
     pub partitions: ::prost::alloc::vec::Vec<DeleteRecordsPartition>,
 }
 /// The records to delete from one partition.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DeleteRecordsPartition {
     /// The topic.
     #[prost(message, optional, tag = "1")]
@@ -1161,9 +1051,7 @@ pub struct DeleteRecordsPartition {
 /// Nested message and enum types in `DeleteRecordsPartition`.
 pub mod delete_records_partition {
     /// Where the deletion ends. Exactly one must be set.
-    #[derive(Debug)]
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
-    #[prost(skip_debug)]
     pub enum End {
         /// Deletes all records below this offset, exclusive. At most the high watermark. An offset below the log start
         /// offset has no effect and is not an error.
@@ -1175,18 +1063,14 @@ pub mod delete_records_partition {
     }
 }
 /// The results of a `DeleteRecordsRequest`.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DeleteRecordsResponse {
     /// One result per partition, in request order.
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<DeleteRecordsResult>,
 }
 /// The result of deleting records of one partition.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DeleteRecordsResult {
     /// Exactly one is set.
     #[prost(oneof = "delete_records_result::Result", tags = "1, 2")]
@@ -1195,9 +1079,7 @@ pub struct DeleteRecordsResult {
 /// Nested message and enum types in `DeleteRecordsResult`.
 pub mod delete_records_result {
     /// Exactly one is set.
-    #[derive(Debug)]
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
-    #[prost(skip_debug)]
     pub enum Result {
         /// The new log start offset. Records below it are never returned again. Disk space is freed in the background, one
         /// whole segment at a time.
@@ -1209,14 +1091,10 @@ pub mod delete_records_result {
     }
 }
 /// Describes the cluster.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DescribeClusterRequest {}
 /// The brokers and versions of the cluster.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DescribeClusterResponse {
     /// The cluster ID. Never changes.
     #[prost(string, tag = "1")]
@@ -1243,14 +1121,10 @@ pub struct DescribeClusterResponse {
     pub cluster_version_supported: u32,
 }
 /// Raises the cluster version.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct UpgradeClusterRequest {}
 /// The result of an `UpgradeClusterRequest`.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct UpgradeClusterResponse {
     /// The cluster version after the call.
     #[prost(uint32, tag = "1")]
@@ -1263,9 +1137,7 @@ pub struct UpgradeClusterResponse {
     pub previous_cluster_version: u32,
 }
 /// Describes the broker that receives the call.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DescribeBrokerRequest {
     /// Whether to fill in `replica_sizes`.
     #[prost(bool, tag = "1")]
@@ -1275,9 +1147,7 @@ pub struct DescribeBrokerRequest {
     pub check_disk: bool,
 }
 /// The state of the broker that receives the call.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DescribeBrokerResponse {
     /// The broker's ID and address.
     #[prost(message, optional, tag = "1")]
@@ -1329,9 +1199,7 @@ pub struct DescribeBrokerResponse {
     pub problems: ::prost::alloc::vec::Vec<Alert>,
 }
 /// Whether a broker can store records.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DiskCheck {
     /// Whether the broker rejects records for lack of disk space.
     #[prost(bool, tag = "1")]
@@ -1341,9 +1209,7 @@ pub struct DiskCheck {
     pub write_error: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// The size of a replica.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ReplicaSize {
     /// The topic ID, 16 bytes.
     #[prost(bytes = "bytes", tag = "1")]
@@ -1356,9 +1222,7 @@ pub struct ReplicaSize {
     pub log_bytes: u64,
 }
 /// Client traffic of a broker since it started.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct Traffic {
     /// Number of appended records.
     #[prost(uint64, tag = "1")]
@@ -1374,9 +1238,7 @@ pub struct Traffic {
     pub fetched_bytes: u64,
 }
 /// A partition that is under-replicated or has no leader.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct TroubledPartition {
     /// The topic name, or `(metadata)` for the metadata quorum.
     #[prost(string, tag = "1")]
@@ -1393,9 +1255,7 @@ pub struct TroubledPartition {
     pub missing_broker_ids: ::prost::alloc::vec::Vec<u32>,
 }
 /// An election won by a broker.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct Election {
     /// The topic name. Absent: the election of the controller.
     #[prost(string, optional, tag = "1")]
@@ -1411,9 +1271,7 @@ pub struct Election {
     pub time_ms: i64,
 }
 /// A problem that requires an operator's attention.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct Alert {
     /// The alert rule: clock-skew, disk-space, group-lag, open-files, queue-dead-letters, queue-dead-letters-stuck,
     /// queue-full, queue-retention, queue-schedule, queue-stalled, slow-sync, under-replicated or without-leader. More
@@ -1431,9 +1289,7 @@ pub struct Alert {
     pub since_ms: i64,
 }
 /// A data directory and its file system.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DataDirDescription {
     /// Size of the file system, in bytes.
     #[prost(uint64, tag = "1")]
@@ -1449,9 +1305,7 @@ pub struct DataDirDescription {
     pub log_bytes: u64,
 }
 /// Transfers the leadership of a partition.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct TransferLeadershipRequest {
     /// The topic.
     #[prost(message, optional, tag = "1")]
@@ -1464,9 +1318,7 @@ pub struct TransferLeadershipRequest {
     pub to_broker_id: ::core::option::Option<u32>,
 }
 /// The result of a `TransferLeadershipRequest`.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct TransferLeadershipResponse {
     /// Exactly one is set.
     #[prost(oneof = "transfer_leadership_response::Result", tags = "1, 2")]
@@ -1475,9 +1327,7 @@ pub struct TransferLeadershipResponse {
 /// Nested message and enum types in `TransferLeadershipResponse`.
 pub mod transfer_leadership_response {
     /// Exactly one is set.
-    #[derive(Debug)]
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
-    #[prost(skip_debug)]
     pub enum Result {
         /// The new leader.
         #[prost(uint32, tag = "1")]
@@ -1488,9 +1338,7 @@ pub mod transfer_leadership_response {
     }
 }
 /// Selects the links to cut.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct SetLinkCutsRequest {
     /// The brokers to which this broker sends nothing, neither requests nor responses. Replaces the previous list: links
     /// to all other brokers are restored. Messages from these brokers still arrive. To cut a link in both directions, call
@@ -1499,23 +1347,17 @@ pub struct SetLinkCutsRequest {
     pub broker_ids: ::prost::alloc::vec::Vec<u32>,
 }
 /// Confirms that the link cuts are in effect.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct SetLinkCutsResponse {}
 /// Reassigns partitions to brokers.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct AssignReplicasRequest {
     /// The partitions, each at most once.
     #[prost(message, repeated, tag = "1")]
     pub assignments: ::prost::alloc::vec::Vec<ReplicaAssignment>,
 }
 /// The new replicas of one partition.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ReplicaAssignment {
     /// The topic.
     #[prost(message, optional, tag = "1")]
@@ -1528,54 +1370,42 @@ pub struct ReplicaAssignment {
     pub broker_ids: ::prost::alloc::vec::Vec<u32>,
 }
 /// The results of an `AssignReplicasRequest`.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct AssignReplicasResponse {
     /// One result per assignment, in request order.
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<AssignReplicasResult>,
 }
 /// The result of one assignment.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct AssignReplicasResult {
     /// The error, if the assignment was rejected. Absent: it was accepted.
     #[prost(message, optional, tag = "1")]
     pub error: ::core::option::Option<Error>,
 }
 /// Accepts the loss of a broker's data directory.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ReplaceBrokerRequest {
     /// The broker ID.
     #[prost(uint32, tag = "1")]
     pub broker_id: u32,
 }
 /// The result of a `ReplaceBrokerRequest`.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ReplaceBrokerResponse {
     /// The error, if the request was rejected. Absent: the broker may start with another data directory.
     #[prost(message, optional, tag = "1")]
     pub error: ::core::option::Option<Error>,
 }
 /// Removes a broker from the cluster.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct RemoveBrokerRequest {
     /// The broker ID.
     #[prost(uint32, tag = "1")]
     pub broker_id: u32,
 }
 /// The progress of a broker's removal.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct RemoveBrokerResponse {
     /// Number of partitions that still have a replica on the broker.
     #[prost(uint32, tag = "1")]
@@ -1588,14 +1418,10 @@ pub struct RemoveBrokerResponse {
     pub error: ::core::option::Option<Error>,
 }
 /// Balances the replicas across brokers.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct SpreadReplicasRequest {}
 /// The result of a `SpreadReplicasRequest`.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct SpreadReplicasResponse {
     /// Number of partitions that are moving.
     #[prost(uint32, tag = "1")]
@@ -1605,9 +1431,7 @@ pub struct SpreadReplicasResponse {
     pub error: ::core::option::Option<Error>,
 }
 /// Recovers a partition that has lost most of its replicas.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct RecoverPartitionRequest {
     /// The topic.
     #[prost(message, optional, tag = "1")]
@@ -1621,9 +1445,7 @@ pub struct RecoverPartitionRequest {
     pub accept_loss: bool,
 }
 /// The state of this broker's replica.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct RecoverPartitionResponse {
     /// The log end offset, including uncommitted records.
     #[prost(uint64, tag = "1")]
@@ -1636,111 +1458,119 @@ pub struct RecoverPartitionResponse {
     #[prost(uint32, tag = "3")]
     pub last_epoch: u32,
 }
-/// The client of the service `Admin`.
+/// Generated client implementations.
 #[cfg(feature = "client")]
 pub mod admin_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
     use tonic::codegen::*;
-    use crate::api::grpc::client;
+    use tonic::codegen::http::Uri;
+    use crate::api::grpc::Method;
     /// The method `CreateTopics`.
-    pub const CREATE_TOPICS: client::Method<
+    pub const CREATE_TOPICS: Method<
         super::CreateTopicsRequest,
         super::CreateTopicsResponse,
-    > = client::Method::new("/tidelog.v1.Admin/CreateTopics");
+    > = Method::new("/tidelog.v1.Admin/CreateTopics");
     /// The method `ListTopics`.
-    pub const LIST_TOPICS: client::Method<
-        super::ListTopicsRequest,
-        super::ListTopicsResponse,
-    > = client::Method::new("/tidelog.v1.Admin/ListTopics");
+    pub const LIST_TOPICS: Method<super::ListTopicsRequest, super::ListTopicsResponse> = Method::new(
+        "/tidelog.v1.Admin/ListTopics",
+    );
     /// The method `DescribeTopics`.
-    pub const DESCRIBE_TOPICS: client::Method<
+    pub const DESCRIBE_TOPICS: Method<
         super::DescribeTopicsRequest,
         super::DescribeTopicsResponse,
-    > = client::Method::new("/tidelog.v1.Admin/DescribeTopics");
+    > = Method::new("/tidelog.v1.Admin/DescribeTopics");
     /// The method `DeleteTopics`.
-    pub const DELETE_TOPICS: client::Method<
+    pub const DELETE_TOPICS: Method<
         super::DeleteTopicsRequest,
         super::DeleteTopicsResponse,
-    > = client::Method::new("/tidelog.v1.Admin/DeleteTopics");
+    > = Method::new("/tidelog.v1.Admin/DeleteTopics");
     /// The method `AlterTopicConfigs`.
-    pub const ALTER_TOPIC_CONFIGS: client::Method<
+    pub const ALTER_TOPIC_CONFIGS: Method<
         super::AlterTopicConfigsRequest,
         super::AlterTopicConfigsResponse,
-    > = client::Method::new("/tidelog.v1.Admin/AlterTopicConfigs");
+    > = Method::new("/tidelog.v1.Admin/AlterTopicConfigs");
     /// The method `CreatePartitions`.
-    pub const CREATE_PARTITIONS: client::Method<
+    pub const CREATE_PARTITIONS: Method<
         super::CreatePartitionsRequest,
         super::CreatePartitionsResponse,
-    > = client::Method::new("/tidelog.v1.Admin/CreatePartitions");
+    > = Method::new("/tidelog.v1.Admin/CreatePartitions");
     /// The method `DeleteRecords`.
-    pub const DELETE_RECORDS: client::Method<
+    pub const DELETE_RECORDS: Method<
         super::DeleteRecordsRequest,
         super::DeleteRecordsResponse,
-    > = client::Method::new("/tidelog.v1.Admin/DeleteRecords");
+    > = Method::new("/tidelog.v1.Admin/DeleteRecords");
     /// The method `DescribeConfigs`.
-    pub const DESCRIBE_CONFIGS: client::Method<
+    pub const DESCRIBE_CONFIGS: Method<
         super::DescribeConfigsRequest,
         super::DescribeConfigsResponse,
-    > = client::Method::new("/tidelog.v1.Admin/DescribeConfigs");
+    > = Method::new("/tidelog.v1.Admin/DescribeConfigs");
     /// The method `DescribeClusterConfigs`.
-    pub const DESCRIBE_CLUSTER_CONFIGS: client::Method<
+    pub const DESCRIBE_CLUSTER_CONFIGS: Method<
         super::DescribeClusterConfigsRequest,
         super::DescribeClusterConfigsResponse,
-    > = client::Method::new("/tidelog.v1.Admin/DescribeClusterConfigs");
+    > = Method::new("/tidelog.v1.Admin/DescribeClusterConfigs");
     /// The method `AlterClusterConfigs`.
-    pub const ALTER_CLUSTER_CONFIGS: client::Method<
+    pub const ALTER_CLUSTER_CONFIGS: Method<
         super::AlterClusterConfigsRequest,
         super::AlterClusterConfigsResponse,
-    > = client::Method::new("/tidelog.v1.Admin/AlterClusterConfigs");
+    > = Method::new("/tidelog.v1.Admin/AlterClusterConfigs");
     /// The method `DescribeCluster`.
-    pub const DESCRIBE_CLUSTER: client::Method<
+    pub const DESCRIBE_CLUSTER: Method<
         super::DescribeClusterRequest,
         super::DescribeClusterResponse,
-    > = client::Method::new("/tidelog.v1.Admin/DescribeCluster");
+    > = Method::new("/tidelog.v1.Admin/DescribeCluster");
     /// The method `DescribeBroker`.
-    pub const DESCRIBE_BROKER: client::Method<
+    pub const DESCRIBE_BROKER: Method<
         super::DescribeBrokerRequest,
         super::DescribeBrokerResponse,
-    > = client::Method::new("/tidelog.v1.Admin/DescribeBroker");
+    > = Method::new("/tidelog.v1.Admin/DescribeBroker");
     /// The method `TransferLeadership`.
-    pub const TRANSFER_LEADERSHIP: client::Method<
+    pub const TRANSFER_LEADERSHIP: Method<
         super::TransferLeadershipRequest,
         super::TransferLeadershipResponse,
-    > = client::Method::new("/tidelog.v1.Admin/TransferLeadership");
+    > = Method::new("/tidelog.v1.Admin/TransferLeadership");
     /// The method `AssignReplicas`.
-    pub const ASSIGN_REPLICAS: client::Method<
+    pub const ASSIGN_REPLICAS: Method<
         super::AssignReplicasRequest,
         super::AssignReplicasResponse,
-    > = client::Method::new("/tidelog.v1.Admin/AssignReplicas");
+    > = Method::new("/tidelog.v1.Admin/AssignReplicas");
     /// The method `ReplaceBroker`.
-    pub const REPLACE_BROKER: client::Method<
+    pub const REPLACE_BROKER: Method<
         super::ReplaceBrokerRequest,
         super::ReplaceBrokerResponse,
-    > = client::Method::new("/tidelog.v1.Admin/ReplaceBroker");
+    > = Method::new("/tidelog.v1.Admin/ReplaceBroker");
     /// The method `RemoveBroker`.
-    pub const REMOVE_BROKER: client::Method<
+    pub const REMOVE_BROKER: Method<
         super::RemoveBrokerRequest,
         super::RemoveBrokerResponse,
-    > = client::Method::new("/tidelog.v1.Admin/RemoveBroker");
+    > = Method::new("/tidelog.v1.Admin/RemoveBroker");
     /// The method `SpreadReplicas`.
-    pub const SPREAD_REPLICAS: client::Method<
+    pub const SPREAD_REPLICAS: Method<
         super::SpreadReplicasRequest,
         super::SpreadReplicasResponse,
-    > = client::Method::new("/tidelog.v1.Admin/SpreadReplicas");
+    > = Method::new("/tidelog.v1.Admin/SpreadReplicas");
     /// The method `RecoverPartition`.
-    pub const RECOVER_PARTITION: client::Method<
+    pub const RECOVER_PARTITION: Method<
         super::RecoverPartitionRequest,
         super::RecoverPartitionResponse,
-    > = client::Method::new("/tidelog.v1.Admin/RecoverPartition");
+    > = Method::new("/tidelog.v1.Admin/RecoverPartition");
     /// The method `UpgradeCluster`.
-    pub const UPGRADE_CLUSTER: client::Method<
+    pub const UPGRADE_CLUSTER: Method<
         super::UpgradeClusterRequest,
         super::UpgradeClusterResponse,
-    > = client::Method::new("/tidelog.v1.Admin/UpgradeCluster");
+    > = Method::new("/tidelog.v1.Admin/UpgradeCluster");
     /// The method `SetLinkCuts`.
-    pub const SET_LINK_CUTS: client::Method<
+    pub const SET_LINK_CUTS: Method<
         super::SetLinkCutsRequest,
         super::SetLinkCutsResponse,
-    > = client::Method::new("/tidelog.v1.Admin/SetLinkCuts");
+    > = Method::new("/tidelog.v1.Admin/SetLinkCuts");
     /// Manages topics, configs and brokers. Every broker serves it.
     ///
     /// A successful change is committed to the cluster metadata. Other brokers, and later calls to the same broker, may see
@@ -1753,114 +1583,394 @@ pub mod admin_client {
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
         T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + Send,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
     {
-        client::settings!(AdminClient);
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> AdminClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            AdminClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
         /// Creates topics. Returns once their partitions have a leader, or after 10 s.
         pub async fn create_topics(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateTopicsRequest>,
-        ) -> tonic::Result<tonic::Response<super::CreateTopicsResponse>> {
-            client::unary(&mut self.inner, CREATE_TOPICS, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::CreateTopicsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Admin/CreateTopics",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Admin", "CreateTopics"));
+            self.inner.unary(req, path, codec).await
         }
         /// Lists topics without their partitions and configs.
         pub async fn list_topics(
             &mut self,
             request: impl tonic::IntoRequest<super::ListTopicsRequest>,
-        ) -> tonic::Result<tonic::Response<super::ListTopicsResponse>> {
-            client::unary(&mut self.inner, LIST_TOPICS, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::ListTopicsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Admin/ListTopics",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Admin", "ListTopics"));
+            self.inner.unary(req, path, codec).await
         }
         /// Describes topics with their partitions and configs.
         pub async fn describe_topics(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeTopicsRequest>,
-        ) -> tonic::Result<tonic::Response<super::DescribeTopicsResponse>> {
-            client::unary(&mut self.inner, DESCRIBE_TOPICS, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeTopicsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Admin/DescribeTopics",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Admin", "DescribeTopics"));
+            self.inner.unary(req, path, codec).await
         }
         /// Deletes topics and all their records permanently.
         pub async fn delete_topics(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteTopicsRequest>,
-        ) -> tonic::Result<tonic::Response<super::DeleteTopicsResponse>> {
-            client::unary(&mut self.inner, DELETE_TOPICS, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteTopicsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Admin/DeleteTopics",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Admin", "DeleteTopics"));
+            self.inner.unary(req, path, codec).await
         }
         /// Changes the configs of topics.
         pub async fn alter_topic_configs(
             &mut self,
             request: impl tonic::IntoRequest<super::AlterTopicConfigsRequest>,
-        ) -> tonic::Result<tonic::Response<super::AlterTopicConfigsResponse>> {
-            client::unary(&mut self.inner, ALTER_TOPIC_CONFIGS, request.into_request())
+        ) -> std::result::Result<
+            tonic::Response<super::AlterTopicConfigsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
                 .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Admin/AlterTopicConfigs",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Admin", "AlterTopicConfigs"));
+            self.inner.unary(req, path, codec).await
         }
         /// Adds partitions to topics. Keys may map to other partitions afterwards. Returns once the new partitions have a
         /// leader, or after 10 s.
         pub async fn create_partitions(
             &mut self,
             request: impl tonic::IntoRequest<super::CreatePartitionsRequest>,
-        ) -> tonic::Result<tonic::Response<super::CreatePartitionsResponse>> {
-            client::unary(&mut self.inner, CREATE_PARTITIONS, request.into_request())
+        ) -> std::result::Result<
+            tonic::Response<super::CreatePartitionsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
                 .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Admin/CreatePartitions",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Admin", "CreatePartitions"));
+            self.inner.unary(req, path, codec).await
         }
         /// Deletes the records before an offset permanently. Must be sent to the partition leaders.
         pub async fn delete_records(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteRecordsRequest>,
-        ) -> tonic::Result<tonic::Response<super::DeleteRecordsResponse>> {
-            client::unary(&mut self.inner, DELETE_RECORDS, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteRecordsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Admin/DeleteRecords",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Admin", "DeleteRecords"));
+            self.inner.unary(req, path, codec).await
         }
         /// Returns the configs of topics and brokers.
         pub async fn describe_configs(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeConfigsRequest>,
-        ) -> tonic::Result<tonic::Response<super::DescribeConfigsResponse>> {
-            client::unary(&mut self.inner, DESCRIBE_CONFIGS, request.into_request())
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeConfigsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
                 .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Admin/DescribeConfigs",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Admin", "DescribeConfigs"));
+            self.inner.unary(req, path, codec).await
         }
         /// Returns the defaults that hold for the whole cluster, and where the config files of brokers differ.
         pub async fn describe_cluster_configs(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeClusterConfigsRequest>,
-        ) -> tonic::Result<tonic::Response<super::DescribeClusterConfigsResponse>> {
-            client::unary(
-                    &mut self.inner,
-                    DESCRIBE_CLUSTER_CONFIGS,
-                    request.into_request(),
-                )
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeClusterConfigsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
                 .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Admin/DescribeClusterConfigs",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Admin", "DescribeClusterConfigs"));
+            self.inner.unary(req, path, codec).await
         }
         /// Changes defaults for the whole cluster, without a restart. They override the config files of all brokers. Needs
         /// cluster version 4.
         pub async fn alter_cluster_configs(
             &mut self,
             request: impl tonic::IntoRequest<super::AlterClusterConfigsRequest>,
-        ) -> tonic::Result<tonic::Response<super::AlterClusterConfigsResponse>> {
-            client::unary(&mut self.inner, ALTER_CLUSTER_CONFIGS, request.into_request())
+        ) -> std::result::Result<
+            tonic::Response<super::AlterClusterConfigsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
                 .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Admin/AlterClusterConfigs",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Admin", "AlterClusterConfigs"));
+            self.inner.unary(req, path, codec).await
         }
         /// Returns the brokers of the cluster.
         pub async fn describe_cluster(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeClusterRequest>,
-        ) -> tonic::Result<tonic::Response<super::DescribeClusterResponse>> {
-            client::unary(&mut self.inner, DESCRIBE_CLUSTER, request.into_request())
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeClusterResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
                 .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Admin/DescribeCluster",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Admin", "DescribeCluster"));
+            self.inner.unary(req, path, codec).await
         }
         /// Returns the version, disk usage, replicas and alerts of the broker that receives the call.
         pub async fn describe_broker(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeBrokerRequest>,
-        ) -> tonic::Result<tonic::Response<super::DescribeBrokerResponse>> {
-            client::unary(&mut self.inner, DESCRIBE_BROKER, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeBrokerResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Admin/DescribeBroker",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Admin", "DescribeBroker"));
+            self.inner.unary(req, path, codec).await
         }
         /// Transfers the leadership of a partition to another replica. Must be sent to the leader. Returns once the new leader
         /// is elected.
         pub async fn transfer_leadership(
             &mut self,
             request: impl tonic::IntoRequest<super::TransferLeadershipRequest>,
-        ) -> tonic::Result<tonic::Response<super::TransferLeadershipResponse>> {
-            client::unary(&mut self.inner, TRANSFER_LEADERSHIP, request.into_request())
+        ) -> std::result::Result<
+            tonic::Response<super::TransferLeadershipResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
                 .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Admin/TransferLeadership",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Admin", "TransferLeadership"));
+            self.inner.unary(req, path, codec).await
         }
         /// Reassigns partitions to other brokers. The partition leaders move the replicas in the background;
         /// `PartitionMetadata.moving` is true until they are done. The call may be repeated, also with a new assignment, while
@@ -1868,254 +1978,1389 @@ pub mod admin_client {
         pub async fn assign_replicas(
             &mut self,
             request: impl tonic::IntoRequest<super::AssignReplicasRequest>,
-        ) -> tonic::Result<tonic::Response<super::AssignReplicasResponse>> {
-            client::unary(&mut self.inner, ASSIGN_REPLICAS, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::AssignReplicasResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Admin/AssignReplicas",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Admin", "AssignReplicas"));
+            self.inner.unary(req, path, codec).await
         }
         /// Accepts the loss of a broker's data directory, so that the broker may start with an empty one. Its replicas are
         /// rebuilt from other brokers. A partition without another replica loses all records.
         pub async fn replace_broker(
             &mut self,
             request: impl tonic::IntoRequest<super::ReplaceBrokerRequest>,
-        ) -> tonic::Result<tonic::Response<super::ReplaceBrokerResponse>> {
-            client::unary(&mut self.inner, REPLACE_BROKER, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::ReplaceBrokerResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Admin/ReplaceBroker",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Admin", "ReplaceBroker"));
+            self.inner.unary(req, path, codec).await
         }
         /// Removes a broker from the cluster. The first call starts to move its replicas to other brokers, in the background.
         /// Further calls return how many partitions are left, and remove the broker once there are none.
         pub async fn remove_broker(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveBrokerRequest>,
-        ) -> tonic::Result<tonic::Response<super::RemoveBrokerResponse>> {
-            client::unary(&mut self.inner, REMOVE_BROKER, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveBrokerResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Admin/RemoveBroker",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Admin", "RemoveBroker"));
+            self.inner.unary(req, path, codec).await
         }
         /// Balances racks, the replicas and preferred leaders of each topic, and the bytes across brokers, in the background.
         pub async fn spread_replicas(
             &mut self,
             request: impl tonic::IntoRequest<super::SpreadReplicasRequest>,
-        ) -> tonic::Result<tonic::Response<super::SpreadReplicasResponse>> {
-            client::unary(&mut self.inner, SPREAD_REPLICAS, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::SpreadReplicasResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Admin/SpreadReplicas",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Admin", "SpreadReplicas"));
+            self.inner.unary(req, path, codec).await
         }
         /// Recovers a partition from the replica on the broker that receives the call, after most of its replicas were lost
         /// permanently. Records that only the lost replicas had are lost.
         pub async fn recover_partition(
             &mut self,
             request: impl tonic::IntoRequest<super::RecoverPartitionRequest>,
-        ) -> tonic::Result<tonic::Response<super::RecoverPartitionResponse>> {
-            client::unary(&mut self.inner, RECOVER_PARTITION, request.into_request())
+        ) -> std::result::Result<
+            tonic::Response<super::RecoverPartitionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
                 .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Admin/RecoverPartition",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Admin", "RecoverPartition"));
+            self.inner.unary(req, path, codec).await
         }
         /// Raises the cluster version to the newest one that this broker supports, which enables its features. Rejected while
         /// a registered broker does not support that version. Cannot be undone.
         pub async fn upgrade_cluster(
             &mut self,
             request: impl tonic::IntoRequest<super::UpgradeClusterRequest>,
-        ) -> tonic::Result<tonic::Response<super::UpgradeClusterResponse>> {
-            client::unary(&mut self.inner, UPGRADE_CLUSTER, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::UpgradeClusterResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Admin/UpgradeCluster",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Admin", "UpgradeCluster"));
+            self.inner.unary(req, path, codec).await
         }
         /// Injects network faults for tests: cuts the links from this broker to others. Rejected unless the broker config
         /// `allow_link_cuts` is true.
         pub async fn set_link_cuts(
             &mut self,
             request: impl tonic::IntoRequest<super::SetLinkCutsRequest>,
-        ) -> tonic::Result<tonic::Response<super::SetLinkCutsResponse>> {
-            client::unary(&mut self.inner, SET_LINK_CUTS, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::SetLinkCutsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Admin/SetLinkCuts",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Admin", "SetLinkCuts"));
+            self.inner.unary(req, path, codec).await
         }
     }
 }
-/// The server of the service `Admin`.
+/// Generated server implementations.
 #[cfg(feature = "server")]
 pub mod admin_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
     use tonic::codegen::*;
-    use crate::api::grpc::server;
-    /// The full name of the service.
-    pub const SERVICE_NAME: &str = "tidelog.v1.Admin";
-    /// Manages topics, configs and brokers. Every broker serves it.
-    ///
-    /// A successful change is committed to the cluster metadata. Other brokers, and later calls to the same broker, may see
-    /// it with a short delay. Calls for several topics or partitions are not atomic: some may succeed while others fail.
+    /// Generated trait containing gRPC methods that should be implemented for use with AdminServer.
     #[async_trait]
-    pub trait Admin: Send + Sync + 'static {
+    pub trait Admin: std::marker::Send + std::marker::Sync + 'static {
         /// Creates topics. Returns once their partitions have a leader, or after 10 s.
         async fn create_topics(
             &self,
             request: tonic::Request<super::CreateTopicsRequest>,
-        ) -> tonic::Result<tonic::Response<super::CreateTopicsResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateTopicsResponse>,
+            tonic::Status,
+        >;
         /// Lists topics without their partitions and configs.
         async fn list_topics(
             &self,
             request: tonic::Request<super::ListTopicsRequest>,
-        ) -> tonic::Result<tonic::Response<super::ListTopicsResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListTopicsResponse>,
+            tonic::Status,
+        >;
         /// Describes topics with their partitions and configs.
         async fn describe_topics(
             &self,
             request: tonic::Request<super::DescribeTopicsRequest>,
-        ) -> tonic::Result<tonic::Response<super::DescribeTopicsResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeTopicsResponse>,
+            tonic::Status,
+        >;
         /// Deletes topics and all their records permanently.
         async fn delete_topics(
             &self,
             request: tonic::Request<super::DeleteTopicsRequest>,
-        ) -> tonic::Result<tonic::Response<super::DeleteTopicsResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteTopicsResponse>,
+            tonic::Status,
+        >;
         /// Changes the configs of topics.
         async fn alter_topic_configs(
             &self,
             request: tonic::Request<super::AlterTopicConfigsRequest>,
-        ) -> tonic::Result<tonic::Response<super::AlterTopicConfigsResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::AlterTopicConfigsResponse>,
+            tonic::Status,
+        >;
         /// Adds partitions to topics. Keys may map to other partitions afterwards. Returns once the new partitions have a
         /// leader, or after 10 s.
         async fn create_partitions(
             &self,
             request: tonic::Request<super::CreatePartitionsRequest>,
-        ) -> tonic::Result<tonic::Response<super::CreatePartitionsResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::CreatePartitionsResponse>,
+            tonic::Status,
+        >;
         /// Deletes the records before an offset permanently. Must be sent to the partition leaders.
         async fn delete_records(
             &self,
             request: tonic::Request<super::DeleteRecordsRequest>,
-        ) -> tonic::Result<tonic::Response<super::DeleteRecordsResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteRecordsResponse>,
+            tonic::Status,
+        >;
         /// Returns the configs of topics and brokers.
         async fn describe_configs(
             &self,
             request: tonic::Request<super::DescribeConfigsRequest>,
-        ) -> tonic::Result<tonic::Response<super::DescribeConfigsResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeConfigsResponse>,
+            tonic::Status,
+        >;
         /// Returns the defaults that hold for the whole cluster, and where the config files of brokers differ.
         async fn describe_cluster_configs(
             &self,
             request: tonic::Request<super::DescribeClusterConfigsRequest>,
-        ) -> tonic::Result<tonic::Response<super::DescribeClusterConfigsResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeClusterConfigsResponse>,
+            tonic::Status,
+        >;
         /// Changes defaults for the whole cluster, without a restart. They override the config files of all brokers. Needs
         /// cluster version 4.
         async fn alter_cluster_configs(
             &self,
             request: tonic::Request<super::AlterClusterConfigsRequest>,
-        ) -> tonic::Result<tonic::Response<super::AlterClusterConfigsResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::AlterClusterConfigsResponse>,
+            tonic::Status,
+        >;
         /// Returns the brokers of the cluster.
         async fn describe_cluster(
             &self,
             request: tonic::Request<super::DescribeClusterRequest>,
-        ) -> tonic::Result<tonic::Response<super::DescribeClusterResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeClusterResponse>,
+            tonic::Status,
+        >;
         /// Returns the version, disk usage, replicas and alerts of the broker that receives the call.
         async fn describe_broker(
             &self,
             request: tonic::Request<super::DescribeBrokerRequest>,
-        ) -> tonic::Result<tonic::Response<super::DescribeBrokerResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeBrokerResponse>,
+            tonic::Status,
+        >;
         /// Transfers the leadership of a partition to another replica. Must be sent to the leader. Returns once the new leader
         /// is elected.
         async fn transfer_leadership(
             &self,
             request: tonic::Request<super::TransferLeadershipRequest>,
-        ) -> tonic::Result<tonic::Response<super::TransferLeadershipResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::TransferLeadershipResponse>,
+            tonic::Status,
+        >;
         /// Reassigns partitions to other brokers. The partition leaders move the replicas in the background;
         /// `PartitionMetadata.moving` is true until they are done. The call may be repeated, also with a new assignment, while
         /// replicas are moving.
         async fn assign_replicas(
             &self,
             request: tonic::Request<super::AssignReplicasRequest>,
-        ) -> tonic::Result<tonic::Response<super::AssignReplicasResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::AssignReplicasResponse>,
+            tonic::Status,
+        >;
         /// Accepts the loss of a broker's data directory, so that the broker may start with an empty one. Its replicas are
         /// rebuilt from other brokers. A partition without another replica loses all records.
         async fn replace_broker(
             &self,
             request: tonic::Request<super::ReplaceBrokerRequest>,
-        ) -> tonic::Result<tonic::Response<super::ReplaceBrokerResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::ReplaceBrokerResponse>,
+            tonic::Status,
+        >;
         /// Removes a broker from the cluster. The first call starts to move its replicas to other brokers, in the background.
         /// Further calls return how many partitions are left, and remove the broker once there are none.
         async fn remove_broker(
             &self,
             request: tonic::Request<super::RemoveBrokerRequest>,
-        ) -> tonic::Result<tonic::Response<super::RemoveBrokerResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveBrokerResponse>,
+            tonic::Status,
+        >;
         /// Balances racks, the replicas and preferred leaders of each topic, and the bytes across brokers, in the background.
         async fn spread_replicas(
             &self,
             request: tonic::Request<super::SpreadReplicasRequest>,
-        ) -> tonic::Result<tonic::Response<super::SpreadReplicasResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::SpreadReplicasResponse>,
+            tonic::Status,
+        >;
         /// Recovers a partition from the replica on the broker that receives the call, after most of its replicas were lost
         /// permanently. Records that only the lost replicas had are lost.
         async fn recover_partition(
             &self,
             request: tonic::Request<super::RecoverPartitionRequest>,
-        ) -> tonic::Result<tonic::Response<super::RecoverPartitionResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::RecoverPartitionResponse>,
+            tonic::Status,
+        >;
         /// Raises the cluster version to the newest one that this broker supports, which enables its features. Rejected while
         /// a registered broker does not support that version. Cannot be undone.
         async fn upgrade_cluster(
             &self,
             request: tonic::Request<super::UpgradeClusterRequest>,
-        ) -> tonic::Result<tonic::Response<super::UpgradeClusterResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::UpgradeClusterResponse>,
+            tonic::Status,
+        >;
         /// Injects network faults for tests: cuts the links from this broker to others. Rejected unless the broker config
         /// `allow_link_cuts` is true.
         async fn set_link_cuts(
             &self,
             request: tonic::Request<super::SetLinkCutsRequest>,
-        ) -> tonic::Result<tonic::Response<super::SetLinkCutsResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::SetLinkCutsResponse>,
+            tonic::Status,
+        >;
     }
-    server::define!(AdminServer, Admin);
-    fn route<T: Admin>(call: server::Call<T>) -> server::Answer {
-        match call.request.uri().path() {
-            "/tidelog.v1.Admin/CreateTopics" => {
-                call.unary(|service, request| service.create_topics(request))
-            }
-            "/tidelog.v1.Admin/ListTopics" => {
-                call.unary(|service, request| service.list_topics(request))
-            }
-            "/tidelog.v1.Admin/DescribeTopics" => {
-                call.unary(|service, request| service.describe_topics(request))
-            }
-            "/tidelog.v1.Admin/DeleteTopics" => {
-                call.unary(|service, request| service.delete_topics(request))
-            }
-            "/tidelog.v1.Admin/AlterTopicConfigs" => {
-                call.unary(|service, request| service.alter_topic_configs(request))
-            }
-            "/tidelog.v1.Admin/CreatePartitions" => {
-                call.unary(|service, request| service.create_partitions(request))
-            }
-            "/tidelog.v1.Admin/DeleteRecords" => {
-                call.unary(|service, request| service.delete_records(request))
-            }
-            "/tidelog.v1.Admin/DescribeConfigs" => {
-                call.unary(|service, request| service.describe_configs(request))
-            }
-            "/tidelog.v1.Admin/DescribeClusterConfigs" => {
-                call.unary(|service, request| service.describe_cluster_configs(request))
-            }
-            "/tidelog.v1.Admin/AlterClusterConfigs" => {
-                call.unary(|service, request| service.alter_cluster_configs(request))
-            }
-            "/tidelog.v1.Admin/DescribeCluster" => {
-                call.unary(|service, request| service.describe_cluster(request))
-            }
-            "/tidelog.v1.Admin/DescribeBroker" => {
-                call.unary(|service, request| service.describe_broker(request))
-            }
-            "/tidelog.v1.Admin/TransferLeadership" => {
-                call.unary(|service, request| service.transfer_leadership(request))
-            }
-            "/tidelog.v1.Admin/AssignReplicas" => {
-                call.unary(|service, request| service.assign_replicas(request))
-            }
-            "/tidelog.v1.Admin/ReplaceBroker" => {
-                call.unary(|service, request| service.replace_broker(request))
-            }
-            "/tidelog.v1.Admin/RemoveBroker" => {
-                call.unary(|service, request| service.remove_broker(request))
-            }
-            "/tidelog.v1.Admin/SpreadReplicas" => {
-                call.unary(|service, request| service.spread_replicas(request))
-            }
-            "/tidelog.v1.Admin/RecoverPartition" => {
-                call.unary(|service, request| service.recover_partition(request))
-            }
-            "/tidelog.v1.Admin/UpgradeCluster" => {
-                call.unary(|service, request| service.upgrade_cluster(request))
-            }
-            "/tidelog.v1.Admin/SetLinkCuts" => {
-                call.unary(|service, request| service.set_link_cuts(request))
-            }
-            _ => server::unimplemented(),
+    /// Manages topics, configs and brokers. Every broker serves it.
+    ///
+    /// A successful change is committed to the cluster metadata. Other brokers, and later calls to the same broker, may see
+    /// it with a short delay. Calls for several topics or partitions are not atomic: some may succeed while others fail.
+    #[derive(Debug)]
+    pub struct AdminServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> AdminServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
         }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for AdminServer<T>
+    where
+        T: Admin,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/tidelog.v1.Admin/CreateTopics" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreateTopicsSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::CreateTopicsRequest>
+                    for CreateTopicsSvc<T> {
+                        type Response = super::CreateTopicsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreateTopicsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::create_topics(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreateTopicsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Admin/ListTopics" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListTopicsSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::ListTopicsRequest>
+                    for ListTopicsSvc<T> {
+                        type Response = super::ListTopicsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListTopicsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::list_topics(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListTopicsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Admin/DescribeTopics" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeTopicsSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::DescribeTopicsRequest>
+                    for DescribeTopicsSvc<T> {
+                        type Response = super::DescribeTopicsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DescribeTopicsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::describe_topics(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeTopicsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Admin/DeleteTopics" => {
+                    #[allow(non_camel_case_types)]
+                    struct DeleteTopicsSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::DeleteTopicsRequest>
+                    for DeleteTopicsSvc<T> {
+                        type Response = super::DeleteTopicsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DeleteTopicsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::delete_topics(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DeleteTopicsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Admin/AlterTopicConfigs" => {
+                    #[allow(non_camel_case_types)]
+                    struct AlterTopicConfigsSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::AlterTopicConfigsRequest>
+                    for AlterTopicConfigsSvc<T> {
+                        type Response = super::AlterTopicConfigsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AlterTopicConfigsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::alter_topic_configs(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AlterTopicConfigsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Admin/CreatePartitions" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreatePartitionsSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::CreatePartitionsRequest>
+                    for CreatePartitionsSvc<T> {
+                        type Response = super::CreatePartitionsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreatePartitionsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::create_partitions(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreatePartitionsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Admin/DeleteRecords" => {
+                    #[allow(non_camel_case_types)]
+                    struct DeleteRecordsSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::DeleteRecordsRequest>
+                    for DeleteRecordsSvc<T> {
+                        type Response = super::DeleteRecordsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DeleteRecordsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::delete_records(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DeleteRecordsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Admin/DescribeConfigs" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeConfigsSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::DescribeConfigsRequest>
+                    for DescribeConfigsSvc<T> {
+                        type Response = super::DescribeConfigsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DescribeConfigsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::describe_configs(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeConfigsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Admin/DescribeClusterConfigs" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeClusterConfigsSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::DescribeClusterConfigsRequest>
+                    for DescribeClusterConfigsSvc<T> {
+                        type Response = super::DescribeClusterConfigsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DescribeClusterConfigsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::describe_cluster_configs(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeClusterConfigsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Admin/AlterClusterConfigs" => {
+                    #[allow(non_camel_case_types)]
+                    struct AlterClusterConfigsSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::AlterClusterConfigsRequest>
+                    for AlterClusterConfigsSvc<T> {
+                        type Response = super::AlterClusterConfigsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AlterClusterConfigsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::alter_cluster_configs(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AlterClusterConfigsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Admin/DescribeCluster" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeClusterSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::DescribeClusterRequest>
+                    for DescribeClusterSvc<T> {
+                        type Response = super::DescribeClusterResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DescribeClusterRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::describe_cluster(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeClusterSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Admin/DescribeBroker" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeBrokerSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::DescribeBrokerRequest>
+                    for DescribeBrokerSvc<T> {
+                        type Response = super::DescribeBrokerResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DescribeBrokerRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::describe_broker(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeBrokerSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Admin/TransferLeadership" => {
+                    #[allow(non_camel_case_types)]
+                    struct TransferLeadershipSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::TransferLeadershipRequest>
+                    for TransferLeadershipSvc<T> {
+                        type Response = super::TransferLeadershipResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::TransferLeadershipRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::transfer_leadership(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = TransferLeadershipSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Admin/AssignReplicas" => {
+                    #[allow(non_camel_case_types)]
+                    struct AssignReplicasSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::AssignReplicasRequest>
+                    for AssignReplicasSvc<T> {
+                        type Response = super::AssignReplicasResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AssignReplicasRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::assign_replicas(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AssignReplicasSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Admin/ReplaceBroker" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReplaceBrokerSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::ReplaceBrokerRequest>
+                    for ReplaceBrokerSvc<T> {
+                        type Response = super::ReplaceBrokerResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReplaceBrokerRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::replace_broker(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReplaceBrokerSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Admin/RemoveBroker" => {
+                    #[allow(non_camel_case_types)]
+                    struct RemoveBrokerSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::RemoveBrokerRequest>
+                    for RemoveBrokerSvc<T> {
+                        type Response = super::RemoveBrokerResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RemoveBrokerRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::remove_broker(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RemoveBrokerSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Admin/SpreadReplicas" => {
+                    #[allow(non_camel_case_types)]
+                    struct SpreadReplicasSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::SpreadReplicasRequest>
+                    for SpreadReplicasSvc<T> {
+                        type Response = super::SpreadReplicasResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SpreadReplicasRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::spread_replicas(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SpreadReplicasSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Admin/RecoverPartition" => {
+                    #[allow(non_camel_case_types)]
+                    struct RecoverPartitionSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::RecoverPartitionRequest>
+                    for RecoverPartitionSvc<T> {
+                        type Response = super::RecoverPartitionResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RecoverPartitionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::recover_partition(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RecoverPartitionSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Admin/UpgradeCluster" => {
+                    #[allow(non_camel_case_types)]
+                    struct UpgradeClusterSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::UpgradeClusterRequest>
+                    for UpgradeClusterSvc<T> {
+                        type Response = super::UpgradeClusterResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::UpgradeClusterRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::upgrade_cluster(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = UpgradeClusterSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Admin/SetLinkCuts" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetLinkCutsSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::SetLinkCutsRequest>
+                    for SetLinkCutsSvc<T> {
+                        type Response = super::SetLinkCutsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetLinkCutsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::set_link_cuts(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetLinkCutsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for AdminServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "tidelog.v1.Admin";
+    impl<T> tonic::server::NamedService for AdminServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
     }
 }
 /// A record to append with `ProduceRecords`.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct NewRecord {
     /// The key. Absent (null) and empty differ.
     #[prost(bytes = "bytes", optional, tag = "1")]
@@ -2154,9 +3399,7 @@ pub struct Record {
     pub headers: ::prost::alloc::vec::Vec<RecordHeader>,
 }
 /// A record header.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct RecordHeader {
     /// The key. May repeat within a record.
     #[prost(string, tag = "1")]
@@ -2199,9 +3442,7 @@ impl TimestampType {
     }
 }
 /// Credit and commands from the client. A `Fetch` stream carries any number of these requests.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct FetchRequest {
     /// Additional credit: how many more bytes of record batches the client can receive. The balance of a stream starts at
     /// 0, and each pushed batch reduces it by its length. The broker pushes while the balance is above 0, so the last
@@ -2214,9 +3455,7 @@ pub struct FetchRequest {
     pub commands: ::prost::alloc::vec::Vec<FetchCommand>,
 }
 /// A command for one partition of the stream.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct FetchCommand {
     /// Identifies the partition within the stream. The client chooses the number in `open`, and may reuse it after
     /// `closed`. Other commands for a number that is not open are ignored, since the broker may have just closed it. An
@@ -2230,9 +3469,7 @@ pub struct FetchCommand {
 /// Nested message and enum types in `FetchCommand`.
 pub mod fetch_command {
     /// Exactly one must be set; none ends the call.
-    #[derive(Debug)]
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
-    #[prost(skip_debug)]
     pub enum Command {
         /// Opens a partition. The broker responds with `opened`, or with `closed` and an error.
         #[prost(message, tag = "2")]
@@ -2341,33 +3578,23 @@ pub mod fetch_seek {
     }
 }
 /// Pauses a partition.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct FetchPause {}
 /// Resumes a paused partition.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct FetchResume {}
 /// Closes a partition.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct FetchClose {}
 /// A response of the broker on a `Fetch` stream.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct FetchResponse {
     /// Items for any partitions of the stream. Items of one partition are in order, within and across responses.
     #[prost(message, repeated, tag = "1")]
     pub items: ::prost::alloc::vec::Vec<FetchItem>,
 }
 /// Record batches or a state change of one partition.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct FetchItem {
     /// The partition's `fetch_id`, chosen by the client.
     #[prost(uint32, tag = "1")]
@@ -2382,9 +3609,7 @@ pub struct FetchItem {
 /// Nested message and enum types in `FetchItem`.
 pub mod fetch_item {
     /// Exactly one is set.
-    #[derive(Debug)]
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
-    #[prost(skip_debug)]
     pub enum Item {
         /// Record batches.
         #[prost(message, tag = "3")]
@@ -2398,9 +3623,7 @@ pub mod fetch_item {
     }
 }
 /// Record batches of one partition, in order.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct FetchBatches {
     /// Whole record batches as stored, in Kafka's format, version 2. At least one, unless all were skipped.
     /// Their lengths are deducted from the credit.
@@ -2427,9 +3650,7 @@ pub struct FetchBatches {
     pub log_start_offset: u64,
 }
 /// The position at which a partition was opened.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct FetchOpened {
     /// The topic ID, 16 bytes, even if the request used the topic name.
     #[prost(bytes = "bytes", tag = "1")]
@@ -2505,9 +3726,7 @@ pub mod fetch_records_request {
     }
 }
 /// Records, or the error that ends the call.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct FetchRecordsResponse {
     /// Exactly one is set.
     #[prost(oneof = "fetch_records_response::Result", tags = "1, 2")]
@@ -2516,9 +3735,7 @@ pub struct FetchRecordsResponse {
 /// Nested message and enum types in `FetchRecordsResponse`.
 pub mod fetch_records_response {
     /// Exactly one is set.
-    #[derive(Debug)]
     #[derive(Clone, PartialEq, ::prost::Oneof)]
-    #[prost(skip_debug)]
     pub enum Result {
         /// Records.
         #[prost(message, tag = "1")]
@@ -2529,9 +3746,7 @@ pub mod fetch_records_response {
     }
 }
 /// Records of one partition, in order.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct FetchedRecords {
     /// Only records within the requested range. May be empty if only the position advanced.
     #[prost(message, repeated, tag = "1")]
@@ -2587,18 +3802,14 @@ pub mod list_offsets_query {
     }
 }
 /// The offsets that were looked up.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ListOffsetsResponse {
     /// One result per query, in request order.
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<ListOffsetsResult>,
 }
 /// The result of one query.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ListOffsetsResult {
     /// Exactly one is set.
     #[prost(oneof = "list_offsets_result::Result", tags = "1, 2")]
@@ -2607,9 +3818,7 @@ pub struct ListOffsetsResult {
 /// Nested message and enum types in `ListOffsetsResult`.
 pub mod list_offsets_result {
     /// Exactly one is set.
-    #[derive(Debug)]
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
-    #[prost(skip_debug)]
     pub enum Result {
         /// The offset.
         #[prost(message, tag = "1")]
@@ -2620,9 +3829,7 @@ pub mod list_offsets_result {
     }
 }
 /// An offset that was looked up.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ListedOffset {
     /// The offset, at most 2^63 - 1. Absent: no record has the requested timestamp or a later one.
     #[prost(uint64, optional, tag = "1")]
@@ -2756,9 +3963,7 @@ pub struct ProduceRequest {
     pub batches: ::prost::alloc::vec::Vec<ProduceBatch>,
 }
 /// A record batch for one partition.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ProduceBatch {
     /// Chosen by the client and returned in the acknowledgement. The broker does not interpret it. It should be unique
     /// among the batches in flight.
@@ -2794,9 +3999,7 @@ pub struct ProduceBatch {
     pub expected_offset: ::core::option::Option<u64>,
 }
 /// Names one transaction of a producer.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct TransactionRef {
     /// The transactional id.
     #[prost(string, tag = "1")]
@@ -2809,9 +4012,7 @@ pub struct TransactionRef {
     pub producer_epoch: u32,
 }
 /// Acknowledgements from the broker on a `Produce` stream.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ProduceResponse {
     /// Acknowledgements for any earlier requests. Those of one partition are in the order in which its batches were sent;
     /// there is no order between partitions.
@@ -2819,9 +4020,7 @@ pub struct ProduceResponse {
     pub acks: ::prost::alloc::vec::Vec<ProduceAck>,
 }
 /// The acknowledgement of one batch.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ProduceAck {
     /// The batch's `correlation_id`.
     #[prost(uint64, tag = "1")]
@@ -2833,9 +4032,7 @@ pub struct ProduceAck {
 /// Nested message and enum types in `ProduceAck`.
 pub mod produce_ack {
     /// Exactly one is set.
-    #[derive(Debug)]
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
-    #[prost(skip_debug)]
     pub enum Result {
         /// The batch is appended.
         #[prost(message, tag = "2")]
@@ -2883,18 +4080,14 @@ pub struct ProduceRecordsRequest {
     pub records: ::prost::alloc::vec::Vec<NewRecord>,
 }
 /// The results of a `ProduceRecordsRequest`.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ProduceRecordsResponse {
     /// One result per record, in request order.
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<ProduceRecordsResult>,
 }
 /// The result of one record.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ProduceRecordsResult {
     /// The partition of the record, also if it was not appended. Absent: the error occurred before a partition was chosen.
     #[prost(uint32, optional, tag = "1")]
@@ -2906,9 +4099,7 @@ pub struct ProduceRecordsResult {
 /// Nested message and enum types in `ProduceRecordsResult`.
 pub mod produce_records_result {
     /// Exactly one is set.
-    #[derive(Debug)]
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
-    #[prost(skip_debug)]
     pub enum Result {
         /// The record is appended.
         #[prost(message, tag = "2")]
@@ -2934,14 +4125,10 @@ pub struct AppendedRecord {
     pub acks_reached: i32,
 }
 /// Requests a producer ID for an idempotent producer.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct InitProducerIdRequest {}
 /// Returns the producer ID of an idempotent producer.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct InitProducerIdResponse {
     /// Exactly one is set.
     #[prost(oneof = "init_producer_id_response::Result", tags = "1, 2")]
@@ -2950,9 +4137,7 @@ pub struct InitProducerIdResponse {
 /// Nested message and enum types in `InitProducerIdResponse`.
 pub mod init_producer_id_response {
     /// Exactly one is set.
-    #[derive(Debug)]
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
-    #[prost(skip_debug)]
     pub enum Result {
         /// The producer ID and epoch.
         #[prost(message, tag = "1")]
@@ -2964,9 +4149,7 @@ pub mod init_producer_id_response {
 }
 /// The producer ID and epoch that an idempotent producer writes into its batches. The broker uses them to append a
 /// resent batch only once.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ProducerIdentity {
     /// The producer ID, at most 2^63 - 1. Unique in the cluster and never reused.
     #[prost(uint64, tag = "1")]
@@ -3015,44 +4198,52 @@ impl Acks {
         }
     }
 }
-/// The client of the service `Broker`.
+/// Generated client implementations.
 #[cfg(feature = "client")]
 pub mod broker_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
     use tonic::codegen::*;
-    use crate::api::grpc::client;
+    use tonic::codegen::http::Uri;
+    use crate::api::grpc::Method;
     /// The method `ListOffsets`.
-    pub const LIST_OFFSETS: client::Method<
+    pub const LIST_OFFSETS: Method<
         super::ListOffsetsRequest,
         super::ListOffsetsResponse,
-    > = client::Method::new("/tidelog.v1.Broker/ListOffsets");
+    > = Method::new("/tidelog.v1.Broker/ListOffsets");
     /// The method `Metadata`.
-    pub const METADATA: client::Method<
-        super::MetadataRequest,
-        super::MetadataResponse,
-    > = client::Method::new("/tidelog.v1.Broker/Metadata");
+    pub const METADATA: Method<super::MetadataRequest, super::MetadataResponse> = Method::new(
+        "/tidelog.v1.Broker/Metadata",
+    );
     /// The method `InitProducerId`.
-    pub const INIT_PRODUCER_ID: client::Method<
+    pub const INIT_PRODUCER_ID: Method<
         super::InitProducerIdRequest,
         super::InitProducerIdResponse,
-    > = client::Method::new("/tidelog.v1.Broker/InitProducerId");
+    > = Method::new("/tidelog.v1.Broker/InitProducerId");
     /// The method `ProduceRecords`.
-    pub const PRODUCE_RECORDS: client::Method<
+    pub const PRODUCE_RECORDS: Method<
         super::ProduceRecordsRequest,
         super::ProduceRecordsResponse,
-    > = client::Method::new("/tidelog.v1.Broker/ProduceRecords");
+    > = Method::new("/tidelog.v1.Broker/ProduceRecords");
     /// Produces and fetches records. Every broker serves the partitions that it hosts.
     ///
     /// Messages are limited to 8 MiB in both directions. Larger requests fail with RESOURCE_EXHAUSTED. Most gRPC libraries
     /// receive at most 4 MiB by default. Responses exceed that only if a single record or record batch does. Clients of
     /// topics with such records raise the limit of their library:
     ///
-    ///    Go       grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(8 << 20))
-    ///    Python   grpc.insecure_channel(address, options=\[("grpc.max_receive_message_length", 8 << 20)\])
-    ///    Java     ManagedChannelBuilder.maxInboundMessageSize(8 << 20)
-    ///    C#       new GrpcChannelOptions { MaxReceiveMessageSize = 8 << 20 }
-    ///    Node.js  new Client(address, credentials, { "grpc.max_receive_message_length": 8 << 20 })
-    ///    C++      ChannelArguments::SetMaxReceiveMessageSize(8 << 20)
-    ///    grpcurl  -max-msg-sz 8388608
+    ///   Go       grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(8 << 20))
+    ///   Python   grpc.insecure_channel(address, options=[("grpc.max_receive_message_length", 8 << 20)])
+    ///   Java     ManagedChannelBuilder.maxInboundMessageSize(8 << 20)
+    ///   C#       new GrpcChannelOptions { MaxReceiveMessageSize = 8 << 20 }
+    ///   Node.js  new Client(address, credentials, { "grpc.max_receive_message_length": 8 << 20 })
+    ///   C++      ChannelArguments::SetMaxReceiveMessageSize(8 << 20)
+    ///   grpcurl  -max-msg-sz 8388608
     ///
     /// Unary calls that exceed their gRPC deadline end with DEADLINE_EXCEEDED. Streams stay open until either side closes
     /// them.
@@ -3064,10 +4255,67 @@ pub mod broker_client {
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
         T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + Send,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
     {
-        client::settings!(BrokerClient);
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> BrokerClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            BrokerClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
         /// Appends record batches, for clients that encode batches themselves.
         ///
         /// One stream carries batches for all partitions that the broker leads, without waiting for acks in between. Batches
@@ -3079,14 +4327,25 @@ pub mod broker_client {
         pub async fn produce(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::ProduceRequest>,
-        ) -> tonic::Result<tonic::Response<tonic::Streaming<super::ProduceResponse>>> {
-            client::ready(&mut self.inner).await?;
-            let mut request = request.into_streaming_request();
-            let path = client::named(
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::ProduceResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Broker/Produce",
-                request.extensions_mut(),
             );
-            self.inner.streaming(request, path, client::Typed::default()).await
+            let mut req = request.into_streaming_request();
+            req.extensions_mut().insert(GrpcMethod::new("tidelog.v1.Broker", "Produce"));
+            self.inner.streaming(req, path, codec).await
         }
         /// Streams committed record batches, for clients that decode batches themselves.
         ///
@@ -3097,36 +4356,98 @@ pub mod broker_client {
         pub async fn fetch(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::FetchRequest>,
-        ) -> tonic::Result<tonic::Response<tonic::Streaming<super::FetchResponse>>> {
-            client::ready(&mut self.inner).await?;
-            let mut request = request.into_streaming_request();
-            let path = client::named(
-                "/tidelog.v1.Broker/Fetch",
-                request.extensions_mut(),
-            );
-            self.inner.streaming(request, path, client::Typed::default()).await
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::FetchResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/tidelog.v1.Broker/Fetch");
+            let mut req = request.into_streaming_request();
+            req.extensions_mut().insert(GrpcMethod::new("tidelog.v1.Broker", "Fetch"));
+            self.inner.streaming(req, path, codec).await
         }
         /// Returns offsets of partitions: the earliest, the latest, or the first at or after a timestamp.
         pub async fn list_offsets(
             &mut self,
             request: impl tonic::IntoRequest<super::ListOffsetsRequest>,
-        ) -> tonic::Result<tonic::Response<super::ListOffsetsResponse>> {
-            client::unary(&mut self.inner, LIST_OFFSETS, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::ListOffsetsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Broker/ListOffsets",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Broker", "ListOffsets"));
+            self.inner.unary(req, path, codec).await
         }
         /// Returns the brokers, the topics and the leaders of their partitions.
         pub async fn metadata(
             &mut self,
             request: impl tonic::IntoRequest<super::MetadataRequest>,
-        ) -> tonic::Result<tonic::Response<super::MetadataResponse>> {
-            client::unary(&mut self.inner, METADATA, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::MetadataResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Broker/Metadata",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Broker", "Metadata"));
+            self.inner.unary(req, path, codec).await
         }
         /// Assigns a producer id to an idempotent producer, so that its retries append no duplicates.
         pub async fn init_producer_id(
             &mut self,
             request: impl tonic::IntoRequest<super::InitProducerIdRequest>,
-        ) -> tonic::Result<tonic::Response<super::InitProducerIdResponse>> {
-            client::unary(&mut self.inner, INIT_PRODUCER_ID, request.into_request())
+        ) -> std::result::Result<
+            tonic::Response<super::InitProducerIdResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
                 .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Broker/InitProducerId",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Broker", "InitProducerId"));
+            self.inner.unary(req, path, codec).await
         }
         /// Appends plain records, which the broker groups into batches. Not idempotent: a retry after a lost response may
         /// append duplicates. Any broker accepts the records and forwards them to the partition leaders. They fail with
@@ -3134,56 +4455,74 @@ pub mod broker_client {
         pub async fn produce_records(
             &mut self,
             request: impl tonic::IntoRequest<super::ProduceRecordsRequest>,
-        ) -> tonic::Result<tonic::Response<super::ProduceRecordsResponse>> {
-            client::unary(&mut self.inner, PRODUCE_RECORDS, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::ProduceRecordsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Broker/ProduceRecords",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Broker", "ProduceRecords"));
+            self.inner.unary(req, path, codec).await
         }
         /// Streams plain records of one partition. gRPC controls the flow: the broker sends as fast as the client reads.
         pub async fn fetch_records(
             &mut self,
             request: impl tonic::IntoRequest<super::FetchRecordsRequest>,
-        ) -> tonic::Result<
-            tonic::Response<tonic::Streaming<super::FetchRecordsResponse>>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::FetchRecordsResponse>>,
+            tonic::Status,
         > {
-            client::ready(&mut self.inner).await?;
-            let mut request = request.into_request();
-            let path = client::named(
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Broker/FetchRecords",
-                request.extensions_mut(),
             );
-            self.inner.server_streaming(request, path, client::Typed::default()).await
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Broker", "FetchRecords"));
+            self.inner.server_streaming(req, path, codec).await
         }
     }
 }
-/// The server of the service `Broker`.
+/// Generated server implementations.
 #[cfg(feature = "server")]
 pub mod broker_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
     use tonic::codegen::*;
-    use crate::api::grpc::server;
-    /// The full name of the service.
-    pub const SERVICE_NAME: &str = "tidelog.v1.Broker";
-    /// Produces and fetches records. Every broker serves the partitions that it hosts.
-    ///
-    /// Messages are limited to 8 MiB in both directions. Larger requests fail with RESOURCE_EXHAUSTED. Most gRPC libraries
-    /// receive at most 4 MiB by default. Responses exceed that only if a single record or record batch does. Clients of
-    /// topics with such records raise the limit of their library:
-    ///
-    ///    Go       grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(8 << 20))
-    ///    Python   grpc.insecure_channel(address, options=\[("grpc.max_receive_message_length", 8 << 20)\])
-    ///    Java     ManagedChannelBuilder.maxInboundMessageSize(8 << 20)
-    ///    C#       new GrpcChannelOptions { MaxReceiveMessageSize = 8 << 20 }
-    ///    Node.js  new Client(address, credentials, { "grpc.max_receive_message_length": 8 << 20 })
-    ///    C++      ChannelArguments::SetMaxReceiveMessageSize(8 << 20)
-    ///    grpcurl  -max-msg-sz 8388608
-    ///
-    /// Unary calls that exceed their gRPC deadline end with DEADLINE_EXCEEDED. Streams stay open until either side closes
-    /// them.
+    /// Generated trait containing gRPC methods that should be implemented for use with BrokerServer.
     #[async_trait]
-    pub trait Broker: Send + Sync + 'static {
-        /// The responses of `Produce`.
-        type ProduceStream: tokio_stream::Stream<
-                Item = tonic::Result<super::ProduceResponse>,
+    pub trait Broker: std::marker::Send + std::marker::Sync + 'static {
+        /// Server streaming response type for the Produce method.
+        type ProduceStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::ProduceResponse, tonic::Status>,
             >
-            + Send
+            + std::marker::Send
             + 'static;
         /// Appends record batches, for clients that encode batches themselves.
         ///
@@ -3196,12 +4535,12 @@ pub mod broker_server {
         async fn produce(
             &self,
             request: tonic::Request<tonic::Streaming<super::ProduceRequest>>,
-        ) -> tonic::Result<tonic::Response<Self::ProduceStream>>;
-        /// The responses of `Fetch`.
-        type FetchStream: tokio_stream::Stream<
-                Item = tonic::Result<super::FetchResponse>,
+        ) -> std::result::Result<tonic::Response<Self::ProduceStream>, tonic::Status>;
+        /// Server streaming response type for the Fetch method.
+        type FetchStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::FetchResponse, tonic::Status>,
             >
-            + Send
+            + std::marker::Send
             + 'static;
         /// Streams committed record batches, for clients that decode batches themselves.
         ///
@@ -3212,73 +4551,508 @@ pub mod broker_server {
         async fn fetch(
             &self,
             request: tonic::Request<tonic::Streaming<super::FetchRequest>>,
-        ) -> tonic::Result<tonic::Response<Self::FetchStream>>;
+        ) -> std::result::Result<tonic::Response<Self::FetchStream>, tonic::Status>;
         /// Returns offsets of partitions: the earliest, the latest, or the first at or after a timestamp.
         async fn list_offsets(
             &self,
             request: tonic::Request<super::ListOffsetsRequest>,
-        ) -> tonic::Result<tonic::Response<super::ListOffsetsResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListOffsetsResponse>,
+            tonic::Status,
+        >;
         /// Returns the brokers, the topics and the leaders of their partitions.
         async fn metadata(
             &self,
             request: tonic::Request<super::MetadataRequest>,
-        ) -> tonic::Result<tonic::Response<super::MetadataResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::MetadataResponse>,
+            tonic::Status,
+        >;
         /// Assigns a producer id to an idempotent producer, so that its retries append no duplicates.
         async fn init_producer_id(
             &self,
             request: tonic::Request<super::InitProducerIdRequest>,
-        ) -> tonic::Result<tonic::Response<super::InitProducerIdResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::InitProducerIdResponse>,
+            tonic::Status,
+        >;
         /// Appends plain records, which the broker groups into batches. Not idempotent: a retry after a lost response may
         /// append duplicates. Any broker accepts the records and forwards them to the partition leaders. They fail with
         /// NOT_LEADER or LEADER_NOT_AVAILABLE while the leader changes or is unreachable.
         async fn produce_records(
             &self,
             request: tonic::Request<super::ProduceRecordsRequest>,
-        ) -> tonic::Result<tonic::Response<super::ProduceRecordsResponse>>;
-        /// The responses of `FetchRecords`.
-        type FetchRecordsStream: tokio_stream::Stream<
-                Item = tonic::Result<super::FetchRecordsResponse>,
+        ) -> std::result::Result<
+            tonic::Response<super::ProduceRecordsResponse>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the FetchRecords method.
+        type FetchRecordsStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::FetchRecordsResponse, tonic::Status>,
             >
-            + Send
+            + std::marker::Send
             + 'static;
         /// Streams plain records of one partition. gRPC controls the flow: the broker sends as fast as the client reads.
         async fn fetch_records(
             &self,
             request: tonic::Request<super::FetchRecordsRequest>,
-        ) -> tonic::Result<tonic::Response<Self::FetchRecordsStream>>;
+        ) -> std::result::Result<
+            tonic::Response<Self::FetchRecordsStream>,
+            tonic::Status,
+        >;
     }
-    server::define!(BrokerServer, Broker);
-    fn route<T: Broker>(call: server::Call<T>) -> server::Answer {
-        match call.request.uri().path() {
-            "/tidelog.v1.Broker/Produce" => {
-                call.streaming(|service, request| service.produce(request))
-            }
-            "/tidelog.v1.Broker/Fetch" => {
-                call.streaming(|service, request| service.fetch(request))
-            }
-            "/tidelog.v1.Broker/ListOffsets" => {
-                call.unary(|service, request| service.list_offsets(request))
-            }
-            "/tidelog.v1.Broker/Metadata" => {
-                call.unary(|service, request| service.metadata(request))
-            }
-            "/tidelog.v1.Broker/InitProducerId" => {
-                call.unary(|service, request| service.init_producer_id(request))
-            }
-            "/tidelog.v1.Broker/ProduceRecords" => {
-                call.unary(|service, request| service.produce_records(request))
-            }
-            "/tidelog.v1.Broker/FetchRecords" => {
-                call.server_streaming(|service, request| service.fetch_records(request))
-            }
-            _ => server::unimplemented(),
+    /// Produces and fetches records. Every broker serves the partitions that it hosts.
+    ///
+    /// Messages are limited to 8 MiB in both directions. Larger requests fail with RESOURCE_EXHAUSTED. Most gRPC libraries
+    /// receive at most 4 MiB by default. Responses exceed that only if a single record or record batch does. Clients of
+    /// topics with such records raise the limit of their library:
+    ///
+    ///   Go       grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(8 << 20))
+    ///   Python   grpc.insecure_channel(address, options=[("grpc.max_receive_message_length", 8 << 20)])
+    ///   Java     ManagedChannelBuilder.maxInboundMessageSize(8 << 20)
+    ///   C#       new GrpcChannelOptions { MaxReceiveMessageSize = 8 << 20 }
+    ///   Node.js  new Client(address, credentials, { "grpc.max_receive_message_length": 8 << 20 })
+    ///   C++      ChannelArguments::SetMaxReceiveMessageSize(8 << 20)
+    ///   grpcurl  -max-msg-sz 8388608
+    ///
+    /// Unary calls that exceed their gRPC deadline end with DEADLINE_EXCEEDED. Streams stay open until either side closes
+    /// them.
+    #[derive(Debug)]
+    pub struct BrokerServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> BrokerServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
         }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for BrokerServer<T>
+    where
+        T: Broker,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/tidelog.v1.Broker/Produce" => {
+                    #[allow(non_camel_case_types)]
+                    struct ProduceSvc<T: Broker>(pub Arc<T>);
+                    impl<
+                        T: Broker,
+                    > tonic::server::StreamingService<super::ProduceRequest>
+                    for ProduceSvc<T> {
+                        type Response = super::ProduceResponse;
+                        type ResponseStream = T::ProduceStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                tonic::Streaming<super::ProduceRequest>,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Broker>::produce(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ProduceSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Broker/Fetch" => {
+                    #[allow(non_camel_case_types)]
+                    struct FetchSvc<T: Broker>(pub Arc<T>);
+                    impl<T: Broker> tonic::server::StreamingService<super::FetchRequest>
+                    for FetchSvc<T> {
+                        type Response = super::FetchResponse;
+                        type ResponseStream = T::FetchStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                tonic::Streaming<super::FetchRequest>,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Broker>::fetch(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FetchSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Broker/ListOffsets" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListOffsetsSvc<T: Broker>(pub Arc<T>);
+                    impl<
+                        T: Broker,
+                    > tonic::server::UnaryService<super::ListOffsetsRequest>
+                    for ListOffsetsSvc<T> {
+                        type Response = super::ListOffsetsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListOffsetsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Broker>::list_offsets(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListOffsetsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Broker/Metadata" => {
+                    #[allow(non_camel_case_types)]
+                    struct MetadataSvc<T: Broker>(pub Arc<T>);
+                    impl<T: Broker> tonic::server::UnaryService<super::MetadataRequest>
+                    for MetadataSvc<T> {
+                        type Response = super::MetadataResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::MetadataRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Broker>::metadata(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = MetadataSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Broker/InitProducerId" => {
+                    #[allow(non_camel_case_types)]
+                    struct InitProducerIdSvc<T: Broker>(pub Arc<T>);
+                    impl<
+                        T: Broker,
+                    > tonic::server::UnaryService<super::InitProducerIdRequest>
+                    for InitProducerIdSvc<T> {
+                        type Response = super::InitProducerIdResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::InitProducerIdRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Broker>::init_producer_id(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = InitProducerIdSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Broker/ProduceRecords" => {
+                    #[allow(non_camel_case_types)]
+                    struct ProduceRecordsSvc<T: Broker>(pub Arc<T>);
+                    impl<
+                        T: Broker,
+                    > tonic::server::UnaryService<super::ProduceRecordsRequest>
+                    for ProduceRecordsSvc<T> {
+                        type Response = super::ProduceRecordsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ProduceRecordsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Broker>::produce_records(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ProduceRecordsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Broker/FetchRecords" => {
+                    #[allow(non_camel_case_types)]
+                    struct FetchRecordsSvc<T: Broker>(pub Arc<T>);
+                    impl<
+                        T: Broker,
+                    > tonic::server::ServerStreamingService<super::FetchRecordsRequest>
+                    for FetchRecordsSvc<T> {
+                        type Response = super::FetchRecordsResponse;
+                        type ResponseStream = T::FetchRecordsStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::FetchRecordsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Broker>::fetch_records(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FetchRecordsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for BrokerServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "tidelog.v1.Broker";
+    impl<T> tonic::server::NamedService for BrokerServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
     }
 }
 /// Request of a group member.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct JoinRequest {
     /// Exactly one. If none is set, the call fails with INVALID_REQUEST.
     #[prost(oneof = "join_request::Step", tags = "1, 2, 3, 4")]
@@ -3287,9 +5061,7 @@ pub struct JoinRequest {
 /// Nested message and enum types in `JoinRequest`.
 pub mod join_request {
     /// Exactly one. If none is set, the call fails with INVALID_REQUEST.
-    #[derive(Debug)]
     #[derive(Clone, PartialEq, ::prost::Oneof)]
-    #[prost(skip_debug)]
     pub enum Step {
         /// Subscribes to topics. If sent again, replaces the subscription.
         #[prost(message, tag = "1")]
@@ -3347,9 +5119,7 @@ pub struct MemberSubscription {
     pub assignor: i32,
 }
 /// Heartbeat of a member.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct MemberHeartbeat {
     /// Set by the member, in ascending order. Returned in `alive`.
     #[prost(uint64, tag = "1")]
@@ -3359,9 +5129,7 @@ pub struct MemberHeartbeat {
     pub reading: ::core::option::Option<MemberReading>,
 }
 /// Partitions that a member has not released: it still reads them, or has not committed their last offset.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct MemberReading {
     /// Number of the latest assignment that the member received.
     #[prost(uint64, tag = "1")]
@@ -3371,9 +5139,7 @@ pub struct MemberReading {
     pub partitions: ::prost::alloc::vec::Vec<TopicPartitions>,
 }
 /// Partitions of one topic.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct TopicPartitions {
     /// Topic id: 16 bytes.
     #[prost(bytes = "bytes", tag = "1")]
@@ -3383,9 +5149,7 @@ pub struct TopicPartitions {
     pub partitions: ::prost::alloc::vec::Vec<u32>,
 }
 /// Commit of a member.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct MemberCommit {
     /// Set by the member. Returned in `committed`.
     #[prost(uint64, tag = "1")]
@@ -3398,9 +5162,7 @@ pub struct MemberCommit {
     pub offsets: ::prost::alloc::vec::Vec<GroupOffset>,
 }
 /// Offset to commit for a partition.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct GroupOffset {
     /// The topic.
     #[prost(message, optional, tag = "1")]
@@ -3419,14 +5181,10 @@ pub struct GroupOffset {
     pub metadata: ::prost::alloc::string::String,
 }
 /// Leaves the group.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct MemberLeave {}
 /// Response of the coordinator to a member.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct JoinResponse {
     /// Exactly one.
     #[prost(oneof = "join_response::Event", tags = "1, 2, 3")]
@@ -3435,9 +5193,7 @@ pub struct JoinResponse {
 /// Nested message and enum types in `JoinResponse`.
 pub mod join_response {
     /// Exactly one.
-    #[derive(Debug)]
     #[derive(Clone, PartialEq, ::prost::Oneof)]
-    #[prost(skip_debug)]
     pub enum Event {
         /// The full new assignment of the member.
         #[prost(message, tag = "1")]
@@ -3451,9 +5207,7 @@ pub mod join_response {
     }
 }
 /// Full assignment of a member.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct GroupAssignment {
     /// Number of the assignment on this stream, from 1.
     #[prost(uint64, tag = "1")]
@@ -3469,9 +5223,7 @@ pub struct GroupAssignment {
     pub topics: ::prost::alloc::vec::Vec<AssignedTopic>,
 }
 /// Assigned partitions of one topic.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct AssignedTopic {
     /// Topic id.
     #[prost(bytes = "bytes", tag = "1")]
@@ -3484,9 +5236,7 @@ pub struct AssignedTopic {
     pub partitions: ::prost::alloc::vec::Vec<AssignedPartition>,
 }
 /// An assigned partition.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct AssignedPartition {
     /// Partition number.
     #[prost(uint32, tag = "1")]
@@ -3500,18 +5250,14 @@ pub struct AssignedPartition {
     pub from_start: bool,
 }
 /// Heartbeat response.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct MemberAlive {
     /// Latest acknowledged heartbeat. Includes all earlier ones.
     #[prost(uint64, tag = "1")]
     pub sequence: u64,
 }
 /// Result of a commit.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct MemberCommitted {
     /// Sequence of the commit.
     #[prost(uint64, tag = "1")]
@@ -3525,9 +5271,7 @@ pub struct MemberCommitted {
     pub error: ::core::option::Option<Error>,
 }
 /// Commits offsets for a group without members.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct CommitOffsetsRequest {
     /// Group id. The group is created if it does not exist.
     #[prost(string, tag = "1")]
@@ -3537,14 +5281,10 @@ pub struct CommitOffsetsRequest {
     pub offsets: ::prost::alloc::vec::Vec<GroupOffset>,
 }
 /// The offsets are committed.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct CommitOffsetsResponse {}
 /// Requests the description of a group.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DescribeGroupRequest {
     /// Group id.
     #[prost(string, tag = "1")]
@@ -3570,9 +5310,7 @@ pub struct DescribeGroupResponse {
     pub partitions: ::prost::alloc::vec::Vec<GroupPartition>,
 }
 /// A member of a group.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct GroupMember {
     /// Member id.
     #[prost(string, tag = "1")]
@@ -3594,9 +5332,7 @@ pub struct GroupMember {
     pub topic_pattern: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// Assignment and offsets of a group in one partition.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct GroupPartition {
     /// Topic id.
     #[prost(bytes = "bytes", tag = "1")]
@@ -3618,9 +5354,7 @@ pub struct GroupPartition {
     pub earlier: ::core::option::Option<EarlierOffset>,
 }
 /// An earlier committed offset.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct EarlierOffset {
     /// Offset of the next record to read, at that time.
     #[prost(uint64, tag = "1")]
@@ -3630,9 +5364,7 @@ pub struct EarlierOffset {
     pub time_ms: i64,
 }
 /// A committed offset.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct CommittedOffset {
     /// Offset of the next record to read.
     #[prost(uint64, tag = "1")]
@@ -3648,23 +5380,17 @@ pub struct CommittedOffset {
     pub time_ms: i64,
 }
 /// Requests the groups that a broker coordinates.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ListGroupsRequest {}
 /// Groups that a broker coordinates.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ListGroupsResponse {
     /// Groups, ordered by id.
     #[prost(message, repeated, tag = "1")]
     pub groups: ::prost::alloc::vec::Vec<GroupListing>,
 }
 /// Summary of a group.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct GroupListing {
     /// Group id.
     #[prost(string, tag = "1")]
@@ -3680,9 +5406,7 @@ pub struct GroupListing {
     pub lag: ::core::option::Option<GroupLag>,
 }
 /// Lag of a group.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct GroupLag {
     /// Lag in records, summed over all partitions.
     #[prost(uint64, tag = "1")]
@@ -3692,9 +5416,7 @@ pub struct GroupLag {
     pub age_ms: u64,
 }
 /// Deletes committed offsets of a group.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DeleteOffsetsRequest {
     /// Group id.
     #[prost(string, tag = "1")]
@@ -3704,27 +5426,21 @@ pub struct DeleteOffsetsRequest {
     pub partitions: ::prost::alloc::vec::Vec<TopicPartitions>,
 }
 /// The offsets are deleted.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DeleteOffsetsResponse {
     /// Partitions that are assigned to a member. Their offsets are kept.
     #[prost(message, repeated, tag = "1")]
     pub refused: ::prost::alloc::vec::Vec<TopicPartitions>,
 }
 /// Deletes a group.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DeleteGroupRequest {
     /// Group id.
     #[prost(string, tag = "1")]
     pub group_id: ::prost::alloc::string::String,
 }
 /// The group is deleted.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DeleteGroupResponse {}
 /// Strategy for assigning partitions to members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -3764,36 +5480,44 @@ impl Assignor {
         }
     }
 }
-/// The client of the service `Groups`.
+/// Generated client implementations.
 #[cfg(feature = "client")]
 pub mod groups_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
     use tonic::codegen::*;
-    use crate::api::grpc::client;
+    use tonic::codegen::http::Uri;
+    use crate::api::grpc::Method;
     /// The method `CommitOffsets`.
-    pub const COMMIT_OFFSETS: client::Method<
+    pub const COMMIT_OFFSETS: Method<
         super::CommitOffsetsRequest,
         super::CommitOffsetsResponse,
-    > = client::Method::new("/tidelog.v1.Groups/CommitOffsets");
+    > = Method::new("/tidelog.v1.Groups/CommitOffsets");
     /// The method `DescribeGroup`.
-    pub const DESCRIBE_GROUP: client::Method<
+    pub const DESCRIBE_GROUP: Method<
         super::DescribeGroupRequest,
         super::DescribeGroupResponse,
-    > = client::Method::new("/tidelog.v1.Groups/DescribeGroup");
+    > = Method::new("/tidelog.v1.Groups/DescribeGroup");
     /// The method `ListGroups`.
-    pub const LIST_GROUPS: client::Method<
-        super::ListGroupsRequest,
-        super::ListGroupsResponse,
-    > = client::Method::new("/tidelog.v1.Groups/ListGroups");
+    pub const LIST_GROUPS: Method<super::ListGroupsRequest, super::ListGroupsResponse> = Method::new(
+        "/tidelog.v1.Groups/ListGroups",
+    );
     /// The method `DeleteOffsets`.
-    pub const DELETE_OFFSETS: client::Method<
+    pub const DELETE_OFFSETS: Method<
         super::DeleteOffsetsRequest,
         super::DeleteOffsetsResponse,
-    > = client::Method::new("/tidelog.v1.Groups/DeleteOffsets");
+    > = Method::new("/tidelog.v1.Groups/DeleteOffsets");
     /// The method `DeleteGroup`.
-    pub const DELETE_GROUP: client::Method<
+    pub const DELETE_GROUP: Method<
         super::DeleteGroupRequest,
         super::DeleteGroupResponse,
-    > = client::Method::new("/tidelog.v1.Groups/DeleteGroup");
+    > = Method::new("/tidelog.v1.Groups/DeleteGroup");
     /// Consumer groups: membership, partition assignment and committed offsets.
     ///
     /// The coordinator of a group is the leader of the group's partition of the topic `__coordinator`. The hash of the group
@@ -3807,10 +5531,67 @@ pub mod groups_client {
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
         T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + Send,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
     {
-        client::settings!(GroupsClient);
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> GroupsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            GroupsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
         /// Adds the caller to a group and streams its assignments.
         ///
         /// The first request is `subscribe`. The broker responds with the assignment, and sends it again after every change,
@@ -3825,70 +5606,172 @@ pub mod groups_client {
         pub async fn join(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::JoinRequest>,
-        ) -> tonic::Result<tonic::Response<tonic::Streaming<super::JoinResponse>>> {
-            client::ready(&mut self.inner).await?;
-            let mut request = request.into_streaming_request();
-            let path = client::named(
-                "/tidelog.v1.Groups/Join",
-                request.extensions_mut(),
-            );
-            self.inner.streaming(request, path, client::Typed::default()).await
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::JoinResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/tidelog.v1.Groups/Join");
+            let mut req = request.into_streaming_request();
+            req.extensions_mut().insert(GrpcMethod::new("tidelog.v1.Groups", "Join"));
+            self.inner.streaming(req, path, codec).await
         }
         /// Commits offsets for a group without members. Fails with NON_EMPTY_GROUP otherwise: members commit on their stream.
         pub async fn commit_offsets(
             &mut self,
             request: impl tonic::IntoRequest<super::CommitOffsetsRequest>,
-        ) -> tonic::Result<tonic::Response<super::CommitOffsetsResponse>> {
-            client::unary(&mut self.inner, COMMIT_OFFSETS, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::CommitOffsetsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Groups/CommitOffsets",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Groups", "CommitOffsets"));
+            self.inner.unary(req, path, codec).await
         }
         /// Describes one group. Fails with GROUP_ID_NOT_FOUND if it does not exist.
         pub async fn describe_group(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeGroupRequest>,
-        ) -> tonic::Result<tonic::Response<super::DescribeGroupResponse>> {
-            client::unary(&mut self.inner, DESCRIBE_GROUP, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeGroupResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Groups/DescribeGroup",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Groups", "DescribeGroup"));
+            self.inner.unary(req, path, codec).await
         }
         /// Lists the groups that this broker coordinates. Fails with COORDINATOR_LOAD_IN_PROGRESS while a coordinator has no
         /// leader, because the lists of all brokers together would lack its groups.
         pub async fn list_groups(
             &mut self,
             request: impl tonic::IntoRequest<super::ListGroupsRequest>,
-        ) -> tonic::Result<tonic::Response<super::ListGroupsResponse>> {
-            client::unary(&mut self.inner, LIST_GROUPS, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::ListGroupsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Groups/ListGroups",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Groups", "ListGroups"));
+            self.inner.unary(req, path, codec).await
         }
         /// Deletes committed offsets of partitions that are not assigned to a member.
         pub async fn delete_offsets(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteOffsetsRequest>,
-        ) -> tonic::Result<tonic::Response<super::DeleteOffsetsResponse>> {
-            client::unary(&mut self.inner, DELETE_OFFSETS, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteOffsetsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Groups/DeleteOffsets",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Groups", "DeleteOffsets"));
+            self.inner.unary(req, path, codec).await
         }
         /// Deletes a group without members, including its offsets. Fails with NON_EMPTY_GROUP otherwise.
         pub async fn delete_group(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteGroupRequest>,
-        ) -> tonic::Result<tonic::Response<super::DeleteGroupResponse>> {
-            client::unary(&mut self.inner, DELETE_GROUP, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteGroupResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Groups/DeleteGroup",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Groups", "DeleteGroup"));
+            self.inner.unary(req, path, codec).await
         }
     }
 }
-/// The server of the service `Groups`.
+/// Generated server implementations.
 #[cfg(feature = "server")]
 pub mod groups_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
     use tonic::codegen::*;
-    use crate::api::grpc::server;
-    /// The full name of the service.
-    pub const SERVICE_NAME: &str = "tidelog.v1.Groups";
-    /// Consumer groups: membership, partition assignment and committed offsets.
-    ///
-    /// The coordinator of a group is the leader of the group's partition of the topic `__coordinator`. The hash of the group
-    /// id selects the partition, as for record keys in Kafka's Java client (murmur2). The topic is created when a client
-    /// first requests its metadata. Other brokers respond with NOT_LEADER, and with the leader if they know it.
+    /// Generated trait containing gRPC methods that should be implemented for use with GroupsServer.
     #[async_trait]
-    pub trait Groups: Send + Sync + 'static {
-        /// The responses of `Join`.
-        type JoinStream: tokio_stream::Stream<Item = tonic::Result<super::JoinResponse>>
-            + Send
+    pub trait Groups: std::marker::Send + std::marker::Sync + 'static {
+        /// Server streaming response type for the Join method.
+        type JoinStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::JoinResponse, tonic::Status>,
+            >
+            + std::marker::Send
             + 'static;
         /// Adds the caller to a group and streams its assignments.
         ///
@@ -3904,63 +5787,439 @@ pub mod groups_server {
         async fn join(
             &self,
             request: tonic::Request<tonic::Streaming<super::JoinRequest>>,
-        ) -> tonic::Result<tonic::Response<Self::JoinStream>>;
+        ) -> std::result::Result<tonic::Response<Self::JoinStream>, tonic::Status>;
         /// Commits offsets for a group without members. Fails with NON_EMPTY_GROUP otherwise: members commit on their stream.
         async fn commit_offsets(
             &self,
             request: tonic::Request<super::CommitOffsetsRequest>,
-        ) -> tonic::Result<tonic::Response<super::CommitOffsetsResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::CommitOffsetsResponse>,
+            tonic::Status,
+        >;
         /// Describes one group. Fails with GROUP_ID_NOT_FOUND if it does not exist.
         async fn describe_group(
             &self,
             request: tonic::Request<super::DescribeGroupRequest>,
-        ) -> tonic::Result<tonic::Response<super::DescribeGroupResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeGroupResponse>,
+            tonic::Status,
+        >;
         /// Lists the groups that this broker coordinates. Fails with COORDINATOR_LOAD_IN_PROGRESS while a coordinator has no
         /// leader, because the lists of all brokers together would lack its groups.
         async fn list_groups(
             &self,
             request: tonic::Request<super::ListGroupsRequest>,
-        ) -> tonic::Result<tonic::Response<super::ListGroupsResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListGroupsResponse>,
+            tonic::Status,
+        >;
         /// Deletes committed offsets of partitions that are not assigned to a member.
         async fn delete_offsets(
             &self,
             request: tonic::Request<super::DeleteOffsetsRequest>,
-        ) -> tonic::Result<tonic::Response<super::DeleteOffsetsResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteOffsetsResponse>,
+            tonic::Status,
+        >;
         /// Deletes a group without members, including its offsets. Fails with NON_EMPTY_GROUP otherwise.
         async fn delete_group(
             &self,
             request: tonic::Request<super::DeleteGroupRequest>,
-        ) -> tonic::Result<tonic::Response<super::DeleteGroupResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteGroupResponse>,
+            tonic::Status,
+        >;
     }
-    server::define!(GroupsServer, Groups);
-    fn route<T: Groups>(call: server::Call<T>) -> server::Answer {
-        match call.request.uri().path() {
-            "/tidelog.v1.Groups/Join" => {
-                call.streaming(|service, request| service.join(request))
-            }
-            "/tidelog.v1.Groups/CommitOffsets" => {
-                call.unary(|service, request| service.commit_offsets(request))
-            }
-            "/tidelog.v1.Groups/DescribeGroup" => {
-                call.unary(|service, request| service.describe_group(request))
-            }
-            "/tidelog.v1.Groups/ListGroups" => {
-                call.unary(|service, request| service.list_groups(request))
-            }
-            "/tidelog.v1.Groups/DeleteOffsets" => {
-                call.unary(|service, request| service.delete_offsets(request))
-            }
-            "/tidelog.v1.Groups/DeleteGroup" => {
-                call.unary(|service, request| service.delete_group(request))
-            }
-            _ => server::unimplemented(),
+    /// Consumer groups: membership, partition assignment and committed offsets.
+    ///
+    /// The coordinator of a group is the leader of the group's partition of the topic `__coordinator`. The hash of the group
+    /// id selects the partition, as for record keys in Kafka's Java client (murmur2). The topic is created when a client
+    /// first requests its metadata. Other brokers respond with NOT_LEADER, and with the leader if they know it.
+    #[derive(Debug)]
+    pub struct GroupsServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> GroupsServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
         }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for GroupsServer<T>
+    where
+        T: Groups,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/tidelog.v1.Groups/Join" => {
+                    #[allow(non_camel_case_types)]
+                    struct JoinSvc<T: Groups>(pub Arc<T>);
+                    impl<T: Groups> tonic::server::StreamingService<super::JoinRequest>
+                    for JoinSvc<T> {
+                        type Response = super::JoinResponse;
+                        type ResponseStream = T::JoinStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<tonic::Streaming<super::JoinRequest>>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Groups>::join(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = JoinSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Groups/CommitOffsets" => {
+                    #[allow(non_camel_case_types)]
+                    struct CommitOffsetsSvc<T: Groups>(pub Arc<T>);
+                    impl<
+                        T: Groups,
+                    > tonic::server::UnaryService<super::CommitOffsetsRequest>
+                    for CommitOffsetsSvc<T> {
+                        type Response = super::CommitOffsetsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CommitOffsetsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Groups>::commit_offsets(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CommitOffsetsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Groups/DescribeGroup" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeGroupSvc<T: Groups>(pub Arc<T>);
+                    impl<
+                        T: Groups,
+                    > tonic::server::UnaryService<super::DescribeGroupRequest>
+                    for DescribeGroupSvc<T> {
+                        type Response = super::DescribeGroupResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DescribeGroupRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Groups>::describe_group(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeGroupSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Groups/ListGroups" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListGroupsSvc<T: Groups>(pub Arc<T>);
+                    impl<T: Groups> tonic::server::UnaryService<super::ListGroupsRequest>
+                    for ListGroupsSvc<T> {
+                        type Response = super::ListGroupsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListGroupsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Groups>::list_groups(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListGroupsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Groups/DeleteOffsets" => {
+                    #[allow(non_camel_case_types)]
+                    struct DeleteOffsetsSvc<T: Groups>(pub Arc<T>);
+                    impl<
+                        T: Groups,
+                    > tonic::server::UnaryService<super::DeleteOffsetsRequest>
+                    for DeleteOffsetsSvc<T> {
+                        type Response = super::DeleteOffsetsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DeleteOffsetsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Groups>::delete_offsets(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DeleteOffsetsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Groups/DeleteGroup" => {
+                    #[allow(non_camel_case_types)]
+                    struct DeleteGroupSvc<T: Groups>(pub Arc<T>);
+                    impl<
+                        T: Groups,
+                    > tonic::server::UnaryService<super::DeleteGroupRequest>
+                    for DeleteGroupSvc<T> {
+                        type Response = super::DeleteGroupResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DeleteGroupRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Groups>::delete_group(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DeleteGroupSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for GroupsServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "tidelog.v1.Groups";
+    impl<T> tonic::server::NamedService for GroupsServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
     }
 }
 /// A request of a queue member.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ConsumeRequest {
     /// Exactly one must be set.
     #[prost(oneof = "consume_request::Step", tags = "1, 2, 3, 4, 5")]
@@ -3969,9 +6228,7 @@ pub struct ConsumeRequest {
 /// Nested message and enum types in `ConsumeRequest`.
 pub mod consume_request {
     /// Exactly one must be set.
-    #[derive(Debug)]
     #[derive(Clone, PartialEq, ::prost::Oneof)]
-    #[prost(skip_debug)]
     pub enum Step {
         /// Joins the queue. Required in the first request, not allowed in later ones.
         #[prost(message, tag = "1")]
@@ -3993,9 +6250,7 @@ pub mod consume_request {
     }
 }
 /// Joins a queue.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ConsumeOpen {
     /// The queue.
     #[prost(string, tag = "1")]
@@ -4025,9 +6280,7 @@ pub struct ConsumeOpen {
     pub detached: bool,
 }
 /// Consecutive records with consecutive lock IDs.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct AcquiredRecords {
     /// The partition.
     #[prost(uint32, tag = "1")]
@@ -4043,9 +6296,7 @@ pub struct AcquiredRecords {
     pub lock_id: u64,
 }
 /// Settles records.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct Settlements {
     /// Chosen by the member, and returned in `settled`.
     #[prost(uint64, tag = "1")]
@@ -4055,9 +6306,7 @@ pub struct Settlements {
     pub items: ::prost::alloc::vec::Vec<Settlement>,
 }
 /// The outcome of consecutive records with consecutive lock IDs.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct Settlement {
     /// The partition.
     #[prost(uint32, tag = "1")]
@@ -4082,9 +6331,7 @@ pub struct Settlement {
 /// Nested message and enum types in `Settlement`.
 pub mod settlement {
     /// The outcome. Exactly one must be set.
-    #[derive(Debug)]
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
-    #[prost(skip_debug)]
     pub enum Outcome {
         /// The records are processed, and not delivered again.
         #[prost(message, tag = "5")]
@@ -4105,18 +6352,14 @@ pub mod settlement {
     }
 }
 /// The records are processed.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct Accept {
     /// The result of the task, at most 64 KiB, for `AwaitRecord`. Only allowed in a settlement of one record.
     #[prost(bytes = "bytes", optional, tag = "1")]
     pub result: ::core::option::Option<::prost::bytes::Bytes>,
 }
 /// Processing failed.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct Retry {
     /// The delay until the next delivery, in milliseconds, at most 7 days. Absent: as the queue's configs define.
     #[prost(uint32, optional, tag = "1")]
@@ -4126,9 +6369,7 @@ pub struct Retry {
     pub reason: ::prost::alloc::string::String,
 }
 /// The records were not processed.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct Release {
     /// Snoozes the records: the delay until the next delivery, in milliseconds, at most 7 days. A release with a delay
     /// never counts as a failed attempt.
@@ -4140,18 +6381,14 @@ pub struct Release {
     pub is_unseen: bool,
 }
 /// The records cannot be processed.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct Reject {
     /// The cause, for people. Only the first 256 bytes are kept.
     #[prost(string, tag = "1")]
     pub reason: ::prost::alloc::string::String,
 }
 /// The member is still processing the records.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct Renew {
     /// The member has not started to process the records yet. See `ConsumeOpen.reports_starts`.
     #[prost(bool, tag = "1")]
@@ -4162,14 +6399,10 @@ pub struct Renew {
     pub is_forwarded: bool,
 }
 /// Leaves the queue.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ConsumeLeave {}
 /// Events for a member.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ConsumeResponse {
     /// Delivered records.
     #[prost(message, repeated, tag = "1")]
@@ -4199,9 +6432,7 @@ pub struct ConsumeResponse {
     pub served_partitions: u32,
 }
 /// A delivered record.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DeliveredRecord {
     /// The partition.
     #[prost(uint32, tag = "1")]
@@ -4229,9 +6460,7 @@ pub struct DeliveredRecord {
 }
 /// The answer to one `Settlements`. It is sent after a majority of the replicas has synced all outcomes that are not
 /// refused.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct SettlementResult {
     /// The `sequence` of the `Settlements`.
     #[prost(uint64, tag = "1")]
@@ -4242,9 +6471,7 @@ pub struct SettlementResult {
     pub refused: ::prost::alloc::vec::Vec<RefusedSettlement>,
 }
 /// A settlement without effect.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct RefusedSettlement {
     /// The partition.
     #[prost(uint32, tag = "1")]
@@ -4257,9 +6484,7 @@ pub struct RefusedSettlement {
     pub error: ::core::option::Option<Error>,
 }
 /// A record that the member must stop processing.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct RevokedRecord {
     /// The partition.
     #[prost(uint32, tag = "1")]
@@ -4305,9 +6530,7 @@ pub struct PutQueueRequest {
     pub attach_dead_letter_topic: bool,
 }
 /// The queue exists.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct PutQueueResponse {
     /// The queue after the change.
     #[prost(message, optional, tag = "1")]
@@ -4324,37 +6547,27 @@ pub struct PutQueueResponse {
     pub delay_max_ms: ::core::option::Option<u64>,
 }
 /// Deletes a queue.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DeleteQueueRequest {
     /// The queue.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
 }
 /// The queue is deleted.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DeleteQueueResponse {}
 /// Lists all queues.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ListQueuesRequest {}
 /// All queues.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ListQueuesResponse {
     /// The queues, by name.
     #[prost(message, repeated, tag = "1")]
     pub queues: ::prost::alloc::vec::Vec<QueueListing>,
 }
 /// A queue.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct QueueListing {
     /// The name.
     #[prost(string, tag = "1")]
@@ -4378,9 +6591,7 @@ pub struct QueueListing {
     pub suspension: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// A config of a queue.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct QueueConfig {
     /// The key, such as `lock_ms`.
     #[prost(string, tag = "1")]
@@ -4393,18 +6604,14 @@ pub struct QueueConfig {
     pub is_default: bool,
 }
 /// Describes a queue.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DescribeQueueRequest {
     /// The queue.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
 }
 /// The partitions of a queue that a broker leads.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DescribeQueueResponse {
     /// The partitions, by number.
     #[prost(message, repeated, tag = "1")]
@@ -4414,9 +6621,7 @@ pub struct DescribeQueueResponse {
     pub members: ::prost::alloc::vec::Vec<QueueMember>,
 }
 /// The delivery state of a queue in one partition.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct QueuePartition {
     /// The partition.
     #[prost(uint32, tag = "1")]
@@ -4488,9 +6693,7 @@ pub struct QueuePartition {
     pub next_due_ms: ::core::option::Option<i64>,
 }
 /// A member of a queue.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct QueueMember {
     /// The ID.
     #[prost(string, tag = "1")]
@@ -4563,9 +6766,7 @@ pub struct ListRecordsRequest {
     pub records_max: u32,
 }
 /// A page of records, of about 1 MiB at most.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ListRecordsResponse {
     /// The records, by offset. A page can be empty although more follow.
     #[prost(message, repeated, tag = "1")]
@@ -4575,9 +6776,7 @@ pub struct ListRecordsResponse {
     pub next_offset: ::core::option::Option<u64>,
 }
 /// A record with its delivery state.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct QueueRecord {
     /// The record.
     #[prost(message, optional, tag = "1")]
@@ -4608,9 +6807,7 @@ pub struct ChangeRecordsRequest {
     pub follow_duplicates: bool,
 }
 /// The changes are durable.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ChangeRecordsResponse {
     /// The requested offsets whose records the action has changed.
     #[prost(uint64, repeated, tag = "1")]
@@ -4620,9 +6817,7 @@ pub struct ChangeRecordsResponse {
     pub missing: ::prost::alloc::vec::Vec<u64>,
 }
 /// Moves a queue in one partition.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct SeekQueueRequest {
     /// The queue.
     #[prost(string, tag = "1")]
@@ -4635,14 +6830,10 @@ pub struct SeekQueueRequest {
     pub offset: u64,
 }
 /// The new position is durable.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct SeekQueueResponse {}
 /// Requests the status of a record.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct AwaitRecordRequest {
     /// The queue.
     #[prost(string, tag = "1")]
@@ -4658,9 +6849,7 @@ pub struct AwaitRecordRequest {
     pub wait_ms: u32,
 }
 /// The status of a record.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct AwaitRecordResponse {
     /// The status.
     #[prost(message, optional, tag = "1")]
@@ -4670,9 +6859,7 @@ pub struct AwaitRecordResponse {
     pub result: ::core::option::Option<::prost::bytes::Bytes>,
 }
 /// Requests a page of a partition's delivery state.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ExportQueueRequest {
     /// The queue.
     #[prost(string, tag = "1")]
@@ -4688,9 +6875,7 @@ pub struct ExportQueueRequest {
     pub read_offset: ::core::option::Option<u64>,
 }
 /// A page of a partition's delivery state.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ExportQueueResponse {
     /// Records below this offset are settled, and all others are new, unless they are listed.
     #[prost(uint64, tag = "1")]
@@ -4703,9 +6888,7 @@ pub struct ExportQueueResponse {
     pub next_offset: ::core::option::Option<u64>,
 }
 /// The exported state of a record.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct SavedRecord {
     /// The offset.
     #[prost(uint64, tag = "1")]
@@ -4724,9 +6907,7 @@ pub struct SavedRecord {
     pub is_reset: bool,
 }
 /// Adds exported state to a queue.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ImportQueueRequest {
     /// The queue.
     #[prost(string, tag = "1")]
@@ -4739,14 +6920,10 @@ pub struct ImportQueueRequest {
     pub records: ::prost::alloc::vec::Vec<SavedRecord>,
 }
 /// The state is durable.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ImportQueueResponse {}
 /// Submits a task to a queue at fixed times, called ticks.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct Schedule {
     /// The name: 1 to 64 letters, digits, dots, hyphens and underscores.
     #[prost(string, tag = "1")]
@@ -4763,9 +6940,7 @@ pub struct Schedule {
     pub task: ::core::option::Option<Record>,
 }
 /// A schedule and its progress.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ScheduleListing {
     /// The schedule.
     #[prost(message, optional, tag = "1")]
@@ -4784,9 +6959,7 @@ pub struct ScheduleListing {
     pub suspension: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// Creates or replaces a schedule. The caller becomes its owner.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct PutScheduleRequest {
     /// The queue.
     #[prost(string, tag = "1")]
@@ -4796,18 +6969,14 @@ pub struct PutScheduleRequest {
     pub schedule: ::core::option::Option<Schedule>,
 }
 /// The schedule exists.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct PutScheduleResponse {
     /// The schedule after the change.
     #[prost(message, optional, tag = "1")]
     pub schedule: ::core::option::Option<ScheduleListing>,
 }
 /// Deletes a schedule.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DeleteScheduleRequest {
     /// The queue.
     #[prost(string, tag = "1")]
@@ -4817,23 +6986,17 @@ pub struct DeleteScheduleRequest {
     pub name: ::prost::alloc::string::String,
 }
 /// The schedule is deleted.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DeleteScheduleResponse {}
 /// Lists the schedules of a queue.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ListSchedulesRequest {
     /// The queue.
     #[prost(string, tag = "1")]
     pub queue: ::prost::alloc::string::String,
 }
 /// The schedules of a queue.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ListSchedulesResponse {
     /// The schedules, by name.
     #[prost(message, repeated, tag = "1")]
@@ -4987,76 +7150,82 @@ impl RecordAction {
         }
     }
 }
-/// The client of the service `Queues`.
+/// Generated client implementations.
 #[cfg(feature = "client")]
 pub mod queues_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
     use tonic::codegen::*;
-    use crate::api::grpc::client;
+    use tonic::codegen::http::Uri;
+    use crate::api::grpc::Method;
     /// The method `PutQueue`.
-    pub const PUT_QUEUE: client::Method<
-        super::PutQueueRequest,
-        super::PutQueueResponse,
-    > = client::Method::new("/tidelog.v1.Queues/PutQueue");
+    pub const PUT_QUEUE: Method<super::PutQueueRequest, super::PutQueueResponse> = Method::new(
+        "/tidelog.v1.Queues/PutQueue",
+    );
     /// The method `DeleteQueue`.
-    pub const DELETE_QUEUE: client::Method<
+    pub const DELETE_QUEUE: Method<
         super::DeleteQueueRequest,
         super::DeleteQueueResponse,
-    > = client::Method::new("/tidelog.v1.Queues/DeleteQueue");
+    > = Method::new("/tidelog.v1.Queues/DeleteQueue");
     /// The method `ListQueues`.
-    pub const LIST_QUEUES: client::Method<
-        super::ListQueuesRequest,
-        super::ListQueuesResponse,
-    > = client::Method::new("/tidelog.v1.Queues/ListQueues");
+    pub const LIST_QUEUES: Method<super::ListQueuesRequest, super::ListQueuesResponse> = Method::new(
+        "/tidelog.v1.Queues/ListQueues",
+    );
     /// The method `DescribeQueue`.
-    pub const DESCRIBE_QUEUE: client::Method<
+    pub const DESCRIBE_QUEUE: Method<
         super::DescribeQueueRequest,
         super::DescribeQueueResponse,
-    > = client::Method::new("/tidelog.v1.Queues/DescribeQueue");
+    > = Method::new("/tidelog.v1.Queues/DescribeQueue");
     /// The method `ListRecords`.
-    pub const LIST_RECORDS: client::Method<
+    pub const LIST_RECORDS: Method<
         super::ListRecordsRequest,
         super::ListRecordsResponse,
-    > = client::Method::new("/tidelog.v1.Queues/ListRecords");
+    > = Method::new("/tidelog.v1.Queues/ListRecords");
     /// The method `ChangeRecords`.
-    pub const CHANGE_RECORDS: client::Method<
+    pub const CHANGE_RECORDS: Method<
         super::ChangeRecordsRequest,
         super::ChangeRecordsResponse,
-    > = client::Method::new("/tidelog.v1.Queues/ChangeRecords");
+    > = Method::new("/tidelog.v1.Queues/ChangeRecords");
     /// The method `SeekQueue`.
-    pub const SEEK_QUEUE: client::Method<
-        super::SeekQueueRequest,
-        super::SeekQueueResponse,
-    > = client::Method::new("/tidelog.v1.Queues/SeekQueue");
+    pub const SEEK_QUEUE: Method<super::SeekQueueRequest, super::SeekQueueResponse> = Method::new(
+        "/tidelog.v1.Queues/SeekQueue",
+    );
     /// The method `AwaitRecord`.
-    pub const AWAIT_RECORD: client::Method<
+    pub const AWAIT_RECORD: Method<
         super::AwaitRecordRequest,
         super::AwaitRecordResponse,
-    > = client::Method::new("/tidelog.v1.Queues/AwaitRecord");
+    > = Method::new("/tidelog.v1.Queues/AwaitRecord");
     /// The method `ExportQueue`.
-    pub const EXPORT_QUEUE: client::Method<
+    pub const EXPORT_QUEUE: Method<
         super::ExportQueueRequest,
         super::ExportQueueResponse,
-    > = client::Method::new("/tidelog.v1.Queues/ExportQueue");
+    > = Method::new("/tidelog.v1.Queues/ExportQueue");
     /// The method `ImportQueue`.
-    pub const IMPORT_QUEUE: client::Method<
+    pub const IMPORT_QUEUE: Method<
         super::ImportQueueRequest,
         super::ImportQueueResponse,
-    > = client::Method::new("/tidelog.v1.Queues/ImportQueue");
+    > = Method::new("/tidelog.v1.Queues/ImportQueue");
     /// The method `PutSchedule`.
-    pub const PUT_SCHEDULE: client::Method<
+    pub const PUT_SCHEDULE: Method<
         super::PutScheduleRequest,
         super::PutScheduleResponse,
-    > = client::Method::new("/tidelog.v1.Queues/PutSchedule");
+    > = Method::new("/tidelog.v1.Queues/PutSchedule");
     /// The method `DeleteSchedule`.
-    pub const DELETE_SCHEDULE: client::Method<
+    pub const DELETE_SCHEDULE: Method<
         super::DeleteScheduleRequest,
         super::DeleteScheduleResponse,
-    > = client::Method::new("/tidelog.v1.Queues/DeleteSchedule");
+    > = Method::new("/tidelog.v1.Queues/DeleteSchedule");
     /// The method `ListSchedules`.
-    pub const LIST_SCHEDULES: client::Method<
+    pub const LIST_SCHEDULES: Method<
         super::ListSchedulesRequest,
         super::ListSchedulesResponse,
-    > = client::Method::new("/tidelog.v1.Queues/ListSchedules");
+    > = Method::new("/tidelog.v1.Queues/ListSchedules");
     /// Queues: deliver the records of a topic one by one. Each record is settled on its own.
     ///
     /// A queue reads an ordinary topic. Consumer groups and other queues read the same records independently. Members of a
@@ -5073,10 +7242,67 @@ pub mod queues_client {
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
         T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + Send,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
     {
-        client::settings!(QueuesClient);
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> QueuesClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            QueuesClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
         /// Delivers records to a member, and receives the settlements.
         ///
         /// A member opens one stream to each broker that leads a partition of the queue's topic. The stream serves all
@@ -5084,134 +7310,377 @@ pub mod queues_client {
         pub async fn consume(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::ConsumeRequest>,
-        ) -> tonic::Result<tonic::Response<tonic::Streaming<super::ConsumeResponse>>> {
-            client::ready(&mut self.inner).await?;
-            let mut request = request.into_streaming_request();
-            let path = client::named(
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::ConsumeResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Queues/Consume",
-                request.extensions_mut(),
             );
-            self.inner.streaming(request, path, client::Typed::default()).await
+            let mut req = request.into_streaming_request();
+            req.extensions_mut().insert(GrpcMethod::new("tidelog.v1.Queues", "Consume"));
+            self.inner.streaming(req, path, codec).await
         }
         /// Creates a queue, or changes the configs of an existing one. Idempotent.
         pub async fn put_queue(
             &mut self,
             request: impl tonic::IntoRequest<super::PutQueueRequest>,
-        ) -> tonic::Result<tonic::Response<super::PutQueueResponse>> {
-            client::unary(&mut self.inner, PUT_QUEUE, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::PutQueueResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Queues/PutQueue",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Queues", "PutQueue"));
+            self.inner.unary(req, path, codec).await
         }
         /// Deletes a queue with its delivery state, and the queue of its dead letters. Its topic and its dead-letter topic stay.
         pub async fn delete_queue(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteQueueRequest>,
-        ) -> tonic::Result<tonic::Response<super::DeleteQueueResponse>> {
-            client::unary(&mut self.inner, DELETE_QUEUE, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteQueueResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Queues/DeleteQueue",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Queues", "DeleteQueue"));
+            self.inner.unary(req, path, codec).await
         }
         /// Lists all queues, by name.
         pub async fn list_queues(
             &mut self,
             request: impl tonic::IntoRequest<super::ListQueuesRequest>,
-        ) -> tonic::Result<tonic::Response<super::ListQueuesResponse>> {
-            client::unary(&mut self.inner, LIST_QUEUES, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::ListQueuesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Queues/ListQueues",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Queues", "ListQueues"));
+            self.inner.unary(req, path, codec).await
         }
         /// Describes the partitions of a queue that this broker leads.
         pub async fn describe_queue(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeQueueRequest>,
-        ) -> tonic::Result<tonic::Response<super::DescribeQueueResponse>> {
-            client::unary(&mut self.inner, DESCRIBE_QUEUE, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeQueueResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Queues/DescribeQueue",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Queues", "DescribeQueue"));
+            self.inner.unary(req, path, codec).await
         }
         /// Lists one page of a partition's records with their delivery state, without acquiring them. Call the partition's
         /// leader; other brokers return NOT_LEADER.
         pub async fn list_records(
             &mut self,
             request: impl tonic::IntoRequest<super::ListRecordsRequest>,
-        ) -> tonic::Result<tonic::Response<super::ListRecordsResponse>> {
-            client::unary(&mut self.inner, LIST_RECORDS, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::ListRecordsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Queues/ListRecords",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Queues", "ListRecords"));
+            self.inner.unary(req, path, codec).await
         }
         /// Resets, settles, cancels or dead-letters records without a lock. Returns after a majority has synced the change.
         /// Call the partition's leader.
         pub async fn change_records(
             &mut self,
             request: impl tonic::IntoRequest<super::ChangeRecordsRequest>,
-        ) -> tonic::Result<tonic::Response<super::ChangeRecordsResponse>> {
-            client::unary(&mut self.inner, CHANGE_RECORDS, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeRecordsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Queues/ChangeRecords",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Queues", "ChangeRecords"));
+            self.inner.unary(req, path, codec).await
         }
         /// Moves a queue to an offset of a partition: earlier records are settled, all others are delivered as new ones. All
         /// locks in the partition are revoked. Call the partition's leader.
         pub async fn seek_queue(
             &mut self,
             request: impl tonic::IntoRequest<super::SeekQueueRequest>,
-        ) -> tonic::Result<tonic::Response<super::SeekQueueResponse>> {
-            client::unary(&mut self.inner, SEEK_QUEUE, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::SeekQueueResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Queues/SeekQueue",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Queues", "SeekQueue"));
+            self.inner.unary(req, path, codec).await
         }
         /// Returns the status and the result of a record. Can wait until its state is final. Call the partition's leader.
         pub async fn await_record(
             &mut self,
             request: impl tonic::IntoRequest<super::AwaitRecordRequest>,
-        ) -> tonic::Result<tonic::Response<super::AwaitRecordResponse>> {
-            client::unary(&mut self.inner, AWAIT_RECORD, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::AwaitRecordResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Queues/AwaitRecord",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Queues", "AwaitRecord"));
+            self.inner.unary(req, path, codec).await
         }
         /// Returns one page of a partition's delivery state, for a backup. Call the partition's leader.
         pub async fn export_queue(
             &mut self,
             request: impl tonic::IntoRequest<super::ExportQueueRequest>,
-        ) -> tonic::Result<tonic::Response<super::ExportQueueResponse>> {
-            client::unary(&mut self.inner, EXPORT_QUEUE, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::ExportQueueResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Queues/ExportQueue",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Queues", "ExportQueue"));
+            self.inner.unary(req, path, codec).await
         }
         /// Adds exported state to a queue that starts at its `read_offset`. While the queue has `paused=restoring`, it reads
         /// no later records, which could overtake these. Idempotent. Call the partition's leader.
         pub async fn import_queue(
             &mut self,
             request: impl tonic::IntoRequest<super::ImportQueueRequest>,
-        ) -> tonic::Result<tonic::Response<super::ImportQueueResponse>> {
-            client::unary(&mut self.inner, IMPORT_QUEUE, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::ImportQueueResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Queues/ImportQueue",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Queues", "ImportQueue"));
+            self.inner.unary(req, path, codec).await
         }
         /// Creates or replaces a schedule, which submits a task at fixed times. Idempotent. Needs cluster version 3.
         pub async fn put_schedule(
             &mut self,
             request: impl tonic::IntoRequest<super::PutScheduleRequest>,
-        ) -> tonic::Result<tonic::Response<super::PutScheduleResponse>> {
-            client::unary(&mut self.inner, PUT_SCHEDULE, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::PutScheduleResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Queues/PutSchedule",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Queues", "PutSchedule"));
+            self.inner.unary(req, path, codec).await
         }
         /// Deletes a schedule. The tasks that it has submitted stay.
         pub async fn delete_schedule(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteScheduleRequest>,
-        ) -> tonic::Result<tonic::Response<super::DeleteScheduleResponse>> {
-            client::unary(&mut self.inner, DELETE_SCHEDULE, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteScheduleResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Queues/DeleteSchedule",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Queues", "DeleteSchedule"));
+            self.inner.unary(req, path, codec).await
         }
         /// Lists the schedules of a queue, by name.
         pub async fn list_schedules(
             &mut self,
             request: impl tonic::IntoRequest<super::ListSchedulesRequest>,
-        ) -> tonic::Result<tonic::Response<super::ListSchedulesResponse>> {
-            client::unary(&mut self.inner, LIST_SCHEDULES, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::ListSchedulesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Queues/ListSchedules",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Queues", "ListSchedules"));
+            self.inner.unary(req, path, codec).await
         }
     }
 }
-/// The server of the service `Queues`.
+/// Generated server implementations.
 #[cfg(feature = "server")]
 pub mod queues_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
     use tonic::codegen::*;
-    use crate::api::grpc::server;
-    /// The full name of the service.
-    pub const SERVICE_NAME: &str = "tidelog.v1.Queues";
-    /// Queues: deliver the records of a topic one by one. Each record is settled on its own.
-    ///
-    /// A queue reads an ordinary topic. Consumer groups and other queues read the same records independently. Members of a
-    /// queue share its records; a record that is not settled is delivered again. Queues need cluster version 2.
-    ///
-    /// Producers control the delivery with record headers, whose values are text: `tidelog-deliver-at` and
-    /// `tidelog-expires-at` (milliseconds since the Unix epoch), `tidelog-priority` (0 to 9, highest first),
-    /// `tidelog-message-id` (for deduplication within a partition) and `tidelog-only-for-queue` (other queues skip the record).
+    /// Generated trait containing gRPC methods that should be implemented for use with QueuesServer.
     #[async_trait]
-    pub trait Queues: Send + Sync + 'static {
-        /// The responses of `Consume`.
-        type ConsumeStream: tokio_stream::Stream<
-                Item = tonic::Result<super::ConsumeResponse>,
+    pub trait Queues: std::marker::Send + std::marker::Sync + 'static {
+        /// Server streaming response type for the Consume method.
+        type ConsumeStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::ConsumeResponse, tonic::Status>,
             >
-            + Send
+            + std::marker::Send
             + 'static;
         /// Delivers records to a member, and receives the settlements.
         ///
@@ -5220,130 +7689,869 @@ pub mod queues_server {
         async fn consume(
             &self,
             request: tonic::Request<tonic::Streaming<super::ConsumeRequest>>,
-        ) -> tonic::Result<tonic::Response<Self::ConsumeStream>>;
+        ) -> std::result::Result<tonic::Response<Self::ConsumeStream>, tonic::Status>;
         /// Creates a queue, or changes the configs of an existing one. Idempotent.
         async fn put_queue(
             &self,
             request: tonic::Request<super::PutQueueRequest>,
-        ) -> tonic::Result<tonic::Response<super::PutQueueResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::PutQueueResponse>,
+            tonic::Status,
+        >;
         /// Deletes a queue with its delivery state, and the queue of its dead letters. Its topic and its dead-letter topic stay.
         async fn delete_queue(
             &self,
             request: tonic::Request<super::DeleteQueueRequest>,
-        ) -> tonic::Result<tonic::Response<super::DeleteQueueResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteQueueResponse>,
+            tonic::Status,
+        >;
         /// Lists all queues, by name.
         async fn list_queues(
             &self,
             request: tonic::Request<super::ListQueuesRequest>,
-        ) -> tonic::Result<tonic::Response<super::ListQueuesResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListQueuesResponse>,
+            tonic::Status,
+        >;
         /// Describes the partitions of a queue that this broker leads.
         async fn describe_queue(
             &self,
             request: tonic::Request<super::DescribeQueueRequest>,
-        ) -> tonic::Result<tonic::Response<super::DescribeQueueResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeQueueResponse>,
+            tonic::Status,
+        >;
         /// Lists one page of a partition's records with their delivery state, without acquiring them. Call the partition's
         /// leader; other brokers return NOT_LEADER.
         async fn list_records(
             &self,
             request: tonic::Request<super::ListRecordsRequest>,
-        ) -> tonic::Result<tonic::Response<super::ListRecordsResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListRecordsResponse>,
+            tonic::Status,
+        >;
         /// Resets, settles, cancels or dead-letters records without a lock. Returns after a majority has synced the change.
         /// Call the partition's leader.
         async fn change_records(
             &self,
             request: tonic::Request<super::ChangeRecordsRequest>,
-        ) -> tonic::Result<tonic::Response<super::ChangeRecordsResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeRecordsResponse>,
+            tonic::Status,
+        >;
         /// Moves a queue to an offset of a partition: earlier records are settled, all others are delivered as new ones. All
         /// locks in the partition are revoked. Call the partition's leader.
         async fn seek_queue(
             &self,
             request: tonic::Request<super::SeekQueueRequest>,
-        ) -> tonic::Result<tonic::Response<super::SeekQueueResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::SeekQueueResponse>,
+            tonic::Status,
+        >;
         /// Returns the status and the result of a record. Can wait until its state is final. Call the partition's leader.
         async fn await_record(
             &self,
             request: tonic::Request<super::AwaitRecordRequest>,
-        ) -> tonic::Result<tonic::Response<super::AwaitRecordResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::AwaitRecordResponse>,
+            tonic::Status,
+        >;
         /// Returns one page of a partition's delivery state, for a backup. Call the partition's leader.
         async fn export_queue(
             &self,
             request: tonic::Request<super::ExportQueueRequest>,
-        ) -> tonic::Result<tonic::Response<super::ExportQueueResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::ExportQueueResponse>,
+            tonic::Status,
+        >;
         /// Adds exported state to a queue that starts at its `read_offset`. While the queue has `paused=restoring`, it reads
         /// no later records, which could overtake these. Idempotent. Call the partition's leader.
         async fn import_queue(
             &self,
             request: tonic::Request<super::ImportQueueRequest>,
-        ) -> tonic::Result<tonic::Response<super::ImportQueueResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::ImportQueueResponse>,
+            tonic::Status,
+        >;
         /// Creates or replaces a schedule, which submits a task at fixed times. Idempotent. Needs cluster version 3.
         async fn put_schedule(
             &self,
             request: tonic::Request<super::PutScheduleRequest>,
-        ) -> tonic::Result<tonic::Response<super::PutScheduleResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::PutScheduleResponse>,
+            tonic::Status,
+        >;
         /// Deletes a schedule. The tasks that it has submitted stay.
         async fn delete_schedule(
             &self,
             request: tonic::Request<super::DeleteScheduleRequest>,
-        ) -> tonic::Result<tonic::Response<super::DeleteScheduleResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteScheduleResponse>,
+            tonic::Status,
+        >;
         /// Lists the schedules of a queue, by name.
         async fn list_schedules(
             &self,
             request: tonic::Request<super::ListSchedulesRequest>,
-        ) -> tonic::Result<tonic::Response<super::ListSchedulesResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListSchedulesResponse>,
+            tonic::Status,
+        >;
     }
-    server::define!(QueuesServer, Queues);
-    fn route<T: Queues>(call: server::Call<T>) -> server::Answer {
-        match call.request.uri().path() {
-            "/tidelog.v1.Queues/Consume" => {
-                call.streaming(|service, request| service.consume(request))
-            }
-            "/tidelog.v1.Queues/PutQueue" => {
-                call.unary(|service, request| service.put_queue(request))
-            }
-            "/tidelog.v1.Queues/DeleteQueue" => {
-                call.unary(|service, request| service.delete_queue(request))
-            }
-            "/tidelog.v1.Queues/ListQueues" => {
-                call.unary(|service, request| service.list_queues(request))
-            }
-            "/tidelog.v1.Queues/DescribeQueue" => {
-                call.unary(|service, request| service.describe_queue(request))
-            }
-            "/tidelog.v1.Queues/ListRecords" => {
-                call.unary(|service, request| service.list_records(request))
-            }
-            "/tidelog.v1.Queues/ChangeRecords" => {
-                call.unary(|service, request| service.change_records(request))
-            }
-            "/tidelog.v1.Queues/SeekQueue" => {
-                call.unary(|service, request| service.seek_queue(request))
-            }
-            "/tidelog.v1.Queues/AwaitRecord" => {
-                call.unary(|service, request| service.await_record(request))
-            }
-            "/tidelog.v1.Queues/ExportQueue" => {
-                call.unary(|service, request| service.export_queue(request))
-            }
-            "/tidelog.v1.Queues/ImportQueue" => {
-                call.unary(|service, request| service.import_queue(request))
-            }
-            "/tidelog.v1.Queues/PutSchedule" => {
-                call.unary(|service, request| service.put_schedule(request))
-            }
-            "/tidelog.v1.Queues/DeleteSchedule" => {
-                call.unary(|service, request| service.delete_schedule(request))
-            }
-            "/tidelog.v1.Queues/ListSchedules" => {
-                call.unary(|service, request| service.list_schedules(request))
-            }
-            _ => server::unimplemented(),
+    /// Queues: deliver the records of a topic one by one. Each record is settled on its own.
+    ///
+    /// A queue reads an ordinary topic. Consumer groups and other queues read the same records independently. Members of a
+    /// queue share its records; a record that is not settled is delivered again. Queues need cluster version 2.
+    ///
+    /// Producers control the delivery with record headers, whose values are text: `tidelog-deliver-at` and
+    /// `tidelog-expires-at` (milliseconds since the Unix epoch), `tidelog-priority` (0 to 9, highest first),
+    /// `tidelog-message-id` (for deduplication within a partition) and `tidelog-only-for-queue` (other queues skip the record).
+    #[derive(Debug)]
+    pub struct QueuesServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> QueuesServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
         }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for QueuesServer<T>
+    where
+        T: Queues,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/tidelog.v1.Queues/Consume" => {
+                    #[allow(non_camel_case_types)]
+                    struct ConsumeSvc<T: Queues>(pub Arc<T>);
+                    impl<
+                        T: Queues,
+                    > tonic::server::StreamingService<super::ConsumeRequest>
+                    for ConsumeSvc<T> {
+                        type Response = super::ConsumeResponse;
+                        type ResponseStream = T::ConsumeStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                tonic::Streaming<super::ConsumeRequest>,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Queues>::consume(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ConsumeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Queues/PutQueue" => {
+                    #[allow(non_camel_case_types)]
+                    struct PutQueueSvc<T: Queues>(pub Arc<T>);
+                    impl<T: Queues> tonic::server::UnaryService<super::PutQueueRequest>
+                    for PutQueueSvc<T> {
+                        type Response = super::PutQueueResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PutQueueRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Queues>::put_queue(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PutQueueSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Queues/DeleteQueue" => {
+                    #[allow(non_camel_case_types)]
+                    struct DeleteQueueSvc<T: Queues>(pub Arc<T>);
+                    impl<
+                        T: Queues,
+                    > tonic::server::UnaryService<super::DeleteQueueRequest>
+                    for DeleteQueueSvc<T> {
+                        type Response = super::DeleteQueueResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DeleteQueueRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Queues>::delete_queue(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DeleteQueueSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Queues/ListQueues" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListQueuesSvc<T: Queues>(pub Arc<T>);
+                    impl<T: Queues> tonic::server::UnaryService<super::ListQueuesRequest>
+                    for ListQueuesSvc<T> {
+                        type Response = super::ListQueuesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListQueuesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Queues>::list_queues(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListQueuesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Queues/DescribeQueue" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeQueueSvc<T: Queues>(pub Arc<T>);
+                    impl<
+                        T: Queues,
+                    > tonic::server::UnaryService<super::DescribeQueueRequest>
+                    for DescribeQueueSvc<T> {
+                        type Response = super::DescribeQueueResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DescribeQueueRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Queues>::describe_queue(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeQueueSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Queues/ListRecords" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListRecordsSvc<T: Queues>(pub Arc<T>);
+                    impl<
+                        T: Queues,
+                    > tonic::server::UnaryService<super::ListRecordsRequest>
+                    for ListRecordsSvc<T> {
+                        type Response = super::ListRecordsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListRecordsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Queues>::list_records(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListRecordsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Queues/ChangeRecords" => {
+                    #[allow(non_camel_case_types)]
+                    struct ChangeRecordsSvc<T: Queues>(pub Arc<T>);
+                    impl<
+                        T: Queues,
+                    > tonic::server::UnaryService<super::ChangeRecordsRequest>
+                    for ChangeRecordsSvc<T> {
+                        type Response = super::ChangeRecordsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ChangeRecordsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Queues>::change_records(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ChangeRecordsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Queues/SeekQueue" => {
+                    #[allow(non_camel_case_types)]
+                    struct SeekQueueSvc<T: Queues>(pub Arc<T>);
+                    impl<T: Queues> tonic::server::UnaryService<super::SeekQueueRequest>
+                    for SeekQueueSvc<T> {
+                        type Response = super::SeekQueueResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SeekQueueRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Queues>::seek_queue(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SeekQueueSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Queues/AwaitRecord" => {
+                    #[allow(non_camel_case_types)]
+                    struct AwaitRecordSvc<T: Queues>(pub Arc<T>);
+                    impl<
+                        T: Queues,
+                    > tonic::server::UnaryService<super::AwaitRecordRequest>
+                    for AwaitRecordSvc<T> {
+                        type Response = super::AwaitRecordResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AwaitRecordRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Queues>::await_record(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AwaitRecordSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Queues/ExportQueue" => {
+                    #[allow(non_camel_case_types)]
+                    struct ExportQueueSvc<T: Queues>(pub Arc<T>);
+                    impl<
+                        T: Queues,
+                    > tonic::server::UnaryService<super::ExportQueueRequest>
+                    for ExportQueueSvc<T> {
+                        type Response = super::ExportQueueResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ExportQueueRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Queues>::export_queue(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ExportQueueSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Queues/ImportQueue" => {
+                    #[allow(non_camel_case_types)]
+                    struct ImportQueueSvc<T: Queues>(pub Arc<T>);
+                    impl<
+                        T: Queues,
+                    > tonic::server::UnaryService<super::ImportQueueRequest>
+                    for ImportQueueSvc<T> {
+                        type Response = super::ImportQueueResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ImportQueueRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Queues>::import_queue(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ImportQueueSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Queues/PutSchedule" => {
+                    #[allow(non_camel_case_types)]
+                    struct PutScheduleSvc<T: Queues>(pub Arc<T>);
+                    impl<
+                        T: Queues,
+                    > tonic::server::UnaryService<super::PutScheduleRequest>
+                    for PutScheduleSvc<T> {
+                        type Response = super::PutScheduleResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PutScheduleRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Queues>::put_schedule(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PutScheduleSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Queues/DeleteSchedule" => {
+                    #[allow(non_camel_case_types)]
+                    struct DeleteScheduleSvc<T: Queues>(pub Arc<T>);
+                    impl<
+                        T: Queues,
+                    > tonic::server::UnaryService<super::DeleteScheduleRequest>
+                    for DeleteScheduleSvc<T> {
+                        type Response = super::DeleteScheduleResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DeleteScheduleRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Queues>::delete_schedule(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DeleteScheduleSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Queues/ListSchedules" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListSchedulesSvc<T: Queues>(pub Arc<T>);
+                    impl<
+                        T: Queues,
+                    > tonic::server::UnaryService<super::ListSchedulesRequest>
+                    for ListSchedulesSvc<T> {
+                        type Response = super::ListSchedulesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListSchedulesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Queues>::list_schedules(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListSchedulesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for QueuesServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "tidelog.v1.Queues";
+    impl<T> tonic::server::NamedService for QueuesServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
     }
 }
 /// Confirms a change.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct SecurityChanged {}
 /// A message of the client in a login.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5371,9 +8579,7 @@ pub struct LoginResponse {
     pub lifetime_ms: u64,
 }
 /// Asks for the identity of the caller.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DescribeCallerRequest {}
 /// The identity of the caller.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5415,9 +8621,7 @@ pub struct PasswordVerifier {
     pub server_key: ::prost::bytes::Bytes,
 }
 /// Allows or denies one operation. A rule that denies takes precedence, and what no rule allows is denied.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct Rule {
     /// Whether the rule denies.
     #[prost(bool, tag = "1")]
@@ -5430,9 +8634,7 @@ pub struct Rule {
     pub resource: ::prost::alloc::string::String,
 }
 /// The rates that one user may use on each broker. 0 means unlimited.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct Quota {
     /// Produced bytes per second.
     #[prost(uint64, tag = "1")]
@@ -5445,9 +8647,7 @@ pub struct Quota {
     pub requests: u64,
 }
 /// A user to create.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct CreateUserRequest {
     /// 1 to 64 letters, digits and the characters `._-@+`, starting with a letter or digit.
     #[prost(string, tag = "1")]
@@ -5460,9 +8660,7 @@ pub struct CreateUserRequest {
     pub verifiers: ::prost::alloc::vec::Vec<PasswordVerifier>,
 }
 /// Changes of a user, applied atomically.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct AlterUserRequest {
     /// The user.
     #[prost(string, tag = "1")]
@@ -5494,23 +8692,17 @@ pub struct AlterUserRequest {
     pub end_sessions: bool,
 }
 /// A user to delete.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DeleteUserRequest {
     /// The user.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
 }
 /// Asks for all users.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ListUsersRequest {}
 /// All users.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ListUsersResponse {
     /// The users, sorted by name.
     #[prost(message, repeated, tag = "1")]
@@ -5523,9 +8715,7 @@ pub struct ListUsersResponse {
     pub common_rules: ::prost::alloc::vec::Vec<Rule>,
 }
 /// A user.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct User {
     /// The name.
     #[prost(string, tag = "1")]
@@ -5550,9 +8740,7 @@ pub struct User {
     pub quota: ::core::option::Option<Quota>,
 }
 /// A role to create.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct CreateRoleRequest {
     /// The name, with the same characters as that of a user.
     #[prost(string, tag = "1")]
@@ -5562,32 +8750,24 @@ pub struct CreateRoleRequest {
     pub rules: ::prost::alloc::vec::Vec<Rule>,
 }
 /// A role to delete.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DeleteRoleRequest {
     /// The role.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
 }
 /// Asks for all roles.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ListRolesRequest {}
 /// All roles.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ListRolesResponse {
     /// The roles, those that are built in first.
     #[prost(message, repeated, tag = "1")]
     pub roles: ::prost::alloc::vec::Vec<Role>,
 }
 /// A named set of rules.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct Role {
     /// The name.
     #[prost(string, tag = "1")]
@@ -5600,9 +8780,7 @@ pub struct Role {
     pub rules: ::prost::alloc::vec::Vec<Rule>,
 }
 /// Changes of rules.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ChangeRulesRequest {
     /// `user:NAME` or `role:NAME`; from cluster version 3 on also `user:*` for all users.
     #[prost(string, tag = "1")]
@@ -5615,9 +8793,7 @@ pub struct ChangeRulesRequest {
     pub remove: ::prost::alloc::vec::Vec<Rule>,
 }
 /// An operation to evaluate.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct CheckAccessRequest {
     /// The user.
     #[prost(string, tag = "1")]
@@ -5630,9 +8806,7 @@ pub struct CheckAccessRequest {
     pub resource: ::prost::alloc::string::String,
 }
 /// The rule that decides about an operation.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct CheckAccessResponse {
     /// The rule. Absent: no rule applies, so the operation is denied.
     #[prost(message, optional, tag = "1")]
@@ -5642,9 +8816,7 @@ pub struct CheckAccessResponse {
     pub grantee: ::prost::alloc::string::String,
 }
 /// An API token to create.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct CreateTokenRequest {
     /// The user that the token identifies. Empty: the caller.
     #[prost(string, tag = "1")]
@@ -5671,32 +8843,24 @@ pub struct CreateTokenResponse {
     pub listed: ::core::option::Option<Token>,
 }
 /// An API token to revoke.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DeleteTokenRequest {
     /// The token's ID.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
 }
 /// Asks for API tokens.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ListTokensRequest {}
 /// API tokens.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ListTokensResponse {
     /// The tokens, sorted by ID.
     #[prost(message, repeated, tag = "1")]
     pub tokens: ::prost::alloc::vec::Vec<Token>,
 }
 /// An API token, without its secret.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct Token {
     /// The ID: 16 hexadecimal digits, which follow `tidelog_` in the token.
     #[prost(string, tag = "1")]
@@ -5715,9 +8879,7 @@ pub struct Token {
     pub description: ::prost::alloc::string::String,
 }
 /// A join token to create.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct CreateJoinTokenRequest {
     /// The ID of the broker that may use the token. Absent: the first broker that presents it.
     #[prost(uint32, optional, tag = "1")]
@@ -5750,9 +8912,7 @@ pub struct SetAccessRequest {
     pub brokers_authenticate: ::core::option::Option<bool>,
 }
 /// Asks for the access settings.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DescribeAccessRequest {}
 /// The access settings of the cluster and of this broker.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5781,9 +8941,7 @@ pub struct DescribeAccessResponse {
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Calls that a required login would refuse.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct UnauthorizedCaller {
     /// The caller's IP address.
     #[prost(string, tag = "1")]
@@ -5803,9 +8961,7 @@ pub struct UnauthorizedCaller {
     pub last_ms: i64,
 }
 /// A quota to set.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct SetQuotaRequest {
     /// The user. Absent: the default for users that have no quota of their own.
     #[prost(string, optional, tag = "1")]
@@ -5852,96 +9008,93 @@ impl AccessMode {
         }
     }
 }
-/// The client of the service `Security`.
+/// Generated client implementations.
 #[cfg(feature = "client")]
 pub mod security_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
     use tonic::codegen::*;
-    use crate::api::grpc::client;
+    use tonic::codegen::http::Uri;
+    use crate::api::grpc::Method;
     /// The method `DescribeCaller`.
-    pub const DESCRIBE_CALLER: client::Method<
+    pub const DESCRIBE_CALLER: Method<
         super::DescribeCallerRequest,
         super::DescribeCallerResponse,
-    > = client::Method::new("/tidelog.v1.Security/DescribeCaller");
+    > = Method::new("/tidelog.v1.Security/DescribeCaller");
     /// The method `CreateUser`.
-    pub const CREATE_USER: client::Method<
-        super::CreateUserRequest,
-        super::SecurityChanged,
-    > = client::Method::new("/tidelog.v1.Security/CreateUser");
+    pub const CREATE_USER: Method<super::CreateUserRequest, super::SecurityChanged> = Method::new(
+        "/tidelog.v1.Security/CreateUser",
+    );
     /// The method `AlterUser`.
-    pub const ALTER_USER: client::Method<
-        super::AlterUserRequest,
-        super::SecurityChanged,
-    > = client::Method::new("/tidelog.v1.Security/AlterUser");
+    pub const ALTER_USER: Method<super::AlterUserRequest, super::SecurityChanged> = Method::new(
+        "/tidelog.v1.Security/AlterUser",
+    );
     /// The method `DeleteUser`.
-    pub const DELETE_USER: client::Method<
-        super::DeleteUserRequest,
-        super::SecurityChanged,
-    > = client::Method::new("/tidelog.v1.Security/DeleteUser");
+    pub const DELETE_USER: Method<super::DeleteUserRequest, super::SecurityChanged> = Method::new(
+        "/tidelog.v1.Security/DeleteUser",
+    );
     /// The method `ListUsers`.
-    pub const LIST_USERS: client::Method<
-        super::ListUsersRequest,
-        super::ListUsersResponse,
-    > = client::Method::new("/tidelog.v1.Security/ListUsers");
+    pub const LIST_USERS: Method<super::ListUsersRequest, super::ListUsersResponse> = Method::new(
+        "/tidelog.v1.Security/ListUsers",
+    );
     /// The method `CreateRole`.
-    pub const CREATE_ROLE: client::Method<
-        super::CreateRoleRequest,
-        super::SecurityChanged,
-    > = client::Method::new("/tidelog.v1.Security/CreateRole");
+    pub const CREATE_ROLE: Method<super::CreateRoleRequest, super::SecurityChanged> = Method::new(
+        "/tidelog.v1.Security/CreateRole",
+    );
     /// The method `DeleteRole`.
-    pub const DELETE_ROLE: client::Method<
-        super::DeleteRoleRequest,
-        super::SecurityChanged,
-    > = client::Method::new("/tidelog.v1.Security/DeleteRole");
+    pub const DELETE_ROLE: Method<super::DeleteRoleRequest, super::SecurityChanged> = Method::new(
+        "/tidelog.v1.Security/DeleteRole",
+    );
     /// The method `ListRoles`.
-    pub const LIST_ROLES: client::Method<
-        super::ListRolesRequest,
-        super::ListRolesResponse,
-    > = client::Method::new("/tidelog.v1.Security/ListRoles");
+    pub const LIST_ROLES: Method<super::ListRolesRequest, super::ListRolesResponse> = Method::new(
+        "/tidelog.v1.Security/ListRoles",
+    );
     /// The method `ChangeRules`.
-    pub const CHANGE_RULES: client::Method<
-        super::ChangeRulesRequest,
-        super::SecurityChanged,
-    > = client::Method::new("/tidelog.v1.Security/ChangeRules");
+    pub const CHANGE_RULES: Method<super::ChangeRulesRequest, super::SecurityChanged> = Method::new(
+        "/tidelog.v1.Security/ChangeRules",
+    );
     /// The method `CheckAccess`.
-    pub const CHECK_ACCESS: client::Method<
+    pub const CHECK_ACCESS: Method<
         super::CheckAccessRequest,
         super::CheckAccessResponse,
-    > = client::Method::new("/tidelog.v1.Security/CheckAccess");
+    > = Method::new("/tidelog.v1.Security/CheckAccess");
     /// The method `CreateToken`.
-    pub const CREATE_TOKEN: client::Method<
+    pub const CREATE_TOKEN: Method<
         super::CreateTokenRequest,
         super::CreateTokenResponse,
-    > = client::Method::new("/tidelog.v1.Security/CreateToken");
+    > = Method::new("/tidelog.v1.Security/CreateToken");
     /// The method `DeleteToken`.
-    pub const DELETE_TOKEN: client::Method<
-        super::DeleteTokenRequest,
-        super::SecurityChanged,
-    > = client::Method::new("/tidelog.v1.Security/DeleteToken");
+    pub const DELETE_TOKEN: Method<super::DeleteTokenRequest, super::SecurityChanged> = Method::new(
+        "/tidelog.v1.Security/DeleteToken",
+    );
     /// The method `ListTokens`.
-    pub const LIST_TOKENS: client::Method<
-        super::ListTokensRequest,
-        super::ListTokensResponse,
-    > = client::Method::new("/tidelog.v1.Security/ListTokens");
+    pub const LIST_TOKENS: Method<super::ListTokensRequest, super::ListTokensResponse> = Method::new(
+        "/tidelog.v1.Security/ListTokens",
+    );
     /// The method `CreateJoinToken`.
-    pub const CREATE_JOIN_TOKEN: client::Method<
+    pub const CREATE_JOIN_TOKEN: Method<
         super::CreateJoinTokenRequest,
         super::CreateJoinTokenResponse,
-    > = client::Method::new("/tidelog.v1.Security/CreateJoinToken");
+    > = Method::new("/tidelog.v1.Security/CreateJoinToken");
     /// The method `SetAccess`.
-    pub const SET_ACCESS: client::Method<
-        super::SetAccessRequest,
-        super::SecurityChanged,
-    > = client::Method::new("/tidelog.v1.Security/SetAccess");
+    pub const SET_ACCESS: Method<super::SetAccessRequest, super::SecurityChanged> = Method::new(
+        "/tidelog.v1.Security/SetAccess",
+    );
     /// The method `DescribeAccess`.
-    pub const DESCRIBE_ACCESS: client::Method<
+    pub const DESCRIBE_ACCESS: Method<
         super::DescribeAccessRequest,
         super::DescribeAccessResponse,
-    > = client::Method::new("/tidelog.v1.Security/DescribeAccess");
+    > = Method::new("/tidelog.v1.Security/DescribeAccess");
     /// The method `SetQuota`.
-    pub const SET_QUOTA: client::Method<
-        super::SetQuotaRequest,
-        super::SecurityChanged,
-    > = client::Method::new("/tidelog.v1.Security/SetQuota");
+    pub const SET_QUOTA: Method<super::SetQuotaRequest, super::SecurityChanged> = Method::new(
+        "/tidelog.v1.Security/SetQuota",
+    );
     /// Security: logins, users, roles, rules, tokens and quotas. Changes need cluster version 2.
     ///
     /// A caller authenticates with the header `authorization: Bearer TOKEN` on each call, or with a client certificate. The
@@ -5957,152 +9110,654 @@ pub mod security_client {
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
         T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + Send,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
     {
-        client::settings!(SecurityClient);
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> SecurityClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            SecurityClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
         /// Logs in with a password, by SCRAM (RFC 5802): two requests, two responses. Needs no other credentials.
         pub async fn login(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::LoginRequest>,
-        ) -> tonic::Result<tonic::Response<tonic::Streaming<super::LoginResponse>>> {
-            client::ready(&mut self.inner).await?;
-            let mut request = request.into_streaming_request();
-            let path = client::named(
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::LoginResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Security/Login",
-                request.extensions_mut(),
             );
-            self.inner.streaming(request, path, client::Typed::default()).await
+            let mut req = request.into_streaming_request();
+            req.extensions_mut().insert(GrpcMethod::new("tidelog.v1.Security", "Login"));
+            self.inner.streaming(req, path, codec).await
         }
         /// Describes the caller.
         pub async fn describe_caller(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeCallerRequest>,
-        ) -> tonic::Result<tonic::Response<super::DescribeCallerResponse>> {
-            client::unary(&mut self.inner, DESCRIBE_CALLER, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeCallerResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Security/DescribeCaller",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Security", "DescribeCaller"));
+            self.inner.unary(req, path, codec).await
         }
         /// Creates a user.
         pub async fn create_user(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateUserRequest>,
-        ) -> tonic::Result<tonic::Response<super::SecurityChanged>> {
-            client::unary(&mut self.inner, CREATE_USER, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::SecurityChanged>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Security/CreateUser",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Security", "CreateUser"));
+            self.inner.unary(req, path, codec).await
         }
         /// Changes a user. Users may change their own password within five minutes after a login.
         pub async fn alter_user(
             &mut self,
             request: impl tonic::IntoRequest<super::AlterUserRequest>,
-        ) -> tonic::Result<tonic::Response<super::SecurityChanged>> {
-            client::unary(&mut self.inner, ALTER_USER, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::SecurityChanged>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Security/AlterUser",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Security", "AlterUser"));
+            self.inner.unary(req, path, codec).await
         }
         /// Deletes a user with its rules and tokens.
         pub async fn delete_user(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteUserRequest>,
-        ) -> tonic::Result<tonic::Response<super::SecurityChanged>> {
-            client::unary(&mut self.inner, DELETE_USER, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::SecurityChanged>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Security/DeleteUser",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Security", "DeleteUser"));
+            self.inner.unary(req, path, codec).await
         }
         /// Lists the users.
         pub async fn list_users(
             &mut self,
             request: impl tonic::IntoRequest<super::ListUsersRequest>,
-        ) -> tonic::Result<tonic::Response<super::ListUsersResponse>> {
-            client::unary(&mut self.inner, LIST_USERS, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::ListUsersResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Security/ListUsers",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Security", "ListUsers"));
+            self.inner.unary(req, path, codec).await
         }
         /// Creates a role.
         pub async fn create_role(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateRoleRequest>,
-        ) -> tonic::Result<tonic::Response<super::SecurityChanged>> {
-            client::unary(&mut self.inner, CREATE_ROLE, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::SecurityChanged>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Security/CreateRole",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Security", "CreateRole"));
+            self.inner.unary(req, path, codec).await
         }
         /// Deletes a role with its rules, and takes it from all users.
         pub async fn delete_role(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteRoleRequest>,
-        ) -> tonic::Result<tonic::Response<super::SecurityChanged>> {
-            client::unary(&mut self.inner, DELETE_ROLE, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::SecurityChanged>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Security/DeleteRole",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Security", "DeleteRole"));
+            self.inner.unary(req, path, codec).await
         }
         /// Lists the roles, including those that are built in.
         pub async fn list_roles(
             &mut self,
             request: impl tonic::IntoRequest<super::ListRolesRequest>,
-        ) -> tonic::Result<tonic::Response<super::ListRolesResponse>> {
-            client::unary(&mut self.inner, LIST_ROLES, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::ListRolesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Security/ListRoles",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Security", "ListRoles"));
+            self.inner.unary(req, path, codec).await
         }
         /// Adds and removes rules of a user or role, atomically. Idempotent.
         pub async fn change_rules(
             &mut self,
             request: impl tonic::IntoRequest<super::ChangeRulesRequest>,
-        ) -> tonic::Result<tonic::Response<super::SecurityChanged>> {
-            client::unary(&mut self.inner, CHANGE_RULES, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::SecurityChanged>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Security/ChangeRules",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Security", "ChangeRules"));
+            self.inner.unary(req, path, codec).await
         }
         /// Evaluates the rules for a user, whatever the access mode.
         pub async fn check_access(
             &mut self,
             request: impl tonic::IntoRequest<super::CheckAccessRequest>,
-        ) -> tonic::Result<tonic::Response<super::CheckAccessResponse>> {
-            client::unary(&mut self.inner, CHECK_ACCESS, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::CheckAccessResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Security/CheckAccess",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Security", "CheckAccess"));
+            self.inner.unary(req, path, codec).await
         }
         /// Creates an API token. Users may create their own after a login with a password.
         pub async fn create_token(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateTokenRequest>,
-        ) -> tonic::Result<tonic::Response<super::CreateTokenResponse>> {
-            client::unary(&mut self.inner, CREATE_TOKEN, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::CreateTokenResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Security/CreateToken",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Security", "CreateToken"));
+            self.inner.unary(req, path, codec).await
         }
         /// Revokes an API token. Users may revoke their own.
         pub async fn delete_token(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteTokenRequest>,
-        ) -> tonic::Result<tonic::Response<super::SecurityChanged>> {
-            client::unary(&mut self.inner, DELETE_TOKEN, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::SecurityChanged>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Security/DeleteToken",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Security", "DeleteToken"));
+            self.inner.unary(req, path, codec).await
         }
         /// Lists API tokens: all of them, or the caller's own if it may not describe `security`.
         pub async fn list_tokens(
             &mut self,
             request: impl tonic::IntoRequest<super::ListTokensRequest>,
-        ) -> tonic::Result<tonic::Response<super::ListTokensResponse>> {
-            client::unary(&mut self.inner, LIST_TOKENS, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::ListTokensResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Security/ListTokens",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Security", "ListTokens"));
+            self.inner.unary(req, path, codec).await
         }
         /// Creates a token with which one new broker gets the cluster secret.
         pub async fn create_join_token(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateJoinTokenRequest>,
-        ) -> tonic::Result<tonic::Response<super::CreateJoinTokenResponse>> {
-            client::unary(&mut self.inner, CREATE_JOIN_TOKEN, request.into_request())
+        ) -> std::result::Result<
+            tonic::Response<super::CreateJoinTokenResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
                 .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Security/CreateJoinToken",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Security", "CreateJoinToken"));
+            self.inner.unary(req, path, codec).await
         }
         /// Sets which callers the cluster serves.
         pub async fn set_access(
             &mut self,
             request: impl tonic::IntoRequest<super::SetAccessRequest>,
-        ) -> tonic::Result<tonic::Response<super::SecurityChanged>> {
-            client::unary(&mut self.inner, SET_ACCESS, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::SecurityChanged>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Security/SetAccess",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Security", "SetAccess"));
+            self.inner.unary(req, path, codec).await
         }
         /// Describes which callers the cluster serves, and the callers of this broker that a required login would refuse.
         pub async fn describe_access(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeAccessRequest>,
-        ) -> tonic::Result<tonic::Response<super::DescribeAccessResponse>> {
-            client::unary(&mut self.inner, DESCRIBE_ACCESS, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeAccessResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Security/DescribeAccess",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Security", "DescribeAccess"));
+            self.inner.unary(req, path, codec).await
         }
         /// Sets the quota of a user, or the default quota.
         pub async fn set_quota(
             &mut self,
             request: impl tonic::IntoRequest<super::SetQuotaRequest>,
-        ) -> tonic::Result<tonic::Response<super::SecurityChanged>> {
-            client::unary(&mut self.inner, SET_QUOTA, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::SecurityChanged>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Security/SetQuota",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Security", "SetQuota"));
+            self.inner.unary(req, path, codec).await
         }
     }
 }
-/// The server of the service `Security`.
+/// Generated server implementations.
 #[cfg(feature = "server")]
 pub mod security_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
     use tonic::codegen::*;
-    use crate::api::grpc::server;
-    /// The full name of the service.
-    pub const SERVICE_NAME: &str = "tidelog.v1.Security";
+    /// Generated trait containing gRPC methods that should be implemented for use with SecurityServer.
+    #[async_trait]
+    pub trait Security: std::marker::Send + std::marker::Sync + 'static {
+        /// Server streaming response type for the Login method.
+        type LoginStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::LoginResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Logs in with a password, by SCRAM (RFC 5802): two requests, two responses. Needs no other credentials.
+        async fn login(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::LoginRequest>>,
+        ) -> std::result::Result<tonic::Response<Self::LoginStream>, tonic::Status>;
+        /// Describes the caller.
+        async fn describe_caller(
+            &self,
+            request: tonic::Request<super::DescribeCallerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeCallerResponse>,
+            tonic::Status,
+        >;
+        /// Creates a user.
+        async fn create_user(
+            &self,
+            request: tonic::Request<super::CreateUserRequest>,
+        ) -> std::result::Result<tonic::Response<super::SecurityChanged>, tonic::Status>;
+        /// Changes a user. Users may change their own password within five minutes after a login.
+        async fn alter_user(
+            &self,
+            request: tonic::Request<super::AlterUserRequest>,
+        ) -> std::result::Result<tonic::Response<super::SecurityChanged>, tonic::Status>;
+        /// Deletes a user with its rules and tokens.
+        async fn delete_user(
+            &self,
+            request: tonic::Request<super::DeleteUserRequest>,
+        ) -> std::result::Result<tonic::Response<super::SecurityChanged>, tonic::Status>;
+        /// Lists the users.
+        async fn list_users(
+            &self,
+            request: tonic::Request<super::ListUsersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListUsersResponse>,
+            tonic::Status,
+        >;
+        /// Creates a role.
+        async fn create_role(
+            &self,
+            request: tonic::Request<super::CreateRoleRequest>,
+        ) -> std::result::Result<tonic::Response<super::SecurityChanged>, tonic::Status>;
+        /// Deletes a role with its rules, and takes it from all users.
+        async fn delete_role(
+            &self,
+            request: tonic::Request<super::DeleteRoleRequest>,
+        ) -> std::result::Result<tonic::Response<super::SecurityChanged>, tonic::Status>;
+        /// Lists the roles, including those that are built in.
+        async fn list_roles(
+            &self,
+            request: tonic::Request<super::ListRolesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListRolesResponse>,
+            tonic::Status,
+        >;
+        /// Adds and removes rules of a user or role, atomically. Idempotent.
+        async fn change_rules(
+            &self,
+            request: tonic::Request<super::ChangeRulesRequest>,
+        ) -> std::result::Result<tonic::Response<super::SecurityChanged>, tonic::Status>;
+        /// Evaluates the rules for a user, whatever the access mode.
+        async fn check_access(
+            &self,
+            request: tonic::Request<super::CheckAccessRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CheckAccessResponse>,
+            tonic::Status,
+        >;
+        /// Creates an API token. Users may create their own after a login with a password.
+        async fn create_token(
+            &self,
+            request: tonic::Request<super::CreateTokenRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateTokenResponse>,
+            tonic::Status,
+        >;
+        /// Revokes an API token. Users may revoke their own.
+        async fn delete_token(
+            &self,
+            request: tonic::Request<super::DeleteTokenRequest>,
+        ) -> std::result::Result<tonic::Response<super::SecurityChanged>, tonic::Status>;
+        /// Lists API tokens: all of them, or the caller's own if it may not describe `security`.
+        async fn list_tokens(
+            &self,
+            request: tonic::Request<super::ListTokensRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListTokensResponse>,
+            tonic::Status,
+        >;
+        /// Creates a token with which one new broker gets the cluster secret.
+        async fn create_join_token(
+            &self,
+            request: tonic::Request<super::CreateJoinTokenRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateJoinTokenResponse>,
+            tonic::Status,
+        >;
+        /// Sets which callers the cluster serves.
+        async fn set_access(
+            &self,
+            request: tonic::Request<super::SetAccessRequest>,
+        ) -> std::result::Result<tonic::Response<super::SecurityChanged>, tonic::Status>;
+        /// Describes which callers the cluster serves, and the callers of this broker that a required login would refuse.
+        async fn describe_access(
+            &self,
+            request: tonic::Request<super::DescribeAccessRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeAccessResponse>,
+            tonic::Status,
+        >;
+        /// Sets the quota of a user, or the default quota.
+        async fn set_quota(
+            &self,
+            request: tonic::Request<super::SetQuotaRequest>,
+        ) -> std::result::Result<tonic::Response<super::SecurityChanged>, tonic::Status>;
+    }
     /// Security: logins, users, roles, rules, tokens and quotas. Changes need cluster version 2.
     ///
     /// A caller authenticates with the header `authorization: Bearer TOKEN` on each call, or with a client certificate. The
@@ -6110,170 +9765,935 @@ pub mod security_server {
     /// UNAUTHENTICATED. When the credentials of an open stream expire or are revoked, it ends with SESSION_ENDED.
     ///
     /// All errors of this service end the call with a status. A change returns once all online brokers have applied it.
-    #[async_trait]
-    pub trait Security: Send + Sync + 'static {
-        /// The responses of `Login`.
-        type LoginStream: tokio_stream::Stream<
-                Item = tonic::Result<super::LoginResponse>,
-            >
-            + Send
-            + 'static;
-        /// Logs in with a password, by SCRAM (RFC 5802): two requests, two responses. Needs no other credentials.
-        async fn login(
-            &self,
-            request: tonic::Request<tonic::Streaming<super::LoginRequest>>,
-        ) -> tonic::Result<tonic::Response<Self::LoginStream>>;
-        /// Describes the caller.
-        async fn describe_caller(
-            &self,
-            request: tonic::Request<super::DescribeCallerRequest>,
-        ) -> tonic::Result<tonic::Response<super::DescribeCallerResponse>>;
-        /// Creates a user.
-        async fn create_user(
-            &self,
-            request: tonic::Request<super::CreateUserRequest>,
-        ) -> tonic::Result<tonic::Response<super::SecurityChanged>>;
-        /// Changes a user. Users may change their own password within five minutes after a login.
-        async fn alter_user(
-            &self,
-            request: tonic::Request<super::AlterUserRequest>,
-        ) -> tonic::Result<tonic::Response<super::SecurityChanged>>;
-        /// Deletes a user with its rules and tokens.
-        async fn delete_user(
-            &self,
-            request: tonic::Request<super::DeleteUserRequest>,
-        ) -> tonic::Result<tonic::Response<super::SecurityChanged>>;
-        /// Lists the users.
-        async fn list_users(
-            &self,
-            request: tonic::Request<super::ListUsersRequest>,
-        ) -> tonic::Result<tonic::Response<super::ListUsersResponse>>;
-        /// Creates a role.
-        async fn create_role(
-            &self,
-            request: tonic::Request<super::CreateRoleRequest>,
-        ) -> tonic::Result<tonic::Response<super::SecurityChanged>>;
-        /// Deletes a role with its rules, and takes it from all users.
-        async fn delete_role(
-            &self,
-            request: tonic::Request<super::DeleteRoleRequest>,
-        ) -> tonic::Result<tonic::Response<super::SecurityChanged>>;
-        /// Lists the roles, including those that are built in.
-        async fn list_roles(
-            &self,
-            request: tonic::Request<super::ListRolesRequest>,
-        ) -> tonic::Result<tonic::Response<super::ListRolesResponse>>;
-        /// Adds and removes rules of a user or role, atomically. Idempotent.
-        async fn change_rules(
-            &self,
-            request: tonic::Request<super::ChangeRulesRequest>,
-        ) -> tonic::Result<tonic::Response<super::SecurityChanged>>;
-        /// Evaluates the rules for a user, whatever the access mode.
-        async fn check_access(
-            &self,
-            request: tonic::Request<super::CheckAccessRequest>,
-        ) -> tonic::Result<tonic::Response<super::CheckAccessResponse>>;
-        /// Creates an API token. Users may create their own after a login with a password.
-        async fn create_token(
-            &self,
-            request: tonic::Request<super::CreateTokenRequest>,
-        ) -> tonic::Result<tonic::Response<super::CreateTokenResponse>>;
-        /// Revokes an API token. Users may revoke their own.
-        async fn delete_token(
-            &self,
-            request: tonic::Request<super::DeleteTokenRequest>,
-        ) -> tonic::Result<tonic::Response<super::SecurityChanged>>;
-        /// Lists API tokens: all of them, or the caller's own if it may not describe `security`.
-        async fn list_tokens(
-            &self,
-            request: tonic::Request<super::ListTokensRequest>,
-        ) -> tonic::Result<tonic::Response<super::ListTokensResponse>>;
-        /// Creates a token with which one new broker gets the cluster secret.
-        async fn create_join_token(
-            &self,
-            request: tonic::Request<super::CreateJoinTokenRequest>,
-        ) -> tonic::Result<tonic::Response<super::CreateJoinTokenResponse>>;
-        /// Sets which callers the cluster serves.
-        async fn set_access(
-            &self,
-            request: tonic::Request<super::SetAccessRequest>,
-        ) -> tonic::Result<tonic::Response<super::SecurityChanged>>;
-        /// Describes which callers the cluster serves, and the callers of this broker that a required login would refuse.
-        async fn describe_access(
-            &self,
-            request: tonic::Request<super::DescribeAccessRequest>,
-        ) -> tonic::Result<tonic::Response<super::DescribeAccessResponse>>;
-        /// Sets the quota of a user, or the default quota.
-        async fn set_quota(
-            &self,
-            request: tonic::Request<super::SetQuotaRequest>,
-        ) -> tonic::Result<tonic::Response<super::SecurityChanged>>;
+    #[derive(Debug)]
+    pub struct SecurityServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
     }
-    server::define!(SecurityServer, Security);
-    fn route<T: Security>(call: server::Call<T>) -> server::Answer {
-        match call.request.uri().path() {
-            "/tidelog.v1.Security/Login" => {
-                call.streaming(|service, request| service.login(request))
-            }
-            "/tidelog.v1.Security/DescribeCaller" => {
-                call.unary(|service, request| service.describe_caller(request))
-            }
-            "/tidelog.v1.Security/CreateUser" => {
-                call.unary(|service, request| service.create_user(request))
-            }
-            "/tidelog.v1.Security/AlterUser" => {
-                call.unary(|service, request| service.alter_user(request))
-            }
-            "/tidelog.v1.Security/DeleteUser" => {
-                call.unary(|service, request| service.delete_user(request))
-            }
-            "/tidelog.v1.Security/ListUsers" => {
-                call.unary(|service, request| service.list_users(request))
-            }
-            "/tidelog.v1.Security/CreateRole" => {
-                call.unary(|service, request| service.create_role(request))
-            }
-            "/tidelog.v1.Security/DeleteRole" => {
-                call.unary(|service, request| service.delete_role(request))
-            }
-            "/tidelog.v1.Security/ListRoles" => {
-                call.unary(|service, request| service.list_roles(request))
-            }
-            "/tidelog.v1.Security/ChangeRules" => {
-                call.unary(|service, request| service.change_rules(request))
-            }
-            "/tidelog.v1.Security/CheckAccess" => {
-                call.unary(|service, request| service.check_access(request))
-            }
-            "/tidelog.v1.Security/CreateToken" => {
-                call.unary(|service, request| service.create_token(request))
-            }
-            "/tidelog.v1.Security/DeleteToken" => {
-                call.unary(|service, request| service.delete_token(request))
-            }
-            "/tidelog.v1.Security/ListTokens" => {
-                call.unary(|service, request| service.list_tokens(request))
-            }
-            "/tidelog.v1.Security/CreateJoinToken" => {
-                call.unary(|service, request| service.create_join_token(request))
-            }
-            "/tidelog.v1.Security/SetAccess" => {
-                call.unary(|service, request| service.set_access(request))
-            }
-            "/tidelog.v1.Security/DescribeAccess" => {
-                call.unary(|service, request| service.describe_access(request))
-            }
-            "/tidelog.v1.Security/SetQuota" => {
-                call.unary(|service, request| service.set_quota(request))
-            }
-            _ => server::unimplemented(),
+    impl<T> SecurityServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
         }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for SecurityServer<T>
+    where
+        T: Security,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/tidelog.v1.Security/Login" => {
+                    #[allow(non_camel_case_types)]
+                    struct LoginSvc<T: Security>(pub Arc<T>);
+                    impl<
+                        T: Security,
+                    > tonic::server::StreamingService<super::LoginRequest>
+                    for LoginSvc<T> {
+                        type Response = super::LoginResponse;
+                        type ResponseStream = T::LoginStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                tonic::Streaming<super::LoginRequest>,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::login(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = LoginSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Security/DescribeCaller" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeCallerSvc<T: Security>(pub Arc<T>);
+                    impl<
+                        T: Security,
+                    > tonic::server::UnaryService<super::DescribeCallerRequest>
+                    for DescribeCallerSvc<T> {
+                        type Response = super::DescribeCallerResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DescribeCallerRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::describe_caller(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeCallerSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Security/CreateUser" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreateUserSvc<T: Security>(pub Arc<T>);
+                    impl<
+                        T: Security,
+                    > tonic::server::UnaryService<super::CreateUserRequest>
+                    for CreateUserSvc<T> {
+                        type Response = super::SecurityChanged;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreateUserRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::create_user(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreateUserSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Security/AlterUser" => {
+                    #[allow(non_camel_case_types)]
+                    struct AlterUserSvc<T: Security>(pub Arc<T>);
+                    impl<
+                        T: Security,
+                    > tonic::server::UnaryService<super::AlterUserRequest>
+                    for AlterUserSvc<T> {
+                        type Response = super::SecurityChanged;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AlterUserRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::alter_user(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AlterUserSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Security/DeleteUser" => {
+                    #[allow(non_camel_case_types)]
+                    struct DeleteUserSvc<T: Security>(pub Arc<T>);
+                    impl<
+                        T: Security,
+                    > tonic::server::UnaryService<super::DeleteUserRequest>
+                    for DeleteUserSvc<T> {
+                        type Response = super::SecurityChanged;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DeleteUserRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::delete_user(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DeleteUserSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Security/ListUsers" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListUsersSvc<T: Security>(pub Arc<T>);
+                    impl<
+                        T: Security,
+                    > tonic::server::UnaryService<super::ListUsersRequest>
+                    for ListUsersSvc<T> {
+                        type Response = super::ListUsersResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListUsersRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::list_users(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListUsersSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Security/CreateRole" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreateRoleSvc<T: Security>(pub Arc<T>);
+                    impl<
+                        T: Security,
+                    > tonic::server::UnaryService<super::CreateRoleRequest>
+                    for CreateRoleSvc<T> {
+                        type Response = super::SecurityChanged;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreateRoleRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::create_role(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreateRoleSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Security/DeleteRole" => {
+                    #[allow(non_camel_case_types)]
+                    struct DeleteRoleSvc<T: Security>(pub Arc<T>);
+                    impl<
+                        T: Security,
+                    > tonic::server::UnaryService<super::DeleteRoleRequest>
+                    for DeleteRoleSvc<T> {
+                        type Response = super::SecurityChanged;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DeleteRoleRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::delete_role(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DeleteRoleSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Security/ListRoles" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListRolesSvc<T: Security>(pub Arc<T>);
+                    impl<
+                        T: Security,
+                    > tonic::server::UnaryService<super::ListRolesRequest>
+                    for ListRolesSvc<T> {
+                        type Response = super::ListRolesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListRolesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::list_roles(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListRolesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Security/ChangeRules" => {
+                    #[allow(non_camel_case_types)]
+                    struct ChangeRulesSvc<T: Security>(pub Arc<T>);
+                    impl<
+                        T: Security,
+                    > tonic::server::UnaryService<super::ChangeRulesRequest>
+                    for ChangeRulesSvc<T> {
+                        type Response = super::SecurityChanged;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ChangeRulesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::change_rules(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ChangeRulesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Security/CheckAccess" => {
+                    #[allow(non_camel_case_types)]
+                    struct CheckAccessSvc<T: Security>(pub Arc<T>);
+                    impl<
+                        T: Security,
+                    > tonic::server::UnaryService<super::CheckAccessRequest>
+                    for CheckAccessSvc<T> {
+                        type Response = super::CheckAccessResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CheckAccessRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::check_access(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CheckAccessSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Security/CreateToken" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreateTokenSvc<T: Security>(pub Arc<T>);
+                    impl<
+                        T: Security,
+                    > tonic::server::UnaryService<super::CreateTokenRequest>
+                    for CreateTokenSvc<T> {
+                        type Response = super::CreateTokenResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreateTokenRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::create_token(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreateTokenSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Security/DeleteToken" => {
+                    #[allow(non_camel_case_types)]
+                    struct DeleteTokenSvc<T: Security>(pub Arc<T>);
+                    impl<
+                        T: Security,
+                    > tonic::server::UnaryService<super::DeleteTokenRequest>
+                    for DeleteTokenSvc<T> {
+                        type Response = super::SecurityChanged;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DeleteTokenRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::delete_token(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DeleteTokenSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Security/ListTokens" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListTokensSvc<T: Security>(pub Arc<T>);
+                    impl<
+                        T: Security,
+                    > tonic::server::UnaryService<super::ListTokensRequest>
+                    for ListTokensSvc<T> {
+                        type Response = super::ListTokensResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListTokensRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::list_tokens(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListTokensSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Security/CreateJoinToken" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreateJoinTokenSvc<T: Security>(pub Arc<T>);
+                    impl<
+                        T: Security,
+                    > tonic::server::UnaryService<super::CreateJoinTokenRequest>
+                    for CreateJoinTokenSvc<T> {
+                        type Response = super::CreateJoinTokenResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreateJoinTokenRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::create_join_token(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreateJoinTokenSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Security/SetAccess" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetAccessSvc<T: Security>(pub Arc<T>);
+                    impl<
+                        T: Security,
+                    > tonic::server::UnaryService<super::SetAccessRequest>
+                    for SetAccessSvc<T> {
+                        type Response = super::SecurityChanged;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetAccessRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::set_access(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetAccessSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Security/DescribeAccess" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeAccessSvc<T: Security>(pub Arc<T>);
+                    impl<
+                        T: Security,
+                    > tonic::server::UnaryService<super::DescribeAccessRequest>
+                    for DescribeAccessSvc<T> {
+                        type Response = super::DescribeAccessResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DescribeAccessRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::describe_access(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeAccessSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Security/SetQuota" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetQuotaSvc<T: Security>(pub Arc<T>);
+                    impl<T: Security> tonic::server::UnaryService<super::SetQuotaRequest>
+                    for SetQuotaSvc<T> {
+                        type Response = super::SecurityChanged;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetQuotaRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Security>::set_quota(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetQuotaSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for SecurityServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "tidelog.v1.Security";
+    impl<T> tonic::server::NamedService for SecurityServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
     }
 }
 /// Requests a transactional id.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct InitTransactionsRequest {
     /// 1 to 249 bytes without control characters.
     #[prost(string, tag = "1")]
@@ -6288,18 +10708,14 @@ pub struct InitTransactionsRequest {
     pub nonce: u64,
 }
 /// The first transaction of a producer.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct InitTransactionsResponse {
     /// The transaction.
     #[prost(message, optional, tag = "1")]
     pub transaction: ::core::option::Option<TransactionRef>,
 }
 /// Offsets that count only if a transaction commits.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct SendOffsetsRequest {
     /// The transaction.
     #[prost(message, optional, tag = "1")]
@@ -6318,14 +10734,10 @@ pub struct SendOffsetsRequest {
     pub offsets: ::prost::alloc::vec::Vec<GroupOffset>,
 }
 /// The offsets are part of the transaction.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct SendOffsetsResponse {}
 /// Ends a transaction.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct EndTransactionRequest {
     /// The transaction.
     #[prost(message, optional, tag = "1")]
@@ -6335,27 +10747,21 @@ pub struct EndTransactionRequest {
     pub commit: bool,
 }
 /// The transaction has the requested outcome.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct EndTransactionResponse {
     /// The next transaction of the producer. It has another epoch, and sometimes another producer id.
     #[prost(message, optional, tag = "1")]
     pub next: ::core::option::Option<TransactionRef>,
 }
 /// Requests descriptions of transactional ids.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ListTransactionsRequest {
     /// The id; the call fails with TRANSACTIONAL_ID_NOT_FOUND if it does not exist. Absent: all ids of this broker.
     #[prost(string, optional, tag = "1")]
     pub transactional_id: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// Descriptions of transactional ids.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ListTransactionsResponse {
     /// The ids, in order.
     #[prost(message, repeated, tag = "1")]
@@ -6395,9 +10801,7 @@ pub struct TransactionDescription {
     pub abort_reason: ::prost::alloc::string::String,
 }
 /// Partitions of one topic.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct TransactionPartitions {
     /// The name of the topic.
     #[prost(string, tag = "1")]
@@ -6407,41 +10811,31 @@ pub struct TransactionPartitions {
     pub partitions: ::prost::alloc::vec::Vec<u32>,
 }
 /// Aborts the open transaction of an id.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct AbortTransactionRequest {
     /// The id.
     #[prost(string, tag = "1")]
     pub transactional_id: ::prost::alloc::string::String,
 }
 /// The id has no open transaction.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct AbortTransactionResponse {
     /// Whether this call has aborted one.
     #[prost(bool, tag = "1")]
     pub aborted: bool,
 }
 /// Deletes a transactional id.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DeleteTransactionalIdRequest {
     /// The id.
     #[prost(string, tag = "1")]
     pub transactional_id: ::prost::alloc::string::String,
 }
 /// The id is deleted.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct DeleteTransactionalIdResponse {}
 /// Requests the open transactions of partitions.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ListOpenTransactionsRequest {
     /// The topic of one partition, which this broker must lead. Absent: all partitions that it leads.
     #[prost(message, optional, tag = "1")]
@@ -6451,18 +10845,14 @@ pub struct ListOpenTransactionsRequest {
     pub partition: u32,
 }
 /// The open transactions of partitions.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ListOpenTransactionsResponse {
     /// The transactions, at most 10,000: those that began first.
     #[prost(message, repeated, tag = "1")]
     pub transactions: ::prost::alloc::vec::Vec<OpenTransaction>,
 }
 /// A transaction, as one of its partitions knows it.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct OpenTransaction {
     /// The name of the topic.
     #[prost(string, tag = "1")]
@@ -6485,9 +10875,7 @@ pub struct OpenTransaction {
     pub orphaned: bool,
 }
 /// Ends a transaction in one partition.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct EndOrphanedTransactionRequest {
     /// The topic.
     #[prost(message, optional, tag = "1")]
@@ -6503,9 +10891,7 @@ pub struct EndOrphanedTransactionRequest {
     pub commit: bool,
 }
 /// The transaction has ended in the partition.
-#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct EndOrphanedTransactionResponse {}
 /// The state of the latest transaction of an id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -6556,51 +10942,60 @@ impl TransactionState {
         }
     }
 }
-/// The client of the service `Transactions`.
+/// Generated client implementations.
 #[cfg(feature = "client")]
 pub mod transactions_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
     use tonic::codegen::*;
-    use crate::api::grpc::client;
+    use tonic::codegen::http::Uri;
+    use crate::api::grpc::Method;
     /// The method `InitTransactions`.
-    pub const INIT_TRANSACTIONS: client::Method<
+    pub const INIT_TRANSACTIONS: Method<
         super::InitTransactionsRequest,
         super::InitTransactionsResponse,
-    > = client::Method::new("/tidelog.v1.Transactions/InitTransactions");
+    > = Method::new("/tidelog.v1.Transactions/InitTransactions");
     /// The method `SendOffsets`.
-    pub const SEND_OFFSETS: client::Method<
+    pub const SEND_OFFSETS: Method<
         super::SendOffsetsRequest,
         super::SendOffsetsResponse,
-    > = client::Method::new("/tidelog.v1.Transactions/SendOffsets");
+    > = Method::new("/tidelog.v1.Transactions/SendOffsets");
     /// The method `EndTransaction`.
-    pub const END_TRANSACTION: client::Method<
+    pub const END_TRANSACTION: Method<
         super::EndTransactionRequest,
         super::EndTransactionResponse,
-    > = client::Method::new("/tidelog.v1.Transactions/EndTransaction");
+    > = Method::new("/tidelog.v1.Transactions/EndTransaction");
     /// The method `ListTransactions`.
-    pub const LIST_TRANSACTIONS: client::Method<
+    pub const LIST_TRANSACTIONS: Method<
         super::ListTransactionsRequest,
         super::ListTransactionsResponse,
-    > = client::Method::new("/tidelog.v1.Transactions/ListTransactions");
+    > = Method::new("/tidelog.v1.Transactions/ListTransactions");
     /// The method `AbortTransaction`.
-    pub const ABORT_TRANSACTION: client::Method<
+    pub const ABORT_TRANSACTION: Method<
         super::AbortTransactionRequest,
         super::AbortTransactionResponse,
-    > = client::Method::new("/tidelog.v1.Transactions/AbortTransaction");
+    > = Method::new("/tidelog.v1.Transactions/AbortTransaction");
     /// The method `DeleteTransactionalId`.
-    pub const DELETE_TRANSACTIONAL_ID: client::Method<
+    pub const DELETE_TRANSACTIONAL_ID: Method<
         super::DeleteTransactionalIdRequest,
         super::DeleteTransactionalIdResponse,
-    > = client::Method::new("/tidelog.v1.Transactions/DeleteTransactionalId");
+    > = Method::new("/tidelog.v1.Transactions/DeleteTransactionalId");
     /// The method `ListOpenTransactions`.
-    pub const LIST_OPEN_TRANSACTIONS: client::Method<
+    pub const LIST_OPEN_TRANSACTIONS: Method<
         super::ListOpenTransactionsRequest,
         super::ListOpenTransactionsResponse,
-    > = client::Method::new("/tidelog.v1.Transactions/ListOpenTransactions");
+    > = Method::new("/tidelog.v1.Transactions/ListOpenTransactions");
     /// The method `EndOrphanedTransaction`.
-    pub const END_ORPHANED_TRANSACTION: client::Method<
+    pub const END_ORPHANED_TRANSACTION: Method<
         super::EndOrphanedTransactionRequest,
         super::EndOrphanedTransactionResponse,
-    > = client::Method::new("/tidelog.v1.Transactions/EndOrphanedTransaction");
+    > = Method::new("/tidelog.v1.Transactions/EndOrphanedTransaction");
     /// Transactions: records in several partitions, offsets of consumer groups and accepts of queue records that take effect
     /// together or not at all. They need cluster version 3.
     ///
@@ -6618,18 +11013,92 @@ pub mod transactions_client {
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
         T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + Send,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
     {
-        client::settings!(TransactionsClient);
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> TransactionsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            TransactionsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
         /// Makes the caller the only producer of a transactional id. Fences the former producer, and aborts its open
         /// transaction.
         pub async fn init_transactions(
             &mut self,
             request: impl tonic::IntoRequest<super::InitTransactionsRequest>,
-        ) -> tonic::Result<tonic::Response<super::InitTransactionsResponse>> {
-            client::unary(&mut self.inner, INIT_TRANSACTIONS, request.into_request())
+        ) -> std::result::Result<
+            tonic::Response<super::InitTransactionsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
                 .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Transactions/InitTransactions",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Transactions", "InitTransactions"));
+            self.inner.unary(req, path, codec).await
         }
         /// Adds offsets of a consumer group to a transaction: all of them or none. Served by the coordinator of the group.
         /// Fails with FENCED_MEMBER_EPOCH unless the member has owned every partition since `epoch`, with UNKNOWN_MEMBER_ID if
@@ -6637,8 +11106,26 @@ pub mod transactions_client {
         pub async fn send_offsets(
             &mut self,
             request: impl tonic::IntoRequest<super::SendOffsetsRequest>,
-        ) -> tonic::Result<tonic::Response<super::SendOffsetsResponse>> {
-            client::unary(&mut self.inner, SEND_OFFSETS, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::SendOffsetsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Transactions/SendOffsets",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Transactions", "SendOffsets"));
+            self.inner.unary(req, path, codec).await
         }
         /// Commits or aborts a transaction. May be repeated until it has a result. Before a commit, all batches, offsets and
         /// accepts must be acknowledged. Success means that the outcome is durable. Readers see it when the call returns,
@@ -6650,97 +11137,197 @@ pub mod transactions_client {
         pub async fn end_transaction(
             &mut self,
             request: impl tonic::IntoRequest<super::EndTransactionRequest>,
-        ) -> tonic::Result<tonic::Response<super::EndTransactionResponse>> {
-            client::unary(&mut self.inner, END_TRANSACTION, request.into_request()).await
+        ) -> std::result::Result<
+            tonic::Response<super::EndTransactionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Transactions/EndTransaction",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Transactions", "EndTransaction"));
+            self.inner.unary(req, path, codec).await
         }
         /// Describes one transactional id, or all those that this broker coordinates. The latter fails with
         /// COORDINATOR_LOAD_IN_PROGRESS while a coordinator has no leader.
         pub async fn list_transactions(
             &mut self,
             request: impl tonic::IntoRequest<super::ListTransactionsRequest>,
-        ) -> tonic::Result<tonic::Response<super::ListTransactionsResponse>> {
-            client::unary(&mut self.inner, LIST_TRANSACTIONS, request.into_request())
+        ) -> std::result::Result<
+            tonic::Response<super::ListTransactionsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
                 .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Transactions/ListTransactions",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Transactions", "ListTransactions"));
+            self.inner.unary(req, path, codec).await
         }
         /// Aborts the open transaction of an id, for an operator. Its producer can go on with the next one.
         pub async fn abort_transaction(
             &mut self,
             request: impl tonic::IntoRequest<super::AbortTransactionRequest>,
-        ) -> tonic::Result<tonic::Response<super::AbortTransactionResponse>> {
-            client::unary(&mut self.inner, ABORT_TRANSACTION, request.into_request())
+        ) -> std::result::Result<
+            tonic::Response<super::AbortTransactionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
                 .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Transactions/AbortTransaction",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Transactions", "AbortTransaction"));
+            self.inner.unary(req, path, codec).await
         }
         /// Deletes a transactional id, which fences its producer. Fails with CONCURRENT_TRANSACTIONS while it has a
         /// transaction. The next `InitTransactions` gets a new producer id.
         pub async fn delete_transactional_id(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteTransactionalIdRequest>,
-        ) -> tonic::Result<tonic::Response<super::DeleteTransactionalIdResponse>> {
-            client::unary(
-                    &mut self.inner,
-                    DELETE_TRANSACTIONAL_ID,
-                    request.into_request(),
-                )
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteTransactionalIdResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
                 .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Transactions/DeleteTransactionalId",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("tidelog.v1.Transactions", "DeleteTransactionalId"),
+                );
+            self.inner.unary(req, path, codec).await
         }
         /// Lists the transactions that are open in one partition, or in all partitions that this broker leads.
         pub async fn list_open_transactions(
             &mut self,
             request: impl tonic::IntoRequest<super::ListOpenTransactionsRequest>,
-        ) -> tonic::Result<tonic::Response<super::ListOpenTransactionsResponse>> {
-            client::unary(
-                    &mut self.inner,
-                    LIST_OPEN_TRANSACTIONS,
-                    request.into_request(),
-                )
+        ) -> std::result::Result<
+            tonic::Response<super::ListOpenTransactionsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
                 .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Transactions/ListOpenTransactions",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("tidelog.v1.Transactions", "ListOpenTransactions"),
+                );
+            self.inner.unary(req, path, codec).await
         }
         /// Ends a transaction in one partition, if its coordinator has lost it. Served by the leader of the partition. Fails
         /// with INVALID_TXN_STATE if the coordinator knows the transaction, and with RESOURCE_NOT_FOUND if it is not open.
         pub async fn end_orphaned_transaction(
             &mut self,
             request: impl tonic::IntoRequest<super::EndOrphanedTransactionRequest>,
-        ) -> tonic::Result<tonic::Response<super::EndOrphanedTransactionResponse>> {
-            client::unary(
-                    &mut self.inner,
-                    END_ORPHANED_TRANSACTION,
-                    request.into_request(),
-                )
+        ) -> std::result::Result<
+            tonic::Response<super::EndOrphanedTransactionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
                 .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Transactions/EndOrphanedTransaction",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("tidelog.v1.Transactions", "EndOrphanedTransaction"),
+                );
+            self.inner.unary(req, path, codec).await
         }
     }
 }
-/// The server of the service `Transactions`.
+/// Generated server implementations.
 #[cfg(feature = "server")]
 pub mod transactions_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
     use tonic::codegen::*;
-    use crate::api::grpc::server;
-    /// The full name of the service.
-    pub const SERVICE_NAME: &str = "tidelog.v1.Transactions";
-    /// Transactions: records in several partitions, offsets of consumer groups and accepts of queue records that take effect
-    /// together or not at all. They need cluster version 3.
-    ///
-    /// A producer calls `InitTransactions` once. A transaction begins with its first batch (`ProduceBatch.transactional_id`),
-    /// offset (`SendOffsets`) or accept (`Settlement.transaction`), and ends with `EndTransaction`. Every transaction has
-    /// its own producer epoch, in which the sequences of each partition start at 0.
-    ///
-    /// The coordinator of a transactional id is found like that of a group with the same name. Other brokers respond with
-    /// NOT_LEADER, and with the leader if they know it.
+    /// Generated trait containing gRPC methods that should be implemented for use with TransactionsServer.
     #[async_trait]
-    pub trait Transactions: Send + Sync + 'static {
+    pub trait Transactions: std::marker::Send + std::marker::Sync + 'static {
         /// Makes the caller the only producer of a transactional id. Fences the former producer, and aborts its open
         /// transaction.
         async fn init_transactions(
             &self,
             request: tonic::Request<super::InitTransactionsRequest>,
-        ) -> tonic::Result<tonic::Response<super::InitTransactionsResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::InitTransactionsResponse>,
+            tonic::Status,
+        >;
         /// Adds offsets of a consumer group to a transaction: all of them or none. Served by the coordinator of the group.
         /// Fails with FENCED_MEMBER_EPOCH unless the member has owned every partition since `epoch`, with UNKNOWN_MEMBER_ID if
         /// it has left, and with INVALID_PRODUCER_EPOCH if the transaction has ended. The producer must then abort.
         async fn send_offsets(
             &self,
             request: tonic::Request<super::SendOffsetsRequest>,
-        ) -> tonic::Result<tonic::Response<super::SendOffsetsResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::SendOffsetsResponse>,
+            tonic::Status,
+        >;
         /// Commits or aborts a transaction. May be repeated until it has a result. Before a commit, all batches, offsets and
         /// accepts must be acknowledged. Success means that the outcome is durable. Readers see it when the call returns,
         /// unless a partition has not answered within 5 s.
@@ -6751,64 +11338,548 @@ pub mod transactions_server {
         async fn end_transaction(
             &self,
             request: tonic::Request<super::EndTransactionRequest>,
-        ) -> tonic::Result<tonic::Response<super::EndTransactionResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::EndTransactionResponse>,
+            tonic::Status,
+        >;
         /// Describes one transactional id, or all those that this broker coordinates. The latter fails with
         /// COORDINATOR_LOAD_IN_PROGRESS while a coordinator has no leader.
         async fn list_transactions(
             &self,
             request: tonic::Request<super::ListTransactionsRequest>,
-        ) -> tonic::Result<tonic::Response<super::ListTransactionsResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListTransactionsResponse>,
+            tonic::Status,
+        >;
         /// Aborts the open transaction of an id, for an operator. Its producer can go on with the next one.
         async fn abort_transaction(
             &self,
             request: tonic::Request<super::AbortTransactionRequest>,
-        ) -> tonic::Result<tonic::Response<super::AbortTransactionResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::AbortTransactionResponse>,
+            tonic::Status,
+        >;
         /// Deletes a transactional id, which fences its producer. Fails with CONCURRENT_TRANSACTIONS while it has a
         /// transaction. The next `InitTransactions` gets a new producer id.
         async fn delete_transactional_id(
             &self,
             request: tonic::Request<super::DeleteTransactionalIdRequest>,
-        ) -> tonic::Result<tonic::Response<super::DeleteTransactionalIdResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteTransactionalIdResponse>,
+            tonic::Status,
+        >;
         /// Lists the transactions that are open in one partition, or in all partitions that this broker leads.
         async fn list_open_transactions(
             &self,
             request: tonic::Request<super::ListOpenTransactionsRequest>,
-        ) -> tonic::Result<tonic::Response<super::ListOpenTransactionsResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListOpenTransactionsResponse>,
+            tonic::Status,
+        >;
         /// Ends a transaction in one partition, if its coordinator has lost it. Served by the leader of the partition. Fails
         /// with INVALID_TXN_STATE if the coordinator knows the transaction, and with RESOURCE_NOT_FOUND if it is not open.
         async fn end_orphaned_transaction(
             &self,
             request: tonic::Request<super::EndOrphanedTransactionRequest>,
-        ) -> tonic::Result<tonic::Response<super::EndOrphanedTransactionResponse>>;
+        ) -> std::result::Result<
+            tonic::Response<super::EndOrphanedTransactionResponse>,
+            tonic::Status,
+        >;
     }
-    server::define!(TransactionsServer, Transactions);
-    fn route<T: Transactions>(call: server::Call<T>) -> server::Answer {
-        match call.request.uri().path() {
-            "/tidelog.v1.Transactions/InitTransactions" => {
-                call.unary(|service, request| service.init_transactions(request))
-            }
-            "/tidelog.v1.Transactions/SendOffsets" => {
-                call.unary(|service, request| service.send_offsets(request))
-            }
-            "/tidelog.v1.Transactions/EndTransaction" => {
-                call.unary(|service, request| service.end_transaction(request))
-            }
-            "/tidelog.v1.Transactions/ListTransactions" => {
-                call.unary(|service, request| service.list_transactions(request))
-            }
-            "/tidelog.v1.Transactions/AbortTransaction" => {
-                call.unary(|service, request| service.abort_transaction(request))
-            }
-            "/tidelog.v1.Transactions/DeleteTransactionalId" => {
-                call.unary(|service, request| service.delete_transactional_id(request))
-            }
-            "/tidelog.v1.Transactions/ListOpenTransactions" => {
-                call.unary(|service, request| service.list_open_transactions(request))
-            }
-            "/tidelog.v1.Transactions/EndOrphanedTransaction" => {
-                call.unary(|service, request| service.end_orphaned_transaction(request))
-            }
-            _ => server::unimplemented(),
+    /// Transactions: records in several partitions, offsets of consumer groups and accepts of queue records that take effect
+    /// together or not at all. They need cluster version 3.
+    ///
+    /// A producer calls `InitTransactions` once. A transaction begins with its first batch (`ProduceBatch.transactional_id`),
+    /// offset (`SendOffsets`) or accept (`Settlement.transaction`), and ends with `EndTransaction`. Every transaction has
+    /// its own producer epoch, in which the sequences of each partition start at 0.
+    ///
+    /// The coordinator of a transactional id is found like that of a group with the same name. Other brokers respond with
+    /// NOT_LEADER, and with the leader if they know it.
+    #[derive(Debug)]
+    pub struct TransactionsServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> TransactionsServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
         }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for TransactionsServer<T>
+    where
+        T: Transactions,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/tidelog.v1.Transactions/InitTransactions" => {
+                    #[allow(non_camel_case_types)]
+                    struct InitTransactionsSvc<T: Transactions>(pub Arc<T>);
+                    impl<
+                        T: Transactions,
+                    > tonic::server::UnaryService<super::InitTransactionsRequest>
+                    for InitTransactionsSvc<T> {
+                        type Response = super::InitTransactionsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::InitTransactionsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Transactions>::init_transactions(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = InitTransactionsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Transactions/SendOffsets" => {
+                    #[allow(non_camel_case_types)]
+                    struct SendOffsetsSvc<T: Transactions>(pub Arc<T>);
+                    impl<
+                        T: Transactions,
+                    > tonic::server::UnaryService<super::SendOffsetsRequest>
+                    for SendOffsetsSvc<T> {
+                        type Response = super::SendOffsetsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SendOffsetsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Transactions>::send_offsets(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SendOffsetsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Transactions/EndTransaction" => {
+                    #[allow(non_camel_case_types)]
+                    struct EndTransactionSvc<T: Transactions>(pub Arc<T>);
+                    impl<
+                        T: Transactions,
+                    > tonic::server::UnaryService<super::EndTransactionRequest>
+                    for EndTransactionSvc<T> {
+                        type Response = super::EndTransactionResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::EndTransactionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Transactions>::end_transaction(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = EndTransactionSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Transactions/ListTransactions" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListTransactionsSvc<T: Transactions>(pub Arc<T>);
+                    impl<
+                        T: Transactions,
+                    > tonic::server::UnaryService<super::ListTransactionsRequest>
+                    for ListTransactionsSvc<T> {
+                        type Response = super::ListTransactionsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListTransactionsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Transactions>::list_transactions(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListTransactionsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Transactions/AbortTransaction" => {
+                    #[allow(non_camel_case_types)]
+                    struct AbortTransactionSvc<T: Transactions>(pub Arc<T>);
+                    impl<
+                        T: Transactions,
+                    > tonic::server::UnaryService<super::AbortTransactionRequest>
+                    for AbortTransactionSvc<T> {
+                        type Response = super::AbortTransactionResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AbortTransactionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Transactions>::abort_transaction(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AbortTransactionSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Transactions/DeleteTransactionalId" => {
+                    #[allow(non_camel_case_types)]
+                    struct DeleteTransactionalIdSvc<T: Transactions>(pub Arc<T>);
+                    impl<
+                        T: Transactions,
+                    > tonic::server::UnaryService<super::DeleteTransactionalIdRequest>
+                    for DeleteTransactionalIdSvc<T> {
+                        type Response = super::DeleteTransactionalIdResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DeleteTransactionalIdRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Transactions>::delete_transactional_id(
+                                        &inner,
+                                        request,
+                                    )
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DeleteTransactionalIdSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Transactions/ListOpenTransactions" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListOpenTransactionsSvc<T: Transactions>(pub Arc<T>);
+                    impl<
+                        T: Transactions,
+                    > tonic::server::UnaryService<super::ListOpenTransactionsRequest>
+                    for ListOpenTransactionsSvc<T> {
+                        type Response = super::ListOpenTransactionsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListOpenTransactionsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Transactions>::list_open_transactions(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListOpenTransactionsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Transactions/EndOrphanedTransaction" => {
+                    #[allow(non_camel_case_types)]
+                    struct EndOrphanedTransactionSvc<T: Transactions>(pub Arc<T>);
+                    impl<
+                        T: Transactions,
+                    > tonic::server::UnaryService<super::EndOrphanedTransactionRequest>
+                    for EndOrphanedTransactionSvc<T> {
+                        type Response = super::EndOrphanedTransactionResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::EndOrphanedTransactionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Transactions>::end_orphaned_transaction(
+                                        &inner,
+                                        request,
+                                    )
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = EndOrphanedTransactionSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for TransactionsServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "tidelog.v1.Transactions";
+    impl<T> tonic::server::NamedService for TransactionsServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
     }
 }

@@ -84,17 +84,11 @@ impl PeerService {
 
 type Responses<T> = BoxStream<'static, Result<T, Status>>;
 
-tidelog_proto::implement_service!(Peer for PeerService {
+#[tonic::async_trait]
+impl Peer for PeerService {
     type LinkStream = Responses<peer::Answers>;
     type ReadLogStream = Responses<peer::LogPart>;
-    fn describe(peer::DescribeRequest) -> peer::DescribeResponse;
-    fn link(Streaming<peer::Requests>) -> Responses<peer::Answers>;
-    fn install_state(Streaming<peer::StatePart>) -> peer::StateInstalled;
-    fn read_log(peer::ReadLogRequest) -> Responses<peer::LogPart>;
-    fn propose(peer::ProposeRequest) -> peer::ProposeResponse;
-});
 
-impl PeerService {
     async fn describe(
         &self,
         request: Request<peer::DescribeRequest>,

@@ -34,13 +34,10 @@ type Responses = BoxStream<'static, Result<v1::LoginResponse, Status>>;
 /// Implements the unary calls from a table of their names, their messages and the functions that serve them.
 macro_rules! security_calls {
     ($($call:ident($request:ident) -> $response:ident = $module:ident;)*) => {
-        tidelog_proto::implement_service!(Security for SecurityService {
+        #[tonic::async_trait]
+        impl Security for SecurityService {
             type LoginStream = Responses;
-            fn login(Streaming<v1::LoginRequest>) -> Responses;
-            $(fn $call(v1::$request) -> v1::$response;)*
-        });
 
-        impl SecurityService {
             async fn login(
                 &self,
                 request: Request<Streaming<v1::LoginRequest>>,

@@ -68,14 +68,8 @@ pub(super) fn origin<T>(request: &Request<T>) -> Result<Arc<Origin>, Status> {
     caller.map(|caller| Arc::clone(&caller.origin)).ok_or_else(|| Status::internal("the connection is unknown"))
 }
 
-tidelog_proto::implement_service!(Trust for TrustService {
-    fn challenge(peer::ChallengeRequest) -> peer::ChallengeResponse;
-    fn prove(peer::ProveRequest) -> peer::ProveResponse;
-    fn redeem(peer::RedeemRequest) -> peer::RedeemResponse;
-    fn confirm(peer::ConfirmRequest) -> peer::ConfirmResponse;
-});
-
-impl TrustService {
+#[tonic::async_trait]
+impl Trust for TrustService {
     async fn challenge(
         &self,
         request: Request<peer::ChallengeRequest>,

@@ -1,19 +1,19 @@
-//! The calling side of the generated stubs.
+//! Calls any unary method by its constant.
 
 use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use prost::Message;
 use tonic::body::Body;
 use tonic::client::{Grpc, GrpcService};
+use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::codegen::StdError;
 use tonic::codegen::http::uri::PathAndQuery;
-use tonic::{Extensions, GrpcMethod, Request, Response, Status};
+use tonic::{GrpcMethod, Request, Response, Status};
 
-pub(crate) use super::codec::Typed;
-use super::codec::{Payload, Untyped, decode};
+use super::Payload;
 
 /// A unary method with requests of type `Q` and responses of type `R`. The module of each client has a constant for
 /// each of its unary methods.
@@ -69,91 +69,55 @@ where
     T::ResponseBody: Send + 'static,
     <T::ResponseBody as http_body::Body>::Error: Into<StdError>,
 {
-    ready(grpc).await?;
-    let path = named(path, request.extensions_mut());
-    grpc.unary(request, path, Untyped).await
-}
-
-/// Calls a unary method, and decodes its response.
-pub(crate) async fn unary<T, Q: Payload, R>(
-    grpc: &mut Grpc<T>,
-    method: Method<Q, R>,
-    request: Request<Q>,
-) -> Result<Response<R>, Status>
-where
-    T: GrpcService<Body>,
-    T::ResponseBody: Send + 'static,
-    <T::ResponseBody as http_body::Body>::Error: Into<StdError>,
-{
-    let (metadata, extensions, message) = request.into_parts();
-    let request = Request::<Arc<dyn Payload>>::from_parts(metadata, extensions, Arc::new(message));
-    let (metadata, response, extensions) = call(grpc, method.path, request).await?.into_parts();
-    Ok(Response::from_parts(metadata, method.decode(response)?, extensions))
-}
-
-/// Waits until the transport accepts a call.
-pub(crate) async fn ready<T: GrpcService<Body>>(grpc: &mut Grpc<T>) -> Result<(), Status> {
-    grpc.ready().await.map_err(|error| Status::unknown(format!("Service was not ready: {}", error.into())))
-}
-
-/// Parses the path of a method, and adds the method's name to the extensions of a request, where interceptors read it.
-pub(crate) fn named(path: &'static str, extensions: &mut Extensions) -> PathAndQuery {
+    grpc.ready().await.map_err(|error| Status::unknown(format!("Service was not ready: {}", error.into())))?;
+    // Interceptors read the method's name from the extensions.
     let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or_default();
-    extensions.insert(GrpcMethod::new(service, method));
-    PathAndQuery::from_static(path)
+    request.extensions_mut().insert(GrpcMethod::new(service, method));
+    grpc.unary(request, PathAndQuery::from_static(path), Untyped).await
 }
 
-/// Defines the constructors and settings of a client, which are the same for every service.
-macro_rules! settings {
-    ($client:ident) => {
-        /// Returns a client that calls through `inner`.
-        pub fn new(inner: T) -> Self {
-            Self { inner: tonic::client::Grpc::new(inner) }
-        }
-
-        /// Returns a client whose requests have the scheme, authority and path prefix of `origin`.
-        pub fn with_origin(inner: T, origin: http::Uri) -> Self {
-            Self { inner: tonic::client::Grpc::with_origin(inner, origin) }
-        }
-
-        /// Returns a client that passes each request through `interceptor`.
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> $client<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<<T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody>,
-                >,
-            <T as Service<http::Request<tonic::body::Body>>>::Error: Into<StdError> + Send + Sync,
-        {
-            $client::new(InterceptedService::new(inner, interceptor))
-        }
-
-        /// Compresses requests. The server must support the encoding.
-        #[must_use]
-        pub fn send_compressed(self, encoding: CompressionEncoding) -> Self {
-            Self { inner: self.inner.send_compressed(encoding) }
-        }
-
-        /// Accepts compressed responses.
-        #[must_use]
-        pub fn accept_compressed(self, encoding: CompressionEncoding) -> Self {
-            Self { inner: self.inner.accept_compressed(encoding) }
-        }
-
-        /// Limits the size of a response, in bytes. The default is 4 MiB.
-        #[must_use]
-        pub fn max_decoding_message_size(self, limit: usize) -> Self {
-            Self { inner: self.inner.max_decoding_message_size(limit) }
-        }
-
-        /// Limits the size of a request, in bytes. By default there is no limit.
-        #[must_use]
-        pub fn max_encoding_message_size(self, limit: usize) -> Self {
-            Self { inner: self.inner.max_encoding_message_size(limit) }
-        }
-    };
+/// Decodes a message. A malformed one is `INTERNAL`, as in every gRPC library.
+fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
+    M::decode(bytes).map_err(malformed)
 }
 
-pub(crate) use settings;
+fn malformed(error: prost::DecodeError) -> Status {
+    Status::internal(error.to_string())
+}
+
+/// Sends any message, and receives a message as its bytes.
+struct Untyped;
+
+impl Codec for Untyped {
+    type Encode = Arc<dyn Payload>;
+    type Decode = Bytes;
+    type Encoder = Self;
+    type Decoder = Self;
+
+    fn encoder(&mut self) -> Self {
+        Self
+    }
+
+    fn decoder(&mut self) -> Self {
+        Self
+    }
+}
+
+impl Encoder for Untyped {
+    type Item = Arc<dyn Payload>;
+    type Error = Status;
+
+    fn encode(&mut self, message: Self::Item, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        message.encode_into(buffer);
+        Ok(())
+    }
+}
+
+impl Decoder for Untyped {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
+    }
+}

@@ -155,11 +155,8 @@ impl Hub {
     }
 }
 
-tidelog_proto::implement_service!(Amqp for RelayService {
-    fn relay(RelayRequest) -> RelayResponse;
-});
-
-impl RelayService {
+#[tonic::async_trait]
+impl Amqp for RelayService {
     async fn relay(&self, request: Request<RelayRequest>) -> Result<Response<RelayResponse>, Status> {
         let request = request.into_inner();
         if request.request_id == 0 {

@@ -66,20 +66,12 @@ impl BrokerService {
 
 type Responses<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-tidelog_proto::implement_service!(Broker for BrokerService {
+#[tonic::async_trait]
+impl Broker for BrokerService {
     type ProduceStream = Responses<v1::ProduceResponse>;
     type FetchStream = Responses<v1::FetchResponse>;
     type FetchRecordsStream = Responses<v1::FetchRecordsResponse>;
-    fn produce(Streaming<v1::ProduceRequest>) -> Responses<v1::ProduceResponse>;
-    fn fetch(Streaming<v1::FetchRequest>) -> Responses<v1::FetchResponse>;
-    fn list_offsets(v1::ListOffsetsRequest) -> v1::ListOffsetsResponse;
-    fn metadata(v1::MetadataRequest) -> v1::MetadataResponse;
-    fn init_producer_id(v1::InitProducerIdRequest) -> v1::InitProducerIdResponse;
-    fn produce_records(v1::ProduceRecordsRequest) -> v1::ProduceRecordsResponse;
-    fn fetch_records(v1::FetchRecordsRequest) -> Responses<v1::FetchRecordsResponse>;
-});
 
-impl BrokerService {
     async fn produce(
         &self,
         mut request: Request<Streaming<v1::ProduceRequest>>,

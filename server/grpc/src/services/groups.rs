@@ -21,13 +21,10 @@ type Responses = BoxStream<'static, Result<v1::JoinResponse, Status>>;
 /// Implements the unary calls from a table of their names and messages.
 macro_rules! group_calls {
     ($($call:ident($request:ident) -> $response:ident;)*) => {
-        tidelog_proto::implement_service!(Groups for GroupsService {
+        #[tonic::async_trait]
+        impl Groups for GroupsService {
             type JoinStream = Responses;
-            fn join(Streaming<v1::JoinRequest>) -> Responses;
-            $(fn $call(v1::$request) -> v1::$response;)*
-        });
 
-        impl GroupsService {
             async fn join(&self, request: Request<Streaming<v1::JoinRequest>>) -> Result<Response<Responses>, Status> {
                 let access = access_of(&self.0.plane.gate, &request);
                 let responses = calls::join(Arc::clone(&self.0), access, requests(request.into_inner()));

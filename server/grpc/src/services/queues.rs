@@ -31,13 +31,10 @@ macro_rules! queue_calls {
             $(pub $call: Handler<v1::$request, v1::$response>,)*
         }
 
-        tidelog_proto::implement_service!(Queues for QueuesService {
+        #[tonic::async_trait]
+        impl Queues for QueuesService {
             type ConsumeStream = Responses;
-            fn consume(Streaming<v1::ConsumeRequest>) -> Responses;
-            $(fn $call(v1::$request) -> v1::$response;)*
-        });
 
-        impl QueuesService {
             async fn consume(
                 &self,
                 request: Request<Streaming<v1::ConsumeRequest>>,

@@ -7,7 +7,6 @@ use tidelog_broker::transactions::{calls, outcome, participants};
 use tidelog_proto::api::peer::participation_server::Participation;
 use tidelog_proto::api::v1::transactions_server::Transactions;
 use tidelog_proto::api::{peer, v1};
-use tidelog_proto::implement_service;
 use tonic::{Request, Response, Status};
 
 use crate::access_layer::access_of;
@@ -22,14 +21,15 @@ macro_rules! transaction_calls {
         { $($call:ident($request:ident) -> $response:ident;)* }
         { $($module:ident::$of_peer:ident($asked:ident) -> $answer:ident;)* }
     ) => {
-        implement_service!(Transactions for TransactionsService { $(fn $call(v1::$request) -> v1::$response;)* });
-        implement_service!(Participation for TransactionsService { $(fn $of_peer(peer::$asked) -> peer::$answer;)* });
-
-        impl TransactionsService {
+        #[tonic::async_trait]
+        impl Transactions for TransactionsService {
             $(async fn $call(&self, request: Request<v1::$request>) -> Result<Response<v1::$response>, Status> {
                 respond(calls::$call(&self.0, access_of(&self.0.plane.gate, &request), request.into_inner()).await)
             })*
+        }
 
+        #[tonic::async_trait]
+        impl Participation for TransactionsService {
             $(async fn $of_peer(&self, request: Request<peer::$asked>) -> Result<Response<peer::$answer>, Status> {
                 $module::$of_peer(&self.0, request.into_inner()).await.map(Response::new).map_err(status)
             })*
