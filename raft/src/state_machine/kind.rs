@@ -1,4 +1,4 @@
-//! Wraps the state machines of all kinds of groups in one type, so that openraft is compiled only once.
+//! Wraps the state machines of all kinds of groups in one type, so that all groups have the same type of handle.
 
 use std::io;
 
