@@ -19,7 +19,6 @@ pub(crate) mod users;
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 pub use cluster::{
     Alert, BrokerDescription, BrokerRemoval, BrokerStatus, ClusterDescription, ClusterUpgrade, DataDirStatus,
     DiskCheck, Election, Traffic, TroubledPartition,
@@ -27,16 +26,13 @@ pub use cluster::{
 pub use cluster_configs::ClusterConfig;
 pub use configs::{ConfigChange, ConfigEntry, ConfigSource};
 pub use error::{AdminError, Subject};
-use futures_util::future::BoxFuture;
 pub use groups::{CommittedOffset, GroupDescription, GroupLag, GroupListing, GroupMember, GroupPartition};
 pub use offsets::{CheckedOffset, Lag, OffsetCommit, ReaderPlace};
-use parking_lot::Mutex;
 pub use records::{ListedOffset, OffsetSpec};
 use tidelog_proto::api::grpc::{Method, Payload};
 use tidelog_proto::api::{FieldError, TopicSelector, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::TopicName;
-use tonic::Status;
 pub use topics::{CreatedTopic, NewTopic, PartitionDescription, ReplicaDescription, TopicDescription, TopicListing};
 
 use crate::cluster::{Cluster, Target};
@@ -67,42 +63,30 @@ impl Admin {
         request: Q,
         read: impl Fn(T) -> Result<A, Refusal> + Sync,
     ) -> Result<A, AdminError> {
-        let value = Mutex::new(None);
-        let keep = |response| Ok(read(method.decode(response)?).map(|read| *value.lock() = Some(read)));
-        self.about_untyped(subject, target, method.path(), Arc::new(request), &keep).await?;
-        Ok(value.into_inner().expect("a successful call has read its response"))
-    }
-
-    /// Does the work of [`Admin::about`], and is compiled only once. `keep` decodes, parses and stores the response.
-    fn about_untyped<'a>(
-        &'a self,
-        subject: Subject,
-        target: Target<'a>,
-        path: &'static str,
-        request: Arc<dyn Payload>,
-        keep: &'a (dyn Fn(Bytes) -> Result<Result<(), Refusal>, Status> + Sync),
-    ) -> BoxFuture<'a, Result<(), AdminError>> {
-        Box::pin(async move {
-            let (cluster, request) = (&self.cluster, &request);
-            let answer = cluster.retried(target, |tries| async move {
-                let (from, response) = match cluster.send(target, tries, path, Arc::clone(request)).await {
+        let cluster = &self.cluster;
+        let request: Arc<dyn Payload> = Arc::new(request);
+        let answer = cluster.retried(target, |tries| {
+            let sent = cluster.send(target, tries, method.path(), Arc::clone(&request));
+            async {
+                let (from, response) = match sent.await {
                     Err(CallError::Refused { error, .. }) if is_final(&error) => return Ok(Err(error)),
                     answer => answer?,
                 };
                 let address = || cluster.bootstrap_text();
-                match keep(response).map_err(|status| cluster.connections.error(&from, &status))? {
-                    Ok(()) => Ok(Ok(())),
+                match read(method.decode(response).map_err(|status| cluster.connections.error(&from, &status))?) {
+                    Ok(value) => Ok(Ok(value)),
                     Err(Refusal::Field(error)) => Err(CallError::Malformed { address: address(), error }),
                     Err(Refusal::Broker(error)) if is_final(&error) => Ok(Err(error)),
                     Err(Refusal::Broker(error)) => Err(CallError::Refused { address: address(), error }),
                 }
-            });
-            match answer.await {
-                Ok(Ok(())) => Ok(()),
-                Ok(Err(error)) | Err(CallError::Refused { error, .. }) => Err(self.refused(subject, error).await),
-                Err(error) => Err(AdminError::Call(error)),
             }
-        })
+        });
+        let error = match answer.await {
+            Ok(Ok(value)) => return Ok(value),
+            Ok(Err(error)) | Err(CallError::Refused { error, .. }) => error,
+            Err(error) => return Err(AdminError::Call(error)),
+        };
+        Err(self.refused(subject, error).await)
     }
 
     /// Sends a change of users, rules, tokens or access settings.

@@ -9,14 +9,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use metadata_cache::{MetadataCache, MetadataError};
-use parking_lot::Mutex;
 use tidelog_proto::api::grpc::{Method, Payload};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::{COORDINATOR_TOPIC, GroupId};
 use tidelog_proto::ids::{BrokerId, PartitionId, TopicName};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until, timeout};
-use tonic::Status;
 
 use crate::connection::backoff::Backoff;
 use crate::connection::pool::Connections;
@@ -65,27 +63,15 @@ impl Cluster {
         method: Method<Q, R>,
         request: Q,
     ) -> Result<R, CallError> {
-        let value = Mutex::new(None);
-        let keep = |response| method.decode(response).map(|response| *value.lock() = Some(response));
-        self.call_untyped(target, method.path(), Arc::new(request), &keep).await?;
-        Ok(value.into_inner().expect("a successful call has decoded its response"))
-    }
-
-    /// Does the work of [`Cluster::call`], and is compiled only once. `keep` decodes and stores the response.
-    fn call_untyped<'a>(
-        &'a self,
-        target: Target<'a>,
-        path: &'static str,
-        request: Arc<dyn Payload>,
-        keep: &'a (dyn Fn(Bytes) -> Result<(), Status> + Sync),
-    ) -> BoxFuture<'a, Result<(), CallError>> {
-        Box::pin(self.retried(target, move |tries| {
-            let sent = self.send(target, tries, path, Arc::clone(&request));
-            async move {
+        let request: Arc<dyn Payload> = Arc::new(request);
+        let attempt = |tries| {
+            let sent = self.send(target, tries, method.path(), Arc::clone(&request));
+            async {
                 let (address, response) = sent.await?;
-                keep(response).map_err(|status| self.connections.error(&address, &status))
+                method.decode(response).map_err(|status| self.connections.error(&address, &status))
             }
-        }))
+        };
+        self.retried(target, attempt).await
     }
 
     /// Calls a broker once. Applies no timeout. `tries` is the number of earlier tries.
@@ -100,8 +86,8 @@ impl Cluster {
         method.decode(response).map_err(|status| self.connections.error(&address, &status))
     }
 
-    /// Does the work of [`Cluster::call_once`], and is compiled only once. Returns the address of the broker and its
-    /// encoded response.
+    /// Calls a broker once, and returns its address and its encoded response. The box keeps the connection's large future
+    /// out of those of all callers.
     pub(crate) fn send<'a>(
         &'a self,
         target: Target<'a>,

@@ -50,7 +50,6 @@ use tokio::task::JoinHandle;
 
 use crate::CallError;
 use crate::cluster::Cluster;
-use crate::spawn::spawn;
 
 /// How long a group member may keep returning records before it yields to the other tasks on its thread.
 const TURN: Duration = Duration::from_millis(50);
@@ -108,7 +107,7 @@ impl Consumer {
     ) -> Self {
         let fetching = Arc::new(ConsumerShared::new(Fetcher::new(settings, assignments, filter)));
         let member = group.map(|group| MemberHandle::start(Arc::clone(&cluster), Arc::clone(&fetching), group));
-        let task = spawn(FetchTask::new(cluster, Arc::clone(&fetching), rack).run());
+        let task = tokio::spawn(FetchTask::new(cluster, Arc::clone(&fetching), rack).run());
         Self { fetching, current: None, member, turn_ends: TURN, read_ahead: ReadAhead::default(), task: Some(task) }
     }
 

@@ -65,7 +65,6 @@ mod record;
 mod scripted_broker_tests;
 mod security;
 mod setters;
-mod spawn;
 mod table;
 mod transaction;
 #[cfg(test)]

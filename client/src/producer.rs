@@ -50,7 +50,6 @@ use crate::cluster::Cluster;
 use crate::cluster::metadata_cache::MetadataError;
 use crate::metadata::Topic;
 use crate::partitioner::Partitioner;
-use crate::spawn::spawn;
 use crate::{CallError, ProduceError, Record, RecordRef};
 
 /// How many `flush` and `close` calls can be queued. Further calls wait for room.
@@ -96,7 +95,7 @@ impl Producer {
         let (batch_bytes, buffer_bytes) = (batches.batch_bytes as usize, batches.buffer_bytes);
         let gathering = Arc::new(ProducerShared::new(batches, partitioner));
         let (commands, receiver) = mpsc::channel(COMMANDS_MAX);
-        spawn(SenderTask::new(Arc::clone(&cluster), Arc::clone(&gathering), receiver, sending).run());
+        tokio::spawn(SenderTask::new(Arc::clone(&cluster), Arc::clone(&gathering), receiver, sending).run());
         let SendSettings { delivery_timeout, acks, is_idempotent, .. } = sending;
         Self {
             cluster,

@@ -16,7 +16,6 @@ use tokio::sync::broadcast::{self, error::RecvError};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use crate::spawn::spawn;
 use crate::{AdminError, Client, ConsumeError, ConsumerConfigError, Position};
 
 /// The latest committed value of each key of a topic, which is usually compacted. A background task follows the topic.
@@ -88,7 +87,7 @@ impl Client {
         let topic = Box::pin(self.admin().describe_topic(topic)).await.map_err(TableError::Lookup)?;
         let follower = Arc::new(Follower::new(self.admin(), topic, self.cluster.request_timeout));
         let (running, dropped) = oneshot::channel();
-        spawn(Arc::clone(&follower).run(consumer, dropped));
+        tokio::spawn(Arc::clone(&follower).run(consumer, dropped));
         follower.sync(IsolationLevel::ReadCommitted).await?;
         Ok(Table { follower, _running: Arc::new(running) })
     }

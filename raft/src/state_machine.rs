@@ -31,7 +31,7 @@ use crate::consensus::type_config::{LogId, StoredMembership, TypeConfig};
 use crate::snapshot::files::StateFiles;
 use crate::snapshot::format::{StateContent, StoredState};
 use crate::state_machine::kind::Machine;
-use crate::tasks::{blocking, spawn};
+use crate::tasks::blocking;
 
 /// Results are published after at most this many entries have been applied, or sooner if no more entries are ready.
 const APPLIED_TOGETHER_MAX: usize = 256;
@@ -214,7 +214,7 @@ impl GroupState {
         let state = self.snapshot(applied);
         let files = self.files.clone();
         let write = move || files.write(RaftIndex::new(state.applied.index()), &state.encode());
-        self.writing = Some(spawn(async { blocking(write).await? }));
+        self.writing = Some(tokio::spawn(async { blocking(write).await? }));
     }
 
     /// Waits for any snapshot write in progress. Ignores errors, because the next snapshot replaces a failed one.

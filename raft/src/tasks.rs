@@ -1,23 +1,16 @@
-//! Starts tasks and blocking work. Both are boxed, because Tokio compiles its whole task machinery for each type.
+//! Starts tasks and blocking work.
 
-use std::any::Any;
 use std::cell::Cell;
 use std::io;
 use std::panic::{AssertUnwindSafe, Location};
 
 use futures_util::FutureExt as _;
-use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
 
-/// The result of boxed work. Only the caller knows its type.
-pub(crate) type AnyResult = Box<dyn Any + Send>;
-
-type Work = Box<dyn FnOnce() -> AnyResult + Send>;
-
-/// Starts a task like [`tokio::spawn`]. Tasks with the same output type share their code.
+/// Calls [`tokio::spawn`]. Kept for programs of release 0.3.0.
 pub fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
-    tokio::spawn(Box::pin(task) as BoxFuture<'static, T>)
+    tokio::spawn(task)
 }
 
 /// Starts the tasks that a broker cannot work without, and reports the first that panics. Clones share that report.
@@ -35,7 +28,7 @@ impl Supervisor {
     /// Starts a task. The place of this call is its name.
     #[track_caller]
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
-        spawn(self.watch(task))
+        tokio::spawn(self.watch(task))
     }
 
     /// Wraps a task that the caller starts itself.
@@ -84,18 +77,9 @@ pub fn block_in_place_on_this_thread() {
 ///
 /// # Errors
 /// The runtime is shutting down, or the work panicked on its thread.
-pub fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> impl Future<Output = io::Result<T>> {
-    typed(run(Box::new(move || Box::new(work()))))
-}
-
-async fn run(work: Work) -> io::Result<AnyResult> {
+pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
     if BLOCKS_IN_PLACE.get() {
         return Ok(work());
     }
     spawn_blocking(work).await.map_err(io::Error::other)
-}
-
-/// Waits for the result of boxed work, which must be a `T`.
-pub(crate) async fn typed<T: 'static>(done: impl Future<Output = io::Result<AnyResult>>) -> io::Result<T> {
-    Ok(*done.await?.downcast().expect("the work returns the type that its caller expects"))
 }

@@ -73,8 +73,7 @@ impl Broker {
         Self::start_on(Platform::default(), settings).await
     }
 
-    /// Starts a broker on a platform that may be simulated. The future is boxed, so that its code is compiled once
-    /// here, and not again in every crate that awaits it.
+    /// Starts a broker on a platform that may be simulated.
     ///
     /// # Errors
     /// A config is invalid, a port or the data directory cannot be used, or the cluster rejects the broker.
@@ -116,12 +115,12 @@ impl Broker {
             let routes = routes.add_service(SecurityService::server(Arc::clone(&node)));
             let routes = routes.add_service(TrustService::server(Arc::clone(&node)));
             node.plane.metrics.register_collector(AlertGauges(Arc::downgrade(&node)));
-            node.spawn(Box::pin(upkeep::reload(Arc::clone(&node))));
-            spawn_once_registered(&node, Box::pin(upkeep::follow(Arc::clone(&node))));
-            spawn_once_registered(&node, Box::pin(audit_topic::run(Arc::clone(&node))));
-            spawn_once_registered(&node, Box::pin(rules::run(Arc::clone(&node))));
-            spawn_once_registered(&node, Box::pin(ticker::run(Arc::clone(&node))));
-            node.spawn(Box::pin(end_streams_after_panic(Arc::clone(&node))));
+            node.spawn(upkeep::reload(Arc::clone(&node)));
+            spawn_once_registered(&node,upkeep::follow(Arc::clone(&node)));
+            spawn_once_registered(&node,audit_topic::run(Arc::clone(&node)));
+            spawn_once_registered(&node,rules::run(Arc::clone(&node)));
+            spawn_once_registered(&node,ticker::run(Arc::clone(&node)));
+            node.spawn(end_streams_after_panic(Arc::clone(&node)));
             visitors::attach(&node);
             // Start serving before joining: other brokers must be able to reach this one for it to join the cluster.
             let kafka = KafkaServer::start(&node, &FOR_KAFKA);
@@ -147,7 +146,7 @@ impl Broker {
                 tracing::warn!("{warning}");
             }
             broker.process.set_ready().await;
-broker.node.spawn(Box::pin(reach::run(Arc::clone(&broker.node), broker.process.cut_off_reporter())));
+broker.node.spawn(reach::run(Arc::clone(&broker.node), broker.process.cut_off_reporter()));
             Ok(broker)
         }
         .boxed()
@@ -273,13 +272,13 @@ async fn end_streams_after_panic(node: Arc<Node>) {
 
 /// Runs a background task from the broker's registration until its shutdown.
 #[track_caller]
-fn spawn_once_registered(node: &Node, task: BoxFuture<'static, ()>) {
+fn spawn_once_registered(node: &Node, task: impl Future<Output = ()> + Send + 'static) {
     let mut registered = node.registered.subscribe();
-    node.spawn(Box::pin(async move {
+    node.spawn(async move {
         // The wait cannot fail, because the task holds the node.
         drop(registered.wait_for(|registered| *registered).await);
         task.await;
-    }));
+    });
 }
 
 /// Returns the address that clients and other brokers use to reach this broker, which is bound to `listen`.

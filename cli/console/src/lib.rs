@@ -226,9 +226,9 @@ impl Shared {
             ["topics", topic] => topics::show(view, topic).await,
             ["groups"] => groups::list(view).await,
             ["groups", group] => groups::show(view, group).await,
-            ["queues", rest @ ..] => queues::show(view, rest).boxed().await,
-            ["amqp"] => amqp::show(view).boxed().await,
-            ["transactions"] => transactions::show(view).boxed().await,
+            ["queues", rest @ ..] => queues::show(view, rest).await,
+            ["amqp"] => amqp::show(view).await,
+            ["transactions"] => transactions::show(view).await,
             ["brokers"] => {
                 brokers::show(view, self.local_cluster(visitor.may(Operation::Alter, Resource::Cluster)).await.as_ref())
                     .await
@@ -269,7 +269,7 @@ impl Shared {
                 ["topics", topic, "start"] => ("start", topics::delete_records(client, topic, &fields).await),
                 ["topics", topic, "deletion"] => ("deletion", topics::delete(client, topic, &fields).await),
                 ["groups", group, "offsets"] => ("seek", seek::set(client, group, &fields).await),
-                ["queues", rest @ ..] => queues::change(client, rest, &fields).boxed().await?,
+                ["queues", rest @ ..] => queues::change(client, rest, &fields).await?,
                 ["brokers", verb] => match self.local_cluster(may_inject).await {
                     Some(cluster) => ("faults", cluster.change(verb, &fields).await),
                     None => return Err(Failure::Refused("tidelog dev has not started this broker".to_owned())),

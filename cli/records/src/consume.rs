@@ -6,7 +6,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
-use futures_util::future::LocalBoxFuture;
 use tidelog_client::{ConsumedRecord, Consumer, PartitionId, TopicName};
 
 pub use self::last::Last;
@@ -44,19 +43,12 @@ impl Copying {
     ///
     /// # Errors
     /// The consumer stops, or the output cannot be written.
-    pub fn run<'a>(
-        &'a mut self,
-        consumer: &'a mut Consumer,
-        is_member: bool,
-    ) -> LocalBoxFuture<'a, Result<End, RunError>> {
-        Box::pin(async move {
-            let copied =
-                async { if is_member { self.copy_as_member(consumer).await } else { self.copy(consumer).await } };
-            tokio::select! {
-                ended = copied => ended,
-                () = closed() => Ok(End::Complete),
-            }
-        })
+    pub async fn run(&mut self, consumer: &mut Consumer, is_member: bool) -> Result<End, RunError> {
+        let copied = async { if is_member { self.copy_as_member(consumer).await } else { self.copy(consumer).await } };
+        tokio::select! {
+            ended = copied => ended,
+            () = closed() => Ok(End::Complete),
+        }
     }
 
     /// Writes records, and marks them for the next commit. Stops after --count records, or when the output is closed.

@@ -85,44 +85,42 @@ pub struct Consumed {
 ///
 /// # Errors
 /// A record is not stored, or `halfway` fails.
-pub fn produce<'a>(
+pub async fn produce(
     producer: Producer,
-    files: &'a [TextFile],
+    files: &[TextFile],
     bytes: u64,
-    progress: &'a dyn Progress,
-    halfway: LocalBoxFuture<'a, Result<(), TourError>>,
-) -> LocalBoxFuture<'a, Result<Produced, TourError>> {
-    Box::pin(async move {
-        let mut ledger = Ledger::default();
-        let (sent, deliveries) = mpsc::channel(UNAWAITED_MAX);
-        let acks = tokio::spawn(await_acks(deliveries));
-        let started = Instant::now();
-        let (mut sent_bytes, mut halfway, mut shown) = (0, Some(halfway), Shown::new(progress));
-        let mut quarters_ms = Vec::new();
-        for file in files {
-            let key = Bytes::from(file.key.clone());
-            for line in file.lines() {
-                ledger.note(&key, &line);
-                shown.advance(line.len() as u64);
-                sent_bytes += line.len() as u64;
-                let now = now_ms();
-                while quarters_ms.len() < 4 && sent_bytes * 4 >= bytes * (quarters_ms.len() as u64 + 1) {
-                    quarters_ms.push(now);
-                }
-                let record = Record::to(TOPIC).key(key.clone()).value(line).timestamp(now);
-                let delivery = producer.send(record).await?;
-                // Sending fails only if `await_acks` has stopped at a failed record. Its error is returned below.
-                drop(sent.send(delivery).await);
-                if let Some(halfway) = halfway.take_if(|_| sent_bytes * 2 >= bytes) {
-                    halfway.await?;
-                }
+    progress: &dyn Progress,
+    halfway: LocalBoxFuture<'_, Result<(), TourError>>,
+) -> Result<Produced, TourError> {
+    let mut ledger = Ledger::default();
+    let (sent, deliveries) = mpsc::channel(UNAWAITED_MAX);
+    let acks = tokio::spawn(await_acks(deliveries));
+    let started = Instant::now();
+    let (mut sent_bytes, mut halfway, mut shown) = (0, Some(halfway), Shown::new(progress));
+    let mut quarters_ms = Vec::new();
+    for file in files {
+        let key = Bytes::from(file.key.clone());
+        for line in file.lines() {
+            ledger.note(&key, &line);
+            shown.advance(line.len() as u64);
+            sent_bytes += line.len() as u64;
+            let now = now_ms();
+            while quarters_ms.len() < 4 && sent_bytes * 4 >= bytes * (quarters_ms.len() as u64 + 1) {
+                quarters_ms.push(now);
+            }
+            let record = Record::to(TOPIC).key(key.clone()).value(line).timestamp(now);
+            let delivery = producer.send(record).await?;
+            // Sending fails only if `await_acks` has stopped at a failed record. Its error is returned below.
+            drop(sent.send(delivery).await);
+            if let Some(halfway) = halfway.take_if(|_| sent_bytes * 2 >= bytes) {
+                halfway.await?;
             }
         }
-        producer.close().await?;
-        drop(sent);
-        let gap = acks.await??;
-        Ok(Produced { ledger, took: started.elapsed(), gap, quarters_ms })
-    })
+    }
+    producer.close().await?;
+    drop(sent);
+    let gap = acks.await??;
+    Ok(Produced { ledger, took: started.elapsed(), gap, quarters_ms })
 }
 
 /// Waits for the acknowledgements of all records in send order. Returns the longest gap between two acknowledgements.
@@ -140,53 +138,49 @@ async fn await_acks(mut deliveries: mpsc::Receiver<Delivery>) -> Result<Duration
 ///
 /// # Errors
 /// A member stops, or cannot commit.
-pub fn consume(
+pub async fn consume(
     members: Vec<Consumer>,
     records: u64,
     middle_ms: Range<i64>,
     progress: &dyn Progress,
-) -> LocalBoxFuture<'_, Result<Consumed, TourError>> {
-    Box::pin(async move {
-        let (mut members, mut shown) = (select_all(members), Shown::new(progress));
-        let (mut ledger, mut middle) = (Ledger::default(), Ledger::default());
-        // Measure from the first record, since joining the group takes longer than reading.
-        let mut started = None;
-        for _ in 0..records {
-            // On a timeout just stop: the later comparison with the sent records reports what is missing.
-            let Ok(Some(record)) = timeout(RECORD_DEADLINE, members.next()).await else { break };
-            let record = record?;
-            started.get_or_insert_with(Instant::now);
-            let (key, value) = (record.key.unwrap_or_default(), record.value.unwrap_or_default());
-            shown.advance(value.len() as u64);
-            ledger.note(&key, &value);
-            if middle_ms.contains(&record.timestamp_ms) {
-                middle.note(&key, &value);
-            }
+) -> Result<Consumed, TourError> {
+    let (mut members, mut shown) = (select_all(members), Shown::new(progress));
+    let (mut ledger, mut middle) = (Ledger::default(), Ledger::default());
+    // Measure from the first record, since joining the group takes longer than reading.
+    let mut started = None;
+    for _ in 0..records {
+        // On a timeout just stop: the later comparison with the sent records reports what is missing.
+        let Ok(Some(record)) = timeout(RECORD_DEADLINE, members.next()).await else { break };
+        let record = record?;
+        started.get_or_insert_with(Instant::now);
+        let (key, value) = (record.key.unwrap_or_default(), record.value.unwrap_or_default());
+        shown.advance(value.len() as u64);
+        ledger.note(&key, &value);
+        if middle_ms.contains(&record.timestamp_ms) {
+            middle.note(&key, &value);
         }
-        let took = started.map_or(Duration::ZERO, |started| started.elapsed());
-        for member in members {
-            member.close().await?;
-        }
-        Ok(Consumed { ledger, middle, took })
-    })
+    }
+    let took = started.map_or(Duration::ZERO, |started| started.elapsed());
+    for member in members {
+        member.close().await?;
+    }
+    Ok(Consumed { ledger, middle, took })
 }
 
 /// Reads a range to its end, and notes the records whose timestamps are in `times_ms`.
 ///
 /// # Errors
 /// The consumer stops.
-pub fn replay(mut consumer: Consumer, times_ms: Range<i64>) -> LocalBoxFuture<'static, Result<Ledger, TourError>> {
-    Box::pin(async move {
-        let mut ledger = Ledger::default();
-        while let Some(record) = consumer.next().await {
-            let record = record?;
-            if times_ms.contains(&record.timestamp_ms) {
-                ledger.note(&record.key.unwrap_or_default(), &record.value.unwrap_or_default());
-            }
+pub async fn replay(mut consumer: Consumer, times_ms: Range<i64>) -> Result<Ledger, TourError> {
+    let mut ledger = Ledger::default();
+    while let Some(record) = consumer.next().await {
+        let record = record?;
+        if times_ms.contains(&record.timestamp_ms) {
+            ledger.note(&record.key.unwrap_or_default(), &record.value.unwrap_or_default());
         }
-        consumer.close().await?;
-        Ok(ledger)
-    })
+    }
+    consumer.close().await?;
+    Ok(ledger)
 }
 
 /// A progress bar, and the bytes that it does not show yet.

@@ -9,7 +9,6 @@ use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
 use bytes::Bytes;
-use futures_util::future::LocalBoxFuture;
 use tidelog_client::{Producer, Record, TraceContext, Transaction};
 use tidelog_proto::text::Counted;
 use tokio::sync::mpsc;
@@ -68,16 +67,7 @@ impl Production<'_> {
     ///
     /// # Errors
     /// A file cannot be opened, or the command stopped before the end of its input.
-    pub fn send<'a>(
-        &'a self,
-        producer: Producer,
-        progress: &'a dyn Progress,
-        interrupt: &'a mut Interrupt,
-    ) -> LocalBoxFuture<'a, Result<(u64, u64), RunError>> {
-        Box::pin(self.send_input(producer, progress, interrupt))
-    }
-
-    async fn send_input(
+    pub async fn send(
         &self,
         producer: Producer,
         progress: &dyn Progress,

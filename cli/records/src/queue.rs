@@ -5,7 +5,7 @@ mod idle;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::future::{LocalBoxFuture, OptionFuture};
+use futures_util::future::OptionFuture;
 use tidelog_client::{Job, QueueConsumer};
 use tokio::signal::unix::Signal;
 use tokio::time::{Instant, sleep_until};
@@ -111,13 +111,11 @@ impl Intake {
     ///
     /// # Errors
     /// The consumer stops, or the output cannot be written.
-    pub fn write_all(&mut self, output: RecordOutput) -> LocalBoxFuture<'_, Result<(), RunError>> {
-        Box::pin(async move {
-            tokio::select! {
-                ended = write(self, output) => ended,
-                () = closed() => Ok(()),
-            }
-        })
+    pub async fn write_all(&mut self, output: RecordOutput) -> Result<(), RunError> {
+        tokio::select! {
+            ended = write(self, output) => ended,
+            () = closed() => Ok(()),
+        }
     }
 
     /// Waits until the command must end, without taking a record.

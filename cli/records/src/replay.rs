@@ -70,46 +70,40 @@ impl Replaying {
     ///
     /// # Errors
     /// A record cannot be read or written.
-    pub fn run<'a>(
-        &'a mut self,
-        progress: &'a dyn Progress,
-        interrupt: &'a mut Interrupt,
-    ) -> LocalBoxFuture<'a, Result<Break, RunError>> {
-        Box::pin(async move {
-            let (noted, mut unshown) = (Instant::now(), 0);
-            while let Some(record) = self.merge.next(interrupt).await? {
-                let due = self.started + self.pacer.due(record.timestamp_ms, bytes_of(&record));
-                let wait = due.saturating_duration_since(Instant::now());
-                if wait >= WAIT_MIN || unshown == SHOWN_TOGETHER {
-                    progress.advance(std::mem::take(&mut unshown));
+    pub async fn run(&mut self, progress: &dyn Progress, interrupt: &mut Interrupt) -> Result<Break, RunError> {
+        let (noted, mut unshown) = (Instant::now(), 0);
+        while let Some(record) = self.merge.next(interrupt).await? {
+            let due = self.started + self.pacer.due(record.timestamp_ms, bytes_of(&record));
+            let wait = due.saturating_duration_since(Instant::now());
+            if wait >= WAIT_MIN || unshown == SHOWN_TOGETHER {
+                progress.advance(std::mem::take(&mut unshown));
+            }
+            if wait >= WAIT_MIN {
+                self.target.flush()?;
+                if wait >= ANNOUNCED_FROM && !self.is_quiet {
+                    progress.aside(&|| announce(wait, record.timestamp_ms));
                 }
-                if wait >= WAIT_MIN {
-                    self.target.flush()?;
-                    if wait >= ANNOUNCED_FROM && !self.is_quiet {
-                        progress.aside(&|| announce(wait, record.timestamp_ms));
-                    }
-                    tokio::select! {
-                        () = interrupt.asked() => {}
-                        () = &mut self.reader_left => return Ok(Break::Closed),
-                        () = sleep_until(due) => {}
-                    }
-                }
-                if interrupt.is_asked() {
-                    break;
-                }
-                self.target.write(&record).await?;
-                self.state.advance(&record);
-                unshown += 1;
-                if self.target.is_closed() {
-                    return Ok(Break::Closed);
-                }
-                if self.is_resumable && noted.elapsed() >= NOTE_INTERVAL {
-                    progress.advance(unshown);
-                    return Ok(Break::NoteDue);
+                tokio::select! {
+                    () = interrupt.asked() => {}
+                    () = &mut self.reader_left => return Ok(Break::Closed),
+                    () = sleep_until(due) => {}
                 }
             }
-            Ok(Break::Ended)
-        })
+            if interrupt.is_asked() {
+                break;
+            }
+            self.target.write(&record).await?;
+            self.state.advance(&record);
+            unshown += 1;
+            if self.target.is_closed() {
+                return Ok(Break::Closed);
+            }
+            if self.is_resumable && noted.elapsed() >= NOTE_INTERVAL {
+                progress.advance(unshown);
+                return Ok(Break::NoteDue);
+            }
+        }
+        Ok(Break::Ended)
     }
 }
 

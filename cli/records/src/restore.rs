@@ -8,7 +8,6 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use futures_util::future::LocalBoxFuture;
 use tidelog_client::{ConsumedRecord, Producer, TopicName};
 use tidelog_proto::batch::{BATCH_HEADER_BYTES, BatchError, BatchHeader, DecodeLimits, Record, RecordBatch};
 use tidelog_proto::ids::PartitionId;
@@ -41,48 +40,45 @@ impl<'a> Restoring<'a> {
     ///
     /// # Errors
     /// The file cannot be read or is damaged, or a record was not stored.
-    pub fn file<'b>(
+    pub async fn file<'b>(
         &'b mut self,
         path: PathBuf,
         number: u32,
         range: Range<u64>,
         renumbered: &'b mut Renumbered,
-    ) -> LocalBoxFuture<'b, Result<(), RunError>> {
-        Box::pin(async move {
-            let file = File::open(&path).map_err(RunError::at(&path))?;
-            let (mut file, mut position) = (BufReader::new(file), 0);
-            let damaged = |position, reason: &dyn std::fmt::Display| {
-                RunError::Damaged(path.clone(), position, reason.to_string())
-            };
-            while let Some(batch) = next_batch(&mut file).map_err(|error| damaged(position, &error))? {
-                let records = batch.records(DecodeLimits::DEFAULT).map_err(|error| damaged(position, &error))?;
-                let timestamp_type = batch.header().attributes().timestamp_type();
-                let records_before = self.totals.records;
-                for record in records {
-                    let record = record.map_err(|error| damaged(position, &error))?;
-                    if !range.contains(&record.offset.get()) {
-                        continue;
-                    }
-                    renumbered.add(record.offset.get());
-                    let record = ConsumedRecord {
-                        topic: Arc::clone(&self.topic),
-                        partition: PartitionId::new(number),
-                        offset: record.offset,
-                        leader_epoch: None,
-                        timestamp_ms: record.timestamp,
-                        timestamp_type,
-                        key: record.key,
-                        value: record.value,
-                        headers: record.headers,
-                    };
-                    self.totals.add(&record);
-                    self.send(&record).await?;
+    ) -> Result<(), RunError> {
+        let file = File::open(&path).map_err(RunError::at(&path))?;
+        let (mut file, mut position) = (BufReader::new(file), 0);
+        let damaged =
+            |position, reason: &dyn std::fmt::Display| RunError::Damaged(path.clone(), position, reason.to_string());
+        while let Some(batch) = next_batch(&mut file).map_err(|error| damaged(position, &error))? {
+            let records = batch.records(DecodeLimits::DEFAULT).map_err(|error| damaged(position, &error))?;
+            let timestamp_type = batch.header().attributes().timestamp_type();
+            let records_before = self.totals.records;
+            for record in records {
+                let record = record.map_err(|error| damaged(position, &error))?;
+                if !range.contains(&record.offset.get()) {
+                    continue;
                 }
-                self.progress.advance(self.totals.records - records_before);
-                position += batch.bytes().len() as u64;
+                renumbered.add(record.offset.get());
+                let record = ConsumedRecord {
+                    topic: Arc::clone(&self.topic),
+                    partition: PartitionId::new(number),
+                    offset: record.offset,
+                    leader_epoch: None,
+                    timestamp_ms: record.timestamp,
+                    timestamp_type,
+                    key: record.key,
+                    value: record.value,
+                    headers: record.headers,
+                };
+                self.totals.add(&record);
+                self.send(&record).await?;
             }
-            Ok(())
-        })
+            self.progress.advance(self.totals.records - records_before);
+            position += batch.bytes().len() as u64;
+        }
+        Ok(())
     }
 
     async fn send(&mut self, record: &ConsumedRecord) -> Result<(), RunError> {
@@ -95,12 +91,10 @@ impl<'a> Restoring<'a> {
     ///
     /// # Errors
     /// A record was not stored.
-    pub fn finish(mut self) -> LocalBoxFuture<'a, Result<(), RunError>> {
-        Box::pin(async move {
-            drop(self.producer.flush().await);
-            self.deliveries.collect_all().await;
-            self.failure()
-        })
+    pub async fn finish(mut self) -> Result<(), RunError> {
+        drop(self.producer.flush().await);
+        self.deliveries.collect_all().await;
+        self.failure()
     }
 
     fn failure(&mut self) -> Result<(), RunError> {

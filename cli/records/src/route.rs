@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::LocalBoxFuture;
 use tidelog_client::{
     AbortCause, CallError, CommitError, ConsumeError, ConsumedRecord, Consumer, ErrorCode, Offset, PartitionId,
     Producer, Record, SendError, TopicName, Transaction, TransactionError, TransactionalProducer,
@@ -91,20 +90,18 @@ impl Router {
     ///
     /// # Errors
     /// See [`RoundError`].
-    pub fn round<'a>(&'a mut self, sink: &'a mut Sink) -> LocalBoxFuture<'a, Result<u64, RoundError>> {
-        Box::pin(async move {
-            self.sent.clear();
-            self.bytes = 0;
-            let started = Instant::now();
-            let count = match sink {
-                Sink::Local(producer) => self.transact(producer).await?,
-                Sink::Mirror(producer) => self.mirror(producer).await?,
-            };
-            if self.bytes >= self.bytes_max || started.elapsed() > ROUND_TIME_MAX {
-                self.bytes_max = next_round_bytes(self.bytes.min(self.bytes_max), started.elapsed());
-            }
-            Ok(count)
-        })
+    pub async fn round(&mut self, sink: &mut Sink) -> Result<u64, RoundError> {
+        self.sent.clear();
+        self.bytes = 0;
+        let started = Instant::now();
+        let count = match sink {
+            Sink::Local(producer) => self.transact(producer).await?,
+            Sink::Mirror(producer) => self.mirror(producer).await?,
+        };
+        if self.bytes >= self.bytes_max || started.elapsed() > ROUND_TIME_MAX {
+            self.bytes_max = next_round_bytes(self.bytes.min(self.bytes_max), started.elapsed());
+        }
+        Ok(count)
     }
 
     async fn transact(&mut self, producer: &mut TransactionalProducer) -> Result<u64, RoundError> {

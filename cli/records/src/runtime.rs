@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use futures_util::future::LocalBoxFuture;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{oneshot, watch};
@@ -21,9 +20,6 @@ const SILENCE_MAX: Duration = Duration::from_secs(1);
 
 /// Signals within this time count as one. `timeout` sends one to the command, and another to its process group.
 const ECHO: Duration = Duration::from_millis(100);
-
-/// Starts a command.
-pub type Command = Box<dyn FnOnce(Interrupt) -> LocalBoxFuture<'static, ()> + Send>;
 
 /// A handle through which a command learns that SIGINT or SIGTERM has asked it to shut down.
 #[derive(Clone, Debug)]
@@ -83,11 +79,11 @@ fn runtime() -> Result<Runtime, RunError> {
 ///
 /// # Errors
 /// The runtime cannot be started.
-pub fn run(command: LocalBoxFuture<'_, ()>) -> Result<(), RunError> {
+pub fn run<T>(command: impl Future<Output = T>) -> Result<T, RunError> {
     let runtime = runtime()?;
-    runtime.block_on(command);
+    let ended = runtime.block_on(command);
     runtime.shutdown_background();
-    Ok(())
+    Ok(ended)
 }
 
 /// Runs a command that shuts down cleanly at the first SIGINT or SIGTERM, and ends at once at the second.
@@ -96,7 +92,9 @@ pub fn run(command: LocalBoxFuture<'_, ()>) -> Result<(), RunError> {
 ///
 /// # Errors
 /// The runtime cannot be started, the command panics, or a second signal ends it.
-pub fn run_in_order(command: Command) -> Result<(), RunError> {
+pub fn run_in_order<T: Send + 'static, F: Future<Output = T>>(
+    command: impl FnOnce(Interrupt) -> F + Send + 'static,
+) -> Result<T, RunError> {
     let runtime = ManuallyDrop::new(runtime()?);
     let outcome = runtime.block_on(async {
         let mut signals = Signals::new()?;
@@ -106,9 +104,9 @@ pub fn run_in_order(command: Command) -> Result<(), RunError> {
         let is_explained = Arc::new(AtomicBool::new(false));
         let interrupt = Interrupt { asked, is_explained: Arc::clone(&is_explained) };
         let work = move || {
-            handle.block_on(command(interrupt));
+            let ended = handle.block_on(command(interrupt));
             // The receiver is gone after a second signal.
-            let _ = tell.send(());
+            let _ = tell.send(ended);
         };
         thread::Builder::new().name("command".to_owned()).spawn(work).map_err(RunError::Runtime)?;
         tokio::select! {

@@ -1,6 +1,5 @@
 //! Searches records for a text. Unlike a filter, the search covers headers of any name.
 
-use futures_util::future::BoxFuture;
 use memchr::memmem::Finder;
 use tidelog_client::{ConsumeError, ConsumedRecord, Consumer};
 
@@ -21,18 +20,13 @@ impl TextSearch {
     }
 
     /// Returns the next record of a consumer that has the text. Dropping the future loses no match.
-    pub fn next<'a>(
-        &'a mut self,
-        consumer: &'a mut Consumer,
-    ) -> BoxFuture<'a, Option<Result<ConsumedRecord, ConsumeError>>> {
-        Box::pin(async move {
-            loop {
-                match consumer.next().await {
-                    Some(Ok(record)) if !self.matches(&record) => tokio::task::consume_budget().await,
-                    next => return next,
-                }
+    pub async fn next(&mut self, consumer: &mut Consumer) -> Option<Result<ConsumedRecord, ConsumeError>> {
+        loop {
+            match consumer.next().await {
+                Some(Ok(record)) if !self.matches(&record) => tokio::task::consume_budget().await,
+                next => return next,
             }
-        })
+        }
     }
 
     fn matches(&mut self, record: &ConsumedRecord) -> bool {

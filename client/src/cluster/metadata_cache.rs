@@ -18,7 +18,6 @@ use crate::connection::backoff::Backoff;
 use crate::connection::pool::Connections;
 use crate::metadata::{Errors, Metadata, Topic};
 use crate::security::credentials::LOGIN_TIMEOUT;
-use crate::spawn::spawn;
 use crate::{BrokerError, CallError, Leader};
 
 /// How many refresh requests can be queued. If the queue is full, a caller that needs the result waits for room. Other
@@ -104,7 +103,7 @@ impl MetadataCache {
             sweep_topics: SWEEP_TOPICS_MIN,
             responsive: Arc::clone(&responsive),
         };
-        spawn(task.run());
+        tokio::spawn(task.run());
         Self { snapshot, requests, backoff: settings.backoff, responsive }
     }
 

@@ -10,7 +10,6 @@ use tokio::task::AbortHandle;
 
 use crate::CallError;
 use crate::metadata::Route;
-use crate::spawn::spawn;
 
 /// The id of a stream. Each new stream to a broker gets a new id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -51,7 +50,7 @@ impl<R> BrokerStreams<R> {
         let id = StreamId(self.next_id);
         self.next_id += 1;
         let (requests, receiver) = mpsc::channel(self.requests_max);
-        let task = spawn(run(id, receiver)).abort_handle();
+        let task = tokio::spawn(run(id, receiver)).abort_handle();
         let open = OpenStream { id, address: Arc::clone(&route.address), requests, task };
         (id, self.by_broker.insert(route.broker, open))
     }

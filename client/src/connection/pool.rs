@@ -23,7 +23,6 @@ use tower::ServiceExt;
 use crate::CallError;
 use crate::connection::channel::{Channel, MESSAGE_BYTES_MAX};
 use crate::connection::connector::Connector;
-use crate::spawn::spawn;
 
 /// The largest HTTP/2 frame that the client accepts. Large batches then arrive in few pieces, which doubles throughput.
 const FRAME_BYTES_MAX: u32 = 512 * 1024;
@@ -178,7 +177,7 @@ impl Connections {
     /// Sends a minimal call in the background. From the answer, the transport learns that the connection is alive.
     fn send_keep_alive_call(&self, address: &str) {
         let Ok(channel) = self.channel(address) else { return };
-        spawn(async move {
+        tokio::spawn(async move {
             let called = channel.unary(broker_client::METADATA.path(), Arc::new(v1::MetadataRequest::default()));
             drop(timeout(KEEP_ALIVE_TIMEOUT, called).await);
         });

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
 
 use super::accumulator::GatheredBatch;
 use super::batch::Encoded;
-use crate::spawn::spawn_blocking;
 
 /// Encoding is spread over several threads only if the batches add up to at least this size. For less data, starting a
 /// helper thread takes longer than the encoding itself.

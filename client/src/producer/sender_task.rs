@@ -21,7 +21,6 @@ use super::shared::ProducerShared;
 use crate::cluster::{Cluster, Target};
 use crate::connection::broker_streams::StreamId;
 use crate::metadata::Metadata;
-use crate::spawn::spawn;
 use crate::{BrokerError, CallError, ProduceError};
 
 /// The capacity of the event queue that all streams share. While it is full, streams stop reading from their brokers.
@@ -324,7 +323,7 @@ impl SenderTask {
     /// Requests a producer id, unless a request is pending.
     fn ask_for_identity(&mut self) {
         let cluster = &self.cluster;
-        self.identity.get_or_insert_with(|| spawn(init_producer_id(Arc::clone(cluster))));
+        self.identity.get_or_insert_with(|| tokio::spawn(init_producer_id(Arc::clone(cluster))));
     }
 
     /// Handles the response to the request for a producer id. After a retriable error, the next step repeats the

@@ -16,7 +16,6 @@ use super::job::command::Command;
 use super::member::task::{MemberSettings, MemberTask};
 use crate::CallError;
 use crate::aborts::AbortTime;
-use crate::spawn::spawn;
 
 /// The maximum prefetch. When a consumer reconnects, it must report all records that it holds, and brokers accept at
 /// most this many in a report.
@@ -109,7 +108,7 @@ impl QueueConsumerBuilder {
         let (commands, receiver) = mpsc::unbounded_channel();
         let (sender, deliveries) = mpsc::unbounded_channel();
         let (member_id, prefetch) = (self.settings.member_id.clone(), self.settings.prefetch);
-        let task = spawn(MemberTask::new(self.queue, self.settings, commands.downgrade(), sender).run(receiver));
+        let task = tokio::spawn(MemberTask::new(self.queue, self.settings, commands.downgrade(), sender).run(receiver));
         QueueConsumer { member_id, prefetch, deliveries, received: VecDeque::new(), commands, task }
     }
 }

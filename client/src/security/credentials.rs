@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidelog_proto::security::{Name, Secret};
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 use tonic::Status;
 use tonic::transport::Channel;
 
 use super::login::{self, refusal};
 use super::secret_file;
-use crate::spawn::blocking;
 
 /// How long the content of a token file is used before the file is read again.
 const FILE_AGE_MAX: Duration = Duration::from_secs(1);
@@ -125,8 +125,9 @@ impl Shared {
             Source::Token(token) => return Ok(token.clone()),
             Source::File(path) => {
                 let path = path.clone();
-                let read = blocking(move || secret_file::read(&path))
+                let read = spawn_blocking(move || secret_file::read(&path))
                     .await
+                    .ok()
                     .ok_or_else(|| Status::unavailable("reading the token was interrupted"))?;
                 // A file may be missing or empty for a moment while it is replaced.
                 let previous = self.cached.lock().as_ref().map(|(token, _)| token.clone());

@@ -9,10 +9,9 @@ use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::security::scram::{ClientLogin, Mechanism};
 use tidelog_proto::security::{Name, Secret};
 use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
-
-use crate::spawn::blocking;
 
 const MECHANISM: Mechanism = Mechanism::Sha256;
 
@@ -27,7 +26,7 @@ pub(super) async fn log_in(channel: Channel, user: &Name, password: &Secret) -> 
     let mut responses = SecurityClient::new(channel).login(requests).await?.into_inner();
     let ended = || Status::unavailable("the broker has ended the login");
     let (challenge, password) = (responses.message().await?.ok_or_else(ended)?.message, password.clone());
-    let answered = blocking(move || login.answer(&password, &challenge)).await.ok_or_else(ended)?;
+    let answered = spawn_blocking(move || login.answer(&password, &challenge)).await.ok().ok_or_else(ended)?;
     let (signature, last) = answered.map_err(|error| refusal(format!("the broker's challenge is refused: {error}")))?;
     send(last);
     let response = responses.message().await?.ok_or_else(ended)?;

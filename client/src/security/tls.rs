@@ -12,11 +12,11 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 use tidelog_proto::security::SYSTEM_CA_FILES;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
 use super::secret_file;
-use crate::spawn::blocking;
 
 /// How long the content of the files is used before a new connection reads them again.
 const FILE_AGE_MAX: Duration = Duration::from_secs(1);
@@ -103,7 +103,7 @@ impl Tls {
         let (previous, read_at) = self.0.loaded.lock().clone();
         let Some(files) = self.0.files.clone().filter(|_| read_at.elapsed() >= FILE_AGE_MAX) else { return previous };
         // While the files are replaced, one may be missing, or the key may not match the certificate.
-        let config = blocking(move || files.read().ok()).await.flatten().map_or(previous, Arc::new);
+        let config = spawn_blocking(move || files.read().ok()).await.ok().flatten().map_or(previous, Arc::new);
         *self.0.loaded.lock() = (Arc::clone(&config), Instant::now());
         config
     }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
 use tidelog_proto::api::IsolationLevel;
 use tidelog_proto::batch::BatchError;
 use tidelog_proto::error_code::ErrorCode;
@@ -87,26 +86,24 @@ impl Follower {
     }
 
     /// Looks up the end of the topic, and waits until the table has reached it.
-    pub(super) fn sync(&self, isolation: IsolationLevel) -> BoxFuture<'_, Result<(), TableError>> {
-        Box::pin(async move {
-            self.state.borrow().failure.clone().map_or(Ok(()), Err)?;
-            let topic = self.admin.describe_topic(self.topic.as_str()).await.map_err(TableError::Lookup)?;
-            if topic.id != self.topic_id {
-                return Err(self.fail(TableError::Deleted(topic.name)));
-            }
-            self.partition_count.send_modify(|count| *count = topic.partitions.len().max(*count));
-            let query = |partition| (self.topic.to_string(), partition, OffsetSpec::Latest(isolation));
-            let queries: Vec<_> = (0..).take(topic.partitions.len()).map(query).collect();
-            for (partition, end) in self.admin.list_offsets(queries).await.into_iter().enumerate() {
-                self.reach(partition, end.map_err(TableError::Lookup)?.offset).await?;
-            }
-            let age = self.state.borrow().synced_at.elapsed();
-            if tombstone_lifetime(&topic).is_some_and(|lifetime| age > lifetime.max(self.age_max())) {
-                return Err(self.fail(TableError::Expired(topic.name)));
-            }
-            self.state.send_modify(|state| state.synced_at = Instant::now());
-            Ok(())
-        })
+    pub(super) async fn sync(&self, isolation: IsolationLevel) -> Result<(), TableError> {
+        self.state.borrow().failure.clone().map_or(Ok(()), Err)?;
+        let topic = self.admin.describe_topic(self.topic.as_str()).await.map_err(TableError::Lookup)?;
+        if topic.id != self.topic_id {
+            return Err(self.fail(TableError::Deleted(topic.name)));
+        }
+        self.partition_count.send_modify(|count| *count = topic.partitions.len().max(*count));
+        let query = |partition| (self.topic.to_string(), partition, OffsetSpec::Latest(isolation));
+        let queries: Vec<_> = (0..).take(topic.partitions.len()).map(query).collect();
+        for (partition, end) in self.admin.list_offsets(queries).await.into_iter().enumerate() {
+            self.reach(partition, end.map_err(TableError::Lookup)?.offset).await?;
+        }
+        let age = self.state.borrow().synced_at.elapsed();
+        if tombstone_lifetime(&topic).is_some_and(|lifetime| age > lifetime.max(self.age_max())) {
+            return Err(self.fail(TableError::Expired(topic.name)));
+        }
+        self.state.send_modify(|state| state.synced_at = Instant::now());
+        Ok(())
     }
 
     /// Waits until a partition is applied up to `end`, for as long as it makes progress.

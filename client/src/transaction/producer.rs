@@ -18,7 +18,6 @@ use super::error::{AbortCause, TransactionError, fences};
 use crate::aborts::Aborts;
 use crate::cluster::{Cluster, Target};
 use crate::consumer::group::staged::StagedOffsets;
-use crate::spawn::spawn;
 use crate::{BrokerError, CallError, Consumer, Producer, ProducerBuilder};
 
 /// The timeout that brokers give a transaction which names none.
@@ -274,7 +273,9 @@ impl TransactionalProducer {
         let (topic, partition) = self.coordinator.clone();
         if Handle::try_current().is_ok() {
             // After a failure, the next transaction or the timeout aborts this one.
-            spawn(async move { drop(cluster.call(Target::Leader(&topic, partition), END_TRANSACTION, request).await) });
+            tokio::spawn(async move {
+                drop(cluster.call(Target::Leader(&topic, partition), END_TRANSACTION, request).await)
+            });
         }
     }
 

@@ -8,8 +8,6 @@ use tidelog_log::storage::{Completion, LogHandle, Request, SubmitError};
 use tidelog_log::{LogWriter, WriteError};
 use tokio::sync::oneshot;
 
-use crate::tasks::{AnyResult, typed};
-
 /// How long to wait before retrying when the storage queue is full. The queue drains at the speed of the disk.
 const QUEUE_RETRY: Duration = Duration::from_millis(1);
 
@@ -41,17 +39,10 @@ pub(crate) async fn with_writer<E: Into<Box<dyn Error + Send + Sync>> + Send + '
 }
 
 /// Like [`with_writer`], but returns the result of `work` unchanged, even if it is an error.
-pub(crate) fn ask_writer<T: Send + 'static>(
+pub(crate) async fn ask_writer<T: Send + 'static>(
     handle: &LogHandle,
     work: impl FnOnce(&mut LogWriter) -> T + Send + 'static,
-) -> impl Future<Output = io::Result<T>> {
-    typed(run_exclusive(handle, Box::new(move |writer| Box::new(work(writer)))))
-}
-
-async fn run_exclusive(
-    handle: &LogHandle,
-    work: Box<dyn FnOnce(&mut LogWriter) -> AnyResult + Send>,
-) -> io::Result<AnyResult> {
+) -> io::Result<T> {
     let (sender, done) = oneshot::channel();
     // The send fails only if the caller has stopped waiting, so its result is ignored.
     let exclusive = Box::new(move |writer: &mut LogWriter| drop(sender.send(work(writer))));

@@ -189,8 +189,7 @@ impl Connector {
     }
 }
 
-/// Opens a channel. Each type of stream and each crate would compile HTTP/2 again, so all connectors share this.
-#[inline(never)]
+/// Opens a channel.
 fn connect(endpoint: &Endpoint, open: Open, limit: Option<Duration>) -> Connecting<Error> {
     let connector = service_fn(move |uri| {
         let opened = timeout(limit.unwrap_or(Duration::MAX), open(uri));

@@ -18,7 +18,6 @@ use crate::election::progress::follow_progress;
 use crate::peers::{Open, Peers};
 use crate::replica::Replica;
 use crate::replicated_log::Leadership;
-use crate::tasks::spawn;
 
 /// A replica is out of sync if its disk has completed no write for this long.
 const DISK_STALL: Duration = Duration::from_secs(5);
@@ -87,7 +86,7 @@ async fn stop_when_poisoned(open: &Open, mut poisoned: mpsc::Receiver<String>) -
         tracing::error!(partition = %open.log.identity, error, "background write failed");
         // The shutdown gets a task of its own, because openraft does not allow cancelling it.
         let raft = open.raft.clone();
-        spawn(async move { drop(raft.shutdown().await) });
+        tokio::spawn(async move { drop(raft.shutdown().await) });
     }
     pending().await
 }

@@ -266,13 +266,13 @@ impl ExclusiveQueue {
         let next = next.map(|at| at.min(now_ms + SLEEP_MS_MAX));
         if let Some(at) = next.filter(|at| state.timer.as_ref().is_none_or(|(armed, _)| at < armed)) {
             let queue = Arc::downgrade(self);
-            let task = crate::spawn(Box::pin(async move {
+            let task = tokio::spawn(async move {
                 tokio::time::sleep(Duration::from_millis(at.abs_diff(now_ms))).await;
                 let Some(queue) = queue.upgrade() else { return };
                 let mut state = queue.state.lock();
                 state.timer = None;
                 queue.advance(&mut state);
-            }));
+            });
             state.timer.replace((at, task.abort_handle())).iter().for_each(|(_, later)| later.abort());
         }
     }

@@ -140,10 +140,10 @@ impl Hub {
         extensions.get_or_init(|| {
             SelfContained(Box::new(move |native| weak.upgrade().is_some_and(|hub| hub.is_self_contained(native))))
         });
-        hub.home.spawn(Box::pin(Arc::clone(&hub).follow()));
-        hub.home.spawn(Box::pin(Arc::clone(&hub).sweep()));
-        hub.home.spawn(Box::pin(Arc::clone(&hub).supervise_dead_letters()));
-        hub.home.spawn(Box::pin(Arc::clone(&hub).forward_exclusive(of_exclusive_queues)));
+        hub.home.spawn(Arc::clone(&hub).follow());
+        hub.home.spawn(Arc::clone(&hub).sweep());
+        hub.home.spawn(Arc::clone(&hub).supervise_dead_letters());
+        hub.home.spawn(Arc::clone(&hub).forward_exclusive(of_exclusive_queues));
         hub.offer_history();
         hub.home.watch_brokers();
         Ok(hub)

@@ -38,8 +38,3 @@ pub mod wire;
 
 pub use hub::{findings, rules_warning};
 pub use server::start;
-
-/// Starts a task. Tokio compiles its task code for each type of future, so there is only this one.
-fn spawn(task: futures_util::future::BoxFuture<'static, ()>) -> tokio::task::JoinHandle<()> {
-    tokio::spawn(task)
-}

@@ -33,7 +33,7 @@ pub fn start(node: &Arc<Node>, connector: Connector, services: Routes) -> (Runni
     node.plane.listeners.register(Arc::new(AmqpListener { server, refused: Attempts::default() }));
     let metrics = Arc::new(Metrics::registered(&node.plane.metrics));
     let (home, running) = Home::new(node, connector, services.clone());
-    home.spawn(Box::pin(serve(Arc::clone(&home), metrics, relay.clone(), accepted)));
+    home.spawn(serve(Arc::clone(&home), metrics, relay.clone(), accepted));
     let relay = amqp_server::AmqpServer::new(relay).max_decoding_message_size(MESSAGE_BYTES_MAX);
     (running, services.add_service(relay))
 }
@@ -57,12 +57,12 @@ async fn serve(
     };
     relay.0.get_or_init(|| Arc::downgrade(&hub));
     while let Some((stream, caller)) = if next.is_some() { next.take() } else { accepted.recv().await } {
-        hub.home.spawn_for_client(Box::pin(connection::serve(
+        hub.home.spawn_for_client(connection::serve(
             Arc::clone(&hub),
             stream,
             caller.origin,
             hub.home.stopping.subscribe(),
-        )));
+        ));
     }
 }
 

@@ -91,8 +91,8 @@ impl Node {
             // Start these tasks before registering. The registration may not commit until this broker has voted in the
             // metadata group and added other brokers to that group.
             self.tasks.lock().push(self.supervisor().spawn(reconcile::keep_metadata_open(Arc::clone(self))));
-            self.spawn(Box::pin(metadata_voters::follow(Arc::clone(self))));
-            self.spawn(Box::pin(look_for_others(Arc::clone(self))));
+            self.spawn(metadata_voters::follow(Arc::clone(self)));
+            self.spawn(look_for_others(Arc::clone(self)));
             if let Some(verifiers) = first_admin {
                 self.found(verifiers).await?;
             }
@@ -101,7 +101,7 @@ impl Node {
             self.plane.gate.set_current();
             // The metadata is current now, so it shows which brokers make a majority.
             clock_skew::start(self).await;
-            self.spawn(Box::pin(defaults::share(Arc::clone(self))));
+            self.spawn(defaults::share(Arc::clone(self)));
             self.registered.send_replace(true);
             // This task ends by itself instead of being cancelled, because a replica must not be dropped halfway through
             // opening or closing.
@@ -109,13 +109,13 @@ impl Node {
             // The queue supervisor is not cancelled at shutdown either: it must first wait for the queue tasks that it has
             // started.
             self.tasks.lock().push(self.supervisor().spawn(queues::supervisor::run(Arc::clone(self))));
-            self.spawn(Box::pin(routing::run(Arc::clone(self))));
-            self.spawn(Box::pin(maintenance::run(Arc::clone(self))));
-            self.spawn(Box::pin(maintenance::watch_disk(Arc::clone(self))));
-            self.spawn(Box::pin(scrub::run(Arc::clone(self))));
-            self.spawn(Box::pin(preferred_leaders::run(Arc::clone(self))));
-            self.spawn(Box::pin(lag::run(Arc::clone(self))));
-            self.spawn(Box::pin(transactions::run(Arc::clone(self))));
+            self.spawn(routing::run(Arc::clone(self)));
+            self.spawn(maintenance::run(Arc::clone(self)));
+            self.spawn(maintenance::watch_disk(Arc::clone(self)));
+            self.spawn(scrub::run(Arc::clone(self)));
+            self.spawn(preferred_leaders::run(Arc::clone(self)));
+            self.spawn(lag::run(Arc::clone(self)));
+            self.spawn(transactions::run(Arc::clone(self)));
             // Answer requests after a bounded time, for the partitions that are open by then. But return, which makes the
             // broker ready, only when all replicas are open, however long that takes.
             let version = self.metadata.state().borrow().metadata_version();
@@ -132,7 +132,7 @@ impl Node {
     /// Runs a background task until the node stops. The task is then dropped at its current `await`. Its panic ends
     /// the broker.
     #[track_caller]
-    pub fn spawn(&self, task: BoxFuture<'static, ()>) {
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let mut stopping = self.stopping.subscribe();
         let task = async move {
             tokio::select! {

@@ -1,6 +1,5 @@
 //! Implements the cluster-wide calls of the `Broker` service: `Metadata` and `InitProducerId`.
 
-use futures_util::future::BoxFuture;
 use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::COORDINATOR_TOPIC;
@@ -19,66 +18,62 @@ use crate::reply_error::{self, CallError};
 const TOPICS_MAX: usize = 10_000;
 
 /// Returns an ID for a new producer.
-pub fn init_producer_id(node: &Node) -> BoxFuture<'_, v1::InitProducerIdResponse> {
-    Box::pin(async move {
-        node.joined().await;
-        let result = match node.producer_ids.next(node.config.node_id, &node.metadata).await {
-            Ok(id) => v1::init_producer_id_response::Result::Producer(v1::ProducerIdentity {
-                producer_id: id.get(),
-                producer_epoch: 0,
-            }),
-            Err(error) => v1::init_producer_id_response::Result::Error(Box::new(change::propose_error(&error))),
-        };
-        v1::InitProducerIdResponse { result: Some(result) }
-    })
+pub async fn init_producer_id(node: &Node) -> v1::InitProducerIdResponse {
+    node.joined().await;
+    let result = match node.producer_ids.next(node.config.node_id, &node.metadata).await {
+        Ok(id) => v1::init_producer_id_response::Result::Producer(v1::ProducerIdentity {
+            producer_id: id.get(),
+            producer_epoch: 0,
+        }),
+        Err(error) => v1::init_producer_id_response::Result::Error(Box::new(change::propose_error(&error))),
+    };
+    v1::InitProducerIdResponse { result: Some(result) }
 }
 
 /// Describes the cluster and its topics, as far as the caller may see them. May create topics.
-pub fn metadata<'a>(
-    node: &'a Node,
-    access: &'a Access,
+pub async fn metadata(
+    node: &Node,
+    access: &Access,
     request: v1::MetadataRequest,
-) -> BoxFuture<'a, Result<v1::MetadataResponse, CallError>> {
-    Box::pin(async move {
-        node.joined().await;
-        access.authenticated()?;
-        let count = request.topics.len();
-        reply_error::check_limit("topics_max", TOPICS_MAX, count, || format!("request names {count} topics"))?;
-        if request.all_topics && count > 0 {
-            let field = Some("topics".to_owned());
-            return Err(reply_error::invalid_request("topics must be empty with all_topics", field));
-        }
-        let selectors = request.topics.iter().enumerate().map(|(place, topic)| {
-            let selector = TopicSelector::from_field(Some(topic));
-            selector.map_err(|error| error.into_error(&format!("topics[{place}]")))
-        });
-        let selectors: Vec<Result<TopicSelector, v1::Error>> = selectors.collect();
-        if request.allow_auto_topic_creation && node.config.auto_create_topics {
-            create_missing(node, access, &selectors).await;
-        }
-        create_coordinator(node, &selectors).await;
-        let state = node.metadata.state().borrow().clone();
-        describe::check_partitions(
-            &state,
-            access,
-            selectors.iter().filter_map(|selector| selector.as_ref().ok().cloned()),
-        )?;
-        let topics = if request.all_topics {
-            state
-                .topics()
-                .filter(|topic| access.sees_topic(topic.name.as_str()))
-                .map(|topic| describe::topic_metadata(node, topic))
-                .collect()
-        } else {
-            selectors.into_iter().map(|selector| topic_or_error(node, access, &state, selector)).collect()
-        };
-        Ok(v1::MetadataResponse {
-            cluster_id: describe::cluster_id(&state),
-            brokers: describe::reachable_brokers(&state, access),
-            controller_id: describe::controller(node),
-            metadata_version: state.metadata_version().get(),
-            topics,
-        })
+) -> Result<v1::MetadataResponse, CallError> {
+    node.joined().await;
+    access.authenticated()?;
+    let count = request.topics.len();
+    reply_error::check_limit("topics_max", TOPICS_MAX, count, || format!("request names {count} topics"))?;
+    if request.all_topics && count > 0 {
+        let field = Some("topics".to_owned());
+        return Err(reply_error::invalid_request("topics must be empty with all_topics", field));
+    }
+    let selectors = request.topics.iter().enumerate().map(|(place, topic)| {
+        let selector = TopicSelector::from_field(Some(topic));
+        selector.map_err(|error| error.into_error(&format!("topics[{place}]")))
+    });
+    let selectors: Vec<Result<TopicSelector, v1::Error>> = selectors.collect();
+    if request.allow_auto_topic_creation && node.config.auto_create_topics {
+        create_missing(node, access, &selectors).await;
+    }
+    create_coordinator(node, &selectors).await;
+    let state = node.metadata.state().borrow().clone();
+    describe::check_partitions(
+        &state,
+        access,
+        selectors.iter().filter_map(|selector| selector.as_ref().ok().cloned()),
+    )?;
+    let topics = if request.all_topics {
+        state
+            .topics()
+            .filter(|topic| access.sees_topic(topic.name.as_str()))
+            .map(|topic| describe::topic_metadata(node, topic))
+            .collect()
+    } else {
+        selectors.into_iter().map(|selector| topic_or_error(node, access, &state, selector)).collect()
+    };
+    Ok(v1::MetadataResponse {
+        cluster_id: describe::cluster_id(&state),
+        brokers: describe::reachable_brokers(&state, access),
+        controller_id: describe::controller(node),
+        metadata_version: state.metadata_version().get(),
+        topics,
     })
 }
 

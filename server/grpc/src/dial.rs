@@ -41,7 +41,7 @@ pub fn over(dialer: &Dialer, plain: Connector) -> Connector {
         return plain;
     }
     let dialer = dialer.clone();
-    Connector::over(move |address| dialer.clone().connect(address))
+    Connector::over(move |address| Box::pin(dialer.clone().connect(address)))
 }
 
 /// Returns a connector that authenticates each connection to a known broker, if this broker has a secret.

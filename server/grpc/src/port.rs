@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, ready, try_join};
+use futures_util::future::{ready, try_join};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use http::{Request, Response};
 use tidelog_broker::data_plane::DataPlane;
@@ -80,43 +80,41 @@ pub fn broker_routes(broker: impl Broker) -> Routes {
 
 /// Serves the port until `stop` resolves. Then accepts no more connections, and returns once all have ended. Closes
 /// those that are still open at the shutdown timeout.
-pub fn serve(
+pub async fn serve(
     port: Box<dyn Port>,
     routes: Routes,
     plane: Arc<DataPlane>,
     stop: oneshot::Receiver<()>,
-) -> BoxFuture<'static, Result<(), tonic::transport::Error>> {
-    Box::pin(async move {
-        // The window is a setting of the server, so connections of brokers are handed to a second one.
-        let (to_peers, mut of_peers) = mpsc::unbounded_channel();
-        let places = places(&plane);
-        let of_clients = connections(port, Arc::clone(&plane), Arc::clone(&places)).filter_map(move |connection| {
-            ready(match connection {
-                // The connection limits bound the channel. Sending fails only while the broker stops.
-                Ok(connection) if is_peer(&connection.head) => {
-                    drop(to_peers.send(Ok(connection)));
-                    None
-                }
-                other => Some(other),
-            })
-        });
-        let of_peers = stream::poll_fn(move |context| of_peers.poll_recv(context));
-        let (routes, stopping) = (routes.prepare(), watch::Sender::new(()));
-        let clients = serve_connections(of_clients.boxed(), false, routes.clone(), &plane, stopping.subscribe());
-        let peers = serve_connections(of_peers.boxed(), true, routes, &plane, stopping.subscribe());
-        let mut servers = pin!(try_join(clients, peers));
-        tokio::select! {
-            served = &mut servers => return served.map(drop),
-            _ = stop => stopping.send_replace(()),
-        }
-        if let Ok(served) = timeout(plane.config.shutdown_timeout, &mut servers).await {
-            return served.map(drop);
-        }
-        // Each connection has a task of its own, which would outlive the servers and keep the broker in use.
-        tracing::warn!("closing the connections that are still open at shutdown_timeout_ms");
-        while places.close_oldest().is_some() {}
-        servers.await.map(drop)
-    })
+) -> Result<(), tonic::transport::Error> {
+    // The window is a setting of the server, so connections of brokers are handed to a second one.
+    let (to_peers, mut of_peers) = mpsc::unbounded_channel();
+    let places = places(&plane);
+    let of_clients = connections(port, Arc::clone(&plane), Arc::clone(&places)).filter_map(move |connection| {
+        ready(match connection {
+            // The connection limits bound the channel. Sending fails only while the broker stops.
+            Ok(connection) if is_peer(&connection.head) => {
+                drop(to_peers.send(Ok(connection)));
+                None
+            }
+            other => Some(other),
+        })
+    });
+    let of_peers = stream::poll_fn(move |context| of_peers.poll_recv(context));
+    let (routes, stopping) = (routes.prepare(), watch::Sender::new(()));
+    let clients = serve_connections(of_clients.boxed(), false, routes.clone(), &plane, stopping.subscribe());
+    let peers = serve_connections(of_peers.boxed(), true, routes, &plane, stopping.subscribe());
+    let mut servers = pin!(try_join(clients, peers));
+    tokio::select! {
+        served = &mut servers => return served.map(drop),
+        _ = stop => stopping.send_replace(()),
+    }
+    if let Ok(served) = timeout(plane.config.shutdown_timeout, &mut servers).await {
+        return served.map(drop);
+    }
+    // Each connection has a task of its own, which would outlive the servers and keep the broker in use.
+    tracing::warn!("closing the connections that are still open at shutdown_timeout_ms");
+    while places.close_oldest().is_some() {}
+    servers.await.map(drop)
 }
 
 /// Serves either the connections of clients or those of other brokers, until `stopping` changes.

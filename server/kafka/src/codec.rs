@@ -420,7 +420,7 @@ macro_rules! end_struct {
 }
 
 /// Defines structs. Each field has its versions, and may have a default or the first version in which it can be null.
-/// Tagged fields follow a `+`, each with its tag. The methods are inline, so that only the direction in use is compiled.
+/// Tagged fields follow a `+`, each with its tag.
 macro_rules! messages {
     ($($name:ident {
         $([$versions:expr] $field:ident: $kind:ty $(= $default:literal)? $(, null $null:literal)?;)*

@@ -3,7 +3,6 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use tidelog_broker::replicas::Node;
 use tidelog_proto::ids::BrokerId;
 use tidelog_raft::peers::Connector;
@@ -50,7 +49,7 @@ impl Home {
     /// Starts to keep `down` up to date.
     pub fn watch_brokers(self: &Arc<Self>) {
         let home = Arc::clone(self);
-        self.spawn(Box::pin(async move {
+        self.spawn(async move {
             loop {
                 let state = home.node.metadata.state().borrow().clone();
                 let down: Vec<_> =
@@ -58,21 +57,21 @@ impl Home {
                 home.down.send_if_modified(|known| std::mem::replace(known, down) != *known);
                 sleep(WATCH_INTERVAL).await;
             }
-        }));
+        });
     }
 
     /// Runs a background task until the protocol stops. Its panic ends the broker.
     #[track_caller]
-    pub fn spawn(&self, task: BoxFuture<'static, ()>) {
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.node.supervisor().spawn(self.until_stopped(task));
     }
 
     /// Runs a task that serves one client until the protocol stops. Its panic ends only that client's work.
-    pub fn spawn_for_client(&self, task: BoxFuture<'static, ()>) -> JoinHandle<()> {
+    pub fn spawn_for_client(&self, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
         tokio::spawn(self.until_stopped(task))
     }
 
-    fn until_stopped(&self, task: BoxFuture<'static, ()>) -> impl Future<Output = ()> + use<> {
+    fn until_stopped<F: Future<Output = ()>>(&self, task: F) -> impl Future<Output = ()> + use<F> {
         let mut running = self.running.clone();
         async move {
             tokio::select! {
@@ -86,14 +85,12 @@ impl Home {
 
 impl Running {
     /// Closes all connections, and waits until nothing holds the node. The broker must still serve its partitions.
-    pub fn stop(self) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            self.stopping.send_replace(true);
-            drop(timeout(DRAIN_TIMEOUT, self.stopping.closed()).await);
-            drop(self.running);
-            while self.home.strong_count() > 0 {
-                sleep(Duration::from_millis(1)).await;
-            }
-        })
+    pub async fn stop(self) {
+        self.stopping.send_replace(true);
+        drop(timeout(DRAIN_TIMEOUT, self.stopping.closed()).await);
+        drop(self.running);
+        while self.home.strong_count() > 0 {
+            sleep(Duration::from_millis(1)).await;
+        }
     }
 }

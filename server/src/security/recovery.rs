@@ -26,5 +26,5 @@ pub fn connector(
     // On a processor that does not support TLS, the broker runs without it too.
     let dialer =
         authorities(secret).and_then(|trusted| Dialer::new(TlsMode::Optional, trusted)).unwrap_or(Dialer::PLAIN);
-    move |address| dialer.clone().connect(address)
+    move |address| Box::pin(dialer.clone().connect(address))
 }

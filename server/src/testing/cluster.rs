@@ -101,22 +101,19 @@ impl TestCluster {
         Self::begin(path.to_owned(), None, count, configs).await
     }
 
-    fn begin<'a>(
+    async fn begin(
         path: PathBuf,
         temporary: Option<TempDir>,
         count: u32,
-        configs: &'a [(&'a str, &'a str)],
-    ) -> BoxFuture<'a, Result<Self, TestClusterError>> {
-        async move {
-            let configs = configs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
-            let mut cluster = Self { path, _temporary: temporary, configs, brokers: BTreeMap::new() };
-            let first = cluster.add(1, None).await?;
-            let others = try_join_all((2..=count).map(|id| cluster.add(id, Some(first.address)))).await?;
-            cluster.brokers.extend((1..).zip([first].into_iter().chain(others)));
-            cluster.wait_for_voters().await?;
-            Ok(cluster)
-        }
-        .boxed()
+        configs: &[(&str, &str)],
+    ) -> Result<Self, TestClusterError> {
+        let configs = configs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
+        let mut cluster = Self { path, _temporary: temporary, configs, brokers: BTreeMap::new() };
+        let first = cluster.add(1, None).await?;
+        let others = try_join_all((2..=count).map(|id| cluster.add(id, Some(first.address)))).await?;
+        cluster.brokers.extend((1..).zip([first].into_iter().chain(others)));
+        cluster.wait_for_voters().await?;
+        Ok(cluster)
     }
 
     /// Starts a broker for the first time, on a free port.

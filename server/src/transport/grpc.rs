@@ -1,6 +1,7 @@
 //! The gRPC port, with health checks and reflection.
 
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 
 use tidelog_broker::data_plane::DataPlane;
@@ -63,7 +64,7 @@ pub async fn serve(
 ) -> Result<(), tonic::transport::Error> {
     plane.listeners.register(Arc::new(Signpost(http_address)));
     let (stopping, stopped) = oneshot::channel();
-    let mut served = port::serve(port, routes, plane, stopped);
+    let mut served = pin!(port::serve(port, routes, plane, stopped));
     tokio::select! {
         served = &mut served => return served,
         () = stop => drop(stopping),

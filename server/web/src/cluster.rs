@@ -10,7 +10,7 @@ pub(crate) mod write;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, FutureExt};
+use futures_util::future::FutureExt;
 use parking_lot::Mutex;
 use tidelog_broker::access::permission::{NamedTopic, Permission, ReadGroup};
 use tidelog_broker::access::permit::Permit;
@@ -88,7 +88,7 @@ impl Cluster {
         self.metadata.borrow().cluster_id().map(|id| id.to_string()).unwrap_or_default()
     }
 
-    pub(crate) fn spawn(&self, task: BoxFuture<'static, ()>) -> Task {
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> Task {
         Task(self.home.spawn_for_client(task))
     }
 
@@ -102,18 +102,15 @@ impl Cluster {
     }
 
     /// Returns a topic, once the client knows all its partitions.
-    pub(crate) fn topic<'a>(
-        &'a self,
-        permit: &'a Permit<impl Permission<Target = NamedTopic>>,
-    ) -> BoxFuture<'a, Result<Arc<Topic>>> {
-        Box::pin(self.find_topic(&permit.target().name))
+    pub(crate) async fn topic(&self, permit: &Permit<impl Permission<Target = NamedTopic>>) -> Result<Arc<Topic>> {
+        self.find_topic(&permit.target().name).await
     }
 
-    pub(crate) fn queue<'a>(
-        &'a self,
-        permit: &'a Permit<impl Permission<Target = GroupId>>,
-    ) -> BoxFuture<'a, Result<(Arc<Queue>, Arc<Topic>)>> {
-        Box::pin(self.find_queue(permit.target()))
+    pub(crate) async fn queue(
+        &self,
+        permit: &Permit<impl Permission<Target = GroupId>>,
+    ) -> Result<(Arc<Queue>, Arc<Topic>)> {
+        self.find_queue(permit.target()).await
     }
 
     /// Returns a queue of which another broker has issued a task or a receipt, with this partition and queue number.

@@ -66,33 +66,31 @@ pub fn start(node: &Arc<Node>, connector: Connector, services: Routes, signpost:
         node.plane.listeners.register(Arc::new(HttpListener(weak.clone())));
         node.plane.extensions.get_or_init(|| HttpApi(Box::new(move |request| http2::serve(&weak, &gate, request))));
     }
-    home.spawn(Box::pin(async move {
+    home.spawn(async move {
         // A broker without clients of its own still removes the presence of lost brokers.
         server.home.node.joined().await;
         presence::created(&server.home.node).await;
         drop(server.started());
         std::future::pending::<()>().await;
-    }));
+    });
     running
 }
 
 impl Server {
-    fn respond<'a>(&'a self, origin: &'a Origin, request: Request<Body>) -> BoxFuture<'a, Reply> {
-        Box::pin(async move {
-            let ((head, body), gate) = (request.into_parts(), &self.home.node.plane.gate);
-            let mut body = RequestBody::new(body);
-            let result = match origins::check(gate, &head).map(|()| origins::preflight(&head)) {
-                Ok(None) => async { self.api()?.route(origin, &head, &mut body).await }.await,
-                Ok(Some(reply)) => Ok(reply),
-                Err(failure) => Err(failure),
-            };
-            self.count(result.as_ref().map_or_else(|failure| failure.status, |reply| reply.status().as_u16()));
-            if result.as_ref().is_ok_and(|reply| !matches!(reply.body(), Content::Whole(_))) {
-                origin.socket.iter().for_each(|socket| socket.limit_unsent(UNSENT_BYTES_MAX));
-            }
-            body.discard(&head).await;
-            origins::share(gate, &head, result.unwrap_or_else(|failure| reply::error_for(&head, &failure)))
-        })
+    async fn respond(&self, origin: &Origin, request: Request<Body>) -> Reply {
+        let ((head, body), gate) = (request.into_parts(), &self.home.node.plane.gate);
+        let mut body = RequestBody::new(body);
+        let result = match origins::check(gate, &head).map(|()| origins::preflight(&head)) {
+            Ok(None) => async { self.api()?.route(origin, &head, &mut body).await }.await,
+            Ok(Some(reply)) => Ok(reply),
+            Err(failure) => Err(failure),
+        };
+        self.count(result.as_ref().map_or_else(|failure| failure.status, |reply| reply.status().as_u16()));
+        if result.as_ref().is_ok_and(|reply| !matches!(reply.body(), Content::Whole(_))) {
+            origin.socket.iter().for_each(|socket| socket.limit_unsent(UNSENT_BYTES_MAX));
+        }
+        body.discard(&head).await;
+        origins::share(gate, &head, result.unwrap_or_else(|failure| reply::error_for(&head, &failure)))
     }
 
     fn api(&self) -> Result<&Api> {
@@ -143,7 +141,7 @@ impl Listener for HttpListener {
 
     fn accept(&self, stream: Box<dyn ByteStream>, caller: Caller) -> BoxFuture<'_, ()> {
         if let Some(server) = self.0.upgrade() {
-            server.home.spawn_for_client(Box::pin(http1::serve(Arc::clone(&server), stream, caller.origin)));
+            server.home.spawn_for_client(http1::serve(Arc::clone(&server), stream, caller.origin));
         }
         Box::pin(async {})
     }

@@ -76,7 +76,7 @@ async fn broker_keeps_the_states_of_all_partitions_within_its_limit() {
 async fn a_background_task_that_panics_ends_the_broker_with_an_error() {
     let (running, client) = Running::with_topic("t", 1).await;
     send(&client, [Record::to("t").value("x")]).await;
-    running.broker.node().spawn(Box::pin(async { panic!("planted") }));
+    running.broker.node().spawn(async { panic!("planted") });
     timeout(PATIENCE, running.broker.failed()).await.unwrap();
     let error = running.broker.stop().await.unwrap_err().to_string();
     assert!(error.contains(file!()) && error.ends_with("has panicked: planted"), "{error}");

@@ -1,6 +1,5 @@
 //! Finds the newest records across several partitions, for `--last`.
 
-use futures_util::future::LocalBoxFuture;
 use tidelog_client::{ConsumedRecord, Consumer};
 
 use crate::error::RunError;
@@ -23,18 +22,16 @@ impl Last {
     ///
     /// # Errors
     /// The consumer stops.
-    pub fn read(&mut self, mut consumer: Consumer) -> LocalBoxFuture<'_, Result<usize, RunError>> {
-        Box::pin(async move {
-            let before = self.records.len();
-            while let Some(record) = consumer.next().await {
-                self.records.push(record?);
-                if self.records.len() >= before + 2 * self.count {
-                    // Drop the older records to bound memory: a range may hold far more records than were requested.
-                    self.records.drain(before..before + self.count);
-                }
+    pub async fn read(&mut self, mut consumer: Consumer) -> Result<usize, RunError> {
+        let before = self.records.len();
+        while let Some(record) = consumer.next().await {
+            self.records.push(record?);
+            if self.records.len() >= before + 2 * self.count {
+                // Drop the older records to bound memory: a range may hold far more records than were requested.
+                self.records.drain(before..before + self.count);
             }
-            Ok(self.records.len() - before)
-        })
+        }
+        Ok(self.records.len() - before)
     }
 
     /// Orders the records by timestamp, and drops all but the newest.

@@ -23,47 +23,45 @@ impl Production<'_> {
     ///
     /// # Errors
     /// A file cannot be opened, or the transaction is not known to be committed.
-    pub fn send_atomically<'a>(
-        &'a self,
-        transaction: Transaction<'a>,
+    pub async fn send_atomically(
+        &self,
+        transaction: Transaction<'_>,
         transaction_timeout: Duration,
-        objection: LocalBoxFuture<'a, Option<String>>,
-        progress: &'a dyn Progress,
-        interrupt: &'a mut Interrupt,
-    ) -> LocalBoxFuture<'a, Result<(u64, u64), RunError>> {
-        Box::pin(async move {
-            let (mut sending, mut hangups) = (self.sending(progress), hangups()?);
-            let sent = async {
-                let stopped = self.send_chunks(Sink::Transaction(&transaction), &mut sending, interrupt).await?;
-                let is_pipe = |file: &PathBuf| file == Path::new("-") || !file.is_file();
-                if stopped.is_none() && self.values.is_empty() && self.files.iter().any(is_pipe) {
-                    drop(timeout(SIGNAL_GRACE, interrupt.asked()).await);
-                }
-                Ok::<_, RunError>(if let Some(stop) = stopped { Some(stop.cause()) } else { objection.await })
+        objection: LocalBoxFuture<'_, Option<String>>,
+        progress: &dyn Progress,
+        interrupt: &mut Interrupt,
+    ) -> Result<(u64, u64), RunError> {
+        let (mut sending, mut hangups) = (self.sending(progress), hangups()?);
+        let sent = async {
+            let stopped = self.send_chunks(Sink::Transaction(&transaction), &mut sending, interrupt).await?;
+            let is_pipe = |file: &PathBuf| file == Path::new("-") || !file.is_file();
+            if stopped.is_none() && self.values.is_empty() && self.files.iter().any(is_pipe) {
+                drop(timeout(SIGNAL_GRACE, interrupt.asked()).await);
+            }
+            Ok::<_, RunError>(if let Some(stop) = stopped { Some(stop.cause()) } else { objection.await })
+        };
+        let cause = tokio::select! {
+            biased;
+            Some(()) = async { hangups.as_mut()?.recv().await } => Some("the terminal was closed".to_owned()),
+            cause = sent => cause?,
+        };
+        if let Some(cause) = cause.or_else(|| interrupt.is_asked().then(|| "interrupted".to_owned())) {
+            let waiting = match transaction.abort().await {
+                Err(error) if !error.is_fenced() => format!("; consumers wait for the timeout, because {error}"),
+                _ => String::new(),
             };
-            let cause = tokio::select! {
-                biased;
-                Some(()) = async { hangups.as_mut()?.recv().await } => Some("the terminal was closed".to_owned()),
-                cause = sent => cause?,
-            };
-            if let Some(cause) = cause.or_else(|| interrupt.is_asked().then(|| "interrupted".to_owned())) {
-                let waiting = match transaction.abort().await {
-                    Err(error) if !error.is_fenced() => format!("; consumers wait for the timeout, because {error}"),
-                    _ => String::new(),
-                };
+            let late = lateness(&sending, transaction_timeout);
+            return Err(RunError::Produce(format!("{cause}; no record was stored{late}{waiting}")));
+        }
+        // After a failed record, the commit aborts, and returns the error of that record.
+        match transaction.commit().await {
+            Ok(()) => Ok((sending.deliveries.counts().acked + sending.deliveries.waiting(), sending.bytes)),
+            Err(error) if error.is_outcome_unknown() => Err(RunError::CommitUnknown(error.to_string())),
+            Err(error) => {
                 let late = lateness(&sending, transaction_timeout);
-                return Err(RunError::Produce(format!("{cause}; no record was stored{late}{waiting}")));
+                Err(RunError::Produce(format!("{error}; no record was stored{late}")))
             }
-            // After a failed record, the commit aborts, and returns the error of that record.
-            match transaction.commit().await {
-                Ok(()) => Ok((sending.deliveries.counts().acked + sending.deliveries.waiting(), sending.bytes)),
-                Err(error) if error.is_outcome_unknown() => Err(RunError::CommitUnknown(error.to_string())),
-                Err(error) => {
-                    let late = lateness(&sending, transaction_timeout);
-                    Err(RunError::Produce(format!("{error}; no record was stored{late}")))
-                }
-            }
-        })
+        }
     }
 }
 

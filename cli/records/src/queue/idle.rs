@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use futures_util::future::LocalBoxFuture;
 use tidelog_client::{Queue, QueueError};
 use tokio::time::{sleep, timeout};
 
@@ -27,15 +26,13 @@ pub struct Idle {
 
 impl Idle {
     /// Waits for the timeout, then checks that the leaders of all partitions answer.
-    pub(super) fn elapsed(&self) -> LocalBoxFuture<'_, Result<(), RunError>> {
-        Box::pin(async move {
-            sleep(self.timeout).await;
-            if self.has_ready_records().await? {
-                sleep(RECONNECT_TIME).await;
-                self.has_ready_records().await?;
-            }
-            Ok(())
-        })
+    pub(super) async fn elapsed(&self) -> Result<(), RunError> {
+        sleep(self.timeout).await;
+        if self.has_ready_records().await? {
+            sleep(RECONNECT_TIME).await;
+            self.has_ready_records().await?;
+        }
+        Ok(())
     }
 
     async fn has_ready_records(&self) -> Result<bool, RunError> {

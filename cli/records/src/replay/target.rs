@@ -4,7 +4,6 @@ use std::fs::File;
 use std::io::Write;
 use std::path::PathBuf;
 
-use futures_util::future::LocalBoxFuture;
 use tidelog_client::{ConsumedRecord, Producer};
 
 use super::copied::Copied;
@@ -97,23 +96,21 @@ impl Target {
     ///
     /// # Errors
     /// A record was not written.
-    pub fn make_durable(&mut self) -> LocalBoxFuture<'_, Result<u64, RunError>> {
-        Box::pin(async move {
-            self.flush()?;
-            match &mut self.0 {
-                Open::Stdout(_) => Ok(0),
-                Open::File { path, file, bytes, .. } => {
-                    file.sync_data().map_err(RunError::at(path))?;
-                    Ok(*bytes)
-                }
-                Open::Topic(topic) => {
-                    // Cannot fail: the producer is still open.
-                    drop(topic.producer.flush().await);
-                    topic.deliveries.collect_all().await;
-                    topic.failure().map(|()| 0)
-                }
+    pub async fn make_durable(&mut self) -> Result<u64, RunError> {
+        self.flush()?;
+        match &mut self.0 {
+            Open::Stdout(_) => Ok(0),
+            Open::File { path, file, bytes, .. } => {
+                file.sync_data().map_err(RunError::at(path))?;
+                Ok(*bytes)
             }
-        })
+            Open::Topic(topic) => {
+                // Cannot fail: the producer is still open.
+                drop(topic.producer.flush().await);
+                topic.deliveries.collect_all().await;
+                topic.failure().map(|()| 0)
+            }
+        }
     }
 
     /// Checks whether the output is closed.

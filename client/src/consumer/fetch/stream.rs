@@ -16,7 +16,6 @@ use crate::cluster::Cluster;
 use crate::connection::broker_streams::{BrokerStreams, StreamId, ended_by_broker, requests};
 use crate::consumer::shared::{ConsumerShared, wake_reader};
 use crate::metadata::{Metadata, Route};
-use crate::spawn::spawn;
 use crate::{CallError, ConsumeError};
 
 /// How many requests a stream can queue. While the queue is full, the fetcher holds back further requests.
@@ -73,7 +72,7 @@ impl OpenFetchStreams {
             // Spawn a task to report the replaced stream as lost. The current task must not do that itself: it reads
             // the `lost` queue, so waiting for room there would deadlock.
             let lost = self.lost.clone();
-            spawn(async move {
+            tokio::spawn(async move {
                 let _ = lost.send((old.id, error)).await;
             });
         }

@@ -23,7 +23,6 @@ use crate::cluster::{Cluster, coordinator_topic};
 use crate::connection::channel::MESSAGE_BYTES_MAX;
 use crate::consumer::shared::ConsumerShared;
 use crate::events;
-use crate::spawn::spawn;
 use crate::{Admin, CallError, ConsumeError};
 
 /// How many commands can be queued. While the queue is full, senders wait.
@@ -59,7 +58,7 @@ impl MemberHandle {
         let addresses = cluster.bootstrap_text().into();
         let commits = Commits { commands: commands.downgrade(), request_timeout, addresses };
         if events::has_warnings() && !settings.subscription.topics.is_empty() {
-            spawn(check_subscribed(Arc::clone(&cluster), settings.subscription.clone()));
+            tokio::spawn(check_subscribed(Arc::clone(&cluster), settings.subscription.clone()));
         }
         let admin = Admin::new(Arc::clone(&cluster));
         let task = MemberTask {
@@ -85,7 +84,7 @@ impl MemberHandle {
             must_refresh: false,
         };
         let (open, closed) = oneshot::channel();
-        Self { auto_commit, commands, open, task: spawn(task.run(closed)), commits, admin }
+        Self { auto_commit, commands, open, task: tokio::spawn(task.run(closed)), commits, admin }
     }
 
     /// Returns a stream of rebalances, starting with the current assignment.

@@ -20,7 +20,6 @@ use crate::CallError;
 use crate::connection::broker_streams::ended_by_broker;
 use crate::connection::channel::{Channel, MESSAGE_BYTES_MAX};
 use crate::connection::pool::Connections;
-use crate::spawn::spawn;
 
 /// The capacity of the event channel that all streams share. While it is full, they stop reading from their brokers.
 pub(super) const EVENTS_MAX: usize = 64;
@@ -83,7 +82,7 @@ impl Streams {
             liveness: Arc::clone(&liveness),
             events: self.sender.clone(),
         };
-        let task = spawn(async move { call.report(Err(call.run(receiver).await)).await }).abort_handle();
+        let task = tokio::spawn(async move { call.report(Err(call.run(receiver).await)).await }).abort_handle();
         self.open.insert(broker, Stream { id, address, requests, liveness, task });
         self.send(broker, Step::Open(open));
     }

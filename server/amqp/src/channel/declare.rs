@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use futures_util::future::BoxFuture;
 use tidelog_broker::access::Access;
 use tidelog_broker::access::permission::{
     AlterGroup, AlterTopic, CreateTopic, DeleteGroup, DeleteTopic, DescribeGroup, DescribeTopic, ReadGroup, ReadTopic,
@@ -90,24 +89,20 @@ impl Channel {
     }
 
     /// Returns a queue that this connection may use.
-    pub(super) fn queue<'a>(&'a self, access: &'a Access, name: String) -> BoxFuture<'a, Result<Arc<Declared>>> {
-        Box::pin(async move {
-            let name = if name.is_empty() { self.last_queue.clone() } else { Some(name) };
-            let name = name.ok_or_else(|| fault!(NotFound, "no previously declared queue"))?;
-            let wanted = self.session.named(Kind::Queue, name);
-            self.may_describe(access, &wanted).await?;
-            let queue = self.hub.find_queue(&wanted).await?.ok_or_else(|| fault!(NotFound, "no {wanted}"))?;
-            self.check_owner(&queue, queue.exclusive).map(|()| queue)
-        })
+    pub(super) async fn queue(&self, access: &Access, name: String) -> Result<Arc<Declared>> {
+        let name = if name.is_empty() { self.last_queue.clone() } else { Some(name) };
+        let name = name.ok_or_else(|| fault!(NotFound, "no previously declared queue"))?;
+        let wanted = self.session.named(Kind::Queue, name);
+        self.may_describe(access, &wanted).await?;
+        let queue = self.hub.find_queue(&wanted).await?.ok_or_else(|| fault!(NotFound, "no {wanted}"))?;
+        self.check_owner(&queue, queue.exclusive).map(|()| queue)
     }
 
-    fn exchange<'a>(&'a self, access: &'a Access, name: String) -> BoxFuture<'a, Result<Arc<Declared>>> {
-        Box::pin(async move {
-            ensure!(!name.is_empty(), AccessRefused, "operation not permitted on the default exchange");
-            let wanted = self.session.named(Kind::Exchange, name);
-            on_topic::<DescribeTopic>(&self.in_host(access), &wanted.native())?;
-            self.hub.find_exchange(&wanted).await?.ok_or_else(|| fault!(NotFound, "no {wanted}"))
-        })
+    async fn exchange(&self, access: &Access, name: String) -> Result<Arc<Declared>> {
+        ensure!(!name.is_empty(), AccessRefused, "operation not permitted on the default exchange");
+        let wanted = self.session.named(Kind::Exchange, name);
+        on_topic::<DescribeTopic>(&self.in_host(access), &wanted.native())?;
+        self.hub.find_exchange(&wanted).await?.ok_or_else(|| fault!(NotFound, "no {wanted}"))
     }
 
     async fn declare_exchange(&self, access: &Access, wanted: Entry, is_passive: bool) -> Result<()> {
@@ -362,7 +357,8 @@ impl Channel {
         let Binding { source, target: (kind, name), key, arguments } = binding;
         let is_key_implied = name.is_empty() && key.0.is_empty();
         let source = self.exchange(access, source).await?;
-        let target = if kind == Kind::Queue { self.queue(access, name) } else { self.exchange(access, name) }.await?;
+        let target =
+            if kind == Kind::Queue { self.queue(access, name).await? } else { self.exchange(access, name).await? };
         let key = if is_key_implied { target.name.as_bytes() } else { &key.0 }.to_vec();
         let arguments = arguments.bytes().to_vec();
         let entry = Entry { source: source.id, target: target.id, key, arguments, ..Kind::Binding.entry() };

@@ -146,10 +146,10 @@ impl Reader {
         ensure!(number <= max, NotAllowed, "channel {number} exceeds the negotiated channel_max ({max})");
         let ((commands, inputs), running) = (mpsc::unbounded_channel(), self.tasks.0.clone());
         let channel = Channel::new(number, Arc::clone(&self.hub), Arc::clone(&self.session));
-        self.hub.home.spawn(Box::pin(async move {
+        self.hub.home.spawn(async move {
             channel.run(inputs).await;
             drop(running);
-        }));
+        });
         self.channels.insert(number, Slot { commands, publish: None });
         Ok(())
     }

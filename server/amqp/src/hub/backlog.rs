@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, try_join_all};
+use futures_util::future::try_join_all;
 use tidelog_broker::removal::Removal;
 use tidelog_proto::api::v1::{self, RecordState, queues_client};
 use tidelog_proto::queue::EXPIRES_AT;
@@ -30,29 +30,27 @@ type Selection<'a> = &'a (dyn Fn(&v1::Record) -> bool + Sync);
 
 impl Hub {
     /// Waits until a queue has forwarded all messages that were dead or expired at its `mark`.
-    pub(super) fn drain<'a>(&'a self, queue: &'a Declared, mark: &'a Declared) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async {
-            let retries = Retries::new();
-            loop {
-                let drained = async {
-                    self.catch_up().await?;
-                    // Storage that this broker does not know yet would count as deleted.
-                    let number = self.topology.read().mark(queue.id, Kind::Created).map(|mark| mark.queue_number);
-                    let is_known = number <= Some(self.metadata().last_queue().get());
-                    ensure!(is_known, Unavailable, "the metadata of this broker lags behind");
-                    self.await_expiry(queue, mark.time_ms + mark.grace_ms).await?;
-                    self.await_letters(queue).await
-                };
-                match drained.await {
-                    // An operator has deleted a part of the storage. What is left of it decides.
-                    Err(fault) if fault.code == Code::NotFound => {
-                        retries.after(Code::Unavailable.because(&fault.text)).await?;
-                    }
-                    Err(fault) => retries.after(fault).await?,
-                    Ok(()) => return Ok(()),
+    pub(super) async fn drain(&self, queue: &Declared, mark: &Declared) -> Result<()> {
+        let retries = Retries::new();
+        loop {
+            let drained = async {
+                self.catch_up().await?;
+                // Storage that this broker does not know yet would count as deleted.
+                let number = self.topology.read().mark(queue.id, Kind::Created).map(|mark| mark.queue_number);
+                let is_known = number <= Some(self.metadata().last_queue().get());
+                ensure!(is_known, Unavailable, "the metadata of this broker lags behind");
+                self.await_expiry(queue, mark.time_ms + mark.grace_ms).await?;
+                self.await_letters(queue).await
+            };
+            match drained.await {
+                // An operator has deleted a part of the storage. What is left of it decides.
+                Err(fault) if fault.code == Code::NotFound => {
+                    retries.after(Code::Unavailable.because(&fault.text)).await?;
                 }
+                Err(fault) => retries.after(fault).await?,
+                Ok(()) => return Ok(()),
             }
-        })
+        }
     }
 
     /// Waits until the present dead letters that may pass an exchange are routed.

@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use tidelog_broker::removal::Removal;
 use tokio::time::timeout;
 
@@ -142,21 +141,19 @@ impl Hub {
         self.delete_drained(queue).await
     }
 
-    fn delete_drained<'a>(&'a self, queue: &'a Declared) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async {
-            let mut left = 0;
-            // A queue without a leader can be deleted too.
-            if let Some(native) = self.native_of(queue)
-                && let Ok(Ok(described)) = timeout(CALL_TIMEOUT, self.describe(&native)).await
-            {
-                left = described.partitions.iter().map(unsettled).sum();
-            }
-            if self.delete_storage(queue).await? {
-                self.count(Removal::AmqpQueueDeleted, left);
-            }
-            // The mark now names metadata without the queue, so no broker adopts the queue from older metadata.
-            self.write(vec![Kind::Deleting.on(queue.id)]).await?;
-            self.remove(vec![queue.id]).await
-        })
+    async fn delete_drained(&self, queue: &Declared) -> Result<()> {
+        let mut left = 0;
+        // A queue without a leader can be deleted too.
+        if let Some(native) = self.native_of(queue)
+            && let Ok(Ok(described)) = timeout(CALL_TIMEOUT, self.describe(&native)).await
+        {
+            left = described.partitions.iter().map(unsettled).sum();
+        }
+        if self.delete_storage(queue).await? {
+            self.count(Removal::AmqpQueueDeleted, left);
+        }
+        // The mark now names metadata without the queue, so no broker adopts the queue from older metadata.
+        self.write(vec![Kind::Deleting.on(queue.id)]).await?;
+        self.remove(vec![queue.id]).await
     }
 }

@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use futures_util::future::BoxFuture;
-
 use super::Hub;
 use crate::topology::entry::{Change, Declared, Entry, Id, Kind, new_id};
 use crate::topology::names;
@@ -37,19 +35,17 @@ impl Hub {
     }
 
     /// Writes a new exchange or queue, perhaps with a mark. Removes it again if another has taken its name first.
-    pub(crate) fn claim(&self, id: Id, entry: Entry, mark: Option<Change>) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
-            if entry.kind() == Kind::Exchange
-                && self.holder(Kind::Exchange, entry.native().as_str()).is_some_and(|it| !it.is_named_like(&entry))
-            {
-                self.check_separation(&entry)?;
-            }
-            self.add(id, entry, mark).await?;
-            if self.has_lost(id) {
-                self.remove(vec![id]).await?;
-            }
-            Ok(())
-        })
+    pub(crate) async fn claim(&self, id: Id, entry: Entry, mark: Option<Change>) -> Result<()> {
+        if entry.kind() == Kind::Exchange
+            && self.holder(Kind::Exchange, entry.native().as_str()).is_some_and(|it| !it.is_named_like(&entry))
+        {
+            self.check_separation(&entry)?;
+        }
+        self.add(id, entry, mark).await?;
+        if self.has_lost(id) {
+            self.remove(vec![id]).await?;
+        }
+        Ok(())
     }
 
     /// Checks whether another exchange or queue has taken the name of an entry first.
@@ -73,18 +69,16 @@ impl Hub {
     }
 
     /// Removes entries, and the `auto-delete` exchanges that lose their last binding with them.
-    pub(crate) fn remove(&self, ids: Vec<Id>) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
-            ids.iter().for_each(|id| self.close_exclusive(*id));
-            let (mut tombstones, mut sources) = (Vec::new(), Vec::new());
-            for id in ids {
-                let topology = self.topology.read();
-                tombstones.extend(topology.get(id).map(|_| (id, None)));
-                sources.extend(topology.sources(id));
-            }
-            self.write(tombstones).await?;
-            self.remove_abandoned(sources).await
-        })
+    pub(crate) async fn remove(&self, ids: Vec<Id>) -> Result<()> {
+        ids.iter().for_each(|id| self.close_exclusive(*id));
+        let (mut tombstones, mut sources) = (Vec::new(), Vec::new());
+        for id in ids {
+            let topology = self.topology.read();
+            tombstones.extend(topology.get(id).map(|_| (id, None)));
+            sources.extend(topology.sources(id));
+        }
+        self.write(tombstones).await?;
+        self.remove_abandoned(sources).await
     }
 
     /// Removes those of the exchanges whose `auto-delete` has come true, unless a new binding comes first.

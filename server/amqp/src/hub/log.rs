@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::join_all;
 use prost::Message as _;
 use tidelog_broker::cluster::create_topics::create_internal;
 use tidelog_broker::replicas::Node;
@@ -79,24 +79,22 @@ impl Hub {
     }
 
     /// Waits until this broker knows every change that was answered before the call, and the metadata of its writer.
-    pub(crate) fn catch_up(&self) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async {
-            let (called, retries) = (Instant::now(), Retries::new());
-            let mut caught_up = timeout(PATIENCE, self.log.caught_up.lock()).await?;
-            while caught_up.is_none_or(|at| at + ANNOUNCE_TIMEOUT / 2 < called) {
-                let began = Instant::now();
-                match self.read_to_end().await {
-                    Ok(()) => *caught_up = Some(began),
-                    Err(fault) => retries.after(fault).await?,
-                }
+    pub(crate) async fn catch_up(&self) -> Result<()> {
+        let (called, retries) = (Instant::now(), Retries::new());
+        let mut caught_up = timeout(PATIENCE, self.log.caught_up.lock()).await?;
+        while caught_up.is_none_or(|at| at + ANNOUNCE_TIMEOUT / 2 < called) {
+            let began = Instant::now();
+            match self.read_to_end().await {
+                Ok(()) => *caught_up = Some(began),
+                Err(fault) => retries.after(fault).await?,
             }
-            drop(caught_up);
-            self.log.ready.get_or_init(|| ());
-            let (version, mut state) = (self.topology.read().metadata_version, self.node().metadata.state());
-            // After `cluster recover`, that version may never come.
-            drop(timeout(CALL_TIMEOUT, state.wait_for(|state| state.metadata_version().get() >= version)).await);
-            Ok(())
-        })
+        }
+        drop(caught_up);
+        self.log.ready.get_or_init(|| ());
+        let (version, mut state) = (self.topology.read().metadata_version, self.node().metadata.state());
+        // After `cluster recover`, that version may never come.
+        drop(timeout(CALL_TIMEOUT, state.wait_for(|state| state.metadata_version().get() >= version)).await);
+        Ok(())
     }
 
     pub(super) fn is_caught_up(&self) -> bool {
@@ -105,49 +103,41 @@ impl Hub {
 
     /// Stores a change only if `holds` is true of the topology right before it. Returns whether it has. Gives up if
     /// other changes keep coming between, so that a later sweep decides.
-    pub(super) fn write_if<'a>(
-        &'a self,
-        holds: &'a (dyn Fn(&Topology) -> bool + Sync),
-        change: Change,
-    ) -> BoxFuture<'a, Result<bool>> {
-        Box::pin(async move {
-            let (key, value) = self.encode(change);
-            for _ in 0..CONFLICTS_MAX {
-                let expected = Offset::new(*self.log.applied.borrow());
-                if !holds(&self.topology.read()) {
-                    break;
-                }
-                let record = record(&key, value.as_deref(), self.timestamp_ms());
-                match self.log.conditional.append_at(AMQP_TOPIC, 0, expected, &[record]).await {
-                    Ok(end) => return self.announce(end.get()).await.map(|()| true),
-                    Err(AppendError::Mismatch { end, .. }) => self.read_to(end.get()).await?,
-                    Err(error) => return Err(unavailable(error)),
-                }
+    pub(super) async fn write_if(&self, holds: &(dyn Fn(&Topology) -> bool + Sync), change: Change) -> Result<bool> {
+        let (key, value) = self.encode(change);
+        for _ in 0..CONFLICTS_MAX {
+            let expected = Offset::new(*self.log.applied.borrow());
+            if !holds(&self.topology.read()) {
+                break;
             }
-            Ok(false)
-        })
+            let record = record(&key, value.as_deref(), self.timestamp_ms());
+            match self.log.conditional.append_at(AMQP_TOPIC, 0, expected, &[record]).await {
+                Ok(end) => return self.announce(end.get()).await.map(|()| true),
+                Err(AppendError::Mismatch { end, .. }) => self.read_to(end.get()).await?,
+                Err(error) => return Err(unavailable(error)),
+            }
+        }
+        Ok(false)
     }
 
     /// Stores changes in their order, and waits until the brokers have applied them.
-    pub(super) fn write(&self, changes: Vec<Change>) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
-            if changes.is_empty() {
-                return Ok(());
-            }
-            embedded::learn_topic(&self.client, &name(), self.log_topic()?).await?;
-            let mut deliveries = Vec::new();
-            for change in changes {
-                let (key, value) = self.encode(change);
-                let record = record(&key, value.as_deref(), self.timestamp_ms());
-                let sent = embedded::try_send(&self.log.producer, AMQP_TOPIC, &record);
-                deliveries.push(sent.ok_or_else(|| unavailable("too many changes wait"))?.map_err(unavailable)?);
-            }
-            let mut last = None;
-            for delivery in deliveries {
-                last = delivery.await.map_err(unavailable)?.offset;
-            }
-            self.announce(if let Some(last) = last { last.get() + 1 } else { self.log_end().await? }).await
-        })
+    pub(super) async fn write(&self, changes: Vec<Change>) -> Result<()> {
+        if changes.is_empty() {
+            return Ok(());
+        }
+        embedded::learn_topic(&self.client, &name(), self.log_topic()?).await?;
+        let mut deliveries = Vec::new();
+        for change in changes {
+            let (key, value) = self.encode(change);
+            let record = record(&key, value.as_deref(), self.timestamp_ms());
+            let sent = embedded::try_send(&self.log.producer, AMQP_TOPIC, &record);
+            deliveries.push(sent.ok_or_else(|| unavailable("too many changes wait"))?.map_err(unavailable)?);
+        }
+        let mut last = None;
+        for delivery in deliveries {
+            last = delivery.await.map_err(unavailable)?.offset;
+        }
+        self.announce(if let Some(last) = last { last.get() + 1 } else { self.log_end().await? }).await
     }
 
     fn encode(&self, (id, entry): Change) -> (String, Option<Vec<u8>>) {
@@ -158,16 +148,14 @@ impl Hub {
         )
     }
 
-    fn announce(&self, topology_end: u64) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
-            let (state, broker_id) = (self.metadata(), self.me().get());
-            let request = peer::RelayRequest { broker_id, request_id: new_id(), topology_end, messages: Vec::new() };
-            let others = state.brokers().map(|(id, _)| id).filter(|id| *id != self.me() && self.node().is_up(*id));
-            let calls: Vec<_> = others.map(|id| self.call_relay(id, &request, ANNOUNCE_TIMEOUT)).collect();
-            // A broker that does not answer catches up before its next message.
-            join_all(calls).await;
-            self.read_to(topology_end).await
-        })
+    async fn announce(&self, topology_end: u64) -> Result<()> {
+        let (state, broker_id) = (self.metadata(), self.me().get());
+        let request = peer::RelayRequest { broker_id, request_id: new_id(), topology_end, messages: Vec::new() };
+        let others = state.brokers().map(|(id, _)| id).filter(|id| *id != self.me() && self.node().is_up(*id));
+        let calls: Vec<_> = others.map(|id| self.call_relay(id, &request, ANNOUNCE_TIMEOUT)).collect();
+        // A broker that does not answer catches up before its next message.
+        join_all(calls).await;
+        self.read_to(topology_end).await
     }
 
     pub(super) async fn read_to(&self, end: u64) -> Result<()> {

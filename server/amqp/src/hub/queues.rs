@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use tidelog_broker::access::Access;
 use tidelog_broker::removal::Removal;
 use tidelog_client::embedded;
@@ -39,19 +38,17 @@ pub(super) enum Phase {
 
 impl Hub {
     /// Returns the queue with the name of `wanted`. A queue that another protocol has created gets an entry.
-    pub(crate) fn find_queue<'a>(&'a self, wanted: &'a Entry) -> BoxFuture<'a, Result<Option<Arc<Declared>>>> {
-        Box::pin(async {
-            if let Some(queue) = self.entry_of_queue(wanted).await? {
-                return Ok(self.open(&queue).await?.then_some(queue));
-            }
-            let Some(number) = self.adoptable(&wanted.native()).map(|queue| queue.number.get()) else {
-                return Ok(None);
-            };
-            let (id, virtual_host, name) = (new_id(), wanted.virtual_host.clone(), wanted.name.clone());
-            let entry = Entry { virtual_host, name, durable: true, is_adopted: true, ..Kind::Queue.entry() };
-            self.claim(id, entry, Some(created(id, number, Vec::new()))).await?;
-            self.find_queue(wanted).await
-        })
+    pub(crate) async fn find_queue(&self, wanted: &Entry) -> Result<Option<Arc<Declared>>> {
+        if let Some(queue) = self.entry_of_queue(wanted).await? {
+            return Ok(self.open(&queue).await?.then_some(queue));
+        }
+        let Some(number) = self.adoptable(&wanted.native()).map(|queue| queue.number.get()) else {
+            return Ok(None);
+        };
+        let (id, virtual_host, name) = (new_id(), wanted.virtual_host.clone(), wanted.name.clone());
+        let entry = Entry { virtual_host, name, durable: true, is_adopted: true, ..Kind::Queue.entry() };
+        self.claim(id, entry, Some(created(id, number, Vec::new()))).await?;
+        Box::pin(self.find_queue(wanted)).await
     }
 
     /// Returns a native queue that no virtual host has.
@@ -119,27 +116,25 @@ impl Hub {
     }
 
     /// Prepares this broker to use a queue. Returns `false` if it does not exist yet, or no longer.
-    pub(crate) fn open<'a>(&'a self, queue: &'a Declared) -> BoxFuture<'a, Result<bool>> {
-        Box::pin(async {
-            let retries = Retries::new();
-            while !self.is_open(queue) {
-                let topic_id = match self.phase(queue) {
-                    Phase::Ready(native) => native.topic_id,
-                    Phase::Unknown => {
-                        retries.after(unavailable("the metadata of this broker lags behind")).await?;
-                        continue;
-                    }
-                    _ => return Ok(false),
-                };
-                let Some(topic) = self.metadata().topic(topic_id).map(|it| it.name.clone()) else { return Ok(false) };
-                let is_own = self.own_topics(queue).contains(&topic_id);
-                match embedded::learn_topic(&self.client, &topic, topic_id).await {
-                    Ok(()) => drop(queue.storage.set(Storage::new(topic, topic_id, is_own))),
-                    Err(error) => retries.after(error.into()).await?,
+    pub(crate) async fn open(&self, queue: &Declared) -> Result<bool> {
+        let retries = Retries::new();
+        while !self.is_open(queue) {
+            let topic_id = match self.phase(queue) {
+                Phase::Ready(native) => native.topic_id,
+                Phase::Unknown => {
+                    retries.after(unavailable("the metadata of this broker lags behind")).await?;
+                    continue;
                 }
+                _ => return Ok(false),
+            };
+            let Some(topic) = self.metadata().topic(topic_id).map(|it| it.name.clone()) else { return Ok(false) };
+            let is_own = self.own_topics(queue).contains(&topic_id);
+            match embedded::learn_topic(&self.client, &topic, topic_id).await {
+                Ok(()) => drop(queue.storage.set(Storage::new(topic, topic_id, is_own))),
+                Err(error) => retries.after(error.into()).await?,
             }
-            Ok(true)
-        })
+        }
+        Ok(true)
     }
 
     /// Checks cheaply that a queue is prepared, and that no other protocol has deleted it since.
@@ -221,23 +216,20 @@ impl Hub {
     }
 
     /// Removes consumers, and the `auto-delete` queues that lose their last one.
-    pub(crate) fn detach(&self, consumers: Vec<Id>) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
-            let (mut changes, mut queues) = (Vec::new(), Vec::new());
-            for id in consumers {
-                let topology = self.topology.read();
-                let Some(queue) = topology.get(id).and_then(|it| topology.get(it.target)) else { continue };
-                changes.extend(queue.options.expires_ms.map(|_| Kind::Used.on(queue.id)));
-                changes.push((id, None));
-                queues.push(Arc::clone(queue));
-            }
-            self.write(changes).await?;
-            for queue in queues {
-                self.delete_if(&queue, Removal::AmqpQueueAbandoned, &|topology| topology.is_abandoned(queue.id))
-                    .await?;
-            }
-            Ok(())
-        })
+    pub(crate) async fn detach(&self, consumers: Vec<Id>) -> Result<()> {
+        let (mut changes, mut queues) = (Vec::new(), Vec::new());
+        for id in consumers {
+            let topology = self.topology.read();
+            let Some(queue) = topology.get(id).and_then(|it| topology.get(it.target)) else { continue };
+            changes.extend(queue.options.expires_ms.map(|_| Kind::Used.on(queue.id)));
+            changes.push((id, None));
+            queues.push(Arc::clone(queue));
+        }
+        self.write(changes).await?;
+        for queue in queues {
+            self.delete_if(&queue, Removal::AmqpQueueAbandoned, &|topology| topology.is_abandoned(queue.id)).await?;
+        }
+        Ok(())
     }
 
     /// Postpones the expiry of a stored queue, at most four times within its `x-expires`.

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tidelog_broker::removal::Removal;
 use tidelog_client::embedded;
@@ -63,7 +62,7 @@ impl Hub {
             RelayedMessage { queue_id: queue.id, exchange, routing_key: key, properties, body, delay_ms, deaths };
         let start = || {
             let (sender, waiting) = mpsc::unbounded_channel();
-            self.home.spawn(Box::pin(Arc::clone(self).relay_all(to, waiting)));
+            self.home.spawn(Arc::clone(self).relay_all(to, waiting));
             sender
         };
         let (reply, outcome) = oneshot::channel();
@@ -78,23 +77,21 @@ impl Hub {
     }
 
     /// Repeats a request until it is answered, the broker is down, or `patience` has passed.
-    pub(super) fn call_relay<'a>(
-        &'a self,
+    pub(super) async fn call_relay(
+        &self,
         to: BrokerId,
-        request: &'a RelayRequest,
+        request: &RelayRequest,
         patience: Duration,
-    ) -> BoxFuture<'a, Option<RelayResponse>> {
-        Box::pin(async move {
-            let began = Instant::now();
-            while self.node().is_up(to) && began.elapsed() < patience {
-                let call = embedded::call(&self.client, to, amqp_client::RELAY, request.clone());
-                match timeout(patience.min(CALL_TIMEOUT), call).await {
-                    Ok(Ok(response)) => return Some(response),
-                    _ => sleep(RETRY).await,
-                }
+    ) -> Option<RelayResponse> {
+        let began = Instant::now();
+        while self.node().is_up(to) && began.elapsed() < patience {
+            let call = embedded::call(&self.client, to, amqp_client::RELAY, request.clone());
+            match timeout(patience.min(CALL_TIMEOUT), call).await {
+                Ok(Ok(response)) => return Some(response),
+                _ => sleep(RETRY).await,
             }
-            None
-        })
+        }
+        None
     }
 
     async fn relay_all(self: Arc<Self>, to: BrokerId, mut waiting: mpsc::UnboundedReceiver<Waiting>) {

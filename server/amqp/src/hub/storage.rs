@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use tidelog_broker::access::Access;
 use tidelog_broker::cluster::change::propose_error;
 use tidelog_broker::cluster::create_topics::create_topics;
@@ -87,8 +86,8 @@ impl Hub {
     }
 
     /// Returns the numbers of ready messages and of consumers.
-    pub(crate) fn counts<'a>(&'a self, queue: &'a Declared) -> BoxFuture<'a, Result<(u64, u64)>> {
-        Box::pin(async { self.all_counts(queue).await.map(|counts| (counts.ready, counts.consumers)) })
+    pub(crate) async fn counts(&self, queue: &Declared) -> Result<(u64, u64)> {
+        self.all_counts(queue).await.map(|counts| (counts.ready, counts.consumers))
     }
 
     /// Returns the same for a native queue that no virtual host has.
@@ -97,21 +96,19 @@ impl Hub {
         Ok((described.partitions.iter().map(ready).sum(), described.members.len() as u64))
     }
 
-    pub(super) fn all_counts<'a>(&'a self, queue: &'a Declared) -> BoxFuture<'a, Result<Counts>> {
-        Box::pin(async {
-            if let Some(exclusive) = self.exclusive(queue.id) {
-                let delayed = exclusive.delayed();
-                let (ready, consumers) = exclusive.counts();
-                return Ok(Counts { ready, delayed, consumers });
-            }
-            let native = self.ready(queue)?;
-            let described = self.describe(&native).await?;
-            let length_max = length_max(queue, &native);
-            let messages = described.partitions.iter().map(|partition| ready(partition).min(length_max)).sum();
-            let native = described.members.iter().filter(|member| !member.client_id.starts_with(MEMBER_PREFIX));
-            let consumers = (native.count() + self.topology.read().of(queue.id, Kind::Consumer).count()) as u64;
-            Ok(Counts { ready: messages, delayed: described.partitions.iter().map(|it| it.delayed).sum(), consumers })
-        })
+    pub(super) async fn all_counts(&self, queue: &Declared) -> Result<Counts> {
+        if let Some(exclusive) = self.exclusive(queue.id) {
+            let delayed = exclusive.delayed();
+            let (ready, consumers) = exclusive.counts();
+            return Ok(Counts { ready, delayed, consumers });
+        }
+        let native = self.ready(queue)?;
+        let described = self.describe(&native).await?;
+        let length_max = length_max(queue, &native);
+        let messages = described.partitions.iter().map(|partition| ready(partition).min(length_max)).sum();
+        let native = described.members.iter().filter(|member| !member.client_id.starts_with(MEMBER_PREFIX));
+        let consumers = (native.count() + self.topology.read().of(queue.id, Kind::Consumer).count()) as u64;
+        Ok(Counts { ready: messages, delayed: described.partitions.iter().map(|it| it.delayed).sum(), consumers })
     }
 
     /// Discards the ready messages, and returns their number.

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use tidelog_raft::metadata::{ClusterVersion, ListenerAddresses, MetadataCommand, MetadataState};
 
 use crate::config::BrokerConfig;
@@ -14,30 +13,28 @@ const RETRY: Duration = Duration::from_secs(1);
 
 /// Replaces the listeners that the metadata has for this broker, which must be registered. Tries once before it
 /// returns. After a failure, and until the cluster has version 3, it continues in the background.
-pub fn publish(node: &Arc<Node>, listeners: ListenerAddresses) -> BoxFuture<'_, ()> {
-    Box::pin(async move {
-        let (broker_id, boot_id) = (node.config.node_id, node.host.me().boot_id);
-        let state = node.metadata.state().borrow().clone();
-        if state.broker(broker_id).is_some_and(|broker| broker.listeners == listeners) {
+pub async fn publish(node: &Arc<Node>, listeners: ListenerAddresses) {
+    let (broker_id, boot_id) = (node.config.node_id, node.host.me().boot_id);
+    let state = node.metadata.state().borrow().clone();
+    if state.broker(broker_id).is_some_and(|broker| broker.listeners == listeners) {
+        return;
+    }
+    let command = MetadataCommand::SetListeners { broker_id, boot_id, listeners };
+    if is_supported(&state) {
+        if node.propose_or_log(&command).await {
             return;
         }
-        let command = MetadataCommand::SetListeners { broker_id, boot_id, listeners };
-        if is_supported(&state) {
-            if node.propose_or_log(&command).await {
-                return;
-            }
-        } else if let Some(warning) = warnings(&state, &node.config).first() {
-            tracing::warn!("{warning}");
+    } else if let Some(warning) = warnings(&state, &node.config).first() {
+        tracing::warn!("{warning}");
+    }
+    let held = Arc::clone(node);
+    node.spawn(async move {
+        // The wait cannot fail, because the task holds the node.
+        drop(held.metadata.state().wait_for(is_supported).await);
+        while !held.propose_or_log(&command).await {
+            tokio::time::sleep(RETRY).await;
         }
-        let held = Arc::clone(node);
-        node.spawn(Box::pin(async move {
-            // The wait cannot fail, because the task holds the node.
-            drop(held.metadata.state().wait_for(is_supported).await);
-            while !held.propose_or_log(&command).await {
-                tokio::time::sleep(RETRY).await;
-            }
-        }));
-    })
+    });
 }
 
 /// Describes the brokers that the clients of this broker's extra listeners cannot reach, with the remedy.

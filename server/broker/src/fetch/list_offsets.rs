@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::{FieldError, IsolationLevel, Position, TopicSelector, offset, v1};
@@ -26,31 +25,29 @@ const QUERIES_MAX: usize = 10_000;
 const QUERIES_AT_ONCE: usize = 8;
 
 /// Serves one call. Only the partitions' leaders answer.
-pub fn list_offsets<'a>(
-    plane: &'a DataPlane,
-    access: &'a Access,
+pub async fn list_offsets(
+    plane: &DataPlane,
+    access: &Access,
     request: v1::ListOffsetsRequest,
-) -> BoxFuture<'a, Result<v1::ListOffsetsResponse, CallError>> {
-    Box::pin(async move {
-        let isolation = IsolationLevel::from_field(request.isolation_level)
-            .map_err(|error| reply_error::refused_field(error, ""))?;
-        let count = request.queries.len();
-        reply_error::check_limit("queries_max", QUERIES_MAX, count, || format!("request has {count} queries"))?;
-        let asked: Vec<_> =
-            request.queries.into_iter().enumerate().map(|(place, query)| read(plane, access, place, query)).collect();
-        let confirmed: Confirmed =
-            asked.iter().flatten().map(|asked| (asked.partition.log().identity(), OnceCell::new())).collect();
-        let lookups = asked.into_iter().map(|asked| async {
-            let listed = async { list(plane, &asked?, isolation, &confirmed).await };
-            let result = match listed.await {
-                Ok(listed) => v1::list_offsets_result::Result::Listed(listed),
-                Err(error) => v1::list_offsets_result::Result::Error(error),
-            };
-            v1::ListOffsetsResult { result: Some(result) }
-        });
-        let results = stream::iter(lookups).buffered(QUERIES_AT_ONCE).collect().await;
-        Ok(v1::ListOffsetsResponse { results })
-    })
+) -> Result<v1::ListOffsetsResponse, CallError> {
+    let isolation =
+        IsolationLevel::from_field(request.isolation_level).map_err(|error| reply_error::refused_field(error, ""))?;
+    let count = request.queries.len();
+    reply_error::check_limit("queries_max", QUERIES_MAX, count, || format!("request has {count} queries"))?;
+    let asked: Vec<_> =
+        request.queries.into_iter().enumerate().map(|(place, query)| read(plane, access, place, query)).collect();
+    let confirmed: Confirmed =
+        asked.iter().flatten().map(|asked| (asked.partition.log().identity(), OnceCell::new())).collect();
+    let lookups = asked.into_iter().map(|asked| async {
+        let listed = async { list(plane, &asked?, isolation, &confirmed).await };
+        let result = match listed.await {
+            Ok(listed) => v1::list_offsets_result::Result::Listed(listed),
+            Err(error) => v1::list_offsets_result::Result::Error(error),
+        };
+        v1::ListOffsetsResult { result: Some(result) }
+    });
+    let results = stream::iter(lookups).buffered(QUERIES_AT_ONCE).collect().await;
+    Ok(v1::ListOffsetsResponse { results })
 }
 
 /// The readable end of each partition, confirmed by a quorum, so it covers what was acknowledged before the request.

@@ -4,7 +4,7 @@
 //! transaction, a visit of that task finds all its accepts.
 
 use futures_util::FutureExt as _;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::join_all;
 use tidelog_log::LogIdentity;
 use tidelog_proto::ids::{PartitionId, ProducerId};
 use tidelog_raft::metadata::Queue;
@@ -20,21 +20,18 @@ use crate::replicas::Node;
 ///
 /// Returns `true` once that is committed in all queues of the partition, and no accept of the transaction can follow.
 /// After `false`, the call must be repeated, possibly on another leader. May wait for a quorum without a limit.
-pub(crate) fn end_transaction(node: &Node, partition: LogIdentity, producer_id: ProducerId) -> BoxFuture<'_, bool> {
-    async move {
-        let Some(open) = node.partitions().get(&partition).cloned() else { return false };
-        let metadata = node.metadata.state().borrow().clone();
-        let is_held = |phase| matches!(phase, RecordPhase::InTransaction { producer_id: of, .. } if of == producer_id);
-        // An earlier leader may have known queues that this broker's metadata still lacks.
-        let has_unknown = open.group.look_at_queues(|queues| {
-            let mut unknown = queues.iter().filter(|(number, _)| *number > metadata.last_queue());
-            unknown.any(|(_, state)| state.unsettled.values().any(|record| is_held(record.phase)))
-        });
-        let queues = node.queues().of_topic(&metadata, partition.topic_id);
-        let ended = queues.iter().map(|queue| end_in(node, queue, partition.partition, producer_id));
-        !has_unknown && join_all(ended).await.iter().all(Option::is_some)
-    }
-    .boxed()
+pub(crate) async fn end_transaction(node: &Node, partition: LogIdentity, producer_id: ProducerId) -> bool {
+    let Some(open) = node.partitions().get(&partition).cloned() else { return false };
+    let metadata = node.metadata.state().borrow().clone();
+    let is_held = |phase| matches!(phase, RecordPhase::InTransaction { producer_id: of, .. } if of == producer_id);
+    // An earlier leader may have known queues that this broker's metadata still lacks.
+    let has_unknown = open.group.look_at_queues(|queues| {
+        let mut unknown = queues.iter().filter(|(number, _)| *number > metadata.last_queue());
+        unknown.any(|(_, state)| state.unsettled.values().any(|record| is_held(record.phase)))
+    });
+    let queues = node.queues().of_topic(&metadata, partition.topic_id);
+    let ended = queues.iter().map(|queue| end_in(node, queue, partition.partition, producer_id));
+    !has_unknown && join_all(ended).await.iter().all(Option::is_some)
 }
 
 /// Ends a transaction in one queue. Returns `None` if the queue's task does not serve the partition throughout.

@@ -3,7 +3,6 @@
 use std::fmt;
 
 use futures_util::TryStreamExt as _;
-use futures_util::future::BoxFuture;
 use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::batch::RecordBatch;
 use tidelog_proto::error_code::ErrorCode;
@@ -16,17 +15,7 @@ use crate::replicas::Node;
 
 /// Writes batches to a partition, whose leader may be this broker or another. Increments `stored` for each stored
 /// batch, and stops at the first failure.
-pub fn write<'a>(
-    node: &'a Node,
-    topic_id: TopicId,
-    partition: PartitionId,
-    batches: Vec<RecordBatch>,
-    stored: &'a mut u64,
-) -> BoxFuture<'a, Result<(), v1::Error>> {
-    Box::pin(write_in_order(node, topic_id, partition, batches, stored))
-}
-
-async fn write_in_order(
+pub async fn write(
     node: &Node,
     topic_id: TopicId,
     partition: PartitionId,

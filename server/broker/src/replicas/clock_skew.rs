@@ -26,12 +26,12 @@ pub(crate) async fn start(node: &Arc<Node>) {
         compare(node);
     }
     let held = Arc::clone(node);
-    node.spawn(Box::pin(async move {
+    node.spawn(async move {
         loop {
             sleep(INTERVAL).await;
             compare(&held);
         }
-    }));
+    });
 }
 
 fn compare(node: &Node) {

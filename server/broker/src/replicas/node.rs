@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use parking_lot::{Mutex, MutexGuard};
 use tidelog_log::LogIdentity;
@@ -190,14 +189,12 @@ impl Node {
 
     /// Waits until every partition of `topics` has a leader that accepts writes, and until this broker's replicas of
     /// them are open. Stops waiting after `LEADER_TIMEOUT`.
-    pub fn wait_until_led<'a>(&'a self, topics: &'a [TopicSelector]) -> BoxFuture<'a, ()> {
-        Box::pin(async move {
-            let ids: BTreeSet<TopicId> = {
-                let state = self.metadata.state().borrow().clone();
-                topics.iter().filter_map(|topic| state.select(topic)).map(|topic| topic.id).collect()
-            };
-            self.wait_until_settled(Some(&ids)).await;
-        })
+    pub async fn wait_until_led(&self, topics: &[TopicSelector]) {
+        let ids: BTreeSet<TopicId> = {
+            let state = self.metadata.state().borrow().clone();
+            topics.iter().filter_map(|topic| state.select(topic)).map(|topic| topic.id).collect()
+        };
+        self.wait_until_settled(Some(&ids)).await;
     }
 
     /// Like [`Node::wait_until_led`], for `topics`, or for all topics if that is `None`.
@@ -267,31 +264,29 @@ impl Node {
 
     /// Transfers leadership to other brokers, so that clients hardly notice a shutdown. Skips groups with fewer than
     /// `voters_min` voters.
-    pub fn transfer_leadership(&self, voters_min: usize) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            let open: Vec<_> = self.partitions().values().map(|partition| Arc::clone(&partition.group)).collect();
-            let open: Vec<_> = open.into_iter().filter(|group| group.voters().len() >= voters_min).collect();
-            let transfers: Vec<_> = open.iter().map(|group| group.transfer_leadership(None)).collect();
-            let partitions = stream::iter(transfers).buffer_unordered(TRANSFERS_MAX).collect::<Vec<_>>();
-            // Transfer the metadata group last: partitions do not need it to elect their leaders.
-            let all = async {
-                let transferred = partitions.await.into_iter().filter(Result::is_ok).count();
-                if self.metadata.voters().len() >= voters_min {
-                    self.metadata.transfer_leadership().await.ok();
-                }
-                // Wait for the requests still in flight. This broker can answer them only once the new leaders report them
-                // as committed, and it receives no such reports after it shuts down.
-                futures_util::future::join_all(open.iter().map(|group| group.drained())).await;
-                self.metadata.drained().await;
-                transferred
-            };
-            match tokio::time::timeout(TRANSFER_TIMEOUT, all).await {
-                // Nothing was transferred, as when this is the only broker or it leads no partition.
-                Ok(0) => {}
-                Ok(partitions) => tracing::info!(partitions, "leadership transferred"),
-                Err(_) => tracing::warn!("leadership of some partitions not transferred in time"),
+    pub async fn transfer_leadership(&self, voters_min: usize) {
+        let open: Vec<_> = self.partitions().values().map(|partition| Arc::clone(&partition.group)).collect();
+        let open: Vec<_> = open.into_iter().filter(|group| group.voters().len() >= voters_min).collect();
+        let transfers: Vec<_> = open.iter().map(|group| group.transfer_leadership(None)).collect();
+        let partitions = stream::iter(transfers).buffer_unordered(TRANSFERS_MAX).collect::<Vec<_>>();
+        // Transfer the metadata group last: partitions do not need it to elect their leaders.
+        let all = async {
+            let transferred = partitions.await.into_iter().filter(Result::is_ok).count();
+            if self.metadata.voters().len() >= voters_min {
+                self.metadata.transfer_leadership().await.ok();
             }
-        })
+            // Wait for the requests still in flight. This broker can answer them only once the new leaders report them
+            // as committed, and it receives no such reports after it shuts down.
+            futures_util::future::join_all(open.iter().map(|group| group.drained())).await;
+            self.metadata.drained().await;
+            transferred
+        };
+        match tokio::time::timeout(TRANSFER_TIMEOUT, all).await {
+            // Nothing was transferred, as when this is the only broker or it leads no partition.
+            Ok(0) => {}
+            Ok(partitions) => tracing::info!(partitions, "leadership transferred"),
+            Err(_) => tracing::warn!("leadership of some partitions not transferred in time"),
+        }
     }
 
     pub fn partitions(&self) -> MutexGuard<'_, BTreeMap<LogIdentity, Arc<OpenPartition>>> {

@@ -5,7 +5,6 @@ use std::io;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use futures_util::future::BoxFuture;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -134,36 +133,34 @@ impl Acceptor {
     }
 
     /// Performs the handshake of a connection. The caller limits its duration.
-    pub fn accept<'a>(
-        &'a self,
+    pub async fn accept(
+        &self,
         service: Service,
         stream: Box<dyn ByteStream>,
-        socket: &'a Arc<Socket>,
-    ) -> BoxFuture<'a, io::Result<(Box<dyn ByteStream>, Origin)>> {
-        Box::pin(async move {
-            let config = match service {
-                Service::Grpc => Arc::clone(&self.loaded.load().grpc),
-                Service::Http => Arc::clone(&self.loaded.load().http),
-            };
-            let (stream, mut origin) = (TlsAcceptor::from(config).accept(stream).await?, Origin::of(socket));
-            origin.is_encrypted = true;
-            if let Some(chain) = stream.get_ref().1.peer_certificates().filter(|chain| !chain.is_empty()) {
-                let verifier = Arc::clone(&self.loaded.load().verifier);
-                match verifier.verify(chain) {
-                    Ok(certificate) => {
-                        origin.certificate = Some(certificate);
-                        self.certified.add(socket, chain);
-                        // A reload since the verification has missed this connection.
-                        let current = Arc::clone(&self.loaded.load().verifier);
-                        if !Arc::ptr_eq(&verifier, &current) {
-                            current.verify(chain).map_err(io::Error::other)?;
-                        }
+        socket: &Arc<Socket>,
+    ) -> io::Result<(Box<dyn ByteStream>, Origin)> {
+        let config = match service {
+            Service::Grpc => Arc::clone(&self.loaded.load().grpc),
+            Service::Http => Arc::clone(&self.loaded.load().http),
+        };
+        let (stream, mut origin) = (TlsAcceptor::from(config).accept(stream).await?, Origin::of(socket));
+        origin.is_encrypted = true;
+        if let Some(chain) = stream.get_ref().1.peer_certificates().filter(|chain| !chain.is_empty()) {
+            let verifier = Arc::clone(&self.loaded.load().verifier);
+            match verifier.verify(chain) {
+                Ok(certificate) => {
+                    origin.certificate = Some(certificate);
+                    self.certified.add(socket, chain);
+                    // A reload since the verification has missed this connection.
+                    let current = Arc::clone(&self.loaded.load().verifier);
+                    if !Arc::ptr_eq(&verifier, &current) {
+                        current.verify(chain).map_err(io::Error::other)?;
                     }
-                    Err(fault) => origin.certificate_fault = Some(fault),
                 }
+                Err(fault) => origin.certificate_fault = Some(fault),
             }
-            Ok((Box::new(stream) as _, origin))
-        })
+        }
+        Ok((Box::new(stream) as _, origin))
     }
 }
 

@@ -3,7 +3,6 @@
 use std::io;
 use std::sync::Arc;
 
-use futures_util::future::BoxFuture;
 use rustls::ClientConfig;
 use rustls::pki_types::{CertificateDer, ServerName};
 use tidelog_broker::config::TlsMode;
@@ -38,29 +37,27 @@ impl Dialer {
     }
 
     /// Connects to `host:port`. While TLS is optional, falls back to plaintext for a broker that has not enabled it.
-    pub fn connect(self, address: String) -> BoxFuture<'static, io::Result<Box<dyn ByteStream>>> {
-        Box::pin(async move {
-            let open = async || {
-                let stream = TcpStream::connect(&address).await?;
-                stream.set_nodelay(true).map(|()| stream)
-            };
-            if let Some(config) = self.config {
-                let name = ServerName::try_from(BROKER_NAME).map_err(io::Error::other)?;
-                match TlsConnector::from(config).connect(name, open().await?).await {
-                    Ok(stream) => return Ok(Box::new(stream) as Box<dyn ByteStream>),
-                    Err(error) if self.mode == TlsMode::Required => {
-                        let (kind, reason) = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
-                            Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)) => {
-                                (OTHER_SECRET, "that broker has another cluster secret")
-                            }
-                            _ => (io::ErrorKind::Other, "that broker may have tls = off"),
-                        };
-                        return Err(io::Error::new(kind, format!("the TLS handshake failed ({error}): {reason}")));
-                    }
-                    Err(_) => {}
+    pub async fn connect(self, address: String) -> io::Result<Box<dyn ByteStream>> {
+        let open = async || {
+            let stream = TcpStream::connect(&address).await?;
+            stream.set_nodelay(true).map(|()| stream)
+        };
+        if let Some(config) = self.config {
+            let name = ServerName::try_from(BROKER_NAME).map_err(io::Error::other)?;
+            match TlsConnector::from(config).connect(name, open().await?).await {
+                Ok(stream) => return Ok(Box::new(stream) as Box<dyn ByteStream>),
+                Err(error) if self.mode == TlsMode::Required => {
+                    let (kind, reason) = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+                        Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)) => {
+                            (OTHER_SECRET, "that broker has another cluster secret")
+                        }
+                        _ => (io::ErrorKind::Other, "that broker may have tls = off"),
+                    };
+                    return Err(io::Error::new(kind, format!("the TLS handshake failed ({error}): {reason}")));
                 }
+                Err(_) => {}
             }
-            Ok(Box::new(open().await?))
-        })
+        }
+        Ok(Box::new(open().await?))
     }
 }

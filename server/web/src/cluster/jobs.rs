@@ -75,7 +75,7 @@ impl Cluster {
         let (cluster, (mut caller, answer)) = (Arc::clone(self), oneshot::channel());
         let (take, taken) = oneshot::channel();
         // A task, because a leader may lock jobs for a request whose caller has just left.
-        self.home.spawn(Box::pin(async move {
+        self.home.spawn(async move {
             let jobs = cluster.lock(&receiver, &mut caller).await;
             let receipts: Vec<_> = jobs.iter().flatten().map(|job| receiver.receipt(job)).collect();
             drop(caller.send(jobs));
@@ -87,9 +87,9 @@ impl Cluster {
                 let (topic, own, release) = (Arc::clone(&topic), Arc::clone(&cluster), v1::Release::default());
                 // If this fails, the lock ends by its time.
                 let release = async move { drop(own.settle(&topic, &receipt, Outcome::Release(release)).await) };
-                cluster.home.spawn(Box::pin(release));
+                cluster.home.spawn(release);
             }
-        }));
+        });
         let jobs = answer.await.map_err(|_| Failure::stopping())?;
         // The task has ended if there are no jobs.
         let _ = take.send(());

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use futures_util::future::BoxFuture;
 use tidelog_broker::access::permission::ReadTopic;
 use tidelog_broker::access::permit::Permit;
 use tidelog_client::embedded;
@@ -47,37 +46,35 @@ impl Range {
 impl Cluster {
     /// Returns the range from `start` to the current end, in one partition or in all. If the log lacks that start,
     /// returns what is left of the range, and the reason.
-    pub(crate) fn locate<'a>(
-        &'a self,
-        permit: &'a Permit<ReadTopic>,
-        start: &'a Start,
+    pub(crate) async fn locate(
+        &self,
+        permit: &Permit<ReadTopic>,
+        start: &Start,
         partition: Option<u32>,
-    ) -> BoxFuture<'a, Result<(Range, Option<Failure>)>> {
-        Box::pin(async move {
-            let (retries, name) = (Retries::new(), &permit.target().name);
-            if let Start::Cursor(cursor) = start {
-                self.catch_up_unless(&|state| state.topic_by_name(name).is_none_or(|it| cursor.is_of(it.id))).await?;
+    ) -> Result<(Range, Option<Failure>)> {
+        let (retries, name) = (Retries::new(), &permit.target().name);
+        if let Start::Cursor(cursor) = start {
+            self.catch_up_unless(&|state| state.topic_by_name(name).is_none_or(|it| cursor.is_of(it.id))).await?;
+        }
+        self.catch_up_with(name, partition).await?;
+        loop {
+            let topic = self.topic(permit).await?;
+            check_partition(&topic, partition)?;
+            ensure!(
+                topic.partitions.len() <= PARTITIONS_MAX,
+                "HTTP reads topics of at most {PARTITIONS_MAX} partitions"
+            );
+            // A leader that was just replaced reports an old end. It steps down long before this time is over.
+            let trusts_end = retries.0.elapsed() > PATIENCE * 2 / 3;
+            match self
+                .bounds(&topic, start, partition)
+                .await
+                .and_then(|it| resolve(topic, start, partition, &it, trusts_end))
+            {
+                Ok(located) => return Ok(located),
+                Err(failure) => retries.after(failure).await?,
             }
-            self.catch_up_with(name, partition).await?;
-            loop {
-                let topic = self.topic(permit).await?;
-                check_partition(&topic, partition)?;
-                ensure!(
-                    topic.partitions.len() <= PARTITIONS_MAX,
-                    "HTTP reads topics of at most {PARTITIONS_MAX} partitions"
-                );
-                // A leader that was just replaced reports an old end. It steps down long before this time is over.
-                let trusts_end = retries.0.elapsed() > PATIENCE * 2 / 3;
-                match self
-                    .bounds(&topic, start, partition)
-                    .await
-                    .and_then(|it| resolve(topic, start, partition, &it, trusts_end))
-                {
-                    Ok(located) => return Ok(located),
-                    Err(failure) => retries.after(failure).await?,
-                }
-            }
-        })
+        }
     }
 
     async fn bounds(&self, topic: &Topic, start: &Start, only: Option<u32>) -> Result<Vec<Bounds>> {

@@ -88,29 +88,27 @@ impl Cluster {
 
     /// Passes the next selected records to `take`, and moves the range behind them. Returns the bytes of the others.
     /// Fails only if it has made no progress. Locating the range again then finds out whether records were deleted.
-    pub(crate) fn page<'a>(
-        &'a self,
-        range: &'a mut Range,
-        selection: &'a Selection,
+    pub(crate) async fn page(
+        &self,
+        range: &mut Range,
+        selection: &Selection,
         visitor: Option<String>,
-        take: Take<'a>,
-    ) -> BoxFuture<'a, Result<usize>> {
-        Box::pin(async move {
-            let Pages { reads, subjects, .. } = &self.pages;
-            let own = visitor.map(|it| subjects.of(it).acquire_owned());
-            let turn = timeout(PATIENCE, async { (OptionFuture::from(own).await, reads.acquire().await) }).await;
-            let _turn = turn.map_err(|_| failure!(503, Overloaded, "too many callers read old records"))?;
-            let (mut offsets, mut skipped) = (range.cursor.offsets.clone(), 0);
-            for ends in rounds(range) {
-                match self.scan((&range.topic, &ends), selection, take, (&mut offsets, &mut skipped)).await {
-                    Ok(true) => {}
-                    Err(failure) if offsets == range.cursor.offsets => return Err(failure),
-                    Ok(false) | Err(_) => break,
-                }
+        take: Take<'_>,
+    ) -> Result<usize> {
+        let Pages { reads, subjects, .. } = &self.pages;
+        let own = visitor.map(|it| subjects.of(it).acquire_owned());
+        let turn = timeout(PATIENCE, async { (OptionFuture::from(own).await, reads.acquire().await) }).await;
+        let _turn = turn.map_err(|_| failure!(503, Overloaded, "too many callers read old records"))?;
+        let (mut offsets, mut skipped) = (range.cursor.offsets.clone(), 0);
+        for ends in rounds(range) {
+            match self.scan((&range.topic, &ends), selection, take, (&mut offsets, &mut skipped)).await {
+                Ok(true) => {}
+                Err(failure) if offsets == range.cursor.offsets => return Err(failure),
+                Ok(false) | Err(_) => break,
             }
-            range.cursor = Cursor::new(range.topic.id, offsets);
-            Ok(skipped)
-        })
+        }
+        range.cursor = Cursor::new(range.topic.id, offsets);
+        Ok(skipped)
     }
 
     /// Returns the offset after the last record of each partition in `first..ends`. Aborted records may follow it.

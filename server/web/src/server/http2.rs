@@ -24,7 +24,7 @@ use crate::text::CHUNK_BYTES_MAX;
 pub(super) fn serve(server: &Weak<Server>, gate: &Gate, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
     let (sender, response) = oneshot::channel();
     if let Some(server) = server.upgrade() {
-        server.home.spawn_for_client(exchange(Arc::clone(&server), request, sender).map(drop).boxed());
+        server.home.spawn_for_client(exchange(Arc::clone(&server), request, sender).map(drop));
     } else {
         let head = request.into_parts().0;
         drop(sender.send(origins::share(gate, &head, reply::error_for(&head, &Failure::stopping())).map(whole)));

@@ -217,7 +217,7 @@ impl Session<'_> {
         self.opening.retain(|(_, opened)| !opened.is_closed());
         self.opening.push((topic, opened));
         let (output, own_id) = (Arc::clone(&self.output), id.to_owned());
-        let task = self.api.cluster.spawn(Box::pin(async move {
+        let task = self.api.cluster.spawn(async move {
             let mut subscription = match streams.subscribe(rights, wanted).await {
                 Ok(subscription) => subscription,
                 Err(failure) => return output.answer(&own_id, Err(failure)).await,
@@ -229,7 +229,7 @@ impl Session<'_> {
                     events.into_iter().map(|(event, cursor)| message(&own_id, event.name, cursor.text(), &event.data));
                 let Some(()) = output.send(messages.collect()).await else { return };
             }
-        }));
+        });
         self.subscriptions.push((id.to_owned(), task));
         Ok(())
     }
@@ -260,10 +260,10 @@ impl Session<'_> {
         let record = record_json::read(record.as_bytes(), true, clock).map_err(|error| invalid(error).at(&"record"))?;
         let (delivery, output, id) =
             (self.api.send_one(rights, &permit, record).await?, Arc::clone(&self.output), id.to_owned());
-        self.api.cluster.home.spawn_for_client(Box::pin(async move {
+        self.api.cluster.home.spawn_for_client(async move {
             output.answer(&id, delivery.await.map(|stored| place(&stored)).map_err(Failure::from)).await;
             drop(turn);
-        }));
+        });
         Ok(())
     }
 }

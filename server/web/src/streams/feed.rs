@@ -69,7 +69,7 @@ impl Streams {
         let feed = found.cloned().unwrap_or_else(|| {
             let state = Mutex::new(State { offsets: range.end.offsets.clone(), ..State::default() });
             let feed = feeds.push_mut(Arc::new(Feed { topic: Arc::clone(topic), state }));
-            self.cluster.home.spawn(Box::pin(Arc::clone(self).run(Arc::clone(feed))));
+            self.cluster.home.spawn(Arc::clone(self).run(Arc::clone(feed)));
             Arc::clone(feed)
         });
         let mut state = feed.state.lock();

@@ -65,8 +65,8 @@ impl Presence {
     pub(super) fn start(cluster: &Arc<Cluster>) -> Arc<Self> {
         let (rooms, applied, ready, entered, failures) = Default::default();
         let presence = Arc::new(Self { cluster: Arc::clone(cluster), rooms, applied, ready, entered, failures });
-        cluster.home.spawn(Box::pin(Arc::clone(&presence).follow()));
-        cluster.home.spawn(Box::pin(Arc::clone(&presence).reconcile()));
+        cluster.home.spawn(Arc::clone(&presence).follow());
+        cluster.home.spawn(Arc::clone(&presence).reconcile());
         presence
     }
 

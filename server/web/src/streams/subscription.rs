@@ -8,7 +8,6 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use serde_json::json;
 use tidelog_broker::access::permission::ReadTopic;
 use tidelog_broker::access::permit::Permit;
@@ -69,49 +68,47 @@ pub(crate) struct Subscription {
 
 impl Streams {
     /// Opens a stream, which lasts while the current value of `rights` allows it.
-    pub(crate) fn subscribe(
+    pub(crate) async fn subscribe(
         self: &Arc<Self>,
         mut rights: watch::Receiver<Arc<Rights>>,
         wanted: Wanted,
-    ) -> BoxFuture<'_, Result<Box<Subscription>>> {
-        Box::pin(async move {
-            let (Wanted { topic, selection, start, has_presence }, cluster) = (wanted, &self.cluster);
-            let first = Arc::clone(&rights.borrow_and_update());
-            let permit = first.read(&topic, &selection, has_presence)?;
-            let max = STREAMS_PER_CONNECTION * cluster.node().config.connections_max;
-            ensure!(
-                cluster.metrics.streams.get().unsigned_abs() < max as u64,
-                503,
-                Overloaded,
-                "the broker has {max} streams, the most for its connections_max"
-            );
-            let share = first.take_share(&self.of_subjects, "streams")?;
-            let counted = Counted::new(&cluster.metrics.streams);
-            let located = cluster.locate(&permit, &start, selection.partition).await?;
-            let (subscriber, mut visit) = (Arc::new(Subscriber { selection, inbox: Inbox::default() }), None);
-            if has_presence {
-                visit = Some(self.presence.visit(topic, first.subject(), &subscriber).await?);
-            }
-            let guard = guard(Arc::clone(cluster), rights, permit.clone(), Arc::clone(&subscriber), has_presence);
-            let mut subscription = Box::new(Subscription {
-                streams: Arc::clone(self),
-                skipped_bytes: first.ticket.as_ref().map(|_| 0),
-                rights: first,
-                permit,
-                subscriber,
-                range: located.0,
-                attachment: None,
-                visit,
-                ready: Vec::new(),
-                room: PageRoom::default(),
-                is_live: false,
-                failure: None,
-                _held: (cluster.spawn(Box::pin(guard)), counted, share),
-            });
-            subscription.attach(located.1);
-            subscription.emit("cursor", "{}".into());
-            Ok(subscription)
-        })
+    ) -> Result<Box<Subscription>> {
+        let (Wanted { topic, selection, start, has_presence }, cluster) = (wanted, &self.cluster);
+        let first = Arc::clone(&rights.borrow_and_update());
+        let permit = first.read(&topic, &selection, has_presence)?;
+        let max = STREAMS_PER_CONNECTION * cluster.node().config.connections_max;
+        ensure!(
+            cluster.metrics.streams.get().unsigned_abs() < max as u64,
+            503,
+            Overloaded,
+            "the broker has {max} streams, the most for its connections_max"
+        );
+        let share = first.take_share(&self.of_subjects, "streams")?;
+        let counted = Counted::new(&cluster.metrics.streams);
+        let located = cluster.locate(&permit, &start, selection.partition).await?;
+        let (subscriber, mut visit) = (Arc::new(Subscriber { selection, inbox: Inbox::default() }), None);
+        if has_presence {
+            visit = Some(self.presence.visit(topic, first.subject(), &subscriber).await?);
+        }
+        let guard = guard(Arc::clone(cluster), rights, permit.clone(), Arc::clone(&subscriber), has_presence);
+        let mut subscription = Box::new(Subscription {
+            streams: Arc::clone(self),
+            skipped_bytes: first.ticket.as_ref().map(|_| 0),
+            rights: first,
+            permit,
+            subscriber,
+            range: located.0,
+            attachment: None,
+            visit,
+            ready: Vec::new(),
+            room: PageRoom::default(),
+            is_live: false,
+            failure: None,
+            _held: (cluster.spawn(guard), counted, share),
+        });
+        subscription.attach(located.1);
+        subscription.emit("cursor", "{}".into());
+        Ok(subscription)
     }
 }
 
