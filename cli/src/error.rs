@@ -21,11 +21,9 @@ use tidelog_client::{
     AdminError, BrokerId, CallError, ConsumeError, ConsumerConfigError, ErrorCode, OffsetCheck, ProducerConfigError,
     QueueError, TransactionError,
 };
-use tidelog_console::views::error::{RequestError, Resume};
 use tidelog_log::inspect::{DumpError, ExportError, VerifyError};
 use tidelog_proto::batch::BatchError;
 use tidelog_proto::text::Counted;
-use tidelog_records::RunError;
 use tidelog_server::BrokerError;
 use tidelog_server::config::ConfigError;
 
@@ -36,9 +34,11 @@ pub(crate) use self::dev::DevError;
 pub(crate) use self::interrupted::Interrupted;
 pub(crate) use self::queue::QueueCommandError;
 pub(crate) use self::replay::ReplayError;
-pub(crate) use self::route::RouteError;
+pub(crate) use self::route::{RoundError, RouteError};
 pub(crate) use self::security::SecurityError;
 pub(crate) use self::usage::UsageError;
+use crate::records::RunError;
+use crate::views::error::{RequestError, Resume};
 
 /// The error that ends a command.
 #[derive(Debug, thiserror::Error)]

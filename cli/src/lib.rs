@@ -1,18 +1,23 @@
-//! The commands of `tidelog`. They are a library, so that they compile while the broker is still being optimised.
+//! The commands of `tidelog`.
 //!
-//! This crate is not optimised. What runs for each record is in [`tidelog_records`].
+//! - `commands`: one file or folder for each; `flags`, `options`, `session`, `terminal`, `error`: what they share
+//! - `records`: reads, writes and copies records in the formats of users
+//! - `console`: the web pages of a broker; `views`: what these and the commands both show
 
 #![forbid(unsafe_code)]
 
 mod commands;
+mod console;
 mod error;
 mod flags;
 mod losses;
 mod options;
 mod ranges;
+mod records;
 mod session;
 mod terminal;
 mod topic_configs;
+mod views;
 
 use std::ffi::OsString;
 use std::hint;

@@ -6,13 +6,13 @@ use std::str::FromStr;
 use tidelog_client::{
     Admin, AdminError, Client, ErrorCode, IsolationLevel, NewTopic, Offset, OutOfRange, Position, TopicDescription,
 };
-use tidelog_console::views::error::RequestError;
-use tidelog_console::views::offsets::{OffsetRange, Place};
-use tidelog_console::views::partitions::offset_at;
 use tidelog_proto::text::Basis;
 
 use crate::error::CommandError;
 use crate::terminal::{Counted, LocalTimestamp};
+use crate::views::error::RequestError;
+use crate::views::offsets::{OffsetRange, Place};
+use crate::views::partitions::offset_at;
 
 /// The offsets to read in one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]

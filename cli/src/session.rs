@@ -13,11 +13,10 @@ pub(crate) mod sessions;
 pub(crate) mod state_file;
 mod trust;
 
-pub(crate) use tidelog_console::views::brokers::{ANSWER_TIMEOUT, Brokers, POLL_INTERVAL};
-pub(crate) use tidelog_records::runtime::Interrupt;
-
 pub(crate) use self::confirmation::Confirmation;
 pub(crate) use self::connection::{ChosenBy, Cluster, Connection};
 pub(crate) use self::contexts::{Contexts, contexts_path};
 pub(crate) use self::producer_options::ProducerOptions;
 pub(crate) use self::trust::Trust;
+pub(crate) use crate::records::runtime::Interrupt;
+pub(crate) use crate::views::brokers::{ANSWER_TIMEOUT, Brokers, POLL_INTERVAL};

@@ -1,25 +1,22 @@
 //! Alerts that the broker itself raises.
 //!
 //! - `rules`: checks the broker periodically and returns findings (`finding`)
-//! - `alert_book`: decides when a finding fires an alert, and when the alert resolves
-//! - `webhook`: delivers these changes
+//! - `webhook`: delivers the alerts that fire or resolve
 
-mod alert_book;
 pub(crate) mod rules;
 mod webhook;
-
-pub(crate) use alert_book::{Alert, AlertBook, AlertChange};
-pub(crate) use webhook::{CHANGES_WAITING_MAX, Webhook};
 
 use std::fmt;
 use std::sync::Weak;
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
+use tidelog_broker::admin::alert_book::AlertBook;
+pub use tidelog_broker::config::{WebhookError, WebhookUrl};
 use tidelog_broker::gauges::gauge;
 use tidelog_broker::replicas::Node;
 
-pub use tidelog_broker::config::{WebhookError, WebhookUrl};
+pub(crate) use webhook::{CHANGES_WAITING_MAX, Webhook};
 
 /// Counts the alerts of a broker at each scrape.
 #[derive(Debug)]

@@ -1,18 +1,15 @@
-//! The broker process: assembles the core, its protocols and its administration.
+//! The broker process: assembles the core and its protocols.
 //!
 //! - [`Broker`]: a broker, from its configuration to its shutdown
 //! - `TestCluster` (feature `test-cluster`): several brokers in one process, for tests
 //! - [`config`]: file, environment variables and command line flags
-//! - [`admin`], [`security`]: calls of administrators, and the setup of security
+//! - [`security`]: the setup of security
 //! - [`transport`]: the HTTP port, health checks and reflection
 //! - [`alerts`], `trace_exporter`: alerts and traces
 //!
-//! Nothing here runs for each record, so this crate is compiled without optimisation. Records pass through
-//! `tidelog-grpc` or `tidelog-kafka` to `tidelog-broker`, whose entry points return boxed futures for that reason.
-//!
 //! ```
-//! use tidelog_server::Broker;
-//! use tidelog_server::config::Settings;
+//! use crate::Broker;
+//! use crate::config::Settings;
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! let data_dir = tempfile::tempdir()?;
@@ -32,33 +29,27 @@
 
 #![forbid(unsafe_code)]
 
-pub mod admin;
 pub mod alerts;
-#[cfg(test)]
-mod amqp_tests;
 pub mod broker;
-#[cfg(test)]
-mod kafka_tests;
 mod released;
-mod schedules;
 pub mod security;
 #[cfg(any(test, feature = "test-cluster"))]
 mod testing;
 mod trace_exporter;
 pub mod transport;
 mod web_client;
-#[cfg(test)]
-mod web_tests;
 
 #[doc(hidden)]
 pub use tidelog_amqp::listing as amqp_listing;
 
+pub use tidelog_broker::connections::ByteStream;
+
 pub use broker::local_link::LocalLink;
 pub use released::*;
-pub use tidelog_broker::connections::ByteStream;
+
 #[doc(hidden)]
 pub use tidelog_broker::removal::Removal;
-pub use tidelog_grpc::platform::{Platform, Port};
+pub use tidelog_port::platform::{Platform, Port};
 /// The former name of [`Platform`].
 #[deprecated = "use `Platform`"]
 pub type Machine = Platform;

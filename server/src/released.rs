@@ -8,6 +8,11 @@ pub mod access {
     pub use tidelog_grpc::calls;
 }
 
+/// The gRPC service `tidelog.v1.Admin`.
+pub mod admin {
+    pub use tidelog_grpc::services::admin::AdminService;
+}
+
 /// The gRPC service `tidelog.v1.Broker`.
 pub mod broker_service {
     pub use tidelog_grpc::services::broker::{BrokerService, ClusterCalls};
@@ -56,5 +61,5 @@ pub mod replicas {
 
 /// The cluster's certificate authority.
 pub mod tls {
-    pub use tidelog_grpc::tls::{TlsError, authority_pem};
+    pub use tidelog_port::tls::{TlsError, authority_pem};
 }

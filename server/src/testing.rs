@@ -34,5 +34,3 @@ mod table_tests;
 mod unary_tests;
 #[cfg(test)]
 mod upgrade_tests;
-#[cfg(test)]
-pub(crate) mod users;

@@ -11,7 +11,7 @@ use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use tidelog_broker::connections::ByteStream;
-use tidelog_grpc::tls::provider::{client_config, read_certificates};
+use tidelog_port::tls::provider::{client_config, read_certificates};
 use tidelog_proto::security::SYSTEM_CA_FILES;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;

@@ -1,12 +1,12 @@
 //! `tidelog amqp`: what AMQP clients have declared.
 
 use clap::Subcommand;
-use tidelog_console::views::amqp::tables;
 
 use crate::error::CommandError;
 use crate::options::{Options, Outcome};
 use crate::session::{Connection, running};
 use crate::terminal::{Table, printable};
+use crate::views::amqp::tables;
 
 const HEADINGS: [[&str; 6]; 3] = [
     ["VHOST", "EXCHANGE", "NATIVE NAME", "TYPE", "FLAGS", "ARGUMENTS"],

@@ -13,6 +13,7 @@ mod manifest;
 mod partition_files;
 mod queues;
 pub(crate) mod restore;
+mod restoring;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder};
@@ -26,11 +27,7 @@ use tidelog_client::{
     Admin, AdminError, Client, ErrorCode, GroupPartition, IsolationLevel, Offset, OutOfRange, Position,
     TopicDescription,
 };
-use tidelog_console::views::offsets::Place;
-use tidelog_console::views::partitions::offset_at;
-use tidelog_console::views::transactions::{HeldBack, held_back};
 use tidelog_proto::text::parse_size;
-use tidelog_records::Totals;
 
 use self::manifest::{AMQP_NOTE, BackedUpPartition, GroupOffsets, Manifest};
 use self::partition_files::PartitionFiles;
@@ -38,9 +35,13 @@ use self::queues::SavedQueues;
 use crate::error::{BackupError, CommandError, Interrupted};
 use crate::flags::values;
 use crate::options::{Options, Outcome};
+use crate::records::Totals;
 use crate::session::{Connection, Interrupt, running};
 use crate::terminal::{ByteCount, Counted, Output, Progress, note};
 use crate::topic_configs::{Cleanup, Configs, config, own_configs, unfinished_restore};
+use crate::views::offsets::Place;
+use crate::views::partitions::offset_at;
+use crate::views::transactions::{HeldBack, held_back};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Backup {

@@ -6,9 +6,10 @@
 //! | `ranges` | the offsets that consumers read |
 //! | `report`, `chart` | the output |
 //!
-//! The clients are in [`tidelog_records::bench`].
+//! The clients are in [`self::clients`].
 
 mod chart;
+mod clients;
 mod load;
 mod ranges;
 mod report;
@@ -21,15 +22,15 @@ use clap::{Args, Subcommand};
 use futures_util::future::try_join_all;
 use tidelog_client::{Client, Partitioning};
 use tidelog_proto::text::DurationText;
-use tidelog_records::RunError;
-use tidelog_records::bench::{Clients, Measured, SECOND, Schedule, Senders, follow_all, start_over};
 use tokio::time::{Instant, interval_at};
 
+use self::clients::{Clients, Measured, SECOND, Schedule, Senders, follow_all, start_over};
 use self::load::{BenchTopic, Load};
 use self::report::Report;
 use crate::error::CommandError;
 use crate::error::interrupted::Interrupted;
 use crate::options::{Options, Outcome};
+use crate::records::RunError;
 use crate::session::producer_options::ProducerOptions;
 use crate::session::{Interrupt, running};
 use crate::terminal::output::Output;

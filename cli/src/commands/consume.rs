@@ -1,5 +1,7 @@
 //! `tidelog consume`: reads records of topics.
 
+mod copying;
+
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
@@ -7,19 +9,19 @@ use clap::Args;
 use tidelog_client::{
     AutoCommit, Client, Consumer, ConsumerBuilder, Filter, IsolationLevel, Offset, OutOfRange, Position,
 };
-use tidelog_console::views::offsets::{OffsetRange, Place};
-use tidelog_console::views::partitions::{chosen, offset_at};
-use tidelog_records::RunError;
-use tidelog_records::consume::{Copying, End, Last};
-use tidelog_records::format::{FormatParts, OutputRecord};
-use tidelog_records::output::RecordOutput;
 
+use self::copying::{Copying, End, Last};
 use crate::error::{CommandError, Interrupted, UsageError};
 use crate::flags::values;
 use crate::options::{Options, Outcome};
 use crate::ranges::{LeftOut, PartitionSpan, from_last_record, numbers, resolve, tell_times};
+use crate::records::RunError;
+use crate::records::format::{FormatParts, OutputRecord};
+use crate::records::output::RecordOutput;
 use crate::session::{Connection, Interrupt, running};
 use crate::terminal::{Counted, output_record};
+use crate::views::offsets::{OffsetRange, Place};
+use crate::views::partitions::{chosen, offset_at};
 
 /// The largest value of `--last`. It is limited because the records stay in memory until all partitions are read.
 const LAST_MAX: i64 = 100_000;

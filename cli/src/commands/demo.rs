@@ -2,6 +2,7 @@
 
 mod input;
 mod tour;
+mod traffic;
 
 use std::path::PathBuf;
 

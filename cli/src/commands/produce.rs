@@ -1,23 +1,24 @@
 //! `tidelog produce`: appends records to a topic.
 
-use std::env;
-use std::fs;
+mod production;
+
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+use std::{env, fs};
 
 use clap::{Args, ValueEnum};
 use serde_json::json;
 use tidelog_client::{Client, Partitioning, ProducerBuilder, TopicDescription, TraceContext};
-use tidelog_records::RunError;
-use tidelog_records::input::{CsvOptions, RecordFormat};
-use tidelog_records::produce::Production;
 use tokio::time::timeout;
 
+use self::production::Production;
 use crate::error::{CommandError, Interrupted, UsageError};
 use crate::flags::values;
 use crate::options::{Options, Outcome};
 use crate::ranges::topic_in_use;
+use crate::records::RunError;
+use crate::records::input::{CsvOptions, RecordFormat};
 use crate::session::{ANSWER_TIMEOUT, Connection, Interrupt, ProducerOptions, running};
 use crate::terminal::{ByteCount, Counted, Progress};
 

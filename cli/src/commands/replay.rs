@@ -4,6 +4,7 @@
 //! written since the progress was last stored.
 
 mod into;
+mod replaying;
 mod state;
 
 use std::future::pending;
@@ -13,21 +14,21 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 use tidelog_client::{Client, IsolationLevel, Position};
-use tidelog_console::views::offsets::{OffsetRange, OffsetsError, Place};
-use tidelog_console::views::partitions::chosen;
-use tidelog_records::Totals;
-use tidelog_records::format::FormatParts;
-use tidelog_records::output::closed;
-use tidelog_records::replay::{Break, Merge, Pacer, PartitionState, Rate, ReplayState, Replaying, Speed, Target};
 use tokio::time::Instant;
 
 use self::into::Into;
+use self::replaying::{Break, Merge, Pacer, PartitionState, Rate, ReplayState, Replaying, Speed, Target};
 use crate::error::{CommandError, ReplayError, UsageError};
 use crate::flags::values;
 use crate::options::{Options, Outcome};
 use crate::ranges::{LeftOut, PartitionSpan, numbers, resolve, tell_times};
+use crate::records::Totals;
+use crate::records::format::FormatParts;
+use crate::records::output::closed;
 use crate::session::{Connection, Interrupt, running, state_file};
 use crate::terminal::{ByteCount, Counted, Progress, output_record};
+use crate::views::offsets::{OffsetRange, OffsetsError, Place};
+use crate::views::partitions::chosen;
 
 /// Replay a range of a topic to standard output, a file or another topic, at the original speed or faster.
 ///

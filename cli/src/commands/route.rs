@@ -4,6 +4,7 @@ mod ends;
 mod instance;
 mod mirror;
 mod offsets;
+mod router;
 mod topics;
 
 use std::collections::BTreeSet;
@@ -15,12 +16,12 @@ use clap::Args;
 use regex::Regex;
 use serde_json::json;
 use tidelog_client::{Client, ClientBuilder, Filter};
-use tidelog_records::route::{Router, Sink};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::ends::End;
 use self::instance::{Failure, Instance};
 use self::mirror::Needs;
+use self::router::{Router, Sink};
 use crate::error::{CommandError, RouteError, UsageError};
 use crate::flags::values;
 use crate::options::{Options, Outcome};

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use tidelog_console::views::text::listed;
+use crate::views::text::listed;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BackupError {

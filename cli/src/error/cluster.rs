@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use tidelog_client::BrokerId;
-use tidelog_console::views::text::{Counted, listed};
+
+use crate::views::text::{Counted, listed};
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ClusterError {

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use tidelog_console::views::text::Counted;
+use crate::views::text::Counted;
 
 /// Errors of `tidelog dev`.
 #[derive(Debug, thiserror::Error)]

@@ -1,7 +1,8 @@
 //! Errors of `tidelog queue`.
 
 use tidelog_client::TaskId;
-use tidelog_console::views::text::Counted;
+
+use crate::views::text::Counted;
 
 /// A queue command could not do its work, although the brokers answered.
 #[derive(Debug, thiserror::Error)]

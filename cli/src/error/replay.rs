@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use tidelog_console::views::text::Counted;
+use crate::views::text::Counted;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReplayError {

@@ -1,7 +1,6 @@
 //! Errors of `tidelog route`.
 
-use tidelog_client::CallError;
-use tidelog_records::route::RoundError;
+use tidelog_client::{AbortCause, CallError, CommitError, ConsumeError, ErrorCode, SendError, TransactionError};
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RouteError {
@@ -66,4 +65,61 @@ pub(crate) enum RouteError {
     TakenOver(String),
     #[error("interrupted before the end; to resume, run the same command again")]
     Interrupted,
+}
+
+/// A round has failed. Its consumer must not commit again, because it has passed records that may not be stored.
+#[derive(Debug, thiserror::Error)]
+pub enum RoundError {
+    /// The source cannot be read.
+    #[error("{0}")]
+    Consume(#[from] ConsumeError),
+    /// The transaction has failed.
+    #[error("{0}")]
+    Transaction(#[from] TransactionError),
+    /// The other cluster has not stored a record.
+    #[error("{0}")]
+    Send(#[from] SendError),
+    /// The offsets were not committed.
+    #[error("{0}")]
+    Commit(#[from] CommitError),
+}
+
+impl RoundError {
+    /// Checks whether a new consumer and producer may succeed, from the committed offsets.
+    pub fn is_retriable(&self) -> bool {
+        match self {
+            Self::Consume(error) => error.is_retriable(),
+            Self::Transaction(error) => error.is_retriable() || error.is_outcome_unknown() || error.is_fenced(),
+            Self::Send(error) => {
+                error.failed_records().map_or(error.is_retriable(), |it| it.first_error.is_retriable())
+            }
+            Self::Commit(error) => error.is_retriable(),
+        }
+    }
+
+    /// Returns the code with which a broker has refused the records, the transaction or the group member.
+    pub fn code(&self) -> Option<ErrorCode> {
+        match self {
+            Self::Transaction(error) => error.broker_error()?.code,
+            Self::Send(SendError::Topic { error, .. })
+            | Self::Consume(ConsumeError::Group(CallError::Refused { error, .. }))
+            | Self::Commit(CommitError::Refused(error)) => error.code,
+            _ => None,
+        }
+    }
+
+    /// Checks whether the target has refused a record for its size or content.
+    pub fn is_about_record(&self) -> bool {
+        let is_too_large = match self {
+            Self::Transaction(TransactionError::Aborted(cause)) => {
+                matches!(**cause, AbortCause::Send(SendError::RecordTooLarge { .. }))
+            }
+            error => matches!(error, Self::Send(SendError::RecordTooLarge { .. })),
+        };
+        is_too_large
+            || matches!(
+                self.code(),
+                Some(ErrorCode::BatchTooLarge | ErrorCode::InvalidRecord | ErrorCode::InvalidTimestamp)
+            )
+    }
 }

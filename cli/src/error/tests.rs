@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use tidelog_client::{AdminError, CallError, ConsumeError, Offset, OffsetRange, PartitionId, TopicName};
-use tidelog_console::views::error::RequestError;
 
 use crate::error::CommandError;
 use crate::error::context::ContextError;
+use crate::views::error::RequestError;
 
 #[test]
 fn errors_name_the_value_the_cause_and_the_next_step() {

@@ -1,6 +1,6 @@
 //! Errors for command lines that clap accepts but that are still invalid.
 
-use tidelog_console::views::offsets::OffsetsError;
+use crate::views::offsets::OffsetsError;
 
 /// Flags that exclude each other, or a value that is out of bounds.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -4,9 +4,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
-pub(crate) use tidelog_console::views::values::{filter, header, record_rate, seconds};
 use tidelog_proto::text::{DurationError, parse_duration, parse_size};
 use tidelog_server::config::expanded_path;
+
+pub(crate) use crate::views::values::{filter, header, record_rate, seconds};
 
 /// Parses a duration such as `5ms` or `1s`; `5` is 5 milliseconds.
 pub(crate) fn milliseconds(text: &str) -> Result<Duration, DurationError> {

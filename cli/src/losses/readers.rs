@@ -4,13 +4,13 @@ use std::fmt::Display;
 
 use serde_json::json;
 use tidelog_client::{Admin, Client, GroupDescription, Queue, QueueError};
-use tidelog_console::views::error::RequestError;
-use tidelog_console::views::groups::{committed, offsets_of};
-use tidelog_console::views::queues;
 
 use super::records::Ranges;
 use super::{Loss, Losses};
 use crate::terminal::{Counted, printable};
+use crate::views::error::RequestError;
+use crate::views::groups::{committed, offsets_of};
+use crate::views::queues;
 
 /// Describes the deletion of a group.
 pub(crate) async fn of_group(admin: &Admin, name: &str, group: GroupDescription) -> Losses {

@@ -8,9 +8,9 @@ use std::ops::Range;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::json;
 use tidelog_client::{Admin, AdminError, Client, ClusterConfig, ConfigChange, Offset, TopicDescription};
-use tidelog_records::clock::now_ms;
 
 use super::{Loss, Losses, readers};
+use crate::records::clock::now_ms;
 use crate::terminal::{ByteCount, Counted, listed};
 use crate::topic_configs::{Cleanup, Limit, config, config_key};
 

@@ -1,9 +1,8 @@
 //! Runs commands on a Tokio runtime.
 
-use tidelog_records::runtime::{self, Interrupt};
-
 use crate::error::{CommandError, Interrupted};
 use crate::options::Outcome;
+use crate::records::runtime::{self, Interrupt};
 
 type Ended = Result<Outcome, CommandError>;
 

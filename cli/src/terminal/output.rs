@@ -6,11 +6,11 @@ use std::io::{self, BufWriter, IsTerminal, StdoutLock, Write};
 use clap::ValueEnum;
 use serde_json::Value;
 use tidelog_proto::batch::{BatchError, RecordBatch};
-use tidelog_records::RunError;
-use tidelog_records::dump::write_records;
-use tidelog_records::format::{FormatParts, OutputRecord};
 
+use super::dump::write_records;
 use crate::error::{CommandError, UsageError};
+use crate::records::RunError;
+use crate::records::format::{FormatParts, OutputRecord};
 
 /// The format of results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

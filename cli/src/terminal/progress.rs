@@ -87,7 +87,7 @@ impl Drop for Progress {
     }
 }
 
-impl tidelog_records::Progress for Progress {
+impl crate::records::Progress for Progress {
     fn advance(&self, amount: u64) {
         self.bar.inc(amount);
     }

@@ -102,11 +102,6 @@ pub fn findings(node: &Node) -> Vec<Finding> {
     Hub::of(node).map(|hub| hub.stuck_letters()).unwrap_or_default()
 }
 
-/// Returns a warning, with its remedy, if a rule reaches into a virtual host that it does not name.
-pub fn rules_warning(node: &Node) -> Option<String> {
-    Hub::of(node)?.overlapping_rule()
-}
-
 impl Hub {
     fn of(node: &Node) -> Option<Arc<Self>> {
         node.plane.extensions.get::<Weak<Self>>()?.upgrade()

@@ -36,5 +36,5 @@ mod tests;
 mod topology;
 pub mod wire;
 
-pub use hub::{findings, rules_warning};
+pub use hub::findings;
 pub use server::start;

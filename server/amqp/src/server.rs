@@ -24,13 +24,19 @@ struct AmqpListener {
     /// `None` if the config `amqp` is off. The limits of connections bound the channel.
     server: Option<mpsc::UnboundedSender<Accepted>>,
     refused: Attempts,
+    /// Leads to the hub, once it has started.
+    relay: RelayService,
 }
 
 /// Starts the listener, which calls `services` as the broker's own client. Returns them with its service for peers.
 pub fn start(node: &Arc<Node>, connector: Connector, services: Routes) -> (Running, Routes) {
     let ((sender, accepted), relay) = (mpsc::unbounded_channel(), RelayService::default());
     let server = node.config.amqp.then_some(sender);
-    node.plane.listeners.register(Arc::new(AmqpListener { server, refused: Attempts::default() }));
+    node.plane.listeners.register(Arc::new(AmqpListener {
+        server,
+        refused: Attempts::default(),
+        relay: relay.clone(),
+    }));
     let metrics = Arc::new(Metrics::registered(&node.plane.metrics));
     let (home, running) = Home::new(node, connector, services.clone());
     home.spawn(serve(Arc::clone(&home), metrics, relay.clone(), accepted));
@@ -69,6 +75,10 @@ async fn serve(
 impl Listener for AmqpListener {
     fn recognises(&self, head: Head) -> bool {
         head.starts_with(b"AMQP")
+    }
+
+    fn rules_warning(&self) -> Option<String> {
+        self.relay.0.get()?.upgrade()?.overlapping_rule()
     }
 
     fn accept(&self, stream: Box<dyn ByteStream>, caller: Caller) -> BoxFuture<'_, ()> {

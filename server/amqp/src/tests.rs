@@ -1,4 +1,4 @@
-//! Tests of the layers without I/O. Those with brokers are in `server/src/amqp_tests`.
+//! Tests of the layers without I/O. Those with brokers are in `tests/protocols/amqp`.
 
 mod message;
 mod topology;

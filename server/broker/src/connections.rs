@@ -51,6 +51,11 @@ pub trait Listener: fmt::Debug + Send + Sync {
     /// Takes a connection, which still has its first bytes. It counts against the limits of connections until `stream`
     /// is dropped. The port drops the future when it closes.
     fn accept(&self, stream: Box<dyn ByteStream>, caller: Caller) -> BoxFuture<'_, ()>;
+
+    /// Returns a warning, with its remedy, if a rule allows more in this protocol than it seems to.
+    fn rules_warning(&self) -> Option<String> {
+        None
+    }
 }
 
 /// The listeners that have registered themselves.
@@ -60,6 +65,11 @@ pub struct Listeners(Mutex<Vec<Arc<dyn Listener>>>);
 impl Listeners {
     pub fn register(&self, listener: Arc<dyn Listener>) {
         self.0.lock().push(listener);
+    }
+
+    pub fn rules_warnings(&self) -> Vec<String> {
+        let listeners = self.0.lock().clone();
+        listeners.iter().filter_map(|listener| listener.rules_warning()).collect()
     }
 
     /// Returns the listener for a connection that begins with `head`.

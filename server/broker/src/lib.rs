@@ -5,6 +5,7 @@
 //!
 //! ```text
 //! lifecycle, gauges, metadata_calls      start and stop; what concerns all features
+//! admin, security, schedules             the calls of administrators; tasks at fixed times
 //! transactions                           ends transactions in partitions, groups and queues
 //! consumer_groups, queues                features, which own their state
 //! cluster, replicas                      the metadata, and the replicas that it assigns to this broker
@@ -21,6 +22,7 @@
 #![allow(missing_docs, clippy::missing_errors_doc, clippy::missing_panics_doc, reason = "an internal crate")]
 
 pub mod access;
+pub mod admin;
 mod blocking_pool;
 pub mod clock;
 pub mod cluster;
@@ -45,6 +47,8 @@ pub mod remote;
 pub mod removal;
 pub mod replicas;
 pub mod reply_error;
+pub mod schedules;
+pub mod security;
 #[cfg(test)]
 mod testing;
 pub mod trace;

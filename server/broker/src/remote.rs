@@ -51,6 +51,20 @@ pub trait OtherBrokers: fmt::Debug + Send + Sync {
         request: v1::DescribeConfigsRequest,
     ) -> Answer<'a, v1::DescribeConfigsResponse>;
 
+    fn describe_broker<'a>(
+        &self,
+        peers: &'a Peers,
+        broker: BrokerId,
+        request: v1::DescribeBrokerRequest,
+    ) -> Answer<'a, v1::DescribeBrokerResponse>;
+
+    fn confirm<'a>(
+        &self,
+        peers: &'a Peers,
+        broker: BrokerId,
+        request: peer::ConfirmRequest,
+    ) -> Answer<'a, peer::ConfirmResponse>;
+
     /// Asks a coordinator whether a consumer group exists.
     fn has_group<'a>(&self, peers: &'a Peers, coordinator: BrokerId, group_id: &'a GroupId) -> Answer<'a, bool>;
 

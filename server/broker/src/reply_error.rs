@@ -22,6 +22,9 @@ pub enum CallError {
     TooLarge(Box<v1::Error>),
     #[error("the member has opened a newer stream")]
     Replaced,
+    /// The broker has a bug, or its runtime is shutting down.
+    #[error("{0}")]
+    Internal(String),
     /// An error of the protocol's own, such as a broken stream of requests. It returns to that protocol unchanged.
     #[error("{0}")]
     Transport(Box<dyn Error + Send + Sync>),

@@ -24,6 +24,7 @@ use tidelog_broker::config::TlsMode;
 use tidelog_broker::connections::Caller;
 use tidelog_broker::connections::extra_listener::ExtraListener;
 use tidelog_broker::connections::origin::Origin;
+use tidelog_port::http_api::bearer_token;
 use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::security::Name;
@@ -191,17 +192,6 @@ fn conclude(access: &Access, headers: &HeaderMap) {
         Some(_) => Outcome::Failed,
     };
     access.conclude(outcome, format_args!("{}", status.as_ref().map_or("", Status::message)));
-}
-
-/// Returns the token in the header `authorization`. An open cluster ignores what is not meant for it: a proxy may have
-/// put its own credentials there, and a user may still have the session of an earlier cluster at the same address.
-pub fn bearer_token<'a>(gate: &Gate, headers: &'a HeaderMap) -> Option<&'a str> {
-    let (scheme, token) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
-    let (token, has_users) = (token.trim(), !gate.security().borrow().users.is_empty());
-    let is_meant = has_users && token.starts_with(tidelog_broker::access::tokens::PREFIX)
-        || gate.config.accepts_jwts()
-        || gate.requirement() == Requirement::Login;
-    (scheme.eq_ignore_ascii_case("bearer") && is_meant).then_some(token)
 }
 
 fn throttle(gate: &Arc<Gate>, user: &Name, rate: Rate, body: Body) -> Body {

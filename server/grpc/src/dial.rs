@@ -12,6 +12,7 @@ use tidelog_broker::access::cluster_secret::{ClusterSecret, Purpose};
 use tidelog_broker::access::gate::{Gate, Requirement};
 use tidelog_broker::access::tokens::JoinToken;
 use tidelog_broker::config::BrokerConfig;
+use tidelog_port::tls::dialer::Dialer;
 use tidelog_proto::api::peer;
 use tidelog_proto::api::peer::trust_client::TrustClient;
 use tidelog_proto::ids::BrokerId;
@@ -24,7 +25,6 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
 use crate::dial::start_error::SecurityStartError;
-use crate::tls::dialer::Dialer;
 
 /// The timeout for connecting to a broker and authenticating.
 const AUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(3);

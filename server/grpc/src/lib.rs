@@ -1,9 +1,7 @@
-//! The main port of a broker: connections, TLS, and the gRPC services that carry records.
+//! The gRPC services of a broker, and its calls to other brokers.
 //!
 //! - [`port`]: the gRPC server with its limits; [`services`]: its calls, which it hands to the core
-//! - `listener`, [`tls`], [`platform`]: accepts connections, and finds their protocol
 //! - `access_layer`, `request_limits`, `call_deadline`: what each request passes first
-//! - [`http_api`]: the requests that are not gRPC
 //! - [`calls`]: the table of all calls, with the permission that each needs
 //! - `status`, `raw_body`: errors and batches in the form of gRPC
 //! - [`dial`], `other_brokers`: connections and calls to other brokers
@@ -17,15 +15,11 @@ pub mod access_layer;
 mod call_deadline;
 pub mod calls;
 pub mod dial;
-pub mod http_api;
 pub mod leader_hints;
-pub mod listener;
 pub mod other_brokers;
-pub mod platform;
 pub mod port;
 mod request_limits;
 pub mod services;
 pub mod status;
 #[cfg(test)]
 mod testing;
-pub mod tls;

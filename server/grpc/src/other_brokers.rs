@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use tidelog_broker::limits::MESSAGE_BYTES_MAX;
 use tidelog_broker::remote::{Answer, OtherBrokers, Reply};
 use tidelog_proto::api::peer::participation_client::ParticipationClient;
+use tidelog_proto::api::peer::trust_client::TrustClient;
 use tidelog_proto::api::v1::admin_client::AdminClient;
 use tidelog_proto::api::v1::broker_client::BrokerClient;
 use tidelog_proto::api::v1::groups_client::GroupsClient;
@@ -114,6 +115,30 @@ impl OtherBrokers for Forwarder {
         Box::pin(async move {
             let mut client = AdminClient::new(peers.channel(broker).await.map_err(reason)?);
             Ok(client.describe_configs(request).await.map_err(reason)?.into_inner())
+        })
+    }
+
+    fn describe_broker<'a>(
+        &self,
+        peers: &'a Peers,
+        broker: BrokerId,
+        request: v1::DescribeBrokerRequest,
+    ) -> Answer<'a, v1::DescribeBrokerResponse> {
+        Box::pin(async move {
+            let mut client = AdminClient::new(peers.channel(broker).await.map_err(reason)?);
+            Ok(client.describe_broker(request).await.map_err(reason)?.into_inner())
+        })
+    }
+
+    fn confirm<'a>(
+        &self,
+        peers: &'a Peers,
+        broker: BrokerId,
+        request: peer::ConfirmRequest,
+    ) -> Answer<'a, peer::ConfirmResponse> {
+        Box::pin(async move {
+            let mut client = TrustClient::new(peers.channel(broker).await.map_err(reason)?);
+            Ok(client.confirm(request).await.map_err(reason)?.into_inner())
         })
     }
 

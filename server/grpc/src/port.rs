@@ -11,6 +11,10 @@ use http::{Request, Response};
 use tidelog_broker::data_plane::DataPlane;
 use tidelog_broker::limits::MESSAGE_BYTES_MAX;
 use tidelog_broker::replicas::Node;
+use tidelog_port::http_api::{HEADER_BYTES_MAX, WithHttpApi};
+use tidelog_port::listener::peer_connection::{confine, is_peer};
+use tidelog_port::listener::{Connection, connections, places};
+use tidelog_port::platform::Port;
 use tidelog_proto::api::grpc::raw_body;
 use tidelog_proto::api::peer::participation_server::ParticipationServer;
 use tidelog_proto::api::v1::broker_server::{Broker, BrokerServer};
@@ -27,11 +31,8 @@ use tower::util::{MapRequestLayer, MapResponseLayer};
 
 use crate::access_layer::AccessLayer;
 use crate::call_deadline::DeadlineLayer;
-use crate::http_api::WithHttpApi;
-use crate::listener::peer_connection::{confine, is_peer};
-use crate::listener::{Connection, connections, places};
-use crate::platform::Port;
 use crate::request_limits::body::scan_requests;
+use crate::services::admin::AdminService;
 use crate::services::broker::BrokerService;
 use crate::services::groups::GroupsService;
 use crate::services::queues::QueuesService;
@@ -41,9 +42,6 @@ use crate::status::count_failure;
 /// The maximum HTTP/2 frame size, large enough for a full batch with its overhead. The default of 16 KiB halves the
 /// throughput.
 pub const FRAME_BYTES: u32 = 512 * 1024;
-
-/// Maximum size of request headers, as HTTP/2 counts it. A typical call has a few hundred bytes.
-pub const HEADER_BYTES_MAX: u32 = 16 * 1024;
 
 /// Maximum number of streams that a client may reset before the broker has processed them. Beyond that, the broker
 /// closes the connection, to defend against the HTTP/2 rapid reset attack.
@@ -55,16 +53,16 @@ const LOCAL_RESETS_MAX: usize = 1024;
 /// Extra time after the request timeout before a call is cut off. It lets the call return its own timeout error first.
 const DEADLINE_MARGIN: Duration = Duration::from_secs(5);
 
-/// Returns the routes of the services that carry records: `Broker`, `Groups`, `Queues`, `Transactions`, and those of
-/// other brokers.
-pub fn routes(node: &Arc<Node>, queues: QueuesService) -> Routes {
+/// Returns the routes of all services but `Security` and `Trust`, which the broker's own client must not reach.
+pub fn routes(node: &Arc<Node>) -> Routes {
     let groups = GroupsServer::new(GroupsService(Arc::clone(node)));
-    let queues = QueuesServer::new(queues);
+    let queues = QueuesServer::new(QueuesService { node: Arc::clone(node) });
     let transactions = TransactionsServer::new(TransactionsService(Arc::clone(node)));
     broker_routes(BrokerService::new(Arc::clone(&node.plane), Arc::clone(node) as _))
         .add_service(groups.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(queues.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(transactions.max_decoding_message_size(MESSAGE_BYTES_MAX))
+        .add_service(AdminService::new(Arc::clone(node)).into_server())
         .add_service(ParticipationServer::new(TransactionsService(Arc::clone(node))))
         .add_service(MapRequestLayer::new(raw_body::detach).named_layer(node.peers().service().into_server()))
 }

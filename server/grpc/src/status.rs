@@ -37,6 +37,7 @@ fn status_of(error: CallError) -> Status {
         // Generic clients know this code for oversized messages.
         CallError::TooLarge(error) => with_details(Code::ResourceExhausted, &error),
         CallError::Replaced => Status::aborted(error.to_string()),
+        CallError::Internal(message) => Status::internal(message),
         CallError::Transport(error) => Status::from_error(error),
     }
 }

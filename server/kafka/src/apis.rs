@@ -34,7 +34,7 @@ pub struct KafkaApi {
 }
 
 /// Builds the table. A row without a handler is served by the connection, because it uses the connection's state, or by
-/// the broker's administration.
+/// `admin`.
 macro_rules! apis {
     ($($module:ident: $usage:ident, $($serve:path,)? => $needs:literal;)*) => {
         /// All APIs of Kafka that a broker serves.
@@ -56,7 +56,7 @@ macro_rules! apis {
                 let response = $serve(call, header.request(rest)?);
                 return Ok(response.map(|response| header.response::<codec::$module::Request>(&response)).boxed());
             })?)*
-            (call.shared.admin.serve)(call, header, rest)
+            crate::admin::serve(call, header, rest)
         }
     };
 }

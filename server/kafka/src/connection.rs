@@ -74,7 +74,7 @@ pub(crate) async fn serve(node: Arc<Node>, stream: Connection, caller: Caller, s
         added: Arc::new(AddedTransactions::new(&caller.origin)),
         caller,
         output,
-        sasl: Sasl::new(shared.admin),
+        sasl: Sasl::new(),
         producing: Producing::default(),
         fetching: Fetching::default(),
         produce_turn: Turn::of(Rate::ProduceBytes),

@@ -80,7 +80,9 @@ impl From<CallError> for Failure {
     fn from(error: CallError) -> Self {
         match error {
             CallError::Refused(error) | CallError::TooLarge(error) => error.into(),
-            CallError::Replaced | CallError::Transport(_) => Self { code: -1, message: Some(error.to_string()) },
+            CallError::Replaced | CallError::Internal(_) | CallError::Transport(_) => {
+                Self { code: -1, message: Some(error.to_string()) }
+            }
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! This crate only translates. Records pass through the sessions of `produce` and the reads of `fetch`, and groups are
 //! those of `consumer_groups`. So both protocols have the same permits, limits and metrics. The APIs for administration
-//! are served by `tidelog-server`, through `administration`.
+//! are in `admin`.
 //!
 //! - `codec`: the types of the wire format, and the generated messages
 //! - `listener`, `frames`, `connection`: requests and responses on a connection, in order
@@ -20,7 +20,7 @@
 #![allow(missing_docs, clippy::missing_errors_doc, clippy::missing_panics_doc, reason = "an internal crate")]
 
 mod added;
-pub mod administration;
+pub mod admin;
 pub mod apis;
 pub mod call;
 pub mod codec;
@@ -52,7 +52,6 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use self::administration::Administration;
 use self::listener::KafkaListener;
 
 /// The time in which a member that has received its assignment fetches the offsets of its group.
@@ -61,7 +60,6 @@ pub const FETCHES_OFFSETS_WITHIN: Duration = Duration::from_secs(1);
 /// What all connections share.
 #[derive(Debug)]
 struct Shared {
-    admin: &'static Administration,
     /// The clients that this broker has disconnected.
     disconnected: Attempts,
     /// The requests for a missing topic that Kafka would have created.
@@ -79,13 +77,12 @@ pub struct KafkaServer {
 }
 
 impl KafkaServer {
-    pub fn start(node: &Arc<Node>, admin: &'static Administration) -> Self {
+    pub fn start(node: &Arc<Node>) -> Self {
         let (sender, mut accepted) = mpsc::unbounded_channel();
         let server = node.config.kafka.then_some(sender);
         node.plane.listeners.register(Arc::new(KafkaListener { server, refused: Attempts::default() }));
         let large_requests = Arc::new(Semaphore::new(frames::LARGE_REQUESTS_BYTES));
         let shared = Arc::new(Shared {
-            admin,
             disconnected: Attempts::default(),
             uncreated: Attempts::default(),
             large_requests,

@@ -10,12 +10,12 @@ use tidelog_broker::access::tokens;
 use tidelog_broker::clock::now_ms;
 use tidelog_broker::connections::origin::Origin;
 use tidelog_broker::replicas::Node;
+use tidelog_broker::security::change;
 use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::security::Secret;
 use tidelog_proto::security::scram::Mechanism;
 
-use super::administration::Administration;
 use super::codec::{Api as _, Writer, sasl_authenticate, sasl_handshake};
 use super::failure::{Failure, ILLEGAL_SASL_STATE, UNSUPPORTED_SASL_MECHANISM};
 use super::frames::{Closing, Header};
@@ -29,7 +29,6 @@ const MECHANISMS: [&str; 4] = ["SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER", 
 
 /// The login of a connection.
 pub(crate) struct Sasl {
-    admin: &'static Administration,
     caller: Option<Authenticated>,
     expected: Option<Expected>,
     /// After a handshake of version 0, tokens arrive without a header.
@@ -47,8 +46,8 @@ enum Expected {
 }
 
 impl Sasl {
-    pub(crate) fn new(admin: &'static Administration) -> Self {
-        Self { admin, caller: None, expected: None, is_bare: false }
+    pub(crate) fn new() -> Self {
+        Self { caller: None, expected: None, is_bare: false }
     }
 
     pub(crate) fn serves(header: &Header) -> bool {
@@ -124,7 +123,8 @@ impl Sasl {
             None => return Err(v1::Error::new(ErrorCode::InvalidRequest, "a login begins with SaslHandshake")),
             Some(Expected::ScramFirst(mechanism)) => {
                 let (scram, challenge) =
-                    Scram::start(gate, (self.admin.cluster_secret)(node), from, mechanism, text.expose()).await?;
+                    Scram::start(gate, async { change::secret(node).await.cloned() }, from, mechanism, text.expose())
+                        .await?;
                 self.expected = Some(Expected::ScramLast(Box::new(scram)));
                 return Ok(challenge.into());
             }

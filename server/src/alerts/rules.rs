@@ -4,26 +4,24 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidelog_broker::admin::alert_book::{AlertBook, AlertChange, OnDemand};
 use tidelog_broker::clock::now_ms;
 use tidelog_broker::cluster::describe;
 use tidelog_broker::finding::{AlertRule, Finding};
 use tidelog_broker::open_files::OpenFiles;
 use tidelog_broker::replicas::health::{Trouble, troubles};
 use tidelog_broker::replicas::{Node, clock_skew, maintenance};
-use tidelog_grpc::tls::acceptor::Acceptor;
 use tidelog_log::LogIdentity;
+use tidelog_port::tls::acceptor::Acceptor;
 use tidelog_proto::ids::BrokerId;
 use tidelog_raft::METADATA_LOG;
-use tokio::sync::{Notify, mpsc};
-use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use crate::alerts::{AlertBook, AlertChange, CHANGES_WAITING_MAX, Webhook};
+use crate::alerts::{CHANGES_WAITING_MAX, Webhook};
 
 /// The longest interval between two checks.
 const INTERVAL: Duration = Duration::from_secs(5);
-
-/// How long a caller waits for the check that it has asked for.
-const ON_DEMAND_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An alert fires when the certificate is valid for fewer days than this.
 const CERTIFICATE_DAYS_MIN: i64 = 14;
@@ -45,22 +43,6 @@ pub(crate) async fn run(node: Arc<Node>) {
         }
     };
     tokio::join!(check_periodically(&node, &sender), deliveries);
-}
-
-/// Lets a caller ask for a check between the periodic ones.
-#[derive(Default)]
-struct OnDemand {
-    asked: Notify,
-    checked: Notify,
-}
-
-/// Checks the rules now, so that a health check sees what has just happened.
-pub(crate) async fn check_now(node: &Node) {
-    let on_demand = node.plane.extensions.get_or_init(OnDemand::default);
-    let checked = on_demand.checked.notified();
-    on_demand.asked.notify_one();
-    // No check follows during a shutdown.
-    drop(timeout(ON_DEMAND_TIMEOUT, checked).await);
 }
 
 async fn check_periodically(node: &Node, webhook: &mpsc::Sender<AlertChange>) {
@@ -170,7 +152,7 @@ fn check_rules(node: &Node, sync_p99: Option<Duration>) -> Vec<Finding> {
     findings.extend(tidelog_broker::queues::owner::findings(node));
     findings.extend(tidelog_broker::replicas::findings::findings(node, &|identity| name(node, identity)));
     findings.extend(tidelog_amqp::findings(node));
-    findings.extend(crate::schedules::ticker::findings(node));
+    findings.extend(tidelog_broker::schedules::ticker::findings(node));
     findings.extend(tidelog_broker::transactions::monitor::findings(node));
     findings.extend(lagging_groups(node, config.alert_group_lag_seconds));
     findings

@@ -11,6 +11,7 @@ use http_body_util::Full;
 use prometheus_client::metrics::counter::Counter;
 use serde_json::{Value, json};
 use tidelog_broker::access::read_secret_file;
+use tidelog_broker::admin::alert_book::AlertChange;
 use tidelog_broker::config::WebhookUrl;
 use tidelog_proto::ids::BrokerId;
 use tidelog_proto::security::SecretFileError;
@@ -18,7 +19,6 @@ use tidelog_raft::blocking;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use super::alert_book::AlertChange;
 use crate::web_client as web;
 
 /// Capacity of the delivery queue: enough for every possible alert to fire or resolve several times.
@@ -143,7 +143,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::alerts::Alert;
+    use tidelog_broker::admin::alert_book::Alert;
 
     #[tokio::test]
     async fn failed_delivery_is_retried_with_all_changes() {

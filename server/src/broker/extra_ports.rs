@@ -10,7 +10,7 @@ use futures_util::{FutureExt as _, TryFutureExt as _};
 use tidelog_broker::connections::ByteStream;
 use tidelog_broker::connections::extra_listener::ExtraListener;
 use tidelog_broker::replicas::Node;
-use tidelog_grpc::platform::{Arrival, Port};
+use tidelog_port::platform::{Arrival, Port};
 use tidelog_raft::metadata::{ListenerAddresses, ListenerName};
 
 /// The main port with the ports of the extra listeners.

@@ -7,7 +7,7 @@ use tidelog_broker::access::gate::Gate;
 use tidelog_broker::access::tokens::{Holder, Session};
 use tidelog_broker::clock::now_ms;
 use tidelog_broker::connections::ByteStream;
-use tidelog_grpc::tls::dialer::Dialer;
+use tidelog_port::tls::dialer::Dialer;
 use tidelog_proto::security::Secret;
 
 const HOUR_MS: i64 = 60 * 60 * 1000;

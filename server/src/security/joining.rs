@@ -9,15 +9,14 @@ use tidelog_broker::access::read_secret_file;
 use tidelog_broker::access::tokens::JoinToken;
 use tidelog_broker::config::BrokerConfig;
 use tidelog_broker::lifecycle::leave_empty_cluster;
+use tidelog_broker::security::files::Files;
 use tidelog_grpc::dial::start_error::SecurityStartError;
-use tidelog_grpc::tls::dialer::{Dialer, OTHER_SECRET};
+use tidelog_port::tls::dialer::{Dialer, OTHER_SECRET};
 use tidelog_raft::metadata::Address;
 use tidelog_raft::peers::Connector;
 use tidelog_raft::{DirectoryIdentity, lone_founder};
 use tokio::time::timeout;
 use tonic::Code;
-
-use super::files::Files;
 
 /// How long the start waits for each broker in `join`.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -47,7 +46,7 @@ pub(super) async fn leave_for_token(config: &BrokerConfig, files: &Files) -> Res
         )));
     }
     tracing::warn!(left = %own.cluster_id, "left the broker's own empty cluster to join that of the join token");
-    files.clear()
+    Ok(files.clear()?)
 }
 
 /// Fails if brokers in `join` have another secret than this stray broker, and none has the same.

@@ -8,9 +8,9 @@ use futures_util::future::BoxFuture;
 use tidelog_broker::access::ClusterSecret;
 use tidelog_broker::config::TlsMode;
 use tidelog_broker::connections::ByteStream;
-use tidelog_grpc::tls::authority::authorities;
-use tidelog_grpc::tls::dialer::Dialer;
 use tidelog_log::environment::{Environment, RealEnvironment};
+use tidelog_port::tls::authority::authorities;
+use tidelog_port::tls::dialer::Dialer;
 
 /// Returns the address that the broker of a data directory advertises, if the directory records it.
 #[must_use]

@@ -17,20 +17,20 @@ use tidelog_broker::access::tokens::JoinToken;
 use tidelog_broker::access::{ClusterSecret, read_secret_file};
 use tidelog_broker::config::{BrokerConfig, TlsMode};
 use tidelog_broker::data_plane::DataPlane;
+use tidelog_broker::security::files::Files;
 use tidelog_grpc::dial;
 use tidelog_grpc::dial::start_error::SecurityStartError;
-use tidelog_grpc::tls::acceptor::Acceptor;
-use tidelog_grpc::tls::authority::authorities;
-use tidelog_grpc::tls::dialer::Dialer;
-use tidelog_grpc::tls::provider::provider;
 use tidelog_log::environment::{Environment, RealEnvironment};
+use tidelog_port::tls::acceptor::Acceptor;
+use tidelog_port::tls::authority::authorities;
+use tidelog_port::tls::dialer::Dialer;
+use tidelog_port::tls::provider::provider;
 use tidelog_proto::security::scram::Verifier;
 use tidelog_raft::metadata::Address;
 use tidelog_raft::peers::Connector;
 use tidelog_raft::{DirectoryIdentity, lone_founder};
 use tokio::time::Instant;
 
-use super::files::Files;
 use super::{joining, upkeep};
 
 /// What the rest of the start needs.

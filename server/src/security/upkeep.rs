@@ -8,19 +8,18 @@ use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use http::Request;
 use http_body_util::Full;
-use parking_lot::Mutex;
 use tidelog_broker::access::gate::Requirement;
 use tidelog_broker::access::jwt::JwtKeys;
 use tidelog_broker::clock::now_ms;
 use tidelog_broker::config::{JwtIssuer, expanded_path};
 use tidelog_broker::connections::Attempts;
 use tidelog_broker::replicas::Node;
-use tidelog_grpc::tls::acceptor::Acceptor;
+use tidelog_broker::security::files::remember_requirement;
+use tidelog_port::tls::acceptor::Acceptor;
 use tidelog_raft::blocking;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::files::Files;
 use crate::web_client as web;
 
 #[derive(Default)]
@@ -73,24 +72,6 @@ async fn follow_quotas(node: &Node) {
     while security.changed().await.is_ok() {
         let current = Arc::clone(&security.borrow_and_update());
         node.plane.gate.buckets.follow(&current);
-    }
-}
-
-/// Stores what the cluster requires, for the time between the next start and the arrival of current metadata.
-pub(super) async fn remember_requirement(node: &Node) {
-    /// Keeps a call that has read an older requirement from writing last.
-    static WRITING: Mutex<()> = Mutex::new(());
-    let gate = Arc::clone(&node.plane.gate);
-    if !gate.is_current() || gate.security().borrow().version == 0 {
-        return;
-    }
-    let files = Files { environment: Arc::clone(node.host.environment()), dir: node.config.data_dir.clone() };
-    let write = move || {
-        let _only = WRITING.lock();
-        files.remember(gate.requirement())
-    };
-    if let Ok(Err(error)) = blocking(write).await {
-        tracing::error!(%error, "failed to store the access mode; after a restart, the previous one applies briefly");
     }
 }
 

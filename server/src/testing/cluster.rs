@@ -1,7 +1,7 @@
 //! A cluster within one process, for tests, with fault injection.
 //!
 //! ```
-//! use tidelog_server::TestCluster;
+//! use crate::TestCluster;
 //!
 //! # #[tokio::main(flavor = "multi_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -253,8 +253,11 @@ impl TestCluster {
     }
 
     /// Blocks both workers of a broker until the result is dropped.
-    #[cfg(test)]
-    pub(crate) async fn pause(&self, id: u32) -> [std::sync::mpsc::SyncSender<()>; 2] {
+    ///
+    /// # Panics
+    /// The broker does not run.
+    #[doc(hidden)]
+    pub async fn pause(&self, id: u32) -> [std::sync::mpsc::SyncSender<()>; 2] {
         let (_, running) = self.running().find(|(other, _)| *other == id).expect("the broker runs");
         let block = async || {
             let ((resume, resumed), (begin, begun)) =

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use tidelog_broker::data_plane::DataPlane;
 use tidelog_broker::limits::MESSAGE_BYTES_MAX;
-use tidelog_grpc::platform::Port;
 use tidelog_grpc::port;
+use tidelog_port::platform::Port;
 use tidelog_proto::api::FILE_DESCRIPTOR_SET;
 use tidelog_proto::api::v1::broker_server::Broker;
 use tokio::sync::{oneshot, watch};
@@ -76,7 +76,8 @@ pub async fn serve(
 mod tests {
     use std::collections::HashMap;
 
-    use tidelog_grpc::port::{FRAME_BYTES, HEADER_BYTES_MAX};
+    use tidelog_grpc::port::FRAME_BYTES;
+    use tidelog_port::http_api::HEADER_BYTES_MAX;
     use tidelog_raft::peers::PEER_WINDOW_BYTES;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpStream;

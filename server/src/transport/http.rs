@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+pub use http::StatusCode;
 use http::{HeaderMap, Method, Request, Response, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
@@ -22,9 +23,9 @@ use tidelog_broker::connections::places::Places;
 use tidelog_broker::connections::socket::Socket;
 use tidelog_broker::connections::{Attempts, ByteStream};
 use tidelog_broker::data_plane::DataPlane;
-use tidelog_grpc::listener::rewound::Rewound;
-use tidelog_grpc::platform::Port;
-use tidelog_grpc::tls::acceptor::{Acceptor, Service};
+use tidelog_port::listener::rewound::Rewound;
+use tidelog_port::platform::Port;
+use tidelog_port::tls::acceptor::{Acceptor, Service};
 use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
 use tokio::io::AsyncReadExt as _;
@@ -33,11 +34,8 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::transport::health::Readiness;
-use crate::transport::visitors::{self, METRICS};
-
-pub use http::StatusCode;
-
 pub use crate::transport::visitors::Visitor;
+use crate::transport::visitors::{self, METRICS};
 
 /// How long a client may take to send its request headers.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);

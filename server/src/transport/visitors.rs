@@ -12,13 +12,12 @@ use tidelog_broker::access::gate::Gate;
 use tidelog_broker::connections::origin::Origin;
 use tidelog_broker::data_plane::DataPlane;
 use tidelog_broker::replicas::Node;
-use tidelog_grpc::access_layer::bearer_token;
+use tidelog_broker::security::login;
+use tidelog_port::http_api::bearer_token;
 use tidelog_proto::api::v1;
 use tidelog_proto::security::{AccessMode, Operation, Resource, Secret};
 use tidelog_raft::metadata::ClusterVersion;
 use tokio::time::timeout;
-
-use crate::security::login;
 
 /// The cookie of pages over HTTPS. Its prefix makes browsers refuse it from other hosts and over plain HTTP.
 const SECURE_COOKIE: &str = "__Host-tidelog";

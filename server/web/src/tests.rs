@@ -1,4 +1,4 @@
-//! Tests of the layers without I/O. Those with brokers are in `server/src/web_tests`.
+//! Tests of the layers without I/O. Those with brokers are in `tests/protocols/http`.
 
 use bytes::Bytes;
 use fastrand::Rng;

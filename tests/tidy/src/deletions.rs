@@ -8,7 +8,7 @@ const WALL_CLOCK: [&str; 12] = [
     "server/broker/src/clock.rs",
     "server/broker/src/data_plane.rs",
     "server/broker/src/trace/",
-    "server/grpc/src/tls/",
+    "server/port/src/tls/",
     "server/kafka/src/sasl.rs",
     "server/src/alerts/",
     "server/src/broker/local_link.rs",

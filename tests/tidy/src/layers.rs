@@ -4,7 +4,7 @@ use crate::tree::Manifest;
 
 /// Each crate's folder, its package name, and the crates of ours (without the prefix `tidelog-`) and `CONFINED`
 /// libraries that it may use.
-const LAYERS: [(&str, &str, &str); 25] = [
+const LAYERS: [(&str, &str, &str); 24] = [
     ("proto", "tidelog-proto", "tonic prost"),
     ("proto/generator", "tidelog-proto-generator", "prost tonic"),
     ("log", "tidelog-log", "proto"),
@@ -15,14 +15,17 @@ const LAYERS: [(&str, &str, &str); 25] = [
     ("server/broker", "tidelog-broker", "proto log state raft tokio prost"),
     ("server/kafka", "tidelog-kafka", "proto log state raft broker tokio prost"),
     ("server/link", "tidelog-link", "proto raft broker client tokio tonic hyper"),
-    ("server/web", "tidelog-web", "proto log raft broker grpc link client tokio tonic hyper prost"),
+    ("server/web", "tidelog-web", "proto log raft broker port link client tokio tonic hyper prost"),
     ("server/amqp", "tidelog-amqp", "proto log state raft broker link client tokio tonic prost"),
-    ("server/grpc", "tidelog-grpc", "proto log state raft broker tokio tonic hyper prost"),
-    ("server", "tidelog-server", "proto log state raft broker grpc kafka link amqp web client tokio tonic hyper prost"),
+    ("server/port", "tidelog-port", "proto log raft broker tokio tonic hyper"),
+    ("server/grpc", "tidelog-grpc", "proto log state raft broker port tokio tonic hyper prost"),
+    (
+        "server",
+        "tidelog-server",
+        "proto log state raft broker port grpc kafka link amqp web client tokio tonic hyper prost",
+    ),
     ("client", "tidelog-client", "proto tokio tonic hyper prost"),
-    ("cli/records", "tidelog-records", "proto client tokio"),
-    ("cli/console", "tidelog-console", "proto client server records tokio"),
-    ("cli", "tidelog", "proto log server client records console prove tokio"),
+    ("cli", "tidelog", "proto log server client prove tokio"),
     ("tests", "tidelog-tests", EVERYTHING),
     // The checker depends on no crate of the product, so that it does not share their bugs.
     ("tests/checker", "tidelog-checker", ""),

@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize as _;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use tidelog_console::views::queues::TopicQueue;
-use tidelog_records::Totals;
-use tidelog_records::input::read_to_string;
 
 use crate::error::{BackupError, CommandError};
+use crate::records::Totals;
+use crate::records::input::read_to_string;
 use crate::session::state_file;
+use crate::views::queues::TopicQueue;
 
 pub(super) const FILE: &str = "backup.json";
 

@@ -8,15 +8,15 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tidelog_client::{Client, DeliveryState, Queue, QueueBuilder, QueueError, Record, Schedule, TopicDescription};
-use tidelog_console::views::error::RequestError;
-use tidelog_console::views::queues::TopicQueue;
 use tidelog_proto::queue::DLQ_SUFFIX;
 use tidelog_proto::security::AMQP_TOPIC;
-use tidelog_records::restore::Renumbered;
 
+use super::restoring::Renumbered;
 use crate::error::{BackupError, CommandError};
 use crate::session::state_file;
 use crate::terminal::note;
+use crate::views::error::RequestError;
+use crate::views::queues::TopicQueue;
 
 const FILE: &str = "queues.json";
 

@@ -7,15 +7,15 @@ use clap::Args;
 use serde_json::json;
 use tidelog_client::{Client, Compression, ConfigChange, NewTopic, Partitioning, QueueError};
 use tidelog_proto::queue::DLQ_SUFFIX;
-use tidelog_records::Totals;
-use tidelog_records::restore::{Renumbered, Restoring};
 
 use super::groups;
 use super::manifest::{AMQP_NOTE, Manifest};
 use super::queues::{self, SavedQueue};
+use super::restoring::{Renumbered, Restoring};
 use crate::error::{BackupError, CommandError, Interrupted};
 use crate::flags::values;
 use crate::options::{Options, Outcome};
+use crate::records::Totals;
 use crate::session::{Connection, Interrupt, running};
 use crate::terminal::{Counted, Output, Progress, Table, note, or_dash, printable};
 use crate::topic_configs::{RESTORING, unfinished_restore};

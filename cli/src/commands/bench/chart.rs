@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use tidelog_records::bench::Second;
+use super::clients::Second;
 
 const WIDTH: f64 = 760.0;
 const PANEL_HEIGHT: f64 = 180.0;

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use clap::Args;
 use tidelog_client::{Client, NewTopic, TopicDescription};
-use tidelog_console::views::error::RequestError;
 
 use crate::error::CommandError;
 use crate::flags::values;
 use crate::session::connection::Connection;
+use crate::views::error::RequestError;
 
 /// The largest record value that a benchmark may send. It is slightly below the highest batch size limit of a topic.
 const VALUE_BYTES_MAX: u32 = 8_000_000;

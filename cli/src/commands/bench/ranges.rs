@@ -1,8 +1,8 @@
 //! The offsets that the consumers of a benchmark read.
 
 use tidelog_client::{Client, Consumer, IsolationLevel, Offset, OffsetSpec, Position};
-use tidelog_records::bench::{Range, shares};
 
+use super::clients::{Range, shares};
 use super::load::BenchTopic;
 use crate::error::CommandError;
 

@@ -4,8 +4,8 @@ use std::ops::Range;
 
 use hdrhistogram::Histogram;
 use serde_json::{Map, Value, json};
-use tidelog_records::bench::{Measured, Second, Totals, millis};
 
+use super::clients::{Measured, Second, Totals, millis};
 use crate::error::CommandError;
 use crate::options::Outcome;
 use crate::terminal::output::Output;

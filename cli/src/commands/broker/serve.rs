@@ -1,16 +1,13 @@
 //! `tidelog serve`: runs a broker.
 
-use std::env;
-use std::fs;
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::{env, fs};
 
 use clap::Args;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
-use tidelog_console::Console;
-use tidelog_records::RunError;
 use tidelog_server::Broker;
 use tidelog_server::config::{BrokerConfig, Settings, TlsMode};
 use tokio::signal::unix::{SignalKind, signal};
@@ -18,8 +15,10 @@ use tracing::dispatcher::{Dispatch, set_global_default};
 use tracing_subscriber::EnvFilter;
 
 use crate::commands::dev::DevCluster;
+use crate::console::Console;
 use crate::error::CommandError;
 use crate::options::{Options, Outcome};
+use crate::records::RunError;
 use crate::session::{Interrupt, running};
 use crate::terminal::Output;
 
@@ -232,9 +231,9 @@ fn with_broker_crates(filter: &str) -> String {
     let copies = filter.split(',').filter_map(|directive| directive.strip_prefix("tidelog_server")).map(|rest| {
         match rest.strip_prefix("::kafka") {
             Some(rest) => format!(",tidelog_kafka{rest}"),
-            None => format!(
-                ",tidelog_broker{rest},tidelog_grpc{rest},tidelog_kafka{rest},tidelog_amqp{rest},tidelog_web{rest}"
-            ),
+            None => {
+                ["broker", "port", "grpc", "kafka", "amqp", "web"].map(|name| format!(",tidelog_{name}{rest}")).concat()
+            }
         }
     });
     copies.fold(filter.to_owned(), |all, copy| all + &copy)
@@ -246,8 +245,8 @@ mod tests {
     fn a_filter_for_the_server_covers_all_crates_of_the_broker() {
         assert_eq!(
             super::with_broker_crates("warn,tidelog_server=info,tidelog_server::kafka=debug"),
-            "warn,tidelog_server=info,tidelog_server::kafka=debug,tidelog_broker=info,tidelog_grpc=info,\
-             tidelog_kafka=info,tidelog_amqp=info,tidelog_web=info,tidelog_kafka=debug"
+            "warn,tidelog_server=info,tidelog_server::kafka=debug,tidelog_broker=info,tidelog_port=info,\
+             tidelog_grpc=info,tidelog_kafka=info,tidelog_amqp=info,tidelog_web=info,tidelog_kafka=debug"
         );
     }
 }

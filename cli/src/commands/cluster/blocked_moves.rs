@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tidelog_client::{Admin, BrokerId, PartitionDescription};
-use tidelog_console::views::health::{Group, is_led, some_of};
 use tokio::time::{Instant, sleep};
 
 use super::targets::{answers, partitions};
 use crate::error::{ClusterError, CommandError};
 use crate::terminal::{listed, note};
+use crate::views::health::{Group, is_led, some_of};
 
 /// The pause before each check.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);

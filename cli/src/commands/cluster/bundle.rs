@@ -19,12 +19,12 @@ use serde_json::json;
 use tar::{Builder, Header};
 use tidelog_client::ClientBuilder;
 use tidelog_proto::text::Timestamp;
-use tidelog_records::clock::now_ms;
 
 use self::snapshot::Snapshot;
 use crate::error::CommandError;
 use crate::flags::values;
 use crate::options::{Options, Outcome};
+use crate::records::clock::now_ms;
 use crate::session::{ANSWER_TIMEOUT, Connection, state_file};
 use crate::terminal::{ByteCount, Counted, Table};
 

@@ -5,9 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use tidelog_client::{AdminError, CallError, Client, ClusterConfig, ConfigChange};
-use tidelog_console::views::error::UNIMPLEMENTED;
-use tidelog_console::views::health::is_deleted;
-use tidelog_console::views::text::listed;
 
 use crate::commands::topic::configs::key_value;
 use crate::error::{ClusterError, CommandError};
@@ -16,6 +13,9 @@ use crate::options::{Options, Outcome};
 use crate::session::Connection;
 use crate::terminal::{Output, Table};
 use crate::topic_configs::own_configs;
+use crate::views::error::UNIMPLEMENTED;
+use crate::views::health::is_deleted;
+use crate::views::text::listed;
 
 /// The only config of a cluster that is no default of topics.
 const OFFSETS_RETENTION: &str = "offsets_retention_minutes";

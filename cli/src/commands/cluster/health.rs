@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use clap::Args;
 use serde_json::json;
-use tidelog_console::views::health::{Findings, look_at};
-use tidelog_records::output::closed;
 use tokio::time::{Instant, sleep};
 
 use super::outage::Reachable;
 use crate::error::CommandError;
 use crate::options::{Options, Outcome};
+use crate::records::output::closed;
 use crate::session::{Connection, POLL_INTERVAL};
 use crate::terminal::Output;
+use crate::views::health::{Findings, look_at};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Health {

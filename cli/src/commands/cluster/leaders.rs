@@ -6,7 +6,6 @@ use std::collections::btree_map::Entry;
 use clap::Args;
 use serde_json::json;
 use tidelog_client::{Admin, BrokerId};
-use tidelog_console::views::health::is_deleted;
 use tokio::time::{Instant, sleep};
 
 use super::blocked_moves::unless_blocked;
@@ -15,6 +14,7 @@ use crate::error::{ClusterError, CommandError};
 use crate::options::{Options, Outcome};
 use crate::session::{Connection, POLL_INTERVAL};
 use crate::terminal::{Counted, Output, Progress};
+use crate::views::health::is_deleted;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct TransferLeader {

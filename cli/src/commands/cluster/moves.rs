@@ -7,7 +7,6 @@ use clap::Args;
 use futures_util::future::join_all;
 use serde_json::json;
 use tidelog_client::{Admin, BrokerId, BrokerRemoval, PartitionDescription};
-use tidelog_console::views::health::{Group, is_led, some_of};
 use tokio::time::{Instant, sleep};
 
 use super::blocked_moves::unless_blocked;
@@ -19,6 +18,7 @@ use crate::flags::values;
 use crate::options::{Options, Outcome};
 use crate::session::{Connection, POLL_INTERVAL};
 use crate::terminal::{Progress, listed, note};
+use crate::views::health::{Group, is_led, some_of};
 
 /// If a partition's replicas differ from the requested ones for this long, the command assumes that a later
 /// reassignment has overridden its request. A shorter mismatch may just be stale metadata on one broker.

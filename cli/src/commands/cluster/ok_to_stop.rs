@@ -6,7 +6,6 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 use tidelog_client::BrokerId;
-use tidelog_console::views::health::{Findings, Group, Replication, some_of, survey};
 use tokio::time::{Instant, sleep};
 
 use super::outage::Reachable;
@@ -15,6 +14,7 @@ use crate::error::CommandError;
 use crate::options::{Options, Outcome};
 use crate::session::{Connection, POLL_INTERVAL};
 use crate::terminal::{listed, note};
+use crate::views::health::{Findings, Group, Replication, some_of, survey};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct OkToStop {

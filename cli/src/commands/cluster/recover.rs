@@ -11,7 +11,6 @@ use clap::Args;
 use futures_util::{StreamExt as _, stream};
 use serde_json::json;
 use tidelog_client::{Admin, BrokerId, Offset};
-use tidelog_console::views::health::{Group, is_led, some_of};
 use tidelog_server::recover_metadata;
 use tokio::time::{Instant, sleep};
 
@@ -22,6 +21,7 @@ use crate::flags::values;
 use crate::options::{Options, Outcome};
 use crate::session::{Connection, POLL_INTERVAL};
 use crate::terminal::{Output, note};
+use crate::views::health::{Group, is_led, some_of};
 
 /// How long to wait for a recovered partition to start accepting records.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,12 +1,12 @@
 //! Looks up and validates the partition and the brokers given on the command line.
 
 use tidelog_client::{Admin, AdminError, BrokerId, PartitionDescription};
-use tidelog_console::views::error::RequestError;
-use tidelog_console::views::health::is_deleted;
 use tokio::time::timeout;
 
 use crate::error::{CommandError, UsageError};
 use crate::session::ANSWER_TIMEOUT;
+use crate::views::error::RequestError;
+use crate::views::health::is_deleted;
 
 /// Parses a partition written as `topic/number`.
 pub(crate) fn named_partition(text: &str) -> Result<(&str, u32), UsageError> {

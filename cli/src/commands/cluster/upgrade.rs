@@ -2,11 +2,11 @@
 
 use serde_json::json;
 use tidelog_client::{AdminError, CallError, ClusterUpgrade};
-use tidelog_console::views::error::UNIMPLEMENTED;
 
 use crate::error::{ClusterError, CommandError};
 use crate::options::{Options, Outcome};
 use crate::session::Connection;
+use crate::views::error::UNIMPLEMENTED;
 
 pub(super) async fn finalize(connection: Connection, options: Options) -> Result<Outcome, CommandError> {
     let upgraded = connection.admin().await?.upgrade_cluster().await;

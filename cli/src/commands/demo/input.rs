@@ -1,13 +1,11 @@
 //! The input of the demo: lines of text files.
 
-use std::env;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{env, fs, io};
 
 use bytes::Bytes;
-use tidelog_records::demo::TextFile;
 
+use super::traffic::TextFile;
 use crate::error::CommandError;
 use crate::terminal::note;
 

@@ -1,20 +1,19 @@
 //! The operations on the local cluster.
 
-use std::fs;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::Child;
-use std::thread;
 use std::time::Duration;
+use std::{fs, thread};
 
 use rustix::process::Signal;
 use tidelog_client::{BrokerId, BrokerStatus, Client};
-use tidelog_console::{Fault, LocalBroker, LocalCluster, ProcessState};
-use tidelog_records::RunError;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::majority;
+use crate::console::{Fault, LocalBroker, LocalCluster, ProcessState};
 use crate::error::{CommandError, DevError};
+use crate::records::RunError;
 use crate::session::dev_cluster::process::{self, ServerProcess, log_path};
 use crate::session::dev_cluster::{DevNode, DevState};
 use crate::session::state_file;

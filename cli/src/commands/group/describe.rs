@@ -5,12 +5,12 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::{Value, json};
 use tidelog_client::{Assignor, GroupDescription, GroupPartition, OffsetCheck};
-use tidelog_console::views::groups::{Behind, look_up_all};
 
 use super::list::unless_queue;
 use crate::error::CommandError;
 use crate::session::Connection;
 use crate::terminal::{Counted, Output, Table, or_dash};
+use crate::views::groups::{Behind, look_up_all};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Describe {

@@ -3,12 +3,12 @@
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
 use tidelog_client::{AdminError, Client, ErrorCode, GroupListing};
-use tidelog_console::views::queues::{LOOKUP_TIMEOUT, Queues, Summary, unsettled};
 
 use crate::commands::queue::list::note_unknown_counts;
 use crate::error::{CommandError, QueueCommandError};
 use crate::session::Connection;
 use crate::terminal::{Output, Table, or_dash};
+use crate::views::queues::{LOOKUP_TIMEOUT, Queues, Summary, unsettled};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct List {

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 use tidelog_client::{Offset, TopicId};
-use tidelog_console::views::groups::Offsets;
-use tidelog_records::input::read_to_string;
 
 use crate::error::CommandError;
+use crate::records::input::read_to_string;
+use crate::views::groups::Offsets;
 
 /// The column separators that a table may use, in order of precedence.
 const SEPARATORS: [char; 3] = [';', '\t', ','];

@@ -6,9 +6,6 @@ use std::path::PathBuf;
 use clap::Args;
 use serde_json::json;
 use tidelog_client::{Admin, AdminError, CheckedOffset, ErrorCode};
-use tidelog_console::views::groups::{Offsets, commits, existing, offsets_of, places};
-use tidelog_console::views::offsets::Place;
-use tidelog_console::views::routes::with_marks;
 
 use super::offsets_file::{self, SavedOffsets};
 use crate::error::CommandError;
@@ -17,6 +14,9 @@ use crate::losses::{Loss, announce, readers};
 use crate::ranges::{PartitionSpan, numbers};
 use crate::session::Connection;
 use crate::terminal::{Counted, Output, Table, listed, note, or_dash};
+use crate::views::groups::{Offsets, commits, existing, offsets_of, places};
+use crate::views::offsets::Place;
+use crate::views::routes::with_marks;
 
 #[derive(Clone, Debug, Args)]
 #[command(override_usage = "tidelog group seek [OPTIONS] <GROUP> --to <OFFSET>

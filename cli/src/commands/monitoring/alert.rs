@@ -3,13 +3,13 @@
 use clap::Subcommand;
 use serde_json::json;
 use tidelog_client::{Admin, AdminError, Alert};
-use tidelog_console::views::brokers::is_queue_rule;
 use tidelog_proto::text::Timestamp;
 
 use crate::error::CommandError;
 use crate::options::{Options, Outcome};
 use crate::session::{ANSWER_TIMEOUT, Brokers, Connection, running};
 use crate::terminal::{Table, or_dash};
+use crate::views::brokers::is_queue_rule;
 
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum AlertCommand {

@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use serde_json::json;
 use tidelog_client::{BrokerStatus, Client, ClientBuilder, GroupListing, IsolationLevel, OffsetSpec, TopicDescription};
-use tidelog_console::views::queues::{Queues, Summary};
 
 use self::frame::{Frame, shares};
 use self::screen::Screen;
@@ -20,6 +19,7 @@ use crate::error::CommandError;
 use crate::options::{Options, Outcome};
 use crate::session::{ANSWER_TIMEOUT, Brokers, Connection, Interrupt, running};
 use crate::terminal::{ByteCount, Output, OutputFormat, Table, or_dash};
+use crate::views::queues::{Queues, Summary};
 
 /// Outside full-screen mode, the tables of topics, groups and queues each show at most this many rows.
 const ROWS_MAX: usize = 20;

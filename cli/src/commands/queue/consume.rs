@@ -3,6 +3,7 @@
 mod environment;
 mod exec;
 mod guard;
+mod intake;
 mod not_run;
 mod process;
 mod session;
@@ -11,19 +12,19 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::builder::{NonEmptyStringValueParser, RangedU64ValueParser};
-use tidelog_console::views::queues::config;
-use tidelog_records::format::{FormatParts, OutputRecord};
-use tidelog_records::output::RecordOutput;
-use tidelog_records::queue::{Idle, Intake, WRITTEN_TOGETHER};
 
 use self::exec::Exec;
 use self::guard::Guard;
+use self::intake::{Idle, Intake, WRITTEN_TOGETHER};
 use self::not_run::NotRun;
 use crate::error::{CommandError, QueueCommandError};
 use crate::flags::values;
 use crate::options::{Options, Outcome};
+use crate::records::format::{FormatParts, OutputRecord};
+use crate::records::output::RecordOutput;
 use crate::session::{Connection, Interrupt, running};
 use crate::terminal::{Output, OutputFormat, note, output_record};
+use crate::views::queues::config;
 
 /// Consume records of a queue: write them to standard output, or run a command for each.
 ///

@@ -3,12 +3,12 @@
 use clap::Args;
 use serde_json::json;
 use tidelog_client::{OpenedQueue, QueueStart};
-use tidelog_console::views::queues::{filter_of, start};
 
 use super::policy::Policy;
 use crate::error::CommandError;
 use crate::session::Connection;
 use crate::terminal::{Counted, LocalTimestamp, Output, note, printable};
+use crate::views::queues::{filter_of, start};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Create {

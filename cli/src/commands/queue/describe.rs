@@ -3,8 +3,6 @@
 use clap::Args;
 use serde_json::json;
 use tidelog_client::{QueueError, QueueListing, QueueMember, QueuePartition};
-use tidelog_console::views::queues::{LOOKUP_TIMEOUT, Queues, Summary, config, config_text, ready};
-use tidelog_console::views::transactions::{HeldBack, held_back};
 use tidelog_proto::text::Timestamp;
 use tokio::time::Instant;
 
@@ -12,6 +10,8 @@ use super::list::{self, note_unknown_counts};
 use crate::error::CommandError;
 use crate::session::Connection;
 use crate::terminal::{Counted, Output, Table, listed, or_dash, printable, rounded_duration};
+use crate::views::queues::{LOOKUP_TIMEOUT, Queues, Summary, config, config_text, ready};
+use crate::views::transactions::{HeldBack, held_back};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Describe {

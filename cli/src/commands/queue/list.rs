@@ -2,11 +2,11 @@
 
 use clap::Args;
 use serde_json::{Value, json};
-use tidelog_console::views::queues::{LOOKUP_TIMEOUT, Queues, Summary, ready, waiting};
 
 use crate::error::CommandError;
 use crate::session::Connection;
 use crate::terminal::{Output, Table, note, or_dash, rounded_duration};
+use crate::views::queues::{LOOKUP_TIMEOUT, Queues, Summary, ready, waiting};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct List {

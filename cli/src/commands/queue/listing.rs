@@ -3,9 +3,9 @@
 use clap::Args;
 use serde_json::Value;
 use tidelog_client::{Queue, QueueRecord, RecordSelection};
-use tidelog_records::format::{FormatParts, OutputRecord};
 
 use crate::error::{CommandError, UsageError};
+use crate::records::format::{FormatParts, OutputRecord};
 use crate::terminal::{Output, Table, note, printable};
 
 /// The maximum number of table rows if `--count` is not set. Only tables need a limit, because they are held in memory

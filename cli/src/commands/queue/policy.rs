@@ -5,7 +5,6 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 use tidelog_client::{Name, Queue, QueueBuilder};
-use tidelog_console::views::queues::{NONE, config, config_text, with_config};
 
 use crate::commands::topic::configs::key_value;
 use crate::error::{CommandError, UsageError};
@@ -14,6 +13,7 @@ use crate::losses::{Loss, Losses, Preview, readers};
 use crate::session::Connection;
 use crate::terminal::{Output, listed, printable};
 use crate::topic_configs::{Limit, config_key};
+use crate::views::queues::{NONE, config, config_text, with_config};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
 pub(super) struct Policy {

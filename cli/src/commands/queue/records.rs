@@ -4,17 +4,17 @@ use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use serde_json::{Value, json};
 use tidelog_client::{Admin, Filter, IsolationLevel, Position, Queue, QueueRecord, RecordSelection, RecordState};
-use tidelog_console::views::offsets::{OffsetRange, Place};
-use tidelog_console::views::partitions::chosen;
-use tidelog_records::format::record_object;
 
 use super::listing::{Listing, cell};
 use super::task::{details, put_status, task_id};
 use crate::error::CommandError;
 use crate::flags::values;
 use crate::ranges::{LeftOut, PartitionSpan, numbers, resolve, tell_times};
+use crate::records::format::record_object;
 use crate::session::Connection;
 use crate::terminal::Output;
+use crate::views::offsets::{OffsetRange, Place};
+use crate::views::partitions::chosen;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Records {

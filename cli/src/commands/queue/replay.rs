@@ -3,8 +3,6 @@
 use clap::Args;
 use serde_json::json;
 use tidelog_client::{ChangeSummary, Pace, RecordState};
-use tidelog_console::views::offsets::{OffsetRange, Place};
-use tidelog_console::views::queues::change_each;
 
 use super::listing::Listing;
 use super::records::{self, Scope};
@@ -12,6 +10,8 @@ use crate::error::{CommandError, UsageError};
 use crate::flags::values;
 use crate::session::Connection;
 use crate::terminal::{Counted, Output};
+use crate::views::offsets::{OffsetRange, Place};
+use crate::views::queues::change_each;
 
 /// The record states to replay if `--state` is not given.
 const SETTLED: [RecordState; 3] = [RecordState::Done, RecordState::Dead, RecordState::Forgotten];

@@ -3,16 +3,16 @@
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use tidelog_client::{Queue, Schedule, ScheduleListing};
-use tidelog_console::views::queues::filter_of;
-use tidelog_console::views::text::hex;
 use tidelog_proto::text::Timestamp;
-use tidelog_records::clock::now_ms;
 
 use super::submit::Content;
 use crate::error::CommandError;
 use crate::losses::{Preview, readers};
+use crate::records::clock::now_ms;
 use crate::session::Connection;
 use crate::terminal::{Output, Table, note, or_dash, printable};
+use crate::views::queues::filter_of;
+use crate::views::text::hex;
 
 /// A tick that is this late counts as overdue.
 const OVERDUE_MS: i64 = 5_000;

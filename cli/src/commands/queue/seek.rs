@@ -2,9 +2,6 @@
 
 use clap::Args;
 use serde_json::json;
-use tidelog_console::views::offsets::Place;
-use tidelog_console::views::partitions::chosen;
-use tidelog_console::views::queues::{Move, filter_of, plan};
 use tidelog_proto::queue::DLQ_SUFFIX;
 
 use crate::error::CommandError;
@@ -12,6 +9,9 @@ use crate::losses::{announce, readers};
 use crate::ranges::{PartitionSpan, numbers};
 use crate::session::{Confirmation, Connection};
 use crate::terminal::{Counted, Output, Table};
+use crate::views::offsets::Place;
+use crate::views::partitions::chosen;
+use crate::views::queues::{Move, filter_of, plan};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Seek {

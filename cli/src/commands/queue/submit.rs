@@ -6,16 +6,16 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use clap::Args;
 use tidelog_client::{Queue, Record, RecordState, Task};
-use tidelog_console::views::queues::{Delivery, config, filter_of};
 use tidelog_proto::queue::ONLY_FOR_QUEUE;
-use tidelog_records::clock::now_ms;
-use tidelog_records::input::read_bytes;
 
 use super::task::{Waiting, id_object};
 use crate::error::{CommandError, UsageError};
 use crate::flags::values;
+use crate::records::clock::now_ms;
+use crate::records::input::read_bytes;
 use crate::session::Connection;
 use crate::terminal::{LocalTimestamp, Output, note};
+use crate::views::queues::{Delivery, config, filter_of};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Submit {

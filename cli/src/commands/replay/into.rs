@@ -7,12 +7,12 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use tidelog_client::{Client, Compression, Partitioning};
-use tidelog_records::format::OutputRecord;
-use tidelog_records::replay::{Copied, ReplayState, Target};
 
+use super::replaying::{Copied, ReplayState, Target};
 use crate::error::{CommandError, ReplayError};
 use crate::flags::values;
 use crate::ranges::topic_in_use;
+use crate::records::format::OutputRecord;
 
 /// The target, as named on the command line.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -5,10 +5,10 @@ use std::path::Path;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 use tidelog_client::Offset;
-use tidelog_records::Totals;
-use tidelog_records::replay::{PartitionState, ReplayState};
 
+use super::replaying::{PartitionState, ReplayState};
 use crate::error::{CommandError, ReplayError};
+use crate::records::Totals;
 use crate::session::state_file;
 
 /// Loads the file; `None` if it does not exist.

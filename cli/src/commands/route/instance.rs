@@ -9,16 +9,16 @@ use tidelog_client::{
     AdminError, AutoCommit, CallError, Client, Compression, Consumer, ErrorCode, Filter, GroupDescription, Position,
     SendError, TopicDescription, TopicListing, TransactionState,
 };
-use tidelog_console::views::groups::existing;
-use tidelog_console::views::routes::RouteMark;
-use tidelog_records::route::{RoundError, Router, Sink};
 
 use super::Route;
 use super::mirror::Needs;
 use super::offsets::Resumption;
-use crate::error::{CommandError, RouteError};
+use super::router::{Router, Sink};
+use crate::error::{CommandError, RoundError, RouteError};
 use crate::terminal::note;
 use crate::topic_configs::config;
+use crate::views::groups::existing;
+use crate::views::routes::RouteMark;
 
 /// The timeout of sessions and transactions: how long a killed process holds its partitions and the target's readers.
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -10,13 +10,13 @@ use tidelog_client::{
     Client, ConsumedRecord, Consumer, GroupDescription, IsolationLevel, Offset, OffsetCommit, OutOfRange, Position,
     TopicDescription,
 };
-use tidelog_console::views::routes::{RouteMark, UNREAD_GROUP};
 use tokio::time::timeout;
 
 use super::Route;
 use crate::error::{CommandError, RouteError};
 use crate::terminal::note;
 use crate::topic_configs::config;
+use crate::views::routes::{RouteMark, UNREAD_GROUP};
 
 /// How many offsets before each committed one are searched for a record that passes the filter.
 const SAMPLE_OFFSETS: u64 = 100;

@@ -8,7 +8,6 @@ use futures_util::future::join_all;
 use serde_json::json;
 use tidelog_client::{AccessMode, BrokerId, UnauthorizedCaller};
 use tidelog_proto::text::Timestamp;
-use tidelog_records::RunError;
 use tidelog_server::access::ClusterSecret;
 use tidelog_server::security::recovery;
 use tidelog_server::tls::authority_pem;
@@ -17,6 +16,7 @@ use super::token::hand_over;
 use crate::error::{CommandError, SecurityError};
 use crate::flags::values;
 use crate::options::{Options, Outcome};
+use crate::records::RunError;
 use crate::session::{Connection, running, state_file};
 use crate::terminal::{Table, note, or_dash};
 

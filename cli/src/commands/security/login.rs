@@ -6,12 +6,12 @@ use clap::Args;
 use serde_json::json;
 use tidelog_client::{AccessMode, Caller, Credentials, Name};
 use tidelog_proto::text::Timestamp;
-use tidelog_records::RunError;
 
 use super::acl::NOT_ENFORCED;
 use super::password;
 use crate::error::{CommandError, SecurityError};
 use crate::options::{Options, Outcome};
+use crate::records::RunError;
 use crate::session::{ChosenBy, Connection, Trust, running, sessions};
 use crate::terminal::note;
 

@@ -7,10 +7,10 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tidelog_client::{Admin, Effect, Grantee, Name, Quota, Rule, UserChange};
-use tidelog_records::input::read_to_string;
 
 use crate::error::{CommandError, SecurityError};
 use crate::options::{Options, Outcome};
+use crate::records::input::read_to_string;
 use crate::terminal::{Counted, note};
 
 /// The content of an export.

@@ -3,13 +3,13 @@
 use clap::Args;
 use serde_json::json;
 use tidelog_client::ConfigChange;
-use tidelog_console::views::queues::Queues;
 
 use super::configs::{key_value, note_short_retention};
 use crate::error::CommandError;
 use crate::losses::{Preview, records};
 use crate::session::Connection;
 use crate::terminal::{Counted, Output, note};
+use crate::views::queues::Queues;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Alter {

@@ -3,13 +3,13 @@
 use clap::Args;
 use serde_json::json;
 use tidelog_client::{Client, Offset};
-use tidelog_console::views::partitions::chosen;
-use tidelog_console::views::queues::{Queues, TopicQueue};
 
 use crate::error::CommandError;
 use crate::losses::{Loss, Losses, Preview, readers, records};
 use crate::session::{Confirmation, Connection};
 use crate::terminal::{Output, listed, note};
+use crate::views::partitions::chosen;
+use crate::views::queues::{Queues, TopicQueue};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Delete {

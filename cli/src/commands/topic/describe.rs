@@ -5,14 +5,14 @@ use serde_json::{Value, json};
 use tidelog_client::{
     BrokerId, ConfigEntry, ConfigSource, PartitionDescription, PartitionMove, RetentionHold, TopicDescription,
 };
-use tidelog_console::views::text::age;
-use tidelog_console::views::transactions::{HeldBack, held_back};
 use tidelog_proto::text::{annotated_bytes, annotated_ms};
 
 use crate::error::CommandError;
 use crate::session::Connection;
 use crate::terminal::{ByteCount, Output, Table, listed, note, or_dash};
 use crate::topic_configs::unfinished_restore;
+use crate::views::text::age;
+use crate::views::transactions::{HeldBack, held_back};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Describe {

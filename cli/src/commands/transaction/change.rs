@@ -3,13 +3,13 @@
 use clap::Args;
 use serde_json::json;
 use tidelog_client::{OpenTransaction, TransactionState};
-use tidelog_console::views::transactions::Transactions;
 
 use crate::commands::cluster::targets::named_partition;
 use crate::error::CommandError;
 use crate::losses::{Loss, Preview};
 use crate::session::{Confirmation, Connection};
 use crate::terminal::Output;
+use crate::views::transactions::Transactions;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Abort {

@@ -5,14 +5,14 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::{Value, json};
 use tidelog_client::{Offset, OpenTransaction, TransactionDescription};
-use tidelog_console::views::text::{age, listed};
-use tidelog_console::views::transactions::{TransactionRow, Transactions};
 use tidelog_proto::group::COORDINATOR_TOPIC;
 use tidelog_proto::text::DurationText;
 
 use crate::error::CommandError;
 use crate::session::Connection;
 use crate::terminal::{Output, Table, note, or_dash};
+use crate::views::text::{age, listed};
+use crate::views::transactions::{TransactionRow, Transactions};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct List {

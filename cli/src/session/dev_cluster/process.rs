@@ -8,11 +8,11 @@ use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
-use tidelog_console::ProcessState;
-use tidelog_records::RunError;
 
 use super::DevNode;
+use crate::console::ProcessState;
 use crate::error::CommandError;
+use crate::records::RunError;
 
 /// A process that `tidelog dev` started. Its start time identifies it, since the system reuses process IDs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]

@@ -50,7 +50,7 @@ pub(super) struct Relay {
 }
 
 /// The gRPC service `tidelog.peer.v1.Amqp`. The hub starts when the cluster first uses AMQP.
-#[derive(Clone, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct RelayService(pub(crate) Arc<OnceLock<Weak<Hub>>>);
 
 impl Hub {

@@ -64,7 +64,7 @@ impl Hub {
     }
 
     /// Returns a warning if a prefix rule matches a stored queue of a virtual host that its holder cannot open.
-    pub(super) fn overlapping_rule(&self) -> Option<String> {
+    pub(crate) fn overlapping_rule(&self) -> Option<String> {
         let state = self.metadata();
         if state.security().mode == AccessMode::Open {
             return None;

@@ -4,10 +4,10 @@ use std::io;
 use std::path::PathBuf;
 
 use tidelog_broker::access::ClusterSecretError;
+use tidelog_broker::security::files::FilesError;
+use tidelog_port::tls::TlsError;
 use tidelog_proto::security::SecretFileError;
 use tidelog_proto::security::scram::ScramError;
-
-use crate::tls::TlsError;
 
 /// The broker's secrets or certificates cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -61,4 +61,14 @@ pub enum SecurityStartError {
         /// The cause.
         error: io::Error,
     },
+}
+
+impl From<FilesError> for SecurityStartError {
+    fn from(error: FilesError) -> Self {
+        match error {
+            FilesError::Secret(error) => Self::Secret(error),
+            FilesError::File(error) => Self::File(error),
+            FilesError::Io { path, error } => Self::Io { path, error },
+        }
+    }
 }

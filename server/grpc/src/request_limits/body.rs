@@ -15,6 +15,7 @@ use tidelog_broker::connections::Caller;
 use tidelog_broker::connections::receive_budget::ReceiveBudget;
 use tidelog_broker::limits::{ELEMENTS_MAX, MESSAGE_BYTES_MAX, PEER_ELEMENTS_MAX};
 use tidelog_broker::reply_error;
+use tidelog_port::listener::peer_connection::PEER_PATH;
 use tidelog_proto::api::{FILE_DESCRIPTOR_SET, PEER_DESCRIPTOR_SET, may_hold};
 use tidelog_raft::peers::PEER_MESSAGE_BYTES_MAX;
 use tokio::sync::OwnedSemaphorePermit;
@@ -22,7 +23,6 @@ use tonic::Status;
 use tonic::body::Body;
 
 use crate::access_layer::Unauthenticated;
-use crate::listener::peer_connection::PEER_PATH;
 use crate::request_limits::element_count::{MessageLimits, MessageScan, TooMuch};
 use crate::request_limits::schema::MessageShapes;
 use crate::status::status;

@@ -3,34 +3,30 @@
 use std::sync::Arc;
 
 use futures_util::TryStreamExt as _;
-use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use tidelog_broker::access::Access;
-use tidelog_broker::queues::calls;
+use tidelog_broker::data_plane::ended;
+use tidelog_broker::queues::calls::{self, definition, records, saved};
 use tidelog_broker::replicas::Node;
-use tidelog_broker::reply_error::CallError;
+use tidelog_broker::reply_error::{CallError, shutting_down};
+use tidelog_broker::schedules;
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::queues_server::Queues;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::access_layer::access_of;
-use crate::status::{requests, respond, status};
+use crate::status::{requests, status};
 
-/// Serves a unary call.
-pub(crate) type Handler<Q, T> = for<'a> fn(&'a Node, &'a Access, Q) -> BoxFuture<'a, Result<T, CallError>>;
+#[derive(Debug)]
+pub(crate) struct QueuesService {
+    pub(crate) node: Arc<Node>,
+}
 
 type Responses = BoxStream<'static, Result<v1::ConsumeResponse, Status>>;
 
-/// Implements the unary calls from a table of their names and messages.
+/// Implements the unary calls from a table of their names, their messages and the functions that serve them.
 macro_rules! queue_calls {
-    ($($call:ident($request:ident) -> $response:ident;)*) => {
-        /// The handlers of the unary calls are passed in, so that they are compiled with the rest of the administration.
-        #[derive(Debug)]
-        pub struct QueuesService {
-            pub node: Arc<Node>,
-            $(pub $call: Handler<v1::$request, v1::$response>,)*
-        }
-
+    ($($call:ident($request:ident) -> $response:ident = $serve:path $(, $limit:ident)?;)*) => {
         #[tonic::async_trait]
         impl Queues for QueuesService {
             type ConsumeStream = Responses;
@@ -47,24 +43,53 @@ macro_rules! queue_calls {
             $(async fn $call(&self, request: Request<v1::$request>) -> Result<Response<v1::$response>, Status> {
                 self.node.joined().await;
                 let access = access_of(&self.node.plane.gate, &request).about(request.get_ref());
-                respond((self.$call)(&self.node, &access, request.into_inner()).await)
+                let call = $serve(&self.node, &access, request.into_inner());
+                $(let call = $limit(&self.node, call);)?
+                call.await.map(Response::new).map_err(status)
             })*
         }
     };
 }
 
 queue_calls! {
-    put_queue(PutQueueRequest) -> PutQueueResponse;
-    delete_queue(DeleteQueueRequest) -> DeleteQueueResponse;
-    list_queues(ListQueuesRequest) -> ListQueuesResponse;
-    describe_queue(DescribeQueueRequest) -> DescribeQueueResponse;
-    list_records(ListRecordsRequest) -> ListRecordsResponse;
-    change_records(ChangeRecordsRequest) -> ChangeRecordsResponse;
-    seek_queue(SeekQueueRequest) -> SeekQueueResponse;
-    await_record(AwaitRecordRequest) -> AwaitRecordResponse;
-    export_queue(ExportQueueRequest) -> ExportQueueResponse;
-    import_queue(ImportQueueRequest) -> ImportQueueResponse;
-    put_schedule(PutScheduleRequest) -> PutScheduleResponse;
-    delete_schedule(DeleteScheduleRequest) -> DeleteScheduleResponse;
-    list_schedules(ListSchedulesRequest) -> ListSchedulesResponse;
+    put_queue(PutQueueRequest) -> PutQueueResponse = definition::put_queue;
+    delete_queue(DeleteQueueRequest) -> DeleteQueueResponse = delete_queue;
+    list_queues(ListQueuesRequest) -> ListQueuesResponse = list_queues;
+    describe_queue(DescribeQueueRequest) -> DescribeQueueResponse = calls::describe;
+    list_records(ListRecordsRequest) -> ListRecordsResponse = records::list, until_shutdown;
+    change_records(ChangeRecordsRequest) -> ChangeRecordsResponse = records::change, until_shutdown;
+    seek_queue(SeekQueueRequest) -> SeekQueueResponse = records::seek, until_shutdown;
+    await_record(AwaitRecordRequest) -> AwaitRecordResponse = records::wait, until_shutdown;
+    export_queue(ExportQueueRequest) -> ExportQueueResponse = saved::export, until_shutdown;
+    import_queue(ImportQueueRequest) -> ImportQueueResponse = saved::import, until_shutdown;
+    put_schedule(PutScheduleRequest) -> PutScheduleResponse = schedules::calls::put;
+    delete_schedule(DeleteScheduleRequest) -> DeleteScheduleResponse = schedules::calls::delete;
+    list_schedules(ListSchedulesRequest) -> ListSchedulesResponse = schedules::calls::list;
+}
+
+async fn delete_queue(
+    node: &Node,
+    access: &Access,
+    request: v1::DeleteQueueRequest,
+) -> Result<v1::DeleteQueueResponse, CallError> {
+    definition::delete_queue(node, access, &request.name).await?;
+    Ok(v1::DeleteQueueResponse {})
+}
+
+async fn list_queues(
+    node: &Node,
+    access: &Access,
+    _: v1::ListQueuesRequest,
+) -> Result<v1::ListQueuesResponse, CallError> {
+    access.authenticated()?;
+    Ok(definition::list_queues(node, access))
+}
+
+/// Runs a call that may take long, and abandons it if the broker shuts down.
+async fn until_shutdown<T>(node: &Node, call: impl Future<Output = Result<T, CallError>>) -> Result<T, CallError> {
+    let mut ending = node.plane.ending();
+    tokio::select! {
+        response = call => response,
+        () = ended(&mut ending) => Err(shutting_down()),
+    }
 }

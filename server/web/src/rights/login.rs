@@ -13,7 +13,7 @@ use tidelog_broker::access::{Access, ticket, tokens};
 use tidelog_broker::config::TlsMode;
 use tidelog_broker::connections::origin::Origin;
 use tidelog_client::{Name, Secret};
-use tidelog_grpc::access_layer::bearer_token;
+use tidelog_port::http_api::bearer_token;
 use tidelog_proto::security::crypto::{keyed_hash, random};
 use tokio::time::Instant;
 

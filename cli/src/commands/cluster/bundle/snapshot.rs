@@ -5,8 +5,6 @@ use std::time::Duration;
 
 use serde_json::{Map, Value};
 use tidelog_client::{Admin, BrokerDescription, Client, ConfigEntry, ConfigSource};
-use tidelog_console::views::groups::look_up_all;
-use tidelog_console::views::health::look_at;
 use tidelog_proto::text::Timestamp;
 use tokio::time::{Instant, timeout_at};
 
@@ -17,6 +15,8 @@ use crate::commands::monitoring::alert;
 use crate::commands::topic::describe as topic_describe;
 use crate::session::Trust;
 use crate::terminal::Table;
+use crate::views::groups::look_up_all;
+use crate::views::health::look_at;
 
 /// Time limit for all requests together, since an unhealthy cluster answers slowly.
 const TIME_MAX: Duration = Duration::from_secs(120);

@@ -3,12 +3,12 @@
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tidelog_client::{Admin, BrokerId, LeaderEpoch, Offset, PartitionDescription};
-use tidelog_console::views::health::is_led;
 use tokio::time::timeout;
 
 use crate::commands::cluster::targets::{answers, describe};
 use crate::error::{ClusterError, CommandError};
 use crate::session::ANSWER_TIMEOUT;
+use crate::views::health::is_led;
 
 /// The replicas from which a partition could be recovered.
 pub(super) struct Plan {

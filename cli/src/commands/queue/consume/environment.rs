@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use tidelog_client::{Job, TaskId};
-use tidelog_console::views::text::hex;
+
+use crate::views::text::hex;
 
 pub(super) const HEADER_PREFIX: &str = "TIDELOG_HEADER_";
 

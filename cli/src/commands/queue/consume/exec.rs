@@ -10,19 +10,18 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use serde_json::json;
 use tidelog_client::{Interruption, Job, SettleError, TaskId};
-use tidelog_proto::queue::HELD_BYTES_MAX;
-use tidelog_proto::queue::RESULT_BYTES_MAX;
-use tidelog_records::format::OutputRecord;
-use tidelog_records::queue::Intake;
+use tidelog_proto::queue::{HELD_BYTES_MAX, RESULT_BYTES_MAX};
 use tokio::process::Command;
 
 use super::environment::{HEADER_PREFIX, variables};
 use super::guard::Guard;
+use super::intake::Intake;
 use super::not_run::{Blame, NotRun};
 use super::process::{self, Exit};
 use super::session;
 use crate::commands::queue::task::task_id;
 use crate::error::{CommandError, QueueCommandError};
+use crate::records::format::OutputRecord;
 use crate::terminal::{ByteCount, Output, note, printable};
 
 /// `EX_DATAERR` of sysexits.h: the record cannot be processed.

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use clap::Args;
 use serde_json::json;
 use tidelog_client::{ChangeSummary, DeadLetters, Filter, Pace, Queue, RecordSelection};
-use tidelog_console::views::queues::change_each;
 
 use super::letter_id::LetterId;
 use super::show;
@@ -16,6 +15,7 @@ use crate::flags::values;
 use crate::losses::{Loss, announce};
 use crate::session::{Cluster, Confirmation};
 use crate::terminal::{Counted, Output, note};
+use crate::views::queues::change_each;
 
 #[derive(Clone, Debug, Args)]
 pub(super) struct Selected {

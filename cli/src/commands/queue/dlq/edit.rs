@@ -8,15 +8,15 @@ use std::{env, fs};
 use bytes::Bytes;
 use clap::Args;
 use tidelog_client::{DeadLetter, DeadLetters, Queue};
-use tidelog_console::views::queues::is_redriven;
-use tidelog_records::copy::new_record;
-use tidelog_records::input::read_bytes;
 
 use super::letter_id::LetterId;
 use crate::commands::queue::task::id_object;
 use crate::error::{CommandError, QueueCommandError, UsageError};
 use crate::flags::values;
+use crate::records::copy::new_record;
+use crate::records::input::read_bytes;
 use crate::terminal::{Output, note};
+use crate::views::queues::is_redriven;
 
 #[derive(Clone, Debug, Args)]
 pub(super) struct Edit {

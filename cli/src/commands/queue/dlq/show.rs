@@ -2,14 +2,14 @@
 
 use serde_json::{Value, json};
 use tidelog_client::{DeadLetter, DeadLetters, FailedAttempt, QueueRecord, RecordSelection};
-use tidelog_console::views::queues::{letter_name, letter_position};
 use tidelog_proto::queue::DLQ_PREFIX;
 use tidelog_proto::text::Timestamp;
-use tidelog_records::format::record_object;
 
 use crate::commands::queue::listing::{Listing, cell};
 use crate::error::CommandError;
+use crate::records::format::record_object;
 use crate::terminal::{Output, Quoted, Table, or_dash, printable};
+use crate::views::queues::{letter_name, letter_position};
 
 /// Lists the selected dead letters.
 pub(super) async fn list(

@@ -1,0 +1,140 @@
+//! Writes the records of `tidelog consume`.
+
+mod last;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use tidelog_client::{ConsumedRecord, Consumer, PartitionId, TopicName};
+
+pub use self::last::Last;
+use crate::records::RunError;
+use crate::records::output::{RecordOutput, closed};
+use crate::records::runtime::Interrupt;
+
+/// The maximum number of records that a group member prints before it flushes standard output.
+const WRITTEN_TOGETHER: u64 = 10_000;
+
+/// The reason, other than an error, why the command stopped writing records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum End {
+    /// All requested records have been written, or the output was closed.
+    Complete,
+    /// A signal asked the command to end.
+    Interrupted,
+}
+
+/// Copies records from a consumer to the standard output.
+#[derive(Debug)]
+pub struct Copying {
+    /// The output, which the caller flushes at the end.
+    pub output: RecordOutput,
+    /// Ends the copying.
+    pub interrupt: Interrupt,
+    /// The value of `--count`.
+    pub count: Option<u64>,
+    /// The number of records written so far.
+    pub written: u64,
+}
+
+impl Copying {
+    /// Writes records until there is a reason to [`End`]. A group member also marks them for its next commit.
+    ///
+    /// # Errors
+    /// The consumer stops, or the output cannot be written.
+    pub async fn run(&mut self, consumer: &mut Consumer, is_member: bool) -> Result<End, RunError> {
+        let copied = async { if is_member { self.copy_as_member(consumer).await } else { self.copy(consumer).await } };
+        tokio::select! {
+            ended = copied => ended,
+            () = closed() => Ok(End::Complete),
+        }
+    }
+
+    /// Writes records, and marks them for the next commit. Stops after --count records, or when the output is closed.
+    async fn copy_as_member(&mut self, consumer: &mut Consumer) -> Result<End, RunError> {
+        let mut unwritten = Unwritten::default();
+        while self.count.is_none_or(|count| self.written < count) && !self.output.is_closed() {
+            let next = match consumer.next().now_or_never() {
+                _ if self.interrupt.is_asked() => {
+                    unwritten.finish(consumer, &mut self.output)?;
+                    return Ok(End::Interrupted);
+                }
+                Some(next) => next,
+                None => {
+                    unwritten.finish(consumer, &mut self.output)?;
+                    tokio::select! {
+                        () = self.interrupt.asked() => return Ok(End::Interrupted),
+                        next = consumer.next() => next,
+                    }
+                }
+            };
+            let Some(record) = next else { break };
+            let record = record?;
+            self.output.write(&record)?;
+            unwritten.add(record);
+            self.written += 1;
+            if self.written.is_multiple_of(WRITTEN_TOGETHER) {
+                unwritten.finish(consumer, &mut self.output)?;
+            }
+        }
+        unwritten.finish(consumer, &mut self.output)?;
+        Ok(End::Complete)
+    }
+
+    /// Writes records. Stops after --count records, at the end of the range, or when the output is closed.
+    async fn copy(&mut self, consumer: &mut Consumer) -> Result<End, RunError> {
+        let most = self.count.unwrap_or(u64::MAX);
+        while self.written < most && !self.output.is_closed() {
+            let next = match consumer.next_batch().now_or_never() {
+                _ if self.interrupt.is_asked() => return Ok(End::Interrupted),
+                Some(next) => next,
+                None => {
+                    // No record is available now, so flush the output.
+                    self.output.flush()?;
+                    tokio::select! {
+                        () = self.interrupt.asked() => return Ok(End::Interrupted),
+                        next = consumer.next_batch() => next,
+                    }
+                }
+            };
+            let Some(batch) = next else { break };
+            let left = usize::try_from(most - self.written).unwrap_or(usize::MAX);
+            for record in batch?.records()?.take(left) {
+                self.output.write(&record?)?;
+                self.written += 1;
+            }
+        }
+        Ok(End::Complete)
+    }
+}
+
+/// For each partition, the last record that a group member has read but not yet flushed to standard output.
+#[derive(Default)]
+struct Unwritten {
+    /// The newest of these records. It is kept apart, because the next record is usually of the same partition.
+    newest: Option<ConsumedRecord>,
+    /// The last record of each earlier run of records from one partition.
+    earlier: HashMap<(Arc<TopicName>, PartitionId), ConsumedRecord>,
+}
+
+impl Unwritten {
+    fn add(&mut self, record: ConsumedRecord) {
+        let is_other =
+            |newest: &mut ConsumedRecord| newest.partition != record.partition || newest.topic != record.topic;
+        if let Some(newest) = self.newest.take_if(is_other) {
+            self.earlier.insert((Arc::clone(&newest.topic), newest.partition), newest);
+        }
+        self.newest = Some(record);
+    }
+
+    /// Flushes the output, then marks the records for the next commit.
+    fn finish(&mut self, consumer: &Consumer, output: &mut RecordOutput) -> Result<(), RunError> {
+        output.flush()?;
+        if !output.is_closed() {
+            let Self { newest, earlier } = std::mem::take(self);
+            earlier.values().chain(&newest).for_each(|record| consumer.mark_processed(record));
+        }
+        Ok(())
+    }
+}

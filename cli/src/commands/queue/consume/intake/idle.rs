@@ -1,0 +1,58 @@
+//! Tells an idle queue from one that cannot be reached.
+
+use std::time::Duration;
+
+use tidelog_client::{Queue, QueueError};
+use tokio::time::{sleep, timeout};
+
+use crate::records::RunError;
+
+/// How long the partitions may take to answer. It is enough for an election.
+const OUTAGE_MAX: Duration = Duration::from_secs(5);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How much longer a member waits if records are ready. It may still be connecting to their leader.
+const RECONNECT_TIME: Duration = Duration::from_secs(2);
+
+/// The flag `--idle-timeout`.
+#[derive(Debug)]
+pub struct Idle {
+    /// The queue that is consumed.
+    pub queue: Queue,
+    /// How long no record may arrive.
+    pub timeout: Duration,
+}
+
+impl Idle {
+    /// Waits for the timeout, then checks that the leaders of all partitions answer.
+    pub(super) async fn elapsed(&self) -> Result<(), RunError> {
+        sleep(self.timeout).await;
+        if self.has_ready_records().await? {
+            sleep(RECONNECT_TIME).await;
+            self.has_ready_records().await?;
+        }
+        Ok(())
+    }
+
+    async fn has_ready_records(&self) -> Result<bool, RunError> {
+        let answered = async {
+            loop {
+                match self.describe().await {
+                    Ok(Some(has_ready)) => return Ok(has_ready),
+                    Err(error) if !error.is_retriable() => return Err(error.into()),
+                    Ok(None) | Err(_) => sleep(POLL_INTERVAL).await,
+                }
+            }
+        };
+        timeout(OUTAGE_MAX, answered).await.map_err(|_| RunError::QueueUnavailable)?
+    }
+
+    /// Returns whether records may be waiting for a member; `None` if a partition has no leader.
+    async fn describe(&self) -> Result<Option<bool>, QueueError> {
+        let described = self.queue.describe().await?;
+        let has_ready = described.partitions.iter().any(|partition| partition.ready() + partition.unread > 0);
+        let is_paused = self.queue.listing().config("paused") == Some("true");
+        Ok(self.queue.missing_partitions(&described)?.is_empty().then_some(has_ready && !is_paused))
+    }
+}

@@ -1,0 +1,118 @@
+//! Copies the records of `tidelog replay`, each when it is due.
+
+mod copied;
+mod merge;
+mod pacing;
+mod state;
+mod target;
+
+use std::time::Duration;
+
+use futures_util::future::LocalBoxFuture;
+use tidelog_proto::text::{DurationText, Timestamp};
+use tokio::time::{Instant, sleep_until};
+
+pub use self::copied::Copied;
+pub use self::merge::Merge;
+pub use self::pacing::{Pacer, Rate, Speed};
+pub use self::state::{PartitionState, ReplayState};
+pub use self::target::Target;
+use crate::records::runtime::Interrupt;
+use crate::records::totals::bytes_of;
+use crate::records::{Progress, RunError};
+
+/// How often the progress is stored, so that the replay can resume.
+const NOTE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// If the next record is due at least this far in the future, the command prints a note that it is waiting.
+const ANNOUNCED_FROM: Duration = Duration::from_secs(30);
+
+/// If the next record is due sooner than this, the command writes it without sleeping.
+const WAIT_MIN: Duration = Duration::from_millis(1);
+
+/// The progress bar advances after this many records, and before each wait.
+const SHOWN_TOGETHER: u64 = 1024;
+
+/// A running replay.
+pub struct Replaying {
+    /// The progress so far.
+    pub state: ReplayState,
+    /// The source of the records.
+    pub merge: Merge,
+    /// The destination of the records.
+    pub target: Target,
+    /// Computes when each record is due, counted from `started`.
+    pub pacer: Pacer,
+    /// The start of the replay.
+    pub started: Instant,
+    /// Completes when the reader closes the standard output; never for other targets.
+    pub reader_left: LocalBoxFuture<'static, ()>,
+    /// Whether the progress is stored in a file.
+    pub is_resumable: bool,
+    /// Whether long waits are not announced.
+    pub is_quiet: bool,
+}
+
+/// The reason why [`Replaying::run`] has returned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Break {
+    /// The caller should store the progress, and continue.
+    NoteDue,
+    /// All records are written, or a signal asked the command to end.
+    Ended,
+    /// The reader has closed the standard output.
+    Closed,
+}
+
+impl Replaying {
+    /// Writes records until there is a reason for a [`Break`].
+    ///
+    /// # Errors
+    /// A record cannot be read or written.
+    pub async fn run(&mut self, progress: &dyn Progress, interrupt: &mut Interrupt) -> Result<Break, RunError> {
+        let (noted, mut unshown) = (Instant::now(), 0);
+        while let Some(record) = self.merge.next(interrupt).await? {
+            let due = self.started + self.pacer.due(record.timestamp_ms, bytes_of(&record));
+            let wait = due.saturating_duration_since(Instant::now());
+            if wait >= WAIT_MIN || unshown == SHOWN_TOGETHER {
+                progress.advance(std::mem::take(&mut unshown));
+            }
+            if wait >= WAIT_MIN {
+                self.target.flush()?;
+                if wait >= ANNOUNCED_FROM && !self.is_quiet {
+                    progress.aside(&|| announce(wait, record.timestamp_ms));
+                }
+                tokio::select! {
+                    () = interrupt.asked() => {}
+                    () = &mut self.reader_left => return Ok(Break::Closed),
+                    () = sleep_until(due) => {}
+                }
+            }
+            if interrupt.is_asked() {
+                break;
+            }
+            self.target.write(&record).await?;
+            self.state.advance(&record);
+            unshown += 1;
+            if self.target.is_closed() {
+                return Ok(Break::Closed);
+            }
+            if self.is_resumable && noted.elapsed() >= NOTE_INTERVAL {
+                progress.advance(unshown);
+                return Ok(Break::NoteDue);
+            }
+        }
+        Ok(Break::Ended)
+    }
+}
+
+/// Announces on standard error how long the replay will wait before the next record.
+fn announce(wait: Duration, timestamp_ms: i64) {
+    // Round a wait of an hour or more down to whole minutes.
+    let unit = if wait >= Duration::from_secs(3600) { 60 } else { 1 };
+    let wait = DurationText(Duration::from_secs(wait.as_secs() / unit * unit));
+    eprintln!(
+        "the next record, of {}, is due in {wait}; to shorten such waits, add --max-wait 10s",
+        Timestamp(timestamp_ms)
+    );
+}

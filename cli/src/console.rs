@@ -1,0 +1,324 @@
+//! The console: web pages at a broker's HTTP port. It calls the client API with the token of its visitor. While the
+//! cluster requires no login, it changes the cluster only if the config `console_changes` allows it.
+//!
+//! The host name in a request must be an IP address, a name without a dot, or in `console_allowed_hosts`. Otherwise a
+//! website could point its own name at the broker's address and read records through a visitor's browser.
+//!
+//! | File | Content |
+//! |---|---|
+//! | `components` | tables, forms, numbers, times, charts and the frame of all pages |
+//! | `clients` | one client for the token of each visitor |
+//! | `view` | the context of a page, and the reasons why it cannot be shown |
+//! | `request` | decoding of addresses and forms, and allowed host names |
+//! | `overview`, `topics`, `groups`, `queues`, `amqp`, `transactions`, `brokers`, `alerts`, `users` | the pages |
+//! | `records` | searching, downloading and writing the records of a topic |
+//! | `history` | the samples of the last hour that charts show |
+//! | `seek` | resetting the offsets of a group |
+//! | `local_cluster` | fault injection in a cluster of `tidelog dev` |
+//! | `console.css`, `console.js`, `icon.svg` | style; refreshing, local times, sorting and following |
+
+mod alerts;
+mod amqp;
+mod brokers;
+mod clients;
+mod components;
+mod groups;
+mod history;
+mod local_cluster;
+mod notice;
+mod overview;
+mod queues;
+mod records;
+mod request;
+mod seek;
+mod topics;
+mod transactions;
+mod users;
+mod view;
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use maud::html;
+use tidelog_client::{Client, Operation, Resource};
+use tidelog_server::LocalLink;
+use tidelog_server::config::BrokerConfig;
+use tidelog_server::transport::http::{Form as SentForm, Page, PageRequest, Pages, StatusCode, Visitor};
+use tokio::sync::Semaphore;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use self::clients::Clients;
+use self::components::form::Refusal;
+use self::components::layout::{self, Layout};
+use self::history::History;
+use self::local_cluster::Faults;
+pub use self::local_cluster::{Fault, LocalBroker, LocalCluster, ProcessState};
+use self::request::{FieldError, Parameters, is_allowed_host, parameters, path_parts};
+use self::view::{Failure, Shown, View, page};
+
+/// Maximum number of pages rendered at once. Each page uses memory, and the same port must still serve metrics and
+/// health.
+const PAGES_MAX: usize = 8;
+
+/// Maximum number of long searches and downloads that run at once.
+const LONG_SEARCHES_MAX: usize = 2;
+
+/// Static files: path, content type and text.
+const FILES: [(&str, &str, &str); 3] = [
+    ("/console.css", "text/css; charset=utf-8", include_str!("console/console.css")),
+    ("/icon.svg", "image/svg+xml", include_str!("console/icon.svg")),
+    ("/console.js", "text/javascript; charset=utf-8", include_str!("console/console.js")),
+];
+
+/// The pages of one broker.
+#[derive(Clone, Debug)]
+pub struct Console(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    clients: Clients,
+    broker_id: u32,
+    data_dir: PathBuf,
+    /// The config `console_changes`.
+    may_change: bool,
+    allowed_hosts: Vec<String>,
+    places: Semaphore,
+    /// Limits how many long searches and downloads run at once.
+    long_places: Semaphore,
+    history: History,
+    find_local_cluster: fn(&Path) -> Option<LocalCluster>,
+}
+
+impl Console {
+    /// Creates the console of a broker that serves clients at `address`, and starts to sample the cluster. `metrics`
+    /// returns the broker's produce latency as metrics text. `local_cluster` finds the `tidelog dev` cluster that
+    /// has a broker with this data directory.
+    pub fn new(
+        config: &BrokerConfig,
+        address: SocketAddr,
+        link: LocalLink,
+        metrics: impl Fn() -> String + Send + Sync + 'static,
+        local_cluster: fn(&Path) -> Option<LocalCluster>,
+    ) -> Self {
+        let shared = Arc::new(Shared {
+            clients: Clients::new(config.advertise.clone().unwrap_or_else(|| address.to_string()), link),
+            broker_id: config.node_id.get(),
+            data_dir: config.data_dir.clone(),
+            may_change: config.console_changes,
+            allowed_hosts: config.console_allowed_hosts.clone(),
+            places: Semaphore::new(PAGES_MAX),
+            long_places: Semaphore::new(LONG_SEARCHES_MAX),
+            history: History::default(),
+            find_local_cluster: local_cluster,
+        });
+        if config.console {
+            tokio::spawn(sample(Arc::downgrade(&shared), metrics));
+        }
+        Self(shared)
+    }
+}
+
+impl Pages for Console {
+    fn answer(&self, request: PageRequest) -> BoxFuture<'static, Page> {
+        Arc::clone(&self.0).answer(request, None).boxed()
+    }
+
+    fn answer_visitor(&self, request: PageRequest, visitor: Visitor) -> BoxFuture<'static, Page> {
+        Arc::clone(&self.0).answer(request, Some(visitor)).boxed()
+    }
+}
+
+impl Shared {
+    async fn answer(self: Arc<Self>, request: PageRequest, visitor: Option<Visitor>) -> Page {
+        if !is_allowed_host(&request.host, &self.allowed_hosts) {
+            let text = format!(
+                "the console does not accept the host name {:?}; use the broker's address or localhost, or add the \
+                 name to the broker's config console_allowed_hosts\n",
+                request::host_name(&request.host)
+            );
+            return page(StatusCode::FORBIDDEN, "text/plain; charset=utf-8", text);
+        }
+        if let Some((_, content_type, text)) = FILES.iter().find(|(path, ..)| *path == request.path) {
+            return page(StatusCode::OK, content_type, *text);
+        }
+        let Some(visitor) = visitor else {
+            return page(StatusCode::NOT_FOUND, "text/plain", "there is no such file\n");
+        };
+        if request.path == "/" && !visitor.may(Operation::Describe, Resource::Cluster) {
+            return Page { location: Some("/topics".to_owned()), ..page(StatusCode::SEE_OTHER, "text/plain", "") };
+        }
+        let Ok(_place) = self.places.try_acquire() else {
+            let text = "the console is busy; try again in some seconds\n";
+            return page(StatusCode::SERVICE_UNAVAILABLE, "text/plain", text);
+        };
+        let (mut path, parameters) = (path_parts(&request.path), parameters(&request.query));
+        let is_long = records::is_long(&path, &parameters) || queues::is_long(&path, &parameters);
+        let long_place = (is_long || path == ["amqp"]).then(|| self.long_places.try_acquire());
+        if matches!(long_place, Some(Err(_))) {
+            let text = "too many long searches and downloads are running; try again when one has ended\n";
+            return page(StatusCode::SERVICE_UNAVAILABLE, "text/plain", text);
+        }
+        let client = match self.clients.with_token(visitor.token.as_ref()).await {
+            Ok(client) => client,
+            Err(error) => return framed(&visitor, &path, 0, &parameters, Err(Failure::Cluster(error.to_string()))),
+        };
+        let Some(form) = request.form else {
+            if let Some(download) = records::download(&client, &path, &parameters).await {
+                return download;
+            }
+            let show = self.show(&client, &visitor, &path, &parameters, None);
+            let (shown, alert_count) = tokio::join!(show, alert_count(&client, &visitor));
+            return framed(&visitor, &path, alert_count, &parameters, shown);
+        };
+        // Run the change on its own task, so that it completes even if the browser disconnects.
+        let changed = tokio::spawn({
+            let (shared, client, path) = (Arc::clone(&self), client.clone(), path.clone());
+            let may_change = (self.may_change(&visitor), visitor.may(Operation::Alter, Resource::Cluster));
+            async move { shared.change(&client, may_change, &path, &form, &request.host).await }
+        });
+        match changed.await.unwrap_or_else(|_| Err(Failure::Refused("the broker aborted the request".to_owned()))) {
+            Ok(location) => Page { location: Some(location), ..page(StatusCode::SEE_OTHER, "text/plain", "") },
+            Err(Failure::Form(refusal)) => {
+                // Show the page that contains the rejected form again. To get its path, drop the last segment of the
+                // form's path.
+                if path.len() > 1 {
+                    path.pop();
+                }
+                let show = self.show(&client, &visitor, &path, &parameters, Some(&refusal));
+                let (shown, alert_count) = tokio::join!(show, alert_count(&client, &visitor));
+                let page =
+                    framed(&visitor, &path, alert_count, &parameters, shown.map(|body| layout::refused(&path, &body)));
+                Page { status: StatusCode::BAD_REQUEST, ..page }
+            }
+            Err(failure) => framed(&visitor, &path, 0, &parameters, Err(failure)),
+        }
+    }
+
+    /// Checks whether the console passes changes on. While logins are required, the cluster's rules decide about them.
+    const fn may_change(&self, visitor: &Visitor) -> bool {
+        self.may_change || visitor.is_login_required
+    }
+
+    async fn show(
+        &self,
+        client: &Client,
+        visitor: &Visitor,
+        path: &[String],
+        parameters: &Parameters,
+        refusal: Option<&Refusal>,
+    ) -> Shown {
+        let (may_change, is_refresh) = (self.may_change(visitor), parameters.contains_key("refresh"));
+        let view = View { client, visitor, parameters, refusal, may_change, is_refresh, history: &self.history };
+        match &path.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+            [] | ["brokers" | "alerts"] if !view.may(Operation::Describe, Resource::Cluster) => {
+                Err(Failure::Forbidden("This page needs the permission to describe the cluster.".to_owned()))
+            }
+            [] => overview::show(view).await,
+            ["topics"] => topics::list(view).await,
+            ["topics", topic] => topics::show(view, topic).await,
+            ["groups"] => groups::list(view).await,
+            ["groups", group] => groups::show(view, group).await,
+            ["queues", rest @ ..] => queues::show(view, rest).await,
+            ["amqp"] => amqp::show(view).await,
+            ["transactions"] => transactions::show(view).await,
+            ["brokers"] => {
+                brokers::show(view, self.local_cluster(visitor.may(Operation::Alter, Resource::Cluster)).await.as_ref())
+                    .await
+            }
+            ["alerts"] => alerts::show(view).await,
+            ["users"] => users::show(view).await,
+            _ => Err(Failure::NotFound("There is no such page.".to_owned())),
+        }
+    }
+
+    /// Applies a submitted form, and returns the URL of the page that shows the result.
+    async fn change(
+        &self,
+        client: &Client,
+        (may_change, may_inject): (bool, bool),
+        path: &[String],
+        form: &SentForm,
+        host: &str,
+    ) -> Result<String, Failure> {
+        if !may_change {
+            return Err(Failure::Refused("the config console_changes of this broker is off".to_owned()));
+        }
+        // CSRF check: any website can submit a form here, but it cannot forge the `Origin` header.
+        if form.origin.split_once("://").is_none_or(|(_, origin)| origin != host) {
+            return Err(Failure::Refused(format!(
+                "the form comes from another origin, {:?}, not from {host:?}; a proxy must forward the header Host",
+                form.origin
+            )));
+        }
+        let fields = parameters(&form.fields);
+        let refused = |form, error| Failure::Form(Box::new(Refusal { form, fields: fields.clone(), error }));
+        let (form, changed): (_, Result<String, FieldError>) =
+            match &path.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+                ["topics"] => ("create", topics::create(client, &fields).await),
+                ["topics", topic, "records"] => ("write", records::write(client, topic, &fields).await),
+                ["topics", topic, "configs"] => ("configs", topics::alter(client, topic, &fields).await),
+                ["topics", topic, "partitions"] => ("partitions", topics::add_partitions(client, topic, &fields).await),
+                ["topics", topic, "start"] => ("start", topics::delete_records(client, topic, &fields).await),
+                ["topics", topic, "deletion"] => ("deletion", topics::delete(client, topic, &fields).await),
+                ["groups", group, "offsets"] => ("seek", seek::set(client, group, &fields).await),
+                ["queues", rest @ ..] => queues::change(client, rest, &fields).await?,
+                ["brokers", verb] => match self.local_cluster(may_inject).await {
+                    Some(cluster) => ("faults", cluster.change(verb, &fields).await),
+                    None => return Err(Failure::Refused("tidelog dev has not started this broker".to_owned())),
+                },
+                _ => return Err(Failure::NotFound("There is no such form.".to_owned())),
+            };
+        changed.map_err(|error| refused(form, error))
+    }
+
+    /// Returns the `tidelog dev` cluster that this broker belongs to. Returns `None` if changes are not allowed.
+    async fn local_cluster(&self, is_authorized: bool) -> Option<Faults> {
+        let (find, data_dir) = (self.find_local_cluster, self.data_dir.clone());
+        if !self.may_change || !is_authorized {
+            return None;
+        }
+        let cluster = spawn_blocking(move || find(&data_dir)).await.ok()??;
+        Some(Faults { cluster, own_id: self.broker_id })
+    }
+}
+
+/// Samples the cluster until the console is dropped.
+async fn sample(console: Weak<Shared>, metrics: impl Fn() -> String + Send + Sync) {
+    while let Some(console) = console.upgrade() {
+        // If the client cannot connect, skip this sample, which leaves a gap in the charts.
+        if let Ok(client) = console.clients.with_token(console.clients.link.monitor_token().as_ref()).await {
+            console.history.sample(&client, &metrics()).await;
+        }
+        let interval = console.history.interval();
+        drop(console);
+        sleep(interval).await;
+    }
+}
+
+async fn alert_count(client: &Client, visitor: &Visitor) -> usize {
+    if visitor.may(Operation::Describe, Resource::Cluster) { alerts::count(client).await } else { 0 }
+}
+
+/// Wraps a page in the common layout. If the page cannot be shown, renders the reason in its place.
+fn framed(visitor: &Visitor, path: &[String], alert_count: usize, parameters: &Parameters, shown: Shown) -> Page {
+    let (status, body) = match shown {
+        Ok(body) => (StatusCode::OK, body),
+        Err(Failure::NotFound(what)) => (StatusCode::NOT_FOUND, html! { p.problem { (what) } }),
+        Err(Failure::Forbidden(why)) => (StatusCode::FORBIDDEN, html! { p.problem { (why) } }),
+        Err(Failure::Refused(why)) => {
+            (StatusCode::BAD_REQUEST, html! { p.problem { "Nothing was changed: " (why) "." } })
+        }
+        Err(Failure::Form(refusal)) => (StatusCode::BAD_REQUEST, html! { p.problem { (refusal.error.message) } }),
+        Err(Failure::Cluster(why)) => {
+            (StatusCode::SERVICE_UNAVAILABLE, html! { p.problem { "The cluster does not answer: " (why) } })
+        }
+    };
+    let notice = notice::notice(path, parameters).filter(|_| status == StatusCode::OK);
+    let (user, warning) = (visitor.user.as_deref(), visitor.exposure.as_deref());
+    let text = Layout { path, user, warning, alert_count, notice, body }.page();
+    page(status, "text/html; charset=utf-8", text)
+}

@@ -1,0 +1,214 @@
+//! Forms. A rejected form keeps its input and shows the error at the field.
+
+use maud::{Markup, html};
+use tidelog_client::TopicDescription;
+
+use crate::console::request::{FieldError, Parameters, field};
+
+/// A rejected form: its input and the error.
+#[derive(Debug)]
+pub(crate) struct Refusal {
+    pub(crate) form: &'static str,
+    pub(crate) fields: Parameters,
+    pub(crate) error: FieldError,
+}
+
+impl Refusal {
+    /// Combines the input of a search or preview form with its error, so that both can be shown. Returns `None` if
+    /// there is no error.
+    pub(crate) fn of(form: &'static str, fields: &Parameters, error: Option<&FieldError>) -> Option<Self> {
+        error.map(|error| Self { form, fields: fields.clone(), error: error.clone() })
+    }
+}
+
+/// A form to render. If it was just rejected, it also holds what the user entered.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Form<'a> {
+    name: &'static str,
+    refusal: Option<&'a Refusal>,
+}
+
+/// A field of a form. `value` is its initial value.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Field<'a> {
+    pub(crate) label: &'a str,
+    pub(crate) name: &'static str,
+    pub(crate) value: &'a str,
+    pub(crate) placeholder: &'a str,
+    /// The accepted values, shown as a tooltip.
+    pub(crate) hint: &'a str,
+    pub(crate) is_required: bool,
+    /// Whether the field fills the width of the form.
+    pub(crate) is_wide: bool,
+}
+
+impl<'a> Form<'a> {
+    /// Creates a form. If `refusal` belongs to this form, the rejected input is filled in again.
+    pub(crate) fn new(name: &'static str, refusal: Option<&'a Refusal>) -> Self {
+        Self { name, refusal: refusal.filter(|refusal| refusal.form == name) }
+    }
+
+    pub(crate) const fn is_refused(&self) -> bool {
+        self.refusal.is_some()
+    }
+
+    /// Returns the value to show in a field: what the user entered if the form was rejected, or else `otherwise`.
+    pub(crate) fn value<'b>(&'b self, name: &str, otherwise: &'b str) -> &'b str {
+        match self.refusal {
+            Some(refusal) => refusal.fields.get(name).map(String::as_str).unwrap_or_default(),
+            None => otherwise,
+        }
+    }
+
+    fn error(&self, name: &str) -> Option<&str> {
+        Some(&self.refusal?.error).filter(|error| error.field == name).map(|error| error.message.as_str())
+    }
+
+    /// Renders the form as a collapsible section with its fields and submit button. `action` is the URL it submits to.
+    pub(crate) fn section(&self, id: &str, summary: &str, action: &str, fields: &Markup, button: &Markup) -> Markup {
+        html! {
+            section id=(id) {
+                details open[self.is_refused()] {
+                    summary { (summary) }
+                    form.fields method="post" action=(action) { (fields) (self.problem()) (button) }
+                }
+            }
+        }
+    }
+
+    /// Renders a form in which the user picks one of the config `keys` and enters a new value.
+    pub(crate) fn config_section<'k>(&self, keys: impl Iterator<Item = &'k str>, action: &str) -> Markup {
+        let keys: Vec<(&str, &str)> = keys.map(|key| (key, key)).collect();
+        let value =
+            Field { label: "Value", name: "value", placeholder: "empty: reset to the default", ..Field::default() };
+        let fields = html! {
+            (self.select(Field { label: "Config", name: "key", ..Field::default() }, &keys))
+            (self.input(value))
+        };
+        self.section("change-configs", "Change a config", action, &fields, &html! { button { "Change" } })
+    }
+
+    /// Renders a field that confirms a permanent change: the user must type the name of the topic or queue.
+    pub(crate) fn confirmation(&self, name: &str) -> Markup {
+        let label = format!("Type {name} to confirm");
+        self.input(Field { label: &label, name: "confirmation", is_required: true, ..Field::default() })
+    }
+
+    /// Renders the error message, if it concerns the form as a whole rather than one field.
+    pub(crate) fn problem(&self) -> Markup {
+        html! { @if let Some(error) = self.error("") { p.problem.whole role="alert" { (error) } } }
+    }
+
+    pub(crate) fn input(&self, field: Field<'_>) -> Markup {
+        let invalid = self.error(field.name).map(|_| "true");
+        self.labelled(
+            field,
+            &html! {
+                input name=(field.name) value=(self.value(field.name, field.value)) placeholder=(field.placeholder)
+                    title=[Some(field.hint).filter(|hint| !hint.is_empty())] required[field.is_required]
+                    aria-invalid=[invalid] aria-describedby=[invalid.map(|_| self.error_id(field.name))]
+                    autocomplete="off" spellcheck="false";
+            },
+        )
+    }
+
+    pub(crate) fn area(&self, field: Field<'_>, rows: u32) -> Markup {
+        let invalid = self.error(field.name).map(|_| "true");
+        self.labelled(
+            Field { is_wide: true, ..field },
+            &html! {
+                // Browsers drop the first line break in a `textarea`, so an extra one precedes the value.
+                textarea name=(field.name) rows=(rows) placeholder=(field.placeholder) spellcheck="false"
+                    aria-invalid=[invalid] aria-describedby=[invalid.map(|_| self.error_id(field.name))]
+                    { "\n" (self.value(field.name, field.value)) }
+            },
+        )
+    }
+
+    /// Renders a drop-down list of a topic's partitions. `first` labels an optional extra entry at the top, whose value
+    /// is empty.
+    pub(crate) fn partition(&self, topic: &TopicDescription, value: &str, first: Option<&str>) -> Markup {
+        let numbers = topic.partitions.iter().map(|it| (it.partition.to_string(), it.partition.to_string()));
+        let first = first.map(|first| (String::new(), first.to_owned()));
+        let options: Vec<(String, String)> = first.into_iter().chain(numbers).collect();
+        self.select(Field { label: "Partition", name: "partition", value, ..Field::default() }, &options)
+    }
+
+    /// Renders a drop-down list. Each option is a pair of submitted value and label.
+    pub(crate) fn select<T: AsRef<str>>(&self, field: Field<'_>, options: &[(T, T)]) -> Markup {
+        let value = self.value(field.name, field.value);
+        let invalid = self.error(field.name).map(|_| "true");
+        self.labelled(
+            field,
+            &html! {
+                select name=(field.name) aria-invalid=[invalid]
+                    aria-describedby=[invalid.map(|_| self.error_id(field.name))] {
+                    @for (option, text) in options {
+                        option value=(option.as_ref()) selected[option.as_ref() == value] { (text.as_ref()) }
+                    }
+                }
+            },
+        )
+    }
+
+    fn error_id(&self, name: &str) -> String {
+        format!("{}-{name}-error", self.name)
+    }
+
+    fn labelled(&self, field: Field<'_>, control: &Markup) -> Markup {
+        html! {
+            div.field.wide[field.is_wide] {
+                label { span { (field.label) } (control) }
+                @if let Some(error) = self.error(field.name) {
+                    p.problem id=(self.error_id(field.name)) role="alert" { (error) }
+                }
+            }
+        }
+    }
+}
+
+/// Checks that the user typed `name` into the field from [`Form::confirmation`]. `kind` is "topic" or "queue".
+pub(crate) fn check_confirmation(kind: &str, name: &str, fields: &Parameters) -> Result<(), FieldError> {
+    let message = || format!("type the name of the {kind}, {name}, to confirm");
+    if field(fields, "confirmation") == name { Ok(()) } else { Err(FieldError::new("confirmation", message())) }
+}
+
+/// Renders a search box that filters a list by name.
+pub(crate) fn name_search(value: &str) -> Markup {
+    html! {
+        form method="get" role="search" {
+            label {
+                span { "Name" }
+                input type="search" name="name" value=(value) placeholder="part of a name";
+            }
+            button { "Find" }
+        }
+    }
+}
+
+/// Renders the `tidelog` command that a read-only console shows in place of a form.
+pub(crate) fn read_only(command: &str) -> Markup {
+    html! {
+        p.hint {
+            "This console is read-only. Use " code { (command) } ", or set the broker's config "
+            code { "console_changes" } "."
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rejected_form_keeps_its_input_and_shows_the_error_at_the_field() {
+        let fields = Parameters::from([("key".to_owned(), "\"k\"".to_owned())]);
+        let refusal = Refusal { form: "write", fields, error: FieldError::new("key", "too <long>") };
+        let field = Field { label: "Key", name: "key", value: "default", ..Field::default() };
+        let refused = Form::new("write", Some(&refusal)).input(field).into_string();
+        assert!(refused.contains("value=\"&quot;k&quot;\"") && refused.contains("aria-invalid=\"true\""), "{refused}");
+        assert!(refused.contains("id=\"write-key-error\" role=\"alert\">too &lt;long&gt;</p>"), "{refused}");
+        let other = Form::new("create", Some(&refusal)).input(field).into_string();
+        assert!(other.contains("value=\"default\"") && !other.contains("invalid"), "{other}");
+    }
+}

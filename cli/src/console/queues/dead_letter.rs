@@ -1,0 +1,91 @@
+//! The page that shows one dead letter and lets the user edit it.
+
+use maud::{Markup, html};
+use tidelog_client::{DeadLetter, FailedAttempt, Queue};
+use tidelog_proto::queue::DLQ_PREFIX;
+
+use super::task;
+use crate::console::components::form::{Form, read_only};
+use crate::console::components::table::{Column, stacked, text, times};
+use crate::console::components::time::moment;
+use crate::console::records::{Typed, facts, from_fields};
+use crate::console::request::{FieldError, Parameters};
+use crate::console::view::{Failure, Shown, View};
+use crate::views::queues::{is_redriven, letter_name};
+
+/// The largest record value that can be edited. URL encoding can triple its size, and a submitted form is limited to
+/// 256 KiB.
+const EDITED_BYTES_MAX: usize = 64 * 1024;
+
+const MISSING: &str = "There is no such dead letter. It may have been redriven or dropped.";
+
+const COLUMNS: [Column; 4] = [times("Time"), text("Member"), text("Cause"), text("Reason")];
+
+pub(super) async fn show(view: View<'_>, queue: &Queue, (partition, offset): (u32, u64)) -> Shown {
+    let letter = queue.dead_letters().await?.get(partition, offset).await?;
+    let letter = letter.ok_or_else(|| Failure::NotFound(MISSING.to_owned()))?;
+    let failure = |it: &FailedAttempt| {
+        vec![moment(it.time_ms), html! { (it.member) }, html! { (it.cause) }, html! { div.free { (it.reason) } }]
+    };
+    let failures: Vec<_> = letter.history.iter().map(failure).collect();
+    Ok(html! {
+        h1 {
+            a href={ "/queues/" (queue.name()) } { (queue.name()) } ": "
+            a href={ "/queues/" (queue.name()) "/dlq" } { "dead letter" } " " (letter_name(&letter))
+        }
+        dl.facts {
+            dt { "Cause" } dd { (letter.cause) }
+            @if !letter.reason.is_empty() { dt { "Reason" } dd { (letter.reason) } }
+            dt { "Failures" } dd { (letter.attempts) }
+        }
+        @if let Some(cause) = &letter.incomplete { p.problem { "The value and the headers are not stored: " (cause) } }
+        (facts(&letter.record, |header| !header.starts_with(DLQ_PREFIX)))
+        @if view.may_change { (forms(view, queue, &letter)) } @else { (read_only("tidelog queue dlq")) }
+        h2 { "Last failures" }
+        (stacked("Last failures", &COLUMNS, &failures, "None are recorded."))
+    })
+}
+
+fn forms(view: View<'_>, queue: &Queue, letter: &DeadLetter) -> Markup {
+    let (form, address) = (Form::new("edit", view.refusal), address(queue.name(), letter));
+    let is_small = letter.record.value.as_ref().is_none_or(|value| value.len() <= EDITED_BYTES_MAX);
+    let warning = html! {
+        p.hint.whole {
+            "The edited record is produced to topic " (queue.topic()) ", so its consumer groups read it too."
+        }
+    };
+    html! {
+        form.apart method="post" action={ (address) "/redrive" } {
+            button { "Redrive" }
+            button.danger formaction={ (address) "/drop" } { "Drop" }
+            (Form::new("apply", view.refusal).problem())
+        }
+        @if let Some(typed) = Typed::of(&letter.record, is_redriven).filter(|_| is_small) {
+            @let fields = html! { (typed.fields(form, &html! {})) (warning) };
+            @let button = html! { button { "Redrive as edited" } };
+            (form.section("edit", "Edit", &format!("{address}/edit"), &fields, &button))
+        } @else {
+            p.hint {
+                "The record is too large for a form, or is not plain text. To edit it, run "
+                code { "tidelog queue dlq " (queue.name()) " edit" }
+            }
+        }
+    }
+}
+
+/// Redrives a dead letter with the user's edits, and returns the URL of the new task's page.
+pub(super) async fn edit(
+    queue: &Queue,
+    (partition, offset): (u32, u64),
+    fields: &Parameters,
+) -> Result<String, FieldError> {
+    let letters = queue.dead_letters().await?;
+    let letter = letters.get(partition, offset).await?.ok_or_else(|| FieldError::form(MISSING))?;
+    let id = letters.redrive_edited(&letter, from_fields(queue.topic(), fields)?).await?;
+    Ok(format!("{}?done=edited", task::address(&id)))
+}
+
+/// Returns the URL of a dead letter's page.
+pub(super) fn address(queue: &str, letter: &DeadLetter) -> String {
+    format!("/queues/{queue}/dlq/{}/{}", letter.record.partition, letter.record.offset)
+}

@@ -1,0 +1,149 @@
+//! The page of one queue.
+
+use maud::{Markup, html};
+use tidelog_client::{Operation, Queue, QueueListing, QueueMember, QueuePartition};
+use tokio::time::Instant;
+
+use super::{changes, records, seek, task};
+use crate::console::components::number::{known, number, size};
+use crate::console::components::table::{numbers, table, text, times};
+use crate::console::components::time::{moment_seconds, span};
+use crate::console::request::encoded;
+use crate::console::view::{ANSWER_TIMEOUT, View};
+use crate::views::queues::{Queues, Summary, config_text, filter_of, ready};
+
+const SECTIONS: [(&str, &str); 6] = [
+    ("members", "Members"),
+    ("partitions", "Partitions"),
+    ("records", "Records"),
+    ("tasks", "Tasks"),
+    ("seek", "Seek"),
+    ("configs", "Configs"),
+];
+
+pub(super) async fn show(view: View<'_>, queues: &Queues<'_>, queue: &Queue) -> Markup {
+    let (name, listing) = (queue.name(), queue.listing());
+    let summary = queues.summary(listing, Instant::now() + ANSWER_TIMEOUT).await;
+    html! {
+        h1 { (name) }
+        nav.sections aria-label="Sections" {
+            @for (id, title) in SECTIONS { a href={ "#" (id) } { (title) } }
+            @if listing.dead_letter_topic.is_some() { a href={ "/queues/" (name) "/dlq" } { "Dead letters" } }
+        }
+        section data-live id="queue" {
+            (head(&summary))
+            @if view.may_change_group(Operation::Alter, name) { (changes::pause_form(view, name, summary.is_paused())) }
+            @if let Some(charts) = view.history.queue_charts(name) { (charts) }
+        }
+        section data-live id="members" {
+            @if let Some(described) = &summary.described { h2 { "Members" } (members(name, &described.members)) }
+        }
+        section data-live id="partitions" {
+            @if let Some(described) = &summary.described { h2 { "Partitions" } (partitions(&described.partitions)) }
+        }
+        // Skip these sections in an automatic refresh, because they read records, which is expensive.
+        @if !view.is_refresh {
+            (records::sections(view, queue, &summary).await)
+            (task::section(view, name))
+            (seek::section(view, queue).await)
+            section id="configs" { h2 { "Configs" } (configs(listing)) }
+            @if view.may_change_group(Operation::Alter, name) { (changes::alter_form(view, listing)) }
+            @if view.may_change_group(Operation::Delete, name) { (changes::delete_form(view, name)) }
+        }
+    }
+}
+
+fn head(queue: &Summary) -> Markup {
+    let QueueListing { name, topic, dead_letter_topic, .. } = &queue.listing;
+    let tile = |title: &str, state: &str, count: fn(&QueuePartition) -> u64| {
+        html! { div { dt { a href={ "?state=" (state) "#records" } { (title) } } dd { (known(queue.sum(count))) } } }
+    };
+    html! {
+        p {
+            "Delivers the records of topic " a href={ "/topics/" (topic) } { (topic) }
+            @if let Some(filter) = filter_of(&queue.listing) { " that match " code { (filter) } }
+            "."
+        }
+        @if queue.is_paused() { p.problem { "The queue is paused: it delivers no records." } }
+        @if queue.is_suspended {
+            p.problem { "The queue is suspended: its owner lacks permissions, so it writes no dead letters." }
+        }
+        @match queue.sum(|partition| partition.is_full.into()) {
+            None => p.problem { "The counts are unknown: a partition has no leader, or its leader does not answer." },
+            Some(0) => {},
+            Some(_) => p.problem { "A partition is full: its new records wait until others are settled." },
+        }
+        dl.numbers {
+            (tile("Ready", "available", ready))
+            div { dt { "Unread" } dd { (known(queue.sum(|partition| partition.unread))) } }
+            (tile("Acquired", "acquired", |partition| partition.acquired))
+            (tile("Delayed", "delayed", |partition| partition.delayed))
+            (tile("Backoff", "backoff", |partition| partition.backoff))
+            (tile("Blocked", "blocked", |partition| partition.blocked))
+            (tile("Accepted", "done", |partition| partition.accepted))
+            @if dead_letter_topic.is_some() {
+                div { dt { a href={ "/queues/" (name) "/dlq" } { "Dead letters" } } dd { (known(queue.dead_letters)) } }
+            }
+            @if let Some(age_ms) = queue.oldest_age_ms() { div { dt { "Oldest" } dd { (span(age_ms)) } } }
+        }
+    }
+}
+
+fn members(queue: &str, members: &[QueueMember]) -> Markup {
+    let row = |member: &QueueMember| {
+        vec![
+            html! { a href={ "?member=" (encoded(&member.member_id)) "#records" } { (member.member_id) } },
+            html! { (member.client_id) },
+            number(member.acquired),
+            html! { @if member.acquired > 0 { (span(member.held_ms)) } },
+        ]
+    };
+    let columns = [text("Member"), text("Client"), numbers("Acquired"), numbers("Oldest held for")];
+    let when_empty = format!("There are none. To start one, run: tidelog queue consume {queue}");
+    table("Members", &columns, members.iter().map(row), &when_empty)
+}
+
+fn partitions(partitions: &[QueuePartition]) -> Markup {
+    let row = |partition: &QueuePartition| {
+        vec![
+            html! { @if partition.is_full { span.problem.word { "full" } " " } (partition.partition) },
+            number(ready(partition)),
+            number(partition.unread),
+            number(partition.acquired),
+            number(partition.delayed),
+            number(partition.backoff),
+            number(partition.blocked),
+            html! { @if let Some(age_ms) = partition.oldest_age_ms { (span(age_ms)) } },
+            html! { @if let Some(due_ms) = partition.next_due_ms { (moment_seconds(due_ms)) } },
+            number(partition.first_unsettled_offset),
+            number(partition.end_offset),
+            size(partition.state_bytes),
+        ]
+    };
+    let columns = [
+        numbers("Partition"),
+        numbers("Ready"),
+        numbers("Unread"),
+        numbers("Acquired"),
+        numbers("Delayed"),
+        numbers("Backoff"),
+        numbers("Blocked"),
+        numbers("Oldest"),
+        times("Next due"),
+        numbers("First unsettled"),
+        numbers("End"),
+        numbers("State size"),
+    ];
+    table("Partitions", &columns, partitions.iter().map(row), "No partition has a leader.")
+}
+
+fn configs(queue: &QueueListing) -> Markup {
+    let rows = queue.configs.iter().map(|(key, (value, is_default))| {
+        vec![
+            html! { (key) },
+            html! { code { (config_text(key, value)) } },
+            html! { @if *is_default { span.hint { "default" } } @else { "queue" } },
+        ]
+    });
+    table("Configs", &[text("Config"), text("Value"), text("Set by")], rows, "There are none.")
+}

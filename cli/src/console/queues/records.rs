@@ -1,0 +1,143 @@
+//! The sections of a queue's page that show records: failing keys, upcoming deliveries, and the record search.
+
+use std::cmp::Reverse;
+
+use maud::{Markup, html};
+use tidelog_client::{Queue, QueueRecord, RecordSelection, RecordState, RecordStatus};
+
+use super::browse::{self, Found, PAGE_RECORDS};
+use crate::console::components::form::{Field, Form, Refusal};
+use crate::console::components::number::number;
+use crate::console::components::table::{Column, numbers, stacked, text};
+use crate::console::components::time::{moment_seconds, span, zone};
+use crate::console::records::content;
+use crate::console::request::{FieldError, Parameters, optional};
+use crate::console::view::View;
+use crate::views::queues::{Summary, config};
+
+/// How many records are sampled to build the tables of failing keys and of upcoming deliveries.
+const SAMPLE_RECORDS: u32 = 500;
+
+/// The maximum number of rows in the table of failing keys and in the table of upcoming deliveries.
+const TOP_ROWS: usize = 10;
+
+const COLUMNS: [Column; 6] =
+    [text("Task"), text("State"), numbers("Failures"), text("Key"), text("Value"), text("Details")];
+
+pub(super) async fn sections(view: View<'_>, queue: &Queue, summary: &Summary) -> Markup {
+    let has_failures = summary.sum(|partition| partition.backoff + partition.blocked) > Some(0);
+    let has_delays = summary.sum(|partition| partition.delayed) > Some(0);
+    let is_blocked_by_dead = config(queue.listing(), "on_dead_letter") == "block" && has_failures;
+    let (backoff, unsettled, mut delayed, found) = tokio::join!(
+        sample(queue, vec![RecordState::Backoff], has_failures),
+        // With an empty state list, the result includes a dead record only if it blocks its key. Asking for the state
+        // `Dead` would return all dead records.
+        sample(queue, Vec::new(), is_blocked_by_dead),
+        sample(queue, vec![RecordState::Delayed], has_delays),
+        search(view.parameters, queue),
+    );
+    let dead = unsettled.records.iter().filter(|listed| listed.status.state == RecordState::Dead);
+    let mut failing: Vec<&QueueRecord> = backoff.records.iter().chain(dead).collect();
+    failing.sort_by_key(|listed| Reverse((listed.status.blocks, listed.status.attempts)));
+    delayed.records.sort_by_key(|listed| listed.status.due_ms);
+    let refusal = Refusal::of("search", view.parameters, found.as_ref().err());
+    html! {
+        @if !failing.is_empty() {
+            section id="failing" {
+                h2 { "Failing keys" }
+                (rows("Failing keys", queue, failing.into_iter().take(TOP_ROWS), ""))
+                (top_hint("The records that block the most others, or failed most often", &backoff))
+            }
+        }
+        @if !delayed.records.is_empty() {
+            section id="schedule" {
+                h2 { "Schedule" }
+                (rows("Schedule", queue, delayed.records.iter().take(TOP_ROWS), ""))
+                (top_hint("The delayed records that are due next", &delayed))
+            }
+        }
+        section id="records" {
+            h2 { "Records" }
+            (form(view, refusal.as_ref()))
+            @if let Ok(found) = &found {
+                (rows("Records", queue, found.records.iter(), found.when_empty()))
+                (found.footer(view.parameters, &format!("tidelog queue records {}", queue.name())))
+            }
+        }
+    }
+}
+
+/// Renders details of a record's delivery state: which member holds it, when it is due, how many records it blocks, and
+/// why it last failed.
+pub(super) fn details(status: &RecordStatus) -> Markup {
+    html! {
+        @if let Some(member) = &status.member_id {
+            div.free { "Held by " (member) " for " (span(status.held_ms.unwrap_or_default())) }
+        }
+        @if let Some(due_ms) = status.due_ms { div { "Due at " (moment_seconds(due_ms)) " " (zone()) } }
+        @if status.blocks > 0 { div { "Blocks " (number(status.blocks)) " of its key" } }
+        @if let Some(cause) = &status.cause {
+            div.free {
+                (cause) @if let Some(reason) = status.reason.as_ref().filter(|it| !it.is_empty()) { ": " (reason) }
+            }
+        }
+    }
+}
+
+/// Reads the first records that are in one of `states`. On an error, returns no records: the search section of the same
+/// page reports the error.
+async fn sample(queue: &Queue, states: Vec<RecordState>, is_needed: bool) -> Found {
+    if !is_needed {
+        return Found::default();
+    }
+    let selection = RecordSelection { states, ..RecordSelection::default() };
+    Found::read(queue, selection, None, SAMPLE_RECORDS).await.unwrap_or_default()
+}
+
+fn top_hint(order: &str, sample: &Found) -> Markup {
+    html! {
+        p.hint { (order) @if !sample.is_complete() { ", among the first " (sample.records.len()) " by offset" } "." }
+    }
+}
+
+async fn search(parameters: &Parameters, queue: &Queue) -> Result<Found, FieldError> {
+    let state = optional(parameters, "state", |name| RecordState::from_name(name).ok_or("there is no such state"))?;
+    let selection = RecordSelection {
+        states: state.into_iter().collect(),
+        filter: browse::filter(parameters)?,
+        member: optional(parameters, "member", str::parse)?,
+        ..RecordSelection::default()
+    };
+    Found::read(queue, selection, browse::start(parameters), PAGE_RECORDS).await
+}
+
+fn form(view: View<'_>, refusal: Option<&Refusal>) -> Markup {
+    let form = Form::new("search", refusal);
+    let field =
+        |label, name, placeholder| Field { label, name, placeholder, value: view.parameter(name), ..Field::default() };
+    let states = RecordState::ALL.map(|state| (state.name(), state.name()));
+    html! {
+        form method="get" action="#records" role="search" {
+            (form.input(browse::filter_field(view.parameter("filter"), "a text, or key == \"u7\"")))
+            (form.select(field("State", "state", ""), &[&[("", "unsettled")][..], &states[..]].concat()))
+            (form.input(field("Held by", "member", "a member or a client")))
+            button { "Show" }
+            (form.problem())
+        }
+    }
+}
+
+fn rows<'a>(caption: &str, queue: &Queue, records: impl Iterator<Item = &'a QueueRecord>, when_empty: &str) -> Markup {
+    let row = |QueueRecord { record, status }: &QueueRecord| {
+        let position = format!("{}/{}", record.partition, record.offset);
+        vec![
+            html! { a href={ "/queues/" (queue.name()) "/tasks/" (position) } { (queue.name()) "/" (position) } },
+            html! { (status.state) },
+            number(status.attempts.into()),
+            html! { div.key { (content(record.key.as_deref(), "")) } },
+            content(record.value.as_deref(), ""),
+            details(status),
+        ]
+    };
+    stacked(caption, &COLUMNS, &records.map(row).collect::<Vec<_>>(), when_empty)
+}

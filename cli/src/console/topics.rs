@@ -1,0 +1,140 @@
+//! The pages of topics.
+
+mod changes;
+mod page;
+mod replicas;
+mod throughput;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::{StreamExt, future, stream};
+use maud::{Markup, html};
+use tidelog_client::{Admin, ConfigEntry, OffsetSpec, TopicDescription};
+use tokio::time::timeout;
+
+pub(super) use self::changes::{add_partitions, alter, create, delete, delete_records};
+use self::page::LOOKUPS_MAX;
+pub(super) use self::page::show;
+use self::replicas::Replicas;
+use super::components::form::name_search;
+use super::components::number::{count, known, known_rate, size};
+use super::components::table::{Column, numbers, table, text};
+use super::components::time::span;
+use super::view::{Shown, View};
+use crate::records::clock::now_ms;
+
+/// Maximum number of topics that are listed.
+const TOPICS_MAX: usize = 500;
+
+/// The topic list computes rates for at most this many partitions, because each partition needs its own requests.
+const RATED_PARTITIONS_MAX: usize = 1000;
+
+/// How long the page waits for the rates, so that a partition without a leader does not delay it.
+const RATES_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The window over which the topic list computes records per second.
+const RATE_MS: i64 = 60_000;
+
+const COLUMNS: [Column; 8] = [
+    text("Topic"),
+    numbers("Records/s"),
+    numbers("Size"),
+    numbers("Offsets"),
+    numbers("Partitions"),
+    numbers("Replicas"),
+    text("Kept for"),
+    text("Cleanup"),
+];
+
+pub(super) async fn list(view: View<'_>) -> Shown {
+    let admin = view.client.admin();
+    let topics = admin.list_topics(false).await?;
+    let name = view.parameter("name").to_lowercase();
+    let named: Vec<&str> =
+        topics.iter().map(|topic| topic.name.as_str()).filter(|topic| topic.to_lowercase().contains(&name)).collect();
+    let lookups: Vec<_> = named.iter().take(TOPICS_MAX).map(|topic| admin.describe_topic(topic)).collect();
+    // A topic that was deleted meanwhile is left out.
+    let described: Vec<TopicDescription> =
+        stream::iter(lookups).buffered(LOOKUPS_MAX).filter_map(|topic| future::ready(topic.ok())).collect().await;
+    let (replicas, rates) = tokio::join!(Replicas::of_leaders(&admin, &described), rates(&admin, &described));
+    let rows = described.iter().map(|topic| row(topic, &replicas, rates.get(topic.name.as_str()).copied()));
+    let when_empty = if topics.is_empty() {
+        "There are none. To create one, run: tidelog topic create NAME"
+    } else {
+        "No topic has this in its name."
+    };
+    Ok(html! {
+        @if !view.is_refresh {
+            h1 { "Topics" }
+            (name_search(view.parameter("name")))
+        }
+        section data-live id="topics" {
+            (table("Topics", &COLUMNS, rows, when_empty))
+            @if named.len() > TOPICS_MAX {
+                p.hint {
+                    "Only the first " (TOPICS_MAX) " of " (named.len()) " topics are listed. Search by name for others."
+                }
+            }
+        }
+        @if view.may_change && !view.is_refresh { (changes::create_form(view)) }
+    })
+}
+
+fn row(topic: &TopicDescription, replicas: &Replicas, records_a_second: Option<f64>) -> Vec<Markup> {
+    let unled = topic.partitions.iter().filter(|partition| partition.leader.is_none()).count();
+    let sum = |value: fn(&tidelog_client::ReplicaDescription) -> u64| {
+        topic.partitions.iter().map(|partition| replicas.leaders(topic, partition).map(value)).sum::<Option<u64>>()
+    };
+    vec![
+        html! {
+            a href={ "/topics/" (topic.name) } { (topic.name) }
+            @if unled > 0 { " " span.problem { (unled) " without a leader" } }
+        },
+        known_rate(records_a_second),
+        html! { @match sum(|replica| replica.log_bytes) { Some(bytes) => (size(bytes)), None => "–" } },
+        known(sum(replicas::records_in)),
+        count(topic.partitions.len()),
+        html! { (topic.replication_factor) },
+        html! { (config(&topic.configs, "retention_ms")) },
+        html! { (config(&topic.configs, "cleanup_policy")) },
+    ]
+}
+
+/// Shows the value of a config. Durations get a unit.
+fn config(configs: &[ConfigEntry], key: &str) -> Markup {
+    let value = configs.iter().find(|config| config.key == key).and_then(|config| config.value.as_deref());
+    let ms = value.filter(|_| key.ends_with("_ms")).and_then(|value| value.parse::<i64>().ok());
+    html! { @match (ms, value) {
+        (Some(..0), _) => "forever",
+        (Some(ms), _) => (span(ms.unsigned_abs())),
+        (None, Some(value)) => (value),
+        (None, None) => "–",
+    } }
+}
+
+/// Returns the records per second of each topic in the last minute, based on record timestamps.
+async fn rates(admin: &Admin, topics: &[TopicDescription]) -> BTreeMap<String, f64> {
+    let partitions: Vec<(&str, u32)> = topics
+        .iter()
+        .flat_map(|topic| topic.partitions.iter().map(|it| (topic.name.as_str(), it.partition.get())))
+        .collect();
+    if partitions.len() > RATED_PARTITIONS_MAX {
+        return BTreeMap::new();
+    }
+    let places = [OffsetSpec::Timestamp(now_ms() - RATE_MS), throughput::LATEST];
+    let queries: Vec<_> =
+        partitions.iter().flat_map(|(topic, number)| places.map(|place| (*topic, *number, place))).collect();
+    let listed = timeout(RATES_TIMEOUT, admin.list_offsets(queries)).await.unwrap_or_default();
+    let mut rates = BTreeMap::<String, Option<f64>>::new();
+    for ((topic, _), offsets) in partitions.into_iter().zip(listed.chunks(places.len())) {
+        let records = match offsets {
+            // `then.offset` is `None` if no record is that recent.
+            [Ok(then), Ok(now)] => now.offset.map(|end| end.get() - then.offset.unwrap_or(end).min(end).get()),
+            _ => None,
+        };
+        let sum = rates.entry(topic.to_owned()).or_insert(Some(0.0));
+        *sum = sum.and_then(|sum| Some(sum + records? as f64 * 1000.0 / RATE_MS as f64));
+    }
+    rates.into_iter().filter_map(|(topic, rate)| Some((topic, rate?))).collect()
+}

@@ -1,0 +1,56 @@
+//! `Admin.AlterTopicConfigs`.
+
+use tidelog_proto::api::v1;
+use tidelog_raft::metadata::{MetadataCommand, TopicConfigs, canonical_config};
+
+use crate::access::Access;
+use crate::access::permission::AlterTopicConfigs;
+use crate::cluster::change;
+use crate::cluster::checks::{check_count, check_distinct, find_topic, invalid, known_id};
+use crate::replicas::Node;
+use crate::reply_error::CallError;
+
+/// Changes the configs of each topic independently. A topic with any invalid change is left unchanged.
+pub async fn alter_topic_configs(
+    node: &Node,
+    access: &Access,
+    request: v1::AlterTopicConfigsRequest,
+) -> Result<v1::AlterTopicConfigsResponse, CallError> {
+    check_count("topics", request.topics.len())?;
+    let state = node.metadata.state().borrow().clone();
+    check_distinct("topics", request.topics.iter().map(|topic| known_id(&state, access, topic.topic.as_ref())))?;
+    let mut results = Vec::with_capacity(request.topics.len());
+    for (place, topic) in request.topics.into_iter().enumerate() {
+        let error = alter(node, access, place, topic, request.validate_only).await.err();
+        results.push(v1::AlterTopicConfigsResult { error });
+    }
+    if !request.validate_only {
+        node.wait_until_reconciled().await;
+    }
+    Ok(v1::AlterTopicConfigsResponse { results })
+}
+
+async fn alter(
+    node: &Node,
+    access: &Access,
+    place: usize,
+    topic: v1::TopicConfigChanges,
+    validate_only: bool,
+) -> Result<(), v1::Error> {
+    let path = format!("topics[{place}]");
+    if topic.changes.is_empty() {
+        return Err(invalid(format!("{path}.changes"), "no changes are given"));
+    }
+    let (found, permit) = find_topic::<AlterTopicConfigs>(node, access, topic.topic.as_ref(), &path)?;
+    let changes: Vec<_> = topic.changes.into_iter().map(|change| canonical_config(change.key, change.value)).collect();
+    let compacts = |configs: &TopicConfigs| node.defaults().settings(configs).cleanup_policy.compacts();
+    if !compacts(&found.configs) && found.configs.altered(&changes).is_ok_and(|configs| compacts(&configs)) {
+        let state = node.metadata.state().borrow().clone();
+        if state.queues().any(|queue| queue.topic_id == found.id && queue.configs.hold_on_low_disk()) {
+            let message = "compaction would delete unsettled records of a queue with on_disk_low=hold, as AMQP sets it";
+            return Err(invalid(format!("{path}.changes"), message));
+        }
+    }
+    change::apply(node, &permit, &MetadataCommand::AlterTopicConfigs { topic_id: found.id, changes }, validate_only)
+        .await
+}

@@ -1,0 +1,216 @@
+//! `DescribeConfigs`, `AlterConfigs` and `IncrementalAlterConfigs`.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use tidelog_broker::access::permission::{AlterTopicConfigs, DescribeGroup};
+use tidelog_broker::admin;
+use tidelog_broker::cluster::describe;
+use tidelog_broker::consumer_groups::offsets::group_id;
+use tidelog_proto::api::v1;
+use tidelog_proto::error_code::ErrorCode;
+use tidelog_proto::security::{Operation, Resource};
+use tidelog_raft::metadata::{ClusterVersion, KafkaConfig, Topic, TopicConfigKey};
+
+use super::described_configs;
+use super::items::{distinct, serve_each};
+use super::topic_configs::{self, THROTTLED_REPLICAS, list};
+use crate::call::{Call, selector, topic_ref};
+use crate::codec::describe_configs::{self, DescribeConfigsResourceResult, DescribeConfigsSynonym};
+use crate::codec::{alter_configs, create_topics, incremental_alter_configs};
+use crate::failure::Failure;
+
+const TOPIC: i8 = 2;
+const BROKER: i8 = 4;
+const GROUP: i8 = 32;
+
+/// The changes of one resource.
+type Changes = Result<Vec<v1::ConfigChange>, Failure>;
+
+/// Converts a change of a topic's config. Returns `None` if it changes nothing.
+pub(super) fn change(
+    call: &Call,
+    topic: &str,
+    name: &str,
+    value: Option<&str>,
+) -> Result<Option<v1::ConfigChange>, Failure> {
+    let version = call.node.metadata.state().borrow().cluster_version().unwrap_or(ClusterVersion::FIRST);
+    topic_configs::change(version, topic, name, value)
+}
+
+/// Returns a topic as it is now, without checking a permission.
+fn current(call: &Call, topic: &str) -> Option<Arc<Topic>> {
+    call.node.metadata.state().borrow().select(&selector(topic).ok()?).cloned()
+}
+
+fn of_topic(call: &Call, topic: &str) -> Vec<DescribeConfigsResourceResult> {
+    current(call, topic).map(|topic| described_configs::of_topic(&call.node, &topic)).unwrap_or_default()
+}
+
+pub(super) fn of_new_topic(call: &Call, topic: &str) -> Vec<create_topics::CreatableTopicConfigs> {
+    let may_see = call.access.may(Operation::DescribeConfigs, Resource::Topic(topic));
+    let configs = of_topic(call, topic).into_iter().filter(|_| may_see);
+    let shortened = |DescribeConfigsResourceResult { name, value, read_only, config_source, is_sensitive, .. }| {
+        create_topics::CreatableTopicConfigs { name, value, read_only, config_source, is_sensitive }
+    };
+    configs.map(shortened).collect()
+}
+
+pub(super) async fn describe(call: &Call, mut request: describe_configs::Request) -> describe_configs::Response {
+    use v1::config_resource::Resource;
+    // A resource is answered once, and a broker has one name, so that a small request cannot cause a huge response.
+    let mut seen = BTreeSet::new();
+    request.resources.retain(|asked| seen.insert((asked.resource_type, asked.resource_name.clone())));
+    let resources = Vec::from_iter(request.resources.iter().map(|asked| {
+        let name = &asked.resource_name;
+        let resource = match asked.resource_type {
+            TOPIC => Some(Resource::Topic(topic_ref(name))),
+            BROKER if name.is_empty() => Some(Resource::BrokerId(call.node.config.node_id.get())),
+            BROKER => name.parse::<u32>().ok().filter(|id| id.to_string() == *name).map(Resource::BrokerId),
+            _ => None,
+        };
+        Ok(v1::ConfigResource { resource })
+    }));
+    let describe = |resources| async move {
+        let found = admin::serve(
+            &call.node,
+            &call.access,
+            v1::DescribeConfigsRequest { resources },
+            admin::topics::describe_configs::describe_configs,
+        )
+        .await;
+        found.map(|response| response.results)
+    };
+    let found = serve_each(resources, describe).await;
+    let results = request.resources.into_iter().zip(found).map(|(asked, found)| {
+        let failure = match asked.resource_type {
+            GROUP => Failure::of(check_group(call, &asked.resource_name)),
+            _ => found.map_or_else(Failure::from, |found| found.error.into()),
+        };
+        let mut configs = match asked.resource_type {
+            // An empty name asks for the dynamic defaults of all brokers, and there are none.
+            _ if failure.code != 0 || asked.resource_name.is_empty() => Vec::new(),
+            TOPIC => of_topic(call, &asked.resource_name),
+            GROUP => described_configs::of_group(),
+            _ => described_configs::of_broker(&call.node),
+        };
+        let wanted = asked.configuration_keys.unwrap_or_default();
+        configs.retain(|config| wanted.is_empty() || wanted.contains(&config.name));
+        for config in &mut configs {
+            config.documentation.take_if(|_| !request.include_documentation);
+            if request.include_synonyms {
+                let (name, value, source) = (config.name.clone(), config.value.clone(), config.config_source);
+                config.synonyms.push(DescribeConfigsSynonym { name, value, source });
+            }
+        }
+        let (resource_type, resource_name) = (asked.resource_type, asked.resource_name);
+        let (error_code, error_message) = (failure.code, failure.message);
+        describe_configs::DescribeConfigsResult { error_code, error_message, resource_type, resource_name, configs }
+    });
+    describe_configs::Response { results: results.collect(), throttle_time_ms: 0 }
+}
+
+fn check_group(call: &Call, name: &str) -> Result<(), Failure> {
+    Ok(call.access.permit::<DescribeGroup>(group_id(name)?).map(drop)?)
+}
+
+/// Replaces all configs of each topic.
+pub(super) async fn replace(call: &Call, request: alter_configs::Request) -> alter_configs::Response {
+    use alter_configs::{AlterConfigsResource, AlterConfigsResourceResponse};
+    let asked = Vec::from_iter(request.resources.iter().map(|asked| {
+        let (name, changes) = (&asked.resource_name, replacement(call, asked));
+        ((asked.resource_type, name), topic_changes(call, asked.resource_type, name, changes))
+    }));
+    let failures = apply(call, distinct(asked), request.validate_only).await;
+    let responses = request.resources.into_iter().zip(failures).map(|(asked, failure)| {
+        let AlterConfigsResource { resource_type, resource_name, .. } = asked;
+        let Failure { code: error_code, message: error_message } = failure;
+        AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name }
+    });
+    alter_configs::Response { responses: responses.collect(), throttle_time_ms: 0 }
+}
+
+/// Returns the changes that set the named configs of a topic, and reset all others that Kafka has.
+fn replacement(call: &Call, asked: &alter_configs::AlterConfigsResource) -> Changes {
+    let (topic, mut changes) = (&asked.resource_name, Vec::new());
+    for config in &asked.configs {
+        changes.extend(change(call, topic, &config.name, config.value.as_deref())?);
+    }
+    let shared = described_configs::shared_keys().map(TopicConfigKey::as_str);
+    for name in shared.chain(KafkaConfig::all().map(KafkaConfig::name)) {
+        let reset = change(call, topic, name, None)?;
+        changes.extend(reset.filter(|reset| changes.iter().all(|change| change.key != reset.key)));
+    }
+    Ok(changes)
+}
+
+pub(super) async fn alter(
+    call: &Call,
+    request: incremental_alter_configs::Request,
+) -> incremental_alter_configs::Response {
+    use incremental_alter_configs::{AlterConfigsResource, AlterConfigsResourceResponse};
+    let mut asked = Vec::new();
+    for AlterConfigsResource { resource_type, resource_name: name, configs } in &request.resources {
+        let changes = configs.iter().filter_map(|config| operation(call, name, config).transpose()).collect();
+        asked.push(((*resource_type, name), topic_changes(call, *resource_type, name, changes)));
+        // A request may have hundreds of thousands of configs.
+        tokio::task::consume_budget().await;
+    }
+    let failures = apply(call, distinct(asked), request.validate_only).await;
+    let responses = request.resources.into_iter().zip(failures).map(|(asked, failure)| {
+        let AlterConfigsResource { resource_type, resource_name, .. } = asked;
+        let Failure { code: error_code, message: error_message } = failure;
+        AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name }
+    });
+    incremental_alter_configs::Response { responses: responses.collect(), throttle_time_ms: 0 }
+}
+
+/// Converts an operation: set (0), delete (1), append (2) or subtract (3).
+fn operation(
+    call: &Call,
+    topic: &str,
+    config: &incremental_alter_configs::AlterableConfig,
+) -> Result<Option<v1::ConfigChange>, Failure> {
+    let value = match config.config_operation {
+        0 => config.value.clone(),
+        1 => None,
+        2 | 3 if THROTTLED_REPLICAS.contains(&config.name.as_str()) => config.value.clone(),
+        operation @ (2 | 3) if config.name == "cleanup.policy" => {
+            let old = of_topic(call, topic).into_iter().find(|old| old.name == config.name);
+            let old = old.and_then(|config| config.value).unwrap_or_default();
+            let (old, named) = (list(&old), list(config.value.as_deref().unwrap_or_default()));
+            Some(Vec::from_iter(if operation == 2 { &old | &named } else { &old - &named }).join(","))
+        }
+        _ => return Err(Failure::new(ErrorCode::InvalidConfig, "the config is not a list")),
+    };
+    change(call, topic, &config.name, value.as_deref())
+}
+
+/// Returns what to change in a resource, or else its result, which is a success if there is nothing to change.
+fn topic_changes(
+    call: &Call,
+    resource_type: i8,
+    name: &str,
+    changes: Changes,
+) -> Result<v1::TopicConfigChanges, Failure> {
+    if resource_type != TOPIC {
+        return Err(Failure::new(ErrorCode::InvalidRequest, "only the configs of topics can change at run time"));
+    }
+    let changes = changes?;
+    if changes.is_empty() {
+        let state = call.node.metadata.state().borrow().clone();
+        return Err(Failure::of(describe::topic::<AlterTopicConfigs>(&state, &call.access, &selector(name)?)));
+    }
+    Ok(v1::TopicConfigChanges { topic: Some(topic_ref(name)), changes })
+}
+
+async fn apply(call: &Call, topics: Vec<Result<v1::TopicConfigChanges, Failure>>, validate_only: bool) -> Vec<Failure> {
+    let alter = |topics| async move {
+        let asked = v1::AlterTopicConfigsRequest { topics, validate_only };
+        admin::serve(&call.node, &call.access, asked, admin::topics::alter_configs::alter_topic_configs)
+            .await
+            .map(|response| response.results)
+    };
+    let results = serve_each(topics, alter).await;
+    results.into_iter().map(|result| result.map_or_else(Failure::from, |result| result.error.into())).collect()
+}

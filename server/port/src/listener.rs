@@ -1,0 +1,277 @@
+//! Accepts connections to the gRPC port, and enforces their limits.
+
+pub mod peer_connection;
+pub mod rewound;
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{Stream, StreamExt, stream};
+use tidelog_broker::access::gate::Requirement;
+use tidelog_broker::connections::extra_listener::ExtraListener;
+use tidelog_broker::connections::origin::Origin;
+use tidelog_broker::connections::places::{Limit, Places};
+use tidelog_broker::connections::receive_budget::ReceiveBudget;
+use tidelog_broker::connections::socket::Socket;
+use tidelog_broker::connections::{Attempts, ByteStream, Caller, Head};
+use tidelog_broker::data_plane::DataPlane;
+use tokio::io::AsyncReadExt;
+use tokio::time::{sleep, timeout};
+use tonic::transport::server::Connected;
+
+use crate::listener::peer_connection::read_settings;
+use crate::listener::rewound::Rewound;
+use crate::platform::Port;
+use crate::tls::acceptor::{Acceptor, Service};
+
+/// The bytes that every HTTP/2 client sends first.
+const HTTP2_PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+
+/// The start of a TLS record of type handshake, version 3.x.
+const TLS_HANDSHAKE: [u8; 2] = [0x16, 3];
+
+/// How long to pause after `accept` fails, for example because no file descriptors are left.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// Stands for the limit of file descriptors among the configs that limit connections.
+const OPEN_FILES: &str = "open_files";
+
+/// A connection of a client. Its first bytes are read again.
+pub type Connection = Rewound<Caller>;
+
+/// An accepted connection, which counts towards the limits until its stream is dropped, its address and its extra
+/// listener.
+type Accepted = ((Box<dyn ByteStream>, Arc<Socket>), SocketAddr, Option<Arc<ExtraListener>>);
+
+/// The connections that have given way to new ones.
+#[derive(Debug, Default)]
+struct Displaced(Attempts);
+
+/// The clients whose TLS has failed.
+#[derive(Debug, Default)]
+struct TlsFailures(Attempts);
+
+/// Returns the stream of accepted HTTP/2 connections, each with its own memory limits. Other protocols go to their
+/// listeners.
+///
+/// Handshakes run concurrently, so a client that connects and sends nothing does not block others.
+pub fn connections(
+    port: Box<dyn Port>,
+    plane: Arc<DataPlane>,
+    places: Arc<Places>,
+) -> impl Stream<Item = io::Result<Connection>> + Send {
+    // One more than the limit, so that the port accepts a connection even if all others are in their handshakes.
+    let connections_max = plane.config.connections_max.max(1) + 1;
+    accepted(port, Arc::clone(&plane), places)
+        .map(move |accepted| recognise(accepted, Arc::clone(&plane)))
+        .buffer_unordered(connections_max)
+        .filter_map(|connection| async { connection.map(Ok) })
+}
+
+/// Reads the preface of a connection, after the TLS handshake if there is one. Returns the connection if its protocol
+/// is HTTP/2, and otherwise hands it to its listener.
+async fn recognise(((mut stream, socket), client, extra): Accepted, plane: Arc<DataPlane>) -> Option<Connection> {
+    let tls_failure = || plane.extensions.get_or_init(TlsFailures::default).0.count();
+    let greeting = async {
+        let (mut head, mut origin) = (Head::default(), Origin::of(&socket));
+        stream.read_exact(&mut head).await.ok()?;
+        if head.starts_with(&TLS_HANDSHAKE) {
+            let Some(tls) = Acceptor::of(&plane) else {
+                let attempts = tls_failure()?;
+                tracing::warn!(%client, attempts, "TLS client disconnected: the config tls of this broker is off");
+                return None;
+            };
+            match tls.accept(Service::Grpc, Rewound::boxed(&head, stream), &socket).await {
+                Ok(accepted) => (stream, origin) = accepted,
+                Err(error) => {
+                    let attempts = tls_failure()?;
+                    tracing::warn!(%client, attempts, %error, "TLS handshake failed");
+                    return None;
+                }
+            }
+            stream.read_exact(&mut head).await.ok()?;
+        }
+        let (listener, mut head) = (plane.listeners.find(head), head.to_vec());
+        if listener.is_none() {
+            // If these bytes do not start the HTTP/2 preface, close the connection without waiting for more.
+            if !HTTP2_PREFACE.starts_with(&head) {
+                return None;
+            }
+            head.resize(HTTP2_PREFACE.len(), 0);
+            stream.read_exact(&mut head[size_of::<Head>()..]).await.ok()?;
+            read_settings(&mut stream, &mut head).await.ok()?;
+        }
+        Some((listener, head, stream, origin))
+    };
+    // The connection closes if the client disconnects or stays silent.
+    let (listener, head, stream, mut origin) = timeout(plane.config.handshake_timeout, greeting).await.ok()??;
+    origin.listener = extra;
+    let caller =
+        Caller { origin: Arc::new(origin), budget: plane.in_flight_budget(), receive_budget: ReceiveBudget::default() };
+    let connection = Rewound { head: head.into(), stream, attached: caller.clone() };
+    let Some(listener) = listener else { return Some(connection) };
+    listener.accept(Box::new(connection), caller).await;
+    None
+}
+
+/// Returns the places for the connections of the main port.
+pub fn places(plane: &DataPlane) -> Arc<Places> {
+    Places::new(plane.config.connections_max, plane.config.connections_per_ip_max, plane.metrics.connections.clone())
+}
+
+fn accepted(port: Box<dyn Port>, plane: Arc<DataPlane>, places: Arc<Places>) -> impl Stream<Item = Accepted> + Send {
+    stream::unfold((port, plane, places), move |(port, plane, places)| async move {
+        let connection = accept(port.as_ref(), &plane, &places).await;
+        Some((connection, (port, plane, places)))
+    })
+}
+
+async fn accept(port: &dyn Port, plane: &Arc<DataPlane>, places: &Arc<Places>) -> Accepted {
+    loop {
+        match port.accept_any().await {
+            Ok((stream, peer, extra)) => match make_room(plane, places, peer.ip()) {
+                Ok(()) => return (places.take(stream, peer.ip()), peer, extra),
+                Err(limit) => {
+                    plane.metrics.connection_refused(limit);
+                    match limit {
+                        OPEN_FILES => tracing::warn!(
+                            %peer, "connection closed: partitions need the remaining open files; raise their limit"
+                        ),
+                        _ => tracing::warn!(%peer, "connection closed: limit {limit} reached"),
+                    }
+                }
+            },
+            Err(error) if is_about_one_connection(&error) => {}
+            Err(error) => {
+                tracing::error!(%error, "failed to accept connection");
+                sleep(ACCEPT_PAUSE).await;
+            }
+        }
+    }
+}
+
+/// Checks that the limits allow a connection from `ip`, or fails with the name of the one that does not. While logins
+/// are required, a connection without one gives way, so that such connections cannot lock out the users.
+fn make_room(plane: &DataPlane, places: &Places, ip: IpAddr) -> Result<(), &'static str> {
+    let (limit, of_ip) = match places.limit_for(ip) {
+        Some(Limit::PerIp) => ("connections_per_ip_max", Some(ip)),
+        Some(Limit::All) => ("connections_max", None),
+        None if plane.has_descriptor_for_connection() => return Ok(()),
+        None => (OPEN_FILES, None),
+    };
+    let gives_way = plane.gate.requirement() == Requirement::Login;
+    let client = gives_way.then(|| places.close_anonymous(of_ip)).flatten().ok_or(limit)?;
+    plane.metrics.connection_refused(limit);
+    if let Some(connections) = plane.extensions.get_or_init(Displaced::default).0.count() {
+        tracing::warn!(%client, connections, "connection without a login closed: limit {limit} reached");
+    }
+    Ok(())
+}
+
+/// Returns whether an error from `accept` affects only one connection. Other errors, such as a lack of file
+/// descriptors, affect all connections.
+fn is_about_one_connection(error: &io::Error) -> bool {
+    use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset};
+    matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset)
+}
+
+impl Connected for Connection {
+    type ConnectInfo = Caller;
+
+    fn connect_info(&self) -> Caller {
+        self.attached.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::StreamExt;
+    use tidelog_broker::config::BrokerConfig;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::{TcpListener, TcpSocket, TcpStream};
+
+    use super::*;
+    use crate::testing::{config, data_plane};
+
+    async fn listening(
+        connections_max: usize,
+        connections_per_ip_max: usize,
+    ) -> (SocketAddr, impl Stream<Item = io::Result<Connection>>, Arc<DataPlane>) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let plane = data_plane(BrokerConfig { connections_max, connections_per_ip_max, ..config() });
+        (address, connections(Box::new(listener), Arc::clone(&plane), places(&plane)), plane)
+    }
+
+    /// Connects as an HTTP/2 client.
+    async fn connect(address: SocketAddr) -> TcpStream {
+        greeted(TcpStream::connect(address).await.unwrap()).await
+    }
+
+    async fn greeted(mut client: TcpStream) -> TcpStream {
+        let no_settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+        client.write_all(&[&HTTP2_PREFACE[..], &no_settings].concat()).await.unwrap();
+        client
+    }
+
+    #[tokio::test]
+    async fn excess_connection_is_closed_until_another_one_ends() {
+        let (address, incoming, plane) = listening(1, 2).await;
+        let mut incoming = Box::pin(incoming);
+        let _first = connect(address).await;
+        let connection = incoming.next().await.unwrap().unwrap();
+
+        let mut second = TcpStream::connect(address).await.unwrap();
+        let waiting = tokio::spawn(async move { incoming.next().await.unwrap().unwrap() });
+        assert_eq!(second.read(&mut [0; 1]).await.unwrap(), 0, "closed");
+        assert!(plane.metrics_text().contains("tidelog_connections_refused_total{config=\"connections_max\"} 1\n"));
+
+        drop(connection);
+        let _third = connect(address).await;
+        waiting.await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn one_ip_address_cannot_use_all_connections() {
+        let (address, incoming, plane) = listening(10, 2).await;
+        let mut incoming = Box::pin(incoming);
+        let _two = (connect(address).await, connect(address).await);
+        let mut open = vec![incoming.next().await.unwrap().unwrap(), incoming.next().await.unwrap().unwrap()];
+        let mut third = TcpStream::connect(address).await.unwrap();
+        let other = TcpSocket::new_v4().unwrap();
+        other.bind("127.0.0.2:0".parse().unwrap()).unwrap();
+        let _other = greeted(other.connect(address).await.unwrap()).await;
+        open.push(incoming.next().await.unwrap().unwrap());
+        assert_eq!(third.read(&mut [0; 1]).await.unwrap(), 0, "closed");
+        assert!(
+            plane.metrics_text().contains("tidelog_connections_refused_total{config=\"connections_per_ip_max\"} 1\n")
+        );
+
+        open.remove(0);
+        let _fourth = connect(address).await;
+        open.push(incoming.next().await.unwrap().unwrap());
+    }
+
+    #[tokio::test]
+    async fn silent_client_is_disconnected_and_does_not_block_others() {
+        let (address, incoming, plane) = listening(2, 2).await;
+        let mut incoming = Box::pin(incoming);
+        let mut silent = TcpStream::connect(address).await.unwrap();
+        let _polite = connect(address).await;
+        let mut to_polite = incoming.next().await.unwrap().unwrap();
+        let mut preface = [0; HTTP2_PREFACE.len() + 9];
+        to_polite.read_exact(&mut preface).await.unwrap();
+        assert!(preface.starts_with(b"PRI * HTTP/2.0"), "the first bytes are read again");
+
+        tokio::time::pause();
+        let nobody = tokio::time::timeout(Duration::from_secs(60), incoming.next());
+        assert!(nobody.await.is_err());
+        assert_eq!(silent.read(&mut [0; 1]).await.unwrap(), 0, "disconnected");
+        assert_eq!(plane.metrics.connections.get(), 1);
+        let mut byte = [0; 1];
+        let reading = tokio::time::timeout(Duration::from_secs(60), to_polite.read(&mut byte));
+        assert!(reading.await.is_err(), "an established connection may be idle");
+    }
+}

@@ -1,9 +1,0 @@
-//! Schedules: submit a task to a queue at fixed times, called ticks.
-//!
-//! - `cron`: finds the ticks of a cron expression in a time zone. Pure
-//! - `calls`: creates, lists and deletes schedules, which the metadata stores
-//! - `ticker`: submits the tasks, once for each tick
-
-pub(crate) mod calls;
-mod cron;
-pub(crate) mod ticker;

@@ -1,0 +1,8 @@
+//! Kafka's protocol, AMQP and HTTP on real brokers, by clients that can also send what no library would.
+
+#![forbid(unsafe_code)]
+
+mod amqp;
+mod http;
+mod kafka;
+mod users;
