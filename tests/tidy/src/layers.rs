@@ -4,14 +4,12 @@ use crate::tree::Manifest;
 
 /// Each crate's folder, its package name, and the crates of ours (without the prefix `tidelog-`) and `CONFINED`
 /// libraries that it may use.
-const LAYERS: [(&str, &str, &str); 24] = [
+const LAYERS: [(&str, &str, &str); 23] = [
     ("proto", "tidelog-proto", "tonic prost"),
     ("proto/generator", "tidelog-proto-generator", "prost tonic"),
     ("log", "tidelog-log", "proto"),
     ("raft/state", "tidelog-state", "proto log prost"),
     ("raft", "tidelog-raft", "proto log state tokio tonic hyper prost openraft"),
-    // Only `openraft` uses these two.
-    ("raft/base2histogram", "base2histogram", ""),
     ("server/broker", "tidelog-broker", "proto log state raft tokio prost"),
     ("server/kafka", "tidelog-kafka", "proto log state raft broker tokio prost"),
     ("server/link", "tidelog-link", "proto raft broker client tokio tonic hyper"),
@@ -32,16 +30,13 @@ const LAYERS: [(&str, &str, &str); 24] = [
     ("tests/log", "tidelog-log-tests", "proto log"),
     ("tests/prove", "tidelog-prove", "checker client proto testkit tokio tonic"),
     ("tests/simulation", "tidelog-simulation", EVERYTHING),
-    (TESTKIT, "tidelog-testkit", "tokio tonic hyper prost"),
+    ("tests/testkit", "tidelog-testkit", ""),
     ("tests/tidy", "tidelog-tidy", ""),
     ("benches", "tidelog-benches", EVERYTHING),
 ];
 
 const EVERYTHING: &str =
     "proto log state raft broker grpc kafka amqp server client checker prove testkit tokio tonic hyper prost";
-
-/// The folder of the crate that all tests may use. It also names indirect dependencies, to enable their features.
-const TESTKIT: &str = "tests/testkit";
 
 /// Libraries that only some layers may use. `tokio` also stands for `tokio-util`, and so on.
 const CONFINED: [&str; 5] = ["tokio", "tonic", "hyper", "prost", "openraft"];
@@ -68,10 +63,7 @@ fn manifest_complaints(manifest: &Manifest) -> Vec<String> {
     let fields =
         ["edition", "rust-version", "license"].map(of_package).into_iter().chain([("lints", table.get("lints"))]);
     let fields = fields.chain(
-        manifest
-            .dependencies()
-            .filter(|(_, name, _)| folder != TESTKIT && name != package)
-            .map(|(_, name, value)| (name, Some(value))),
+        manifest.dependencies().filter(|(_, name, _)| name != package).map(|(_, name, value)| (name, Some(value))),
     );
     let own = fields.filter(|(_, value)| value.and_then(|value| value.get("workspace")).is_none());
     complaints.extend(own.map(|(name, _)| format!("{folder}: {name} is not taken from the workspace")));
