@@ -1,13 +1,13 @@
 //! Decompresses snappy, in both forms that Kafka clients write: one raw block, or the blocks of Java's xerial framing.
-//!
-//! A block is its decompressed length as a varint, then literals and copies of earlier output. The low two bits of each
-//! element's first byte select its kind.
 
 use super::{Compression, DecompressError};
 
 /// The start of xerial framing. Two version numbers of four bytes follow.
 const XERIAL_MAGIC: &[u8; 8] = b"\x82SNAPPY\0";
 const XERIAL_HEADER_BYTES: usize = 16;
+
+/// No block expands by a larger factor: an element of 3 bytes copies at most 64.
+const EXPANSION_MAX: usize = 22;
 
 const DAMAGED: DecompressError = DecompressError::Damaged(Compression::Snappy);
 
@@ -24,47 +24,21 @@ pub(super) fn decode(mut stored: &[u8], output_bytes_max: usize) -> Result<Vec<u
     Ok(output)
 }
 
-fn block(mut input: &[u8], output: &mut Vec<u8>, output_bytes_max: usize) -> Result<(), DecompressError> {
-    let (start, length_bytes) = (output.len(), input.iter().take(5).position(|byte| *byte < 0x80).ok_or(DAMAGED)? + 1);
-    let length = take(&mut input, length_bytes)?.iter().rfold(0, |length, byte| length << 7 | u64::from(byte & 0x7f));
-    let end = usize::try_from(length).ok().and_then(|length| start.checked_add(length));
+/// Appends one block. Checks its declared length before it allocates.
+fn block(input: &[u8], output: &mut Vec<u8>, output_bytes_max: usize) -> Result<(), DecompressError> {
+    let start = output.len();
+    let length = snap::raw::decompress_len(input).map_err(|_| DAMAGED)?;
     let too_large = DecompressError::OutputLimit { output_bytes_max: output_bytes_max as u64 };
-    let end = end.filter(|end| *end <= output_bytes_max).ok_or(too_large)?;
-    output.reserve(end - start);
-    while let Some((&tag, rest)) = input.split_first() {
-        input = rest;
-        let high = usize::from(tag >> 2);
-        let (length, distance) = match tag & 0b11 {
-            0 if high < 60 => (high + 1, None),
-            0 => (little_endian(&mut input, high - 59)?.saturating_add(1), None),
-            1 => (4 + (high & 0b111), Some((high >> 3) << 8 | little_endian(&mut input, 1)?)),
-            2 => (high + 1, Some(little_endian(&mut input, 2)?)),
-            _ => (high + 1, Some(little_endian(&mut input, 4)?)),
-        };
-        if length > end - output.len()
-            || distance.is_some_and(|distance| !(1..=output.len() - start).contains(&distance))
-        {
-            return Err(DAMAGED);
-        }
-        let Some(distance) = distance else {
-            output.extend_from_slice(take(&mut input, length)?);
-            continue;
-        };
-        // A copy may overlap its own output, which repeats the last `distance` bytes.
-        let (from, until) = (output.len() - distance, output.len() + length);
-        while output.len() < until {
-            output.extend_from_within(from..from + (until - output.len()).min(output.len() - from));
-        }
+    let end = start.checked_add(length).filter(|end| *end <= output_bytes_max).ok_or(too_large)?;
+    if length / EXPANSION_MAX > input.len() {
+        return Err(DAMAGED);
     }
-    if output.len() == end { Ok(()) } else { Err(DAMAGED) }
+    output.resize(end, 0);
+    snap::raw::Decoder::new().decompress(input, &mut output[start..]).map(drop).map_err(|_| DAMAGED)
 }
 
 fn take<'a>(input: &mut &'a [u8], length: usize) -> Result<&'a [u8], DecompressError> {
     input.split_off(..length).ok_or(DAMAGED)
-}
-
-fn little_endian(input: &mut &[u8], bytes: usize) -> Result<usize, DecompressError> {
-    Ok(take(input, bytes)?.iter().rfold(0, |number, byte| number << 8 | usize::from(*byte)))
 }
 
 #[cfg(test)]
