@@ -6,7 +6,7 @@ use std::fs;
 use std::path::Path;
 use std::thread;
 
-use chrono::Utc;
+use jiff::Timestamp;
 use serde::Serialize;
 
 use crate::processors::Ticks;
@@ -43,7 +43,7 @@ impl Machine {
             memory: field("/proc/meminfo", "MemTotal"),
             kernel: text("/proc/sys/kernel/osrelease"),
             file_system: file_system(dir),
-            date: Utc::now().format("%F").to_string(),
+            date: Timestamp::now().strftime("%F").to_string(),
             command: [program].into_iter().chain(arguments.iter().map(String::as_str)).collect::<Vec<_>>().join(" "),
             optimised: !cfg!(debug_assertions),
             load_average_at_start: text("/proc/loadavg"),

@@ -2,7 +2,8 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use chrono::{DateTime, Local, Offset as _};
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
 use tidelog_proto::text::Clock;
 
 /// Returns the current time in milliseconds since 1970 UTC.
@@ -14,8 +15,8 @@ pub fn now_ms() -> i64 {
 /// Returns the clock for parsing times such as `now` and times without a time zone.
 pub fn clock() -> Clock {
     let offset_ms_at = |ms| {
-        let local = DateTime::from_timestamp_millis(ms).map(|utc| utc.with_timezone(&Local));
-        local.map_or(0, |local| i64::from(local.offset().fix().local_minus_utc()) * 1000)
+        let offset = Timestamp::from_millisecond(ms).map(|time| TimeZone::system().to_offset(time));
+        offset.map_or(0, |offset| i64::from(offset.seconds()) * 1000)
     };
     Clock { now_ms: now_ms(), offset_ms_at }
 }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use chrono::{DateTime, Local};
+use jiff::tz::TimeZone;
 use tidelog_proto::text::Timestamp;
 
 /// Shows milliseconds since 1970 as local time with its UTC offset.
@@ -11,9 +11,8 @@ pub(crate) struct LocalTimestamp(pub(crate) i64);
 
 impl fmt::Display for LocalTimestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match DateTime::from_timestamp_millis(self.0) {
-            Some(utc) => write!(f, "{}", utc.with_timezone(&Local).format("%Y-%m-%d %H:%M:%S%.f %:z")),
-            None => Timestamp(self.0).fmt(f),
-        }
+        let Ok(time) = jiff::Timestamp::from_millisecond(self.0) else { return Timestamp(self.0).fmt(f) };
+        let format = if time.subsec_millisecond() == 0 { "%F %T %:z" } else { "%F %T%.3f %:z" };
+        write!(f, "{}", time.to_zoned(TimeZone::system()).strftime(format))
     }
 }

@@ -2,7 +2,10 @@
 
 use std::fmt;
 
-use super::calendar::{DAY_MS, date_of};
+use jiff::SignedDuration;
+use jiff::civil::DateTime;
+
+use super::calendar::EPOCH;
 
 /// Formats milliseconds since 1970 as an RFC 3339 time in UTC. Prints the raw number unless the year has four digits.
 #[derive(Clone, Copy, Debug)]
@@ -10,13 +13,10 @@ pub struct Timestamp(pub i64);
 
 impl fmt::Display for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (days, ms) = (self.0.div_euclid(DAY_MS), self.0.rem_euclid(DAY_MS));
-        let (year, month, day) = date_of(days);
-        if !(0..=9999).contains(&year) {
-            return f.pad(&format!("{} ms", self.0));
+        match DateTime::from(EPOCH).checked_add(SignedDuration::from_millis(self.0)) {
+            Ok(time) if time.year() >= 0 => f.pad(&format!("{time:.3}Z")),
+            _ => f.pad(&format!("{} ms", self.0)),
         }
-        let (hours, minutes, seconds, ms) = (ms / 3_600_000, ms / 60_000 % 60, ms / 1000 % 60, ms % 1000);
-        f.pad(&format!("{year:04}-{month:02}-{day:02}T{hours:02}:{minutes:02}:{seconds:02}.{ms:03}Z"))
     }
 }
 

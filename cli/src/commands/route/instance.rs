@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
-use chrono::Utc;
+use jiff::Timestamp;
 use serde_json::json;
 use tidelog_client::{
     AdminError, AutoCommit, CallError, Client, Compression, Consumer, ErrorCode, Filter, GroupDescription, Position,
@@ -272,7 +272,7 @@ impl<'a> Instance<'a> {
         let members = admin.describe_group(&self.route.name).await?.members;
         for it in admin.list_transactions().await?.iter().filter(|it| it.id.starts_with(&prefix)) {
             let is_idle =
-                it.state != TransactionState::Open && it.updated_ms < (Utc::now() - TIMEOUT).timestamp_millis();
+                it.state != TransactionState::Open && it.updated_ms < (Timestamp::now() - TIMEOUT).as_millisecond();
             if is_idle && members.iter().all(|member| !member.client_id.starts_with(&it.id)) {
                 admin.delete_transactional_id(&it.id).await?;
             }
