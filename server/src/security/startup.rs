@@ -139,9 +139,10 @@ pub async fn check_files(config: &BrokerConfig) -> Result<(), SecurityStartError
 
 async fn read_jwt_keys(issuers: &JwtIssuers) -> Result<(), SecurityStartError> {
     for (issuer, keys) in issuers.all() {
-        provider()?;
         // An issuer that is offline must not keep the broker from starting, but a wrong file must.
-        if !upkeep::is_url(&issuer.keys) {
+        if upkeep::is_url(&issuer.keys) {
+            provider()?;
+        } else {
             let began_at = Instant::now();
             let unread = |error| SecurityStartError::JwtKeys(format!("{}: {error}", issuer.config_key("keys")));
             keys.replace(upkeep::fetch_jwt_keys(&issuer.keys).await, began_at).map_err(unread)?;

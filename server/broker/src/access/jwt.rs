@@ -3,8 +3,7 @@
 //! The key decides about the algorithm, never the token. Issuer, audience and expiry are mandatory.
 
 mod issuers;
-#[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
-mod signature;
+mod public_key;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,8 +20,7 @@ use tokio::time::Instant;
 
 pub use self::issuers::JwtIssuers;
 pub(crate) use self::issuers::Signer;
-#[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
-use self::signature::verifier;
+use self::public_key::PublicKey;
 use super::claims::Claims;
 use crate::config::JwtIssuer;
 
@@ -66,17 +64,6 @@ pub(crate) enum JwtError {
     Fetching,
 }
 
-type Verify = Box<dyn Fn(&[u8], &[u8]) -> bool + Send + Sync>;
-
-struct PublicKey {
-    id: Option<String>,
-    /// Tells the key apart from a later one with the same ID.
-    fingerprint: u64,
-    algorithm: &'static str,
-    /// Checks the signature (second argument) of a message.
-    verify: Verify,
-}
-
 impl JwtKeys {
     /// Replaces the keys with those of a JSON Web Key Set (RFC 7517), whose fetch began at `began_at`. After a
     /// failure, the last good keys stay.
@@ -88,7 +75,11 @@ impl JwtKeys {
             let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
             let set: Value = serde_json::from_slice(text).map_err(|error| format!("not JSON in UTF-8: {error}"))?;
             let keys: Vec<_> = set["keys"].as_array().into_iter().flatten().filter_map(PublicKey::read).collect();
-            if keys.is_empty() { Err("\"keys\" has no key for RS256, ES256 or EdDSA".to_owned()) } else { Ok(keys) }
+            if keys.is_empty() {
+                Err("\"keys\" has no key for RS256, ES256, EdDSA or another supported algorithm".to_owned())
+            } else {
+                Ok(keys)
+            }
         });
         let replaced = keys.map(|keys| self.keys.store(Arc::new(keys)));
         self.replaced.notify_waiters();
@@ -149,10 +140,12 @@ impl JwtKeys {
         let malformed = invalid("the token is not a JWT");
         let (signed, signature) = token.rsplit_once('.').ok_or(malformed)?;
         let (header, claims) = signed.split_once('.').ok_or(malformed)?;
-        let (header, signature) = json(header).zip(BASE64.decode(signature).ok()).ok_or(malformed)?;
+        BASE64.decode(signature).map_err(|_| malformed)?;
+        let header = json(header).ok_or(malformed)?;
+        let algorithm = header["alg"].as_str().and_then(|name| name.parse().ok());
         let (keys, id) = (self.keys.load(), header["kid"].as_str());
         let named = || keys.iter().filter(|key| id.is_none() || key.id.as_deref() == id);
-        let signer = named().find(|key| header["alg"] == key.algorithm && (key.verify)(signed.as_bytes(), &signature));
+        let signer = named().find(|key| algorithm == Some(key.algorithm) && key.has_signed(token));
         match signer {
             // `crit` lists extensions that a verifier must understand. This one understands none.
             Some(key) if header["crit"].is_null() => Ok((json(claims).ok_or(malformed)?, key.fingerprint)),
@@ -187,29 +180,6 @@ fn fingerprint(text: &str) -> u64 {
 
 const fn invalid(reason: &'static str) -> JwtError {
     JwtError::Invalid(reason)
-}
-
-impl PublicKey {
-    /// Reads a JSON Web Key; `None` if it is not for signatures by a supported algorithm.
-    fn read(key: &Value) -> Option<Self> {
-        let (algorithm, verify) = verifier(key)?;
-        let is_usable = key["alg"].as_str().is_none_or(|named| named == algorithm) && key["use"] != "enc";
-        let fingerprint =
-            fingerprint(&["n", "e", "x", "y"].map(|name| key[name].as_str().unwrap_or_default()).join("."));
-        is_usable.then(|| Self { id: key["kid"].as_str().map(str::to_owned), fingerprint, algorithm, verify })
-    }
-}
-
-impl std::fmt::Debug for PublicKey {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("PublicKey").field("id", &self.id).finish_non_exhaustive()
-    }
-}
-
-/// Supports no key, because the cryptography does not exist for this target.
-#[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
-fn verifier(_: &Value) -> Option<(&'static str, Verify)> {
-    None
 }
 
 #[cfg(test)]

@@ -147,7 +147,7 @@ broker_configs! {
     JwtAudience jwt_audience: Option<String> = "jwt_audience", (Kind::Text, None), None,
         "Value that the claim aud of a JWT must have or contain.";
     JwtKeys jwt_keys: Option<String> = "jwt_keys", (Kind::Text, None), None,
-        "File or https address with the issuer's public keys, as a JSON Web Key Set for RS256, ES256 or EdDSA.";
+        "File or https address with the issuer's public keys, as a JSON Web Key Set for RSA, ECDSA or EdDSA.";
     JwtUserClaim jwt_user_claim: String = "jwt_user_claim", (Kind::Text, None), Some("sub"),
         "Claim of a JWT that holds its subject, which `tidelog user alter --add-jwt` links to a user. Use a claim that \
          users cannot choose. Dots separate the keys of nested claims.";

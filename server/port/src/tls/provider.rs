@@ -17,14 +17,14 @@ pub(super) const KEY_KINDS: &str = "ECDSA with P-256 or P-384, Ed25519, or RSA w
 pub enum TlsError {
     /// The processor is too old.
     #[error(
-        "this processor lacks features that TLS and JWT need (AES, AVX2, ADX, BMI2, PCLMULQDQ); in a virtual machine, \
+        "this processor lacks features that TLS needs (AES, AVX2, ADX, BMI2, PCLMULQDQ); in a virtual machine, \
          select the processor model of the host"
     )]
     Processor,
     /// The cryptography does not exist for this kind of processor.
     #[error(
-        "TLS and JWT need an x86_64 or aarch64 processor, and this program is built for {}; set tls = off, remove \
-         the configs of JWT issuers, and use no https address",
+        "TLS needs an x86_64 or aarch64 processor, and this program is built for {}; set tls = off, \
+         and use no https address",
         std::env::consts::ARCH
     )]
     Architecture,
