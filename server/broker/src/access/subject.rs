@@ -7,6 +7,7 @@ use std::fmt::{self, Write as _};
 
 use tidelog_proto::security::Name;
 use tidelog_raft::metadata::security::SUBJECT_PREFIX;
+use x509_cert::der::{Decode as _, Encode as _, Length};
 
 use super::claims::derived_name;
 
@@ -102,17 +103,13 @@ fn joined(mut attributes: Vec<String>) -> String {
 
 /// Removes a DER value with this tag from the front, and returns its content.
 fn take<'a>(der: &mut &'a [u8], tag: u8) -> Option<&'a [u8]> {
-    let (length, rest) = match der.strip_prefix(&[tag])? {
-        [length @ 0..=0x7f, rest @ ..] | [0x81, length, rest @ ..] => (usize::from(*length), rest),
-        [0x82, high, low, rest @ ..] => (usize::from(u16::from_be_bytes([*high, *low])), rest),
-        _ => return None,
-    };
-    let (content, rest) = rest.split_at_checked(length)?;
+    let (length, rest) = Length::from_der_partial(der.strip_prefix(&[tag])?).ok()?;
+    let (content, rest) = rest.split_at_checked(length.try_into().ok()?)?;
     *der = rest;
     Some(content)
 }
 
-/// Writes an OID with dots.
+/// Writes an OID with dots. Unlike those of `x509_cert`, its arcs may be UUIDs.
 fn dotted(oid: &[u8]) -> Option<String> {
     oid.last().filter(|last| **last < 0x80)?;
     let mut arcs = oid.split_inclusive(|byte| *byte < 0x80).map(|arc| {
@@ -181,12 +178,8 @@ fn parsed_attribute(text: &str) -> Option<String> {
         return attribute(oid, &hex.trim_end().as_bytes().chunks(2).map(hex_byte).collect::<Option<Vec<_>>>()?);
     }
     let ((_, oid, tag), content) = known.zip(unescaped(value.as_bytes()))?;
-    let head = match u16::try_from(content.len()).ok()?.to_be_bytes() {
-        [0, low @ ..0x80] => vec![tag, low],
-        [0, low] => vec![tag, 0x81, low],
-        [high, low] => vec![tag, 0x82, high, low],
-    };
-    attribute(oid, &[head, content].concat())
+    let length = Length::try_from(content.len()).ok()?.to_der().ok()?;
+    attribute(oid, &[vec![tag], length, content].concat())
 }
 
 /// Resolves the escapes of a value, and drops the spaces at its end that have none.

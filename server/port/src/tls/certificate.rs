@@ -1,30 +1,23 @@
 //! Reads the names and the validity of a certificate.
 
 use std::ops::Range;
-use std::time::Duration;
 
-use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::pki_types::CertificateDer;
 use tidelog_broker::access::subject::Subject;
 use tidelog_broker::clock::now_ms;
 use tidelog_broker::connections::origin::ClientCertificate;
-use webpki::{EndEntityCert, Error, KeyUsage};
-
-/// The first second of the year 10000, which no certificate reaches.
-const END_OF_TIME: Duration = Duration::from_secs(253_402_300_800);
+use webpki::EndEntityCert;
+use x509_cert::der::{AnyRef, Decode as _, Tag, Tagged as _};
+use x509_cert::time::{Time, Validity};
 
 /// Returns the time in which a certificate is valid, in milliseconds since the Unix epoch.
 pub(super) fn validity_ms(certificate: &CertificateDer<'_>) -> Option<Range<i64>> {
-    let certificate = EndEntityCert::try_from(certificate).ok()?;
-    // `webpki` reveals the two dates only in the errors for a time outside of them, which it checks first.
-    let refusal = |time| {
-        let time = UnixTime::since_unix_epoch(time);
-        certificate.verify_for_usage(&[], &[], &[], time, KeyUsage::server_auth(), None, None).err()
-    };
-    let ms = |time: UnixTime| i64::try_from(time.as_secs() * 1000).ok();
-    let from_ms =
-        if let Some(Error::CertNotValidYet { not_before, .. }) = refusal(Duration::ZERO) { ms(not_before)? } else { 0 };
-    let Some(Error::CertExpired { not_after, .. }) = refusal(END_OF_TIME) else { return None };
-    Some(from_ms..ms(not_after)?)
+    // Only this field is decoded, because `x509_cert` rejects some names and extensions that TLS accepts.
+    let fields: Vec<AnyRef<'_>> = Vec::<AnyRef<'_>>::from_der(certificate).ok()?.first()?.decode_as().ok()?;
+    // The sequences before it are the algorithm and the issuer (RFC 5280, section 4.1).
+    let validity: Validity = fields.iter().filter(|field| field.tag() == Tag::Sequence).nth(2)?.decode_as().ok()?;
+    let ms = |time: Time| i64::try_from(time.to_unix_duration().as_millis()).ok();
+    Some(ms(validity.not_before)?..ms(validity.not_after)?)
 }
 
 /// Returns when the first of some certificates expires, and its position among them.
