@@ -1,53 +1,48 @@
 //! Single HTTP and HTTPS requests to other servers: webhooks, and issuers of JWTs.
 
-use std::io;
-use std::path::PathBuf;
+#[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
+mod tls;
+
+use std::error::Error;
+use std::{io, iter};
 
 use bytes::Bytes;
-use http::uri::Scheme;
-use http::{HeaderValue, Request, StatusCode, header};
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
-use rustls::pki_types::ServerName;
-use tidelog_broker::connections::ByteStream;
-use tidelog_port::tls::provider::{client_config, read_certificates};
-use tidelog_proto::security::SYSTEM_CA_FILES;
-use tokio::net::TcpStream;
-use tokio::task::JoinSet;
-use tokio_rustls::TlsConnector;
+use http::{Method, Request, Response, StatusCode};
+use http_body_util::{BodyExt as _, Limited};
+use reqwest::Client;
+use reqwest::redirect::Policy;
+use tidelog_raft::blocking;
+
+const REDIRECTS_MAX: usize = 5;
 
 /// Sends a request with an absolute URI on a new connection, and returns the status and the body of the response.
 /// `bytes_max` limits the body; with 0, it is not read. No error contains the path of the URI, which may be secret.
-pub(crate) async fn send(mut request: Request<Full<Bytes>>, bytes_max: usize) -> io::Result<(StatusCode, Bytes)> {
-    let uri = std::mem::take(request.uri_mut());
-    let (authority, path) = uri.authority().zip(uri.path_and_query()).ok_or(io::ErrorKind::InvalidInput)?;
-    *request.uri_mut() = path.clone().into();
-    request.headers_mut().insert(header::HOST, HeaderValue::from_str(authority.as_str()).map_err(io::Error::other)?);
-    let (host, is_https) = (authority.host().trim_matches(['[', ']']), uri.scheme() == Some(&Scheme::HTTPS));
-    let stream = TcpStream::connect((host, authority.port_u16().unwrap_or(if is_https { 443 } else { 80 }))).await?;
-    let stream: Box<dyn ByteStream> = if is_https {
-        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-        Box::new(tidelog_raft::blocking(system_connector).await??.connect(name, stream).await?)
-    } else {
-        Box::new(stream)
-    };
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-    // Dropping the `JoinSet` aborts the connection's task when this function returns.
-    let mut connections = JoinSet::new();
-    connections.spawn(connection);
-    let (head, body) = sender.send_request(request).await.map_err(io::Error::other)?.into_parts();
+pub(crate) async fn send(request: Request<Bytes>, bytes_max: usize) -> io::Result<(StatusCode, Bytes)> {
+    let request = reqwest::Request::try_from(request).map_err(explained)?;
+    let is_https = request.url().scheme() == "https";
+    // A redirect would turn a POST into a GET, whose success would hide that the body was not delivered.
+    let redirects = if request.method() == Method::GET { Policy::limited(REDIRECTS_MAX) } else { Policy::none() };
+    let mut builder = Client::builder().redirect(redirects).https_only(is_https).referer(false);
+    if !is_https || matches!(request.url().host_str(), Some("localhost" | "127.0.0.1" | "[::1]")) {
+        // A proxy would see the token in a plain request, and has a loopback of its own.
+        builder = builder.no_proxy();
+    }
+    let client = blocking(move || {
+        #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
+        let builder = builder.tls_backend_preconfigured(tls::config(is_https)?);
+        builder.build().map_err(explained)
+    });
+    let response = client.await??.execute(request).await.map_err(explained)?;
+    let (head, body) = Response::from(response).into_parts();
     if bytes_max == 0 {
         return Ok((head.status, Bytes::new()));
     }
     Ok((head.status, Limited::new(body, bytes_max).collect().await.map_err(io::Error::other)?.to_bytes()))
 }
 
-/// Returns a client that trusts the authorities of the operating system, or those in the file `SSL_CERT_FILE`.
-fn system_connector() -> io::Result<TlsConnector> {
-    let usual = || SYSTEM_CA_FILES.into_iter().map(PathBuf::from).find(|path| path.exists());
-    let path = std::env::var_os("SSL_CERT_FILE").map(PathBuf::from).or_else(usual);
-    let path = path.ok_or_else(|| io::Error::other("no CA certificates found: install them, or set SSL_CERT_FILE"))?;
-    let config = read_certificates(&path).and_then(|roots| client_config(roots, b"http/1.1"));
-    config.map(TlsConnector::from).map_err(io::Error::other)
+/// Returns an error with its causes, and without its URL.
+fn explained(error: reqwest::Error) -> io::Error {
+    let error = error.without_url();
+    let causes = iter::successors(Some(error.source().unwrap_or(&error)), |cause| (*cause).source());
+    io::Error::other(causes.map(ToString::to_string).collect::<Vec<_>>().join(": "))
 }

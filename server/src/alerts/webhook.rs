@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, StatusCode, header};
-use http_body_util::Full;
 use prometheus_client::metrics::counter::Counter;
 use serde_json::{Value, json};
 use tidelog_broker::access::read_secret_file;
@@ -94,7 +93,7 @@ impl Webhook {
             request = request
                 .header(header::AUTHORIZATION, format!("Bearer {}", token.map_err(DeliveryError::Token)?.expose()));
         }
-        let request = request.body(Full::new(body)).map_err(DeliveryError::Request)?;
+        let request = request.body(body).map_err(DeliveryError::Request)?;
         web::send(request, 0).await.map(|(status, _)| status).map_err(DeliveryError::Connect)
     }
 

@@ -4,10 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use http::Request;
-use http_body_util::Full;
 use tidelog_broker::access::gate::Requirement;
 use tidelog_broker::access::jwt::JwtKeys;
 use tidelog_broker::clock::now_ms;
@@ -126,7 +126,7 @@ pub(super) async fn fetch_jwt_keys(source: &str) -> Result<Vec<u8>, String> {
         let read = blocking(move || std::fs::read(path)).await.and_then(|read| read);
         return read.map_err(|error| format!("{source}: {error}"));
     }
-    let request = Request::get(source).body(Full::default()).map_err(|error| error.to_string())?;
+    let request = Request::get(source).body(Bytes::new()).map_err(|error| error.to_string())?;
     let answer = timeout(FETCH_TIMEOUT, web::send(request, KEYS_BYTES_MAX)).await.map_err(|_| "no answer in time")?;
     match answer.map_err(|error| error.to_string())? {
         (status, body) if status.is_success() => Ok(body.into()),
