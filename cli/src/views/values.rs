@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use jiff::{ToSpan as _, Zoned};
+use jiff::{ToSpan as _, ZonedDateTime};
 use tidelog_proto::filter::{Filter, FilterError};
 use tidelog_proto::text::{DurationError, TimeError, parse_duration, parse_time};
 
@@ -33,7 +33,7 @@ pub fn filter(text: &str) -> Result<Filter, FilterError> {
 /// The text is not a time.
 pub fn time_ms(text: &str) -> Result<i64, TimeError> {
     let text = text.strip_prefix('@').unwrap_or(text);
-    let tomorrow = Zoned::now().date().saturating_add(1.day());
+    let tomorrow = ZonedDateTime::now().date().saturating_add(1.day());
     let text = match text.strip_prefix("tomorrow") {
         // Add 00:00 to get local midnight, because a date without a time is parsed as midnight UTC.
         Some("") => format!("{tomorrow} 00:00"),

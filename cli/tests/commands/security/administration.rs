@@ -34,7 +34,7 @@ fn tokens_last_no_longer_than_the_broker_allows() {
     admin.refuses("token create --ttl 31m", "at most 30 minutes");
     for line in ["token create", "cluster join-token"] {
         let expires_ms = admin.run(&format!("{line} --output json")).objects()[0]["expires_ms"].as_i64().unwrap();
-        assert_eq!((expires_ms - tidelog::records::clock::now_ms()) / 60_000, 29, "{line}");
+        assert_eq!((expires_ms - jiff::Timestamp::now().as_millisecond()) / 60_000, 29, "{line}");
     }
 }
 

@@ -109,7 +109,7 @@ impl Cron {
 
     /// Returns the first tick after a time. Both are in milliseconds since 1970.
     pub(super) fn next(&self, after_ms: i64) -> Option<i64> {
-        let after = Timestamp::from_second(after_ms.div_euclid(1000)).ok()?.to_zoned(self.zone.clone());
+        let after = Timestamp::from_second(after_ms.div_euclid(1000)).ok()?.to_zoned_datetime(self.zone.clone());
         Some(self.pattern.find_next_occurrence(&after, false).ok()?.timestamp().as_millisecond())
     }
 
