@@ -56,7 +56,7 @@ use self::components::form::Refusal;
 use self::components::layout::{self, Layout};
 use self::history::History;
 use self::local_cluster::Faults;
-pub use self::local_cluster::{Fault, LocalBroker, LocalCluster, ProcessState};
+pub(crate) use self::local_cluster::{Fault, LocalBroker, LocalCluster, ProcessState};
 use self::request::{FieldError, Parameters, is_allowed_host, parameters, path_parts};
 use self::view::{Failure, Shown, View, page};
 
@@ -76,7 +76,7 @@ const FILES: [(&str, &str, &str); 3] = [
 
 /// The pages of one broker.
 #[derive(Clone, Debug)]
-pub struct Console(Arc<Shared>);
+pub(crate) struct Console(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
@@ -97,7 +97,7 @@ impl Console {
     /// Creates the console of a broker that serves clients at `address`, and starts to sample the cluster. `metrics`
     /// returns the broker's produce latency as metrics text. `local_cluster` finds the `tidelog dev` cluster that
     /// has a broker with this data directory.
-    pub fn new(
+    pub(crate) fn new(
         config: &BrokerConfig,
         address: SocketAddr,
         link: LocalLink,

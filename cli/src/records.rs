@@ -1,18 +1,17 @@
 //! What the commands that handle records share: inputs, formats, copies, progress, and the runtime.
 
-pub mod clock;
-pub mod copy;
+pub(crate) mod clock;
+pub(crate) mod copy;
 pub(crate) mod deliveries;
 mod error;
-pub mod format;
-pub mod input;
-pub mod output;
+pub(crate) mod format;
+pub(crate) mod input;
+pub(crate) mod output;
 mod progress;
-pub mod runtime;
-pub mod text;
+pub(crate) mod runtime;
+pub(crate) mod text;
 pub(crate) mod totals;
 
-pub use self::deliveries::DeliveryCounts;
-pub use self::error::RunError;
-pub use self::progress::Progress;
-pub use self::totals::Totals;
+pub(crate) use self::error::RunError;
+pub(crate) use self::progress::Progress;
+pub(crate) use self::totals::Totals;

@@ -1,6 +1,6 @@
 //! The terminal: results, tables, progress bars and exit codes.
 
-pub mod dump;
+pub(crate) mod dump;
 mod exit_status;
 mod local_time;
 pub(crate) mod output;

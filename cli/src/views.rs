@@ -1,15 +1,15 @@
 //! What the console and the commands of `tidelog` share: descriptions of the cluster, changes to it, and the grammar
 //! of values that users type.
 
-pub mod amqp;
-pub mod brokers;
-pub mod error;
-pub mod groups;
-pub mod health;
-pub mod offsets;
-pub mod partitions;
-pub mod queues;
-pub mod routes;
-pub mod text;
-pub mod transactions;
-pub mod values;
+pub(crate) mod amqp;
+pub(crate) mod brokers;
+pub(crate) mod error;
+pub(crate) mod groups;
+pub(crate) mod health;
+pub(crate) mod offsets;
+pub(crate) mod partitions;
+pub(crate) mod queues;
+pub(crate) mod routes;
+pub(crate) mod text;
+pub(crate) mod transactions;
+pub(crate) mod values;

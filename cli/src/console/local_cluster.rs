@@ -11,7 +11,7 @@ use super::request::{FieldError, Parameters};
 use crate::views::text::listed;
 
 /// A local cluster, as it was when a page was requested.
-pub struct LocalCluster {
+pub(crate) struct LocalCluster {
     /// All brokers of the cluster.
     pub brokers: Vec<LocalBroker>,
     /// The links that are cut: the first broker sends nothing to the second.
@@ -25,7 +25,7 @@ type Inject = Box<dyn FnOnce(Fault) -> BoxFuture<'static, Result<(), String>> + 
 
 /// A broker of a local cluster.
 #[derive(Clone, Copy, Debug)]
-pub struct LocalBroker {
+pub(crate) struct LocalBroker {
     /// The ID of the broker.
     pub id: u32,
     /// The address of its console.
@@ -36,7 +36,7 @@ pub struct LocalBroker {
 
 /// The state of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ProcessState {
+pub(crate) enum ProcessState {
     /// Started, and not stopped.
     Running,
     /// Stopped by SIGSTOP.
@@ -47,7 +47,7 @@ pub enum ProcessState {
 
 impl ProcessState {
     /// Returns the word that tables show for this state.
-    pub const fn name(self) -> &'static str {
+    pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Running => "up",
             Self::Paused => "paused",
@@ -58,7 +58,7 @@ impl ProcessState {
 
 /// A change to a local cluster. The numbers are IDs of brokers.
 #[derive(Clone, Copy, Debug)]
-pub enum Fault {
+pub(crate) enum Fault {
     /// Sends SIGKILL.
     Kill(u32),
     /// Sends SIGSTOP.

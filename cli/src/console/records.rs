@@ -8,7 +8,7 @@ mod onward;
 mod reader;
 mod row;
 mod search;
-pub mod text_search;
+pub(super) mod text_search;
 mod write;
 
 use std::time::Duration;

@@ -69,7 +69,7 @@ pub(crate) enum RouteError {
 
 /// A round has failed. Its consumer must not commit again, because it has passed records that may not be stored.
 #[derive(Debug, thiserror::Error)]
-pub enum RoundError {
+pub(crate) enum RoundError {
     /// The source cannot be read.
     #[error("{0}")]
     Consume(#[from] ConsumeError),
@@ -86,7 +86,7 @@ pub enum RoundError {
 
 impl RoundError {
     /// Checks whether a new consumer and producer may succeed, from the committed offsets.
-    pub fn is_retriable(&self) -> bool {
+    pub(crate) fn is_retriable(&self) -> bool {
         match self {
             Self::Consume(error) => error.is_retriable(),
             Self::Transaction(error) => error.is_retriable() || error.is_outcome_unknown() || error.is_fenced(),
@@ -98,7 +98,7 @@ impl RoundError {
     }
 
     /// Returns the code with which a broker has refused the records, the transaction or the group member.
-    pub fn code(&self) -> Option<ErrorCode> {
+    pub(crate) fn code(&self) -> Option<ErrorCode> {
         match self {
             Self::Transaction(error) => error.broker_error()?.code,
             Self::Send(SendError::Topic { error, .. })
@@ -109,7 +109,7 @@ impl RoundError {
     }
 
     /// Checks whether the target has refused a record for its size or content.
-    pub fn is_about_record(&self) -> bool {
+    pub(crate) fn is_about_record(&self) -> bool {
         let is_too_large = match self {
             Self::Transaction(TransactionError::Aborted(cause)) => {
                 matches!(**cause, AbortCause::Send(SendError::RecordTooLarge { .. }))

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use tidelog_client::{ConsumedRecord, Record};
 
 /// Returns a record with a key, a value and headers, each of which may be null.
-pub fn new_record(
+pub(crate) fn new_record(
     topic: &str,
     key: Option<Bytes>,
     value: Option<Bytes>,
@@ -27,7 +27,7 @@ pub fn new_record(
 }
 
 /// Returns a record with the same key, value and headers.
-pub fn same_content(record: &ConsumedRecord, topic: &str) -> Record {
+pub(crate) fn same_content(record: &ConsumedRecord, topic: &str) -> Record {
     let headers = record.headers.iter().map(|it| (it.key.to_owned(), it.value.map(Bytes::copy_from_slice)));
     new_record(topic, record.key.clone(), record.value.clone(), headers)
 }

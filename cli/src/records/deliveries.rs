@@ -27,7 +27,7 @@ pub(crate) struct Deliveries<P> {
 
 /// How many records ended with each kind of result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DeliveryCounts {
+pub(crate) struct DeliveryCounts {
     /// The number of records that were acknowledged, as `--acks` requires.
     pub(crate) acked: u64,
     /// The number of records that are known not to be stored.

@@ -10,7 +10,7 @@ use super::deliveries::DeliveryCounts;
 
 /// The error that ends a running command.
 #[derive(Debug, thiserror::Error)]
-pub enum RunError {
+pub(crate) enum RunError {
     /// The operating system refused to start a thread or to install a signal handler.
     #[error("cannot start threads or handle signals: {0}; check ulimit -u")]
     Runtime(io::Error),

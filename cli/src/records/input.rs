@@ -16,13 +16,13 @@ use bytes::{Buf, Bytes, BytesMut};
 use tokio::sync::mpsc;
 
 use self::csv::CsvColumns;
-pub use self::csv::CsvOptions;
+pub(crate) use self::csv::CsvOptions;
 use self::csv_rows::CsvStep;
 use self::input_format::{InputError, InputRecord, find};
-pub use self::parser::RecordFormat;
+pub(crate) use self::parser::RecordFormat;
 use self::parser::RecordParser;
 use self::text_input::TextReader;
-pub use self::text_input::{read_bytes, read_to_string};
+pub(crate) use self::text_input::{read_bytes, read_to_string};
 use super::error::RunError;
 use super::text::Quoted;
 

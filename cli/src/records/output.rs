@@ -16,7 +16,7 @@ const BUFFER_BYTES: usize = 64 * 1024;
 
 /// The standard output, buffered. The caller flushes it when no further record is ready.
 #[derive(Debug)]
-pub struct RecordOutput {
+pub(crate) struct RecordOutput {
     format: OutputRecord,
     buffer: Vec<u8>,
     is_closed: bool,
@@ -25,7 +25,7 @@ pub struct RecordOutput {
 /// Waits until the reading process closes standard output. The close is detected even if nothing is being written.
 ///
 /// The waiting thread runs until the process ends.
-pub async fn closed() {
+pub(crate) async fn closed() {
     let (tell, closed) = oneshot::channel();
     let wait = move || {
         let stdout = io::stdout();
@@ -50,7 +50,7 @@ pub async fn closed() {
 
 impl RecordOutput {
     /// Creates an empty buffer for records in this format.
-    pub fn new(format: OutputRecord) -> Self {
+    pub(crate) fn new(format: OutputRecord) -> Self {
         Self { format, buffer: Vec::with_capacity(BUFFER_BYTES), is_closed: false }
     }
 
@@ -72,7 +72,7 @@ impl RecordOutput {
     ///
     /// # Errors
     /// The standard output cannot be written. A closed one is not an error.
-    pub fn flush(&mut self) -> Result<(), RunError> {
+    pub(crate) fn flush(&mut self) -> Result<(), RunError> {
         let mut stdout = io::stdout().lock();
         let written = stdout.write_all(&self.buffer).and_then(|()| stdout.flush());
         self.buffer.clear();

@@ -21,7 +21,7 @@ const ECHO: Duration = Duration::from_millis(100);
 
 /// A handle through which a command learns that SIGINT or SIGTERM has asked it to shut down.
 #[derive(Clone, Debug)]
-pub struct Interrupt {
+pub(crate) struct Interrupt {
     asked: watch::Receiver<bool>,
     /// Whether the command has already printed why its shutdown takes time.
     is_explained: Arc<AtomicBool>,
@@ -29,12 +29,12 @@ pub struct Interrupt {
 
 impl Interrupt {
     /// Returns whether a signal asked the command to end.
-    pub fn is_asked(&self) -> bool {
+    pub(crate) fn is_asked(&self) -> bool {
         *self.asked.borrow()
     }
 
     /// Prints why the command has not ended yet.
-    pub fn explain(&self, what: impl fmt::Display) {
+    pub(crate) fn explain(&self, what: impl fmt::Display) {
         self.is_explained.store(true, Ordering::Relaxed);
         eprintln!("{what}; interrupt again to stop now");
     }
@@ -43,7 +43,7 @@ impl Interrupt {
     ///
     /// # Errors
     /// The step fails, or is cancelled.
-    pub async fn cancels<T, E>(
+    pub(crate) async fn cancels<T, E>(
         &mut self,
         interrupted: impl Into<E>,
         step: impl Future<Output = Result<T, E>>,
@@ -55,7 +55,7 @@ impl Interrupt {
     }
 
     /// Waits until a signal asks the command to end.
-    pub async fn asked(&mut self) {
+    pub(crate) async fn asked(&mut self) {
         if self.asked.wait_for(|asked| *asked).await.is_err() {
             // The sender is gone, so no signal can arrive.
             std::future::pending::<()>().await;
@@ -77,7 +77,7 @@ fn runtime() -> Result<Runtime, RunError> {
 ///
 /// # Errors
 /// The runtime cannot be started.
-pub fn run<T>(command: impl Future<Output = T>) -> Result<T, RunError> {
+pub(crate) fn run<T>(command: impl Future<Output = T>) -> Result<T, RunError> {
     let runtime = runtime()?;
     let ended = runtime.block_on(command);
     runtime.shutdown_background();
@@ -90,7 +90,7 @@ pub fn run<T>(command: impl Future<Output = T>) -> Result<T, RunError> {
 ///
 /// # Errors
 /// The runtime cannot be started, the command panics, or a second signal ends it.
-pub fn run_in_order<T: Send + 'static, F: Future<Output = T>>(
+pub(crate) fn run_in_order<T: Send + 'static, F: Future<Output = T>>(
     command: impl FnOnce(Interrupt) -> F + Send + 'static,
 ) -> Result<T, RunError> {
     let runtime = ManuallyDrop::new(runtime()?);

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 /// Shows bytes in quotes. Control characters and invalid UTF-8 are escaped. `None` is shown as `null`.
 #[derive(Clone, Copy, Debug)]
-pub struct Quoted<'a>(pub Option<&'a [u8]>);
+pub(crate) struct Quoted<'a>(pub Option<&'a [u8]>);
 
 impl fmt::Display for Quoted<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -30,7 +30,7 @@ impl fmt::Display for Quoted<'_> {
 
 /// Stores `bytes` in the JSON member `name`, as a string or null. If they are not valid UTF-8, the string has
 /// replacement characters, and the member `{name}_hex` holds the exact bytes.
-pub fn put_bytes(object: &mut Value, name: &str, bytes: Option<&[u8]>) {
+pub(crate) fn put_bytes(object: &mut Value, name: &str, bytes: Option<&[u8]>) {
     object[name] = bytes.map(String::from_utf8_lossy).into();
     if let Some(bytes) = bytes.filter(|bytes| std::str::from_utf8(bytes).is_err()) {
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();

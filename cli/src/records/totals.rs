@@ -7,7 +7,7 @@ use tidelog_proto::batch::BatchError;
 
 /// The totals of copied records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
-pub struct Totals {
+pub(crate) struct Totals {
     /// The number of records.
     pub records: u64,
     /// The total size of keys and values.
@@ -22,7 +22,7 @@ impl Totals {
     ///
     /// # Errors
     /// The batch cannot be decoded.
-    pub fn add_batch(&mut self, batch: &ConsumedBatch) -> Result<(), BatchError> {
+    pub(crate) fn add_batch(&mut self, batch: &ConsumedBatch) -> Result<(), BatchError> {
         batch.records()?.try_for_each(|record| record.map(|record| self.add(&record)))
     }
 

@@ -14,7 +14,7 @@ use crate::records::text::Quoted;
 ///
 /// # Errors
 /// `to` cannot be written.
-pub fn write_records(batch: &RecordBatch, is_json: bool, to: &mut dyn Write) -> io::Result<Option<BatchError>> {
+pub(crate) fn write_records(batch: &RecordBatch, is_json: bool, to: &mut dyn Write) -> io::Result<Option<BatchError>> {
     let records = match batch.records(DecodeLimits::default()) {
         Ok(records) => records,
         Err(error) => return Ok(Some(error)),

@@ -14,13 +14,13 @@ use super::partitions::offset_at;
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The cells of a row, and the same as JSON. Both hold the text of clients, unescaped.
-pub type Row = ([String; 6], Value);
+pub(crate) type Row = ([String; 6], Value);
 
 /// Reads the rows of the exchanges, the queues and the bindings. A cluster that has never served AMQP has none.
 ///
 /// # Errors
 /// The caller may not read the topic `__amqp`, or it has no leader.
-pub async fn tables(client: &Client) -> Result<[Vec<Row>; 3], RequestError> {
+pub(crate) async fn tables(client: &Client) -> Result<[Vec<Row>; 3], RequestError> {
     match client.admin().describe_topic(AMQP_TOPIC).await.map_err(RequestError::from) {
         Err(RequestError::UnknownTopic(_)) => return Ok(Default::default()),
         described => drop(described?),

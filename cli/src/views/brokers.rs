@@ -7,14 +7,14 @@ use tidelog_client::{Admin, AdminError, BrokerDescription, BrokerId, BrokerStatu
 use tokio::time::timeout;
 
 /// How long commands wait for a broker before they treat it as unreachable.
-pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Interval between two checks of the cluster's state.
-pub const POLL_INTERVAL: Duration = Duration::from_millis(250);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A cluster, and the status of its brokers.
 #[derive(Debug)]
-pub struct Brokers {
+pub(crate) struct Brokers {
     /// The brokers, and their roles in the metadata group.
     pub cluster: ClusterDescription,
     /// The status of each broker, in the order of `cluster.brokers`; `None` for a broker that does not answer.
@@ -28,14 +28,14 @@ impl Brokers {
     ///
     /// # Errors
     /// The cluster cannot be described, or the caller may not see the statuses.
-    pub async fn ask(admin: &Admin, patience: Duration) -> Result<Self, AdminError> {
+    pub(crate) async fn ask(admin: &Admin, patience: Duration) -> Result<Self, AdminError> {
         let cluster = admin.describe_cluster().await?;
         let mut brokers = Self::of(admin, cluster, patience).await;
         brokers.refusal.take().map_or(Ok(brokers), Err)
     }
 
     /// Requests the status of every broker listed in `cluster`.
-    pub async fn of(admin: &Admin, cluster: ClusterDescription, patience: Duration) -> Self {
+    pub(crate) async fn of(admin: &Admin, cluster: ClusterDescription, patience: Duration) -> Self {
         let asked = cluster.brokers.iter().map(|broker| timeout(patience, admin.describe_broker(broker.id)));
         let asked: Vec<_> = asked.collect();
         let answers = join_all(asked).await;
@@ -45,12 +45,12 @@ impl Brokers {
     }
 
     /// Returns each broker with its status.
-    pub fn all(&self) -> impl Iterator<Item = (&BrokerDescription, Option<&BrokerStatus>)> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = (&BrokerDescription, Option<&BrokerStatus>)> {
         self.cluster.brokers.iter().zip(self.statuses.iter().map(Option::as_ref))
     }
 
     /// Returns the label for a broker's role in the metadata group: `leader`, `voter` or `learner`.
-    pub fn role(&self, broker: BrokerId, [leader, voter, learner]: [&'static str; 3]) -> &'static str {
+    pub(crate) fn role(&self, broker: BrokerId, [leader, voter, learner]: [&'static str; 3]) -> &'static str {
         match (self.cluster.controller == Some(broker), self.cluster.voters.contains(&broker)) {
             (true, _) => leader,
             (false, true) => voter,
@@ -60,6 +60,6 @@ impl Brokers {
 }
 
 /// Checks whether an alert rule is about queues. If so, the `group_id` of its alerts is a queue name.
-pub fn is_queue_rule(rule: &str) -> bool {
+pub(crate) fn is_queue_rule(rule: &str) -> bool {
     rule.starts_with("queue-")
 }

@@ -8,11 +8,11 @@ use tidelog_client::{
 };
 
 use self::next_step::next_step;
-pub use self::resume::Resume;
+pub(crate) use self::resume::Resume;
 
 /// A request to the cluster has failed. The message names the next step.
 #[derive(Debug, thiserror::Error)]
-pub enum RequestError {
+pub(crate) enum RequestError {
     /// A request about topics, groups or brokers has failed.
     #[error("{0}{hint}", hint = admin_hint(.0))]
     Admin(AdminError),
@@ -74,7 +74,7 @@ fn admin_hint(error: &AdminError) -> String {
 }
 
 /// The gRPC status that a broker returns for a request that it is too old to know.
-pub const UNIMPLEMENTED: i32 = 12;
+pub(crate) const UNIMPLEMENTED: i32 = 12;
 
 /// Formats a queue error from the client library, followed by advice on how to fix it.
 fn queue_message(error: &QueueError) -> String {

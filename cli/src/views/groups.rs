@@ -6,21 +6,21 @@ use std::collections::BTreeMap;
 
 use tidelog_client::{Admin, AdminError, ErrorCode, GroupDescription, IsolationLevel, Offset, OffsetCommit};
 
-pub use self::behind::{Behind, Trend, look_up_all};
+pub(crate) use self::behind::{Behind, look_up_all};
 use super::error::RequestError;
 use super::offsets::Place;
 use super::partitions::{chosen, offset_at};
 use super::routes::with_marks;
 
 /// Offsets by topic and partition.
-pub type Offsets = BTreeMap<(String, u32), Offset>;
+pub(crate) type Offsets = BTreeMap<(String, u32), Offset>;
 
 /// Resolves a target position to an offset in the partitions `numbers` of `topics`, or in all their partitions if
 /// `numbers` is empty. If `topics` is empty, uses the partitions for which the group has a committed offset.
 ///
 /// # Errors
 /// A topic or partition is unknown, or a partition has no leader.
-pub async fn places(
+pub(crate) async fn places(
     admin: &Admin,
     before: &Offsets,
     topics: &[String],
@@ -58,14 +58,14 @@ pub async fn places(
 ///
 /// # Errors
 /// The group has members, or an offset is invalid.
-pub async fn set(admin: &Admin, group: &str, offsets: &Offsets) -> Result<(), AdminError> {
+pub(crate) async fn set(admin: &Admin, group: &str, offsets: &Offsets) -> Result<(), AdminError> {
     // The group may be new. The commit reports any other error.
     let before = admin.describe_group(group).await.ok();
     admin.commit_group_offsets(group, &with_marks(commits(offsets), before.as_ref())).await
 }
 
 /// Converts offsets to commits without metadata.
-pub fn commits(offsets: &Offsets) -> Vec<OffsetCommit> {
+pub(crate) fn commits(offsets: &Offsets) -> Vec<OffsetCommit> {
     let commit = |((topic, partition), offset): (&(String, u32), &Offset)| OffsetCommit {
         topic: topic.clone(),
         partition: *partition,
@@ -79,7 +79,7 @@ pub fn commits(offsets: &Offsets) -> Vec<OffsetCommit> {
 ///
 /// # Errors
 /// The group cannot be described.
-pub async fn committed(admin: &Admin, group: &str) -> Result<Offsets, RequestError> {
+pub(crate) async fn committed(admin: &Admin, group: &str) -> Result<Offsets, RequestError> {
     Ok(existing(admin, group).await?.map(offsets_of).unwrap_or_default())
 }
 
@@ -87,7 +87,7 @@ pub async fn committed(admin: &Admin, group: &str) -> Result<Offsets, RequestErr
 ///
 /// # Errors
 /// The group cannot be described.
-pub async fn existing(admin: &Admin, group: &str) -> Result<Option<GroupDescription>, RequestError> {
+pub(crate) async fn existing(admin: &Admin, group: &str) -> Result<Option<GroupDescription>, RequestError> {
     match admin.describe_group(group).await {
         Ok(group) => Ok(Some(group)),
         Err(AdminError::Refused { error, .. }) if error.code == Some(ErrorCode::GroupIdNotFound) => Ok(None),
@@ -96,7 +96,7 @@ pub async fn existing(admin: &Admin, group: &str) -> Result<Option<GroupDescript
 }
 
 /// Returns the committed offsets of a group in the topics that exist.
-pub fn offsets_of(group: GroupDescription) -> Offsets {
+pub(crate) fn offsets_of(group: GroupDescription) -> Offsets {
     let offset = |partition: tidelog_client::GroupPartition| {
         let topic = partition.topic?.to_string();
         Some(((topic, partition.partition.get()), partition.committed?.offset))

@@ -13,7 +13,7 @@ use tidelog_client::{
 use tidelog_proto::text::Timestamp;
 use tokio::time::timeout;
 
-pub use self::replication::{Group, Replication, some_of};
+pub(crate) use self::replication::{Group, Replication, some_of};
 use super::brokers::ANSWER_TIMEOUT;
 use super::text::{ByteCount, Counted, listed};
 use crate::records::clock::now_ms;
@@ -23,7 +23,7 @@ const RECOVERY_SHOWN_MS: i64 = 7 * 24 * 60 * 60 * 1000;
 
 /// The problems that a health check has found.
 #[derive(Debug, Default, PartialEq)]
-pub struct Findings {
+pub(crate) struct Findings {
     /// The number of brokers.
     pub broker_count: usize,
     /// The number of partitions that were checked.
@@ -40,7 +40,7 @@ pub struct Findings {
 
 impl Findings {
     /// Sums up the findings in one line.
-    pub fn sum(&self) -> (String, Value) {
+    pub(crate) fn sum(&self) -> (String, Value) {
         let is_healthy = self.problems.is_empty();
         let (brokers, partitions) = (self.broker_count, self.partition_count);
         let broker_count = Counted(brokers as u64, "broker", "brokers");
@@ -107,21 +107,21 @@ impl Findings {
     }
 
     /// Adds a problem. `about` is its kind of subject, such as `broker`.
-    pub fn problem(&mut self, about: &str, text: String) {
+    pub(crate) fn problem(&mut self, about: &str, text: String) {
         let object = json!({ "type": "problem", "about": about, "problem": text });
         self.problems.push((text, object));
     }
 }
 
 /// Checks the cluster once.
-pub async fn look_at(client: &Client) -> Findings {
+pub(crate) async fn look_at(client: &Client) -> Findings {
     let mut findings = Findings::default();
     survey(&client.admin(), &mut findings).await;
     findings
 }
 
 /// Adds the problems of the cluster to `findings`. Returns the state of all replicas; `None` if it is not known.
-pub async fn survey(admin: &Admin, findings: &mut Findings) -> Option<Replication> {
+pub(crate) async fn survey(admin: &Admin, findings: &mut Findings) -> Option<Replication> {
     let cluster = match admin.describe_cluster().await {
         Ok(cluster) => cluster,
         Err(error) => {
@@ -235,19 +235,19 @@ async fn check_topics(admin: &Admin, findings: &mut Findings, replication: &mut 
 }
 
 /// Checks whether a partition has a leader that accepts records: only such a leader returns the log end offset.
-pub async fn is_led(admin: &Admin, topic: &str, number: u32) -> bool {
+pub(crate) async fn is_led(admin: &Admin, topic: &str, number: u32) -> bool {
     let end = admin.list_offset(topic, number, OffsetSpec::Latest(IsolationLevel::ReadUncommitted));
     timeout(ANSWER_TIMEOUT, end).await.is_ok_and(|end| end.is_ok())
 }
 
 /// Checks whether an error says that a topic does not exist. One that was listed may have been deleted since.
-pub fn is_deleted(error: &AdminError) -> bool {
+pub(crate) fn is_deleted(error: &AdminError) -> bool {
     let unknown = [Some(ErrorCode::UnknownTopicOrPartition), Some(ErrorCode::UnknownTopicId)];
     matches!(error, AdminError::Refused { error, .. } if unknown.contains(&error.code))
 }
 
 /// If the metadata group has lost its quorum, returns a message that says so and names the missing brokers.
-pub fn missing_majority(cluster: &ClusterDescription, answering: &BTreeSet<BrokerId>) -> Option<String> {
+pub(crate) fn missing_majority(cluster: &ClusterDescription, answering: &BTreeSet<BrokerId>) -> Option<String> {
     let voters = &cluster.voters;
     let up = voters.iter().filter(|voter| answering.contains(voter)).count();
     if voters.is_empty() || 2 * up > voters.len() {

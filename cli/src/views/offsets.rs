@@ -11,7 +11,7 @@ const OFFSET_MAX: u64 = i64::MAX.unsigned_abs();
 
 /// A place in a partition, resolved to an offset when a command runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub(crate) enum Place {
     /// The log start offset.
     Start,
     /// The offset after the last record.
@@ -28,7 +28,7 @@ pub enum Place {
 
 /// A range of offsets: `from` inclusive, `to` exclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct OffsetRange {
+pub(crate) struct OffsetRange {
     /// The start of the range.
     pub from: Place,
     /// `None` for a range without an end.
@@ -37,7 +37,7 @@ pub struct OffsetRange {
 
 /// An invalid offset or range.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum OffsetsError {
+pub(crate) enum OffsetsError {
     /// The text is empty.
     #[error("the offset is empty; allowed are start, end, N, +N, -N and @TIME")]
     Empty,
@@ -157,7 +157,7 @@ fn unknown_form(text: &str) -> OffsetsError {
 impl OffsetRange {
     /// Returns a timestamp filter if the range has an end and is bounded by times; `None` otherwise. Offsets alone
     /// cannot select such a range, because timestamps may be out of order.
-    pub fn time_filter(self) -> Option<String> {
+    pub(crate) fn time_filter(self) -> Option<String> {
         let to = self.to?;
         let from = if let Place::Time(time) = self.from { Some(format!("timestamp >= {}", time.ms)) } else { None };
         let to = if let Place::Time(time) = to { Some(format!("timestamp < {}", time.ms)) } else { None };
@@ -169,7 +169,7 @@ impl OffsetRange {
 impl Place {
     /// Checks whether this position is known to be after `other` without consulting the log. Only positions of the same
     /// kind, such as two offsets or two times, can be compared.
-    pub const fn is_behind(self, other: Self) -> bool {
+    pub(crate) const fn is_behind(self, other: Self) -> bool {
         match (self, other) {
             (Self::Offset(high), Self::Offset(low)) | (Self::BeforeEnd(low), Self::BeforeEnd(high)) => high > low,
             (Self::Time(high), Self::Time(low)) => high.ms > low.ms,

@@ -9,7 +9,7 @@ use super::offsets::Place;
 ///
 /// # Errors
 /// The topic lacks one of the partitions.
-pub fn chosen(topic: &TopicDescription, asked: &[u32]) -> Result<Vec<u32>, RequestError> {
+pub(crate) fn chosen(topic: &TopicDescription, asked: &[u32]) -> Result<Vec<u32>, RequestError> {
     let partition_count = topic.partitions.len();
     if let Some(&partition) = asked.iter().find(|partition| **partition as usize >= partition_count) {
         return Err(RequestError::UnknownPartition { topic: topic.name.to_string(), partition, partition_count });
@@ -27,7 +27,7 @@ pub fn chosen(topic: &TopicDescription, asked: &[u32]) -> Result<Vec<u32>, Reque
 ///
 /// # Errors
 /// The partition is unknown or has no leader.
-pub async fn offset_at(
+pub(crate) async fn offset_at(
     admin: &Admin,
     (topic, partition): (&str, u32),
     place: Place,

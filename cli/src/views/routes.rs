@@ -9,11 +9,11 @@ const PREFIX: &str = "tidelog-route";
 
 /// The metadata of the offsets with which an operator creates a group. A route may take them, because no application has
 /// read with them. It is valid Base64, for clients that decode the metadata of their offsets.
-pub const UNREAD_GROUP: &str = "TidelogSeek1";
+pub(crate) const UNREAD_GROUP: &str = "TidelogSeek1";
 
 /// The metadata of a route's offset: `tidelog-route TOPIC TOPIC_ID FILTER`. Readers ignore further words.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RouteMark {
+pub(crate) struct RouteMark {
     /// The name of the target.
     pub topic: String,
     /// The id of the target. It differs in another cluster, and after the topic is created again.
@@ -24,7 +24,7 @@ pub struct RouteMark {
 
 impl RouteMark {
     /// Returns `None` if the metadata is not that of a route.
-    pub fn parse(metadata: &str) -> Option<Self> {
+    pub(crate) fn parse(metadata: &str) -> Option<Self> {
         let [PREFIX, topic, topic_id, filter, ..] = metadata.split(' ').collect::<Vec<_>>()[..] else { return None };
         Some(Self { topic: topic.to_owned(), topic_id: topic_id.to_owned(), filter: filter.parse().ok()? })
     }
@@ -38,7 +38,7 @@ impl fmt::Display for RouteMark {
 
 /// Gives new offsets the marks of those that they replace, so that a route recognises its group after a seek. The
 /// offsets of a group that only operators have set get [`UNREAD_GROUP`].
-pub fn with_marks(mut commits: Vec<OffsetCommit>, group: Option<&GroupDescription>) -> Vec<OffsetCommit> {
+pub(crate) fn with_marks(mut commits: Vec<OffsetCommit>, group: Option<&GroupDescription>) -> Vec<OffsetCommit> {
     let marks = group.iter().flat_map(|group| &group.partitions).filter_map(|it| {
         let metadata = &it.committed.as_ref()?.metadata;
         RouteMark::parse(metadata).and(Some(((it.topic.as_ref()?.as_str(), it.partition.get()), metadata)))

@@ -2,13 +2,13 @@
 
 use std::fmt;
 
-pub use tidelog_proto::text::Counted;
+pub(crate) use tidelog_proto::text::Counted;
 
 use crate::records::clock::now_ms;
 
 /// Escapes control characters, so that text from a record or a client stays on one line and cannot control the
 /// terminal.
-pub fn printable(text: &str) -> String {
+pub(crate) fn printable(text: &str) -> String {
     let mut line = String::with_capacity(text.len());
     for character in text.chars() {
         if character.is_control() {
@@ -22,24 +22,24 @@ pub fn printable(text: &str) -> String {
 
 /// Returns bytes as text, unless they are not UTF-8 or have control characters other than tabs and line breaks. A
 /// number in binary, such as `00 00 00 2d`, is often valid UTF-8.
-pub fn as_text(bytes: &[u8]) -> Option<&str> {
+pub(crate) fn as_text(bytes: &[u8]) -> Option<&str> {
     str::from_utf8(bytes).ok().filter(|text| !text.contains(is_invisible))
 }
 
 /// Checks whether a character is a control character other than a tab or a line break.
-pub fn is_invisible(character: char) -> bool {
+pub(crate) fn is_invisible(character: char) -> bool {
     character.is_control() && !matches!(character, '\t' | '\n' | '\r')
 }
 
 /// Formats bytes as `0x` and two hexadecimal digits for each.
-pub fn hex(bytes: &[u8]) -> String {
+pub(crate) fn hex(bytes: &[u8]) -> String {
     let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
     "0x".chars().chain(digits.filter_map(|digit| char::from_digit(digit.into(), 16))).collect()
 }
 
 /// Formats a duration in the largest unit that gives a number of at least 2. For example, 90 seconds are shown in
 /// seconds, not in minutes.
-pub fn rounded_duration(ms: u64) -> String {
+pub(crate) fn rounded_duration(ms: u64) -> String {
     match ms / 1000 {
         seconds @ ..120 => format!("{seconds} s"),
         seconds @ ..7200 => format!("{} min", seconds / 60),
@@ -49,18 +49,18 @@ pub fn rounded_duration(ms: u64) -> String {
 }
 
 /// Formats how long ago something began.
-pub fn age(began_ms: i64) -> String {
+pub(crate) fn age(began_ms: i64) -> String {
     rounded_duration(now_ms().saturating_sub(began_ms).max(0).unsigned_abs())
 }
 
 /// Joins texts with commas.
-pub fn listed(items: impl IntoIterator<Item = impl ToString>) -> String {
+pub(crate) fn listed(items: impl IntoIterator<Item = impl ToString>) -> String {
     items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
 }
 
 /// Shows a number of bytes in a binary unit, rounded down to one decimal.
 #[derive(Clone, Copy, Debug)]
-pub struct ByteCount(pub u64);
+pub(crate) struct ByteCount(pub u64);
 
 impl fmt::Display for ByteCount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -14,7 +14,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The transactions of a cluster.
 #[derive(Debug)]
-pub struct Transactions {
+pub(crate) struct Transactions {
     /// Orphans first, then the other unfinished transactions from the oldest, then the idle ids by name.
     pub rows: Vec<TransactionRow>,
     /// Why the coordinators' ids are missing, if they are.
@@ -25,7 +25,7 @@ pub struct Transactions {
 
 /// A transactional id, or a transaction that only its partitions know.
 #[derive(Debug)]
-pub struct TransactionRow {
+pub(crate) struct TransactionRow {
     /// The transactional id; `None` if the caller may not describe it.
     pub id: Option<String>,
     /// The producer id.
@@ -41,7 +41,7 @@ impl Transactions {
     ///
     /// # Errors
     /// No broker answers.
-    pub async fn list(admin: &Admin) -> Result<Self, AdminError> {
+    pub(crate) async fn list(admin: &Admin) -> Result<Self, AdminError> {
         let brokers = admin.describe_cluster().await?.brokers.into_iter().map(|broker| broker.id).collect();
         let (ids, (open, silent)) = join(admin.list_transactions(), open_at(admin, brokers)).await;
         let error = ids.as_ref().err().cloned();
@@ -52,7 +52,7 @@ impl Transactions {
     ///
     /// # Errors
     /// The id does not exist, or its coordinator does not answer.
-    pub async fn describe(
+    pub(crate) async fn describe(
         admin: &Admin,
         id: &str,
     ) -> Result<(TransactionDescription, Vec<OpenTransaction>), AdminError> {
@@ -66,29 +66,29 @@ impl Transactions {
 
 impl TransactionRow {
     /// Checks whether the coordinator has lost the transaction, so that an operator must end it.
-    pub fn is_orphaned(&self) -> bool {
+    pub(crate) fn is_orphaned(&self) -> bool {
         self.open.iter().any(|open| open.is_orphaned)
     }
 
     /// Returns the state as one word.
-    pub fn state(&self) -> String {
+    pub(crate) fn state(&self) -> String {
         let state = self.described.as_ref().map_or(TransactionState::Unknown, |described| described.state);
         if self.is_orphaned() { "orphaned".to_owned() } else { state.to_string() }
     }
 
     /// Returns when the transaction began, in milliseconds since the Unix epoch; `None` if it has ended everywhere.
-    pub fn began_ms(&self) -> Option<i64> {
+    pub(crate) fn began_ms(&self) -> Option<i64> {
         let known = self.described.as_ref().and_then(|described| described.began_ms);
         known.or_else(|| self.open.iter().map(|open| open.began_ms).min())
     }
 
     /// Returns the number of partitions in which the transaction has not ended.
-    pub fn partition_count(&self) -> u64 {
+    pub(crate) fn partition_count(&self) -> u64 {
         self.described.as_ref().map_or(0, |described| described.partition_count.into()).max(self.open.len() as u64)
     }
 
     /// Names the first places at which committed reads wait, as in `orders/0@17`.
-    pub fn holds_back(&self) -> String {
+    pub(crate) fn holds_back(&self) -> String {
         const NAMED_MAX: usize = 3;
         let place = |open: &OpenTransaction| Some(format!("{}/{}@{}", open.topic, open.partition, open.first_offset?));
         let mut places: Vec<String> = self.open.iter().filter_map(place).collect();
@@ -100,7 +100,7 @@ impl TransactionRow {
     }
 
     /// Returns the commands that abort an orphan, one for each partition.
-    pub fn remedies(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn remedies(&self) -> impl Iterator<Item = String> {
         self.open.iter().filter(|open| open.is_orphaned).map(
             |OpenTransaction { topic, partition, producer_id, .. }| {
                 format!("tidelog transaction end --partition {topic}/{partition} --producer {producer_id} --abort")
@@ -111,7 +111,7 @@ impl TransactionRow {
 
 /// A partition in which committed reads end before the high watermark.
 #[derive(Debug)]
-pub struct HeldBack {
+pub(crate) struct HeldBack {
     /// The last stable offset.
     pub offset: Offset,
     /// The transaction that has the first undecided record.
@@ -119,7 +119,7 @@ pub struct HeldBack {
 }
 
 /// Returns the partitions of a topic that an open transaction holds back, as far as their leaders answer.
-pub async fn held_back(admin: &Admin, topic: &TopicDescription) -> Vec<HeldBack> {
+pub(crate) async fn held_back(admin: &Admin, topic: &TopicDescription) -> Vec<HeldBack> {
     let mut leaders: Vec<BrokerId> = topic.partitions.iter().filter_map(|partition| partition.leader).collect();
     leaders.sort_unstable();
     leaders.dedup();

@@ -15,7 +15,7 @@ const RECORD_RATE_MIN: f64 = 1.0 / 86_400.0;
 ///
 /// # Errors
 /// The text is not a duration.
-pub fn seconds(text: &str) -> Result<Duration, DurationError> {
+pub(crate) fn seconds(text: &str) -> Result<Duration, DurationError> {
     parse_duration(text, Some(Duration::from_secs(1)))
 }
 
@@ -23,7 +23,7 @@ pub fn seconds(text: &str) -> Result<Duration, DurationError> {
 ///
 /// # Errors
 /// The text is not a filter.
-pub fn filter(text: &str) -> Result<Filter, FilterError> {
+pub(crate) fn filter(text: &str) -> Result<Filter, FilterError> {
     Filter::parse(text, &clock())
 }
 
@@ -31,7 +31,7 @@ pub fn filter(text: &str) -> Result<Filter, FilterError> {
 ///
 /// # Errors
 /// The text is not a time.
-pub fn time_ms(text: &str) -> Result<i64, TimeError> {
+pub(crate) fn time_ms(text: &str) -> Result<i64, TimeError> {
     let text = text.strip_prefix('@').unwrap_or(text);
     let tomorrow = ZonedDateTime::now().date().saturating_add(1.day());
     let text = match text.strip_prefix("tomorrow") {
@@ -47,7 +47,7 @@ pub fn time_ms(text: &str) -> Result<i64, TimeError> {
 ///
 /// # Errors
 /// The text has no name, or neither sign.
-pub fn header(text: &str) -> Result<(String, String), String> {
+pub(crate) fn header(text: &str) -> Result<(String, String), String> {
     let parts = text.split_once([':', '=']).filter(|(name, _)| !name.is_empty());
     let (name, value) = parts.ok_or("a header is NAME:VALUE or NAME=VALUE, such as source:web")?;
     // Users often write a space after the colon, as in HTTP.
@@ -58,7 +58,7 @@ pub fn header(text: &str) -> Result<(String, String), String> {
 ///
 /// # Errors
 /// The text is not a rate, or the rate is too low.
-pub fn record_rate(text: &str) -> Result<f64, String> {
+pub(crate) fn record_rate(text: &str) -> Result<f64, String> {
     let (count, period) = text.split_once('/').unwrap_or((text, "s"));
     let period = parse_duration(period, None).or_else(|_| parse_duration(&format!("1{}", period.trim()), None));
     let rate = count.trim().parse::<f64>().ok().zip(period.ok()).map(|(count, period)| count / period.as_secs_f64());

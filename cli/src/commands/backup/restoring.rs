@@ -12,14 +12,14 @@ use tidelog_client::{ConsumedRecord, Producer, TopicName};
 use tidelog_proto::batch::{BATCH_HEADER_BYTES, BatchError, BatchHeader, DecodeLimits, Record, RecordBatch};
 use tidelog_proto::ids::PartitionId;
 
-pub use self::renumbered::Renumbered;
+pub(super) use self::renumbered::Renumbered;
 use crate::records::copy::copy;
 use crate::records::deliveries::Deliveries;
 use crate::records::totals::Totals;
 use crate::records::{Progress, RunError};
 
 /// A restore in progress.
-pub struct Restoring<'a> {
+pub(super) struct Restoring<'a> {
     topic: Arc<TopicName>,
     producer: Producer,
     deliveries: Deliveries<()>,
@@ -30,7 +30,12 @@ pub struct Restoring<'a> {
 
 impl<'a> Restoring<'a> {
     /// Creates a restore that adds each sent record to `totals`.
-    pub fn new(topic: TopicName, producer: Producer, totals: &'a mut Totals, progress: &'a dyn Progress) -> Self {
+    pub(super) fn new(
+        topic: TopicName,
+        producer: Producer,
+        totals: &'a mut Totals,
+        progress: &'a dyn Progress,
+    ) -> Self {
         Self { topic: Arc::new(topic), producer, deliveries: Deliveries::new(), totals, progress }
     }
 
@@ -39,7 +44,7 @@ impl<'a> Restoring<'a> {
     ///
     /// # Errors
     /// The file cannot be read or is damaged, or a record was not stored.
-    pub async fn file<'b>(
+    pub(super) async fn file<'b>(
         &'b mut self,
         path: PathBuf,
         number: u32,
@@ -90,7 +95,7 @@ impl<'a> Restoring<'a> {
     ///
     /// # Errors
     /// A record was not stored.
-    pub async fn finish(mut self) -> Result<(), RunError> {
+    pub(super) async fn finish(mut self) -> Result<(), RunError> {
         drop(self.producer.flush().await);
         self.deliveries.collect_all().await;
         self.failure()
@@ -106,7 +111,11 @@ impl<'a> Restoring<'a> {
 ///
 /// # Errors
 /// A file cannot be read or is damaged.
-pub fn scan(files: &[PathBuf], range: Range<u64>, renumbered: &mut Renumbered) -> Result<Option<Record>, RunError> {
+pub(super) fn scan(
+    files: &[PathBuf],
+    range: Range<u64>,
+    renumbered: &mut Renumbered,
+) -> Result<Option<Record>, RunError> {
     let mut last = None;
     for path in files {
         let mut file = BufReader::new(File::open(path).map_err(RunError::at(path))?);

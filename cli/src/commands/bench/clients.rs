@@ -7,11 +7,11 @@ mod send;
 
 use tokio::task::JoinSet;
 
-pub use self::measured::{Measured, SECOND, Second, Shares, Totals, millis};
-pub use self::read::{Range, follow_all, shares, start_over};
-pub use self::schedule::Schedule;
-pub use self::send::Senders;
+pub(super) use self::measured::{Measured, SECOND, Second, Totals, millis};
+pub(super) use self::read::{Range, follow_all, shares, start_over};
+pub(super) use self::schedule::Schedule;
+pub(super) use self::send::Senders;
 use crate::records::RunError;
 
 /// The tasks that send, read or wait for acknowledgements.
-pub type Clients = JoinSet<Result<(), RunError>>;
+pub(super) type Clients = JoinSet<Result<(), RunError>>;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use tidelog_client::{ConsumedRecord, Consumer, PartitionId, TopicName};
 
-pub use self::last::Last;
+pub(super) use self::last::Last;
 use crate::records::RunError;
 use crate::records::output::{RecordOutput, closed};
 use crate::records::runtime::Interrupt;
@@ -18,7 +18,7 @@ const WRITTEN_TOGETHER: u64 = 10_000;
 
 /// The reason, other than an error, why the command stopped writing records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
+pub(super) enum End {
     /// All requested records have been written, or the output was closed.
     Complete,
     /// A signal asked the command to end.
@@ -27,7 +27,7 @@ pub enum End {
 
 /// Copies records from a consumer to the standard output.
 #[derive(Debug)]
-pub struct Copying {
+pub(super) struct Copying {
     /// The output, which the caller flushes at the end.
     pub output: RecordOutput,
     /// Ends the copying.
@@ -43,7 +43,7 @@ impl Copying {
     ///
     /// # Errors
     /// The consumer stops, or the output cannot be written.
-    pub async fn run(&mut self, consumer: &mut Consumer, is_member: bool) -> Result<End, RunError> {
+    pub(super) async fn run(&mut self, consumer: &mut Consumer, is_member: bool) -> Result<End, RunError> {
         let copied = async { if is_member { self.copy_as_member(consumer).await } else { self.copy(consumer).await } };
         tokio::select! {
             ended = copied => ended,

@@ -14,12 +14,12 @@ use tidelog_client::{Consumer, Delivery, ProduceError, Producer, Record};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-pub use self::ledger::Ledger;
+pub(super) use self::ledger::Ledger;
 use crate::records::Progress;
 use crate::records::clock::now_ms;
 
 /// The topic of the demo.
-pub const TOPIC: &str = "demo";
+pub(super) const TOPIC: &str = "demo";
 
 /// The progress bar advances by at least this many bytes at a time.
 const SHOWN_BYTES_MIN: u64 = 256 * 1024;
@@ -32,10 +32,10 @@ const RECORD_DEADLINE: Duration = Duration::from_secs(30);
 const UNAWAITED_MAX: usize = 100_000;
 
 /// Any error of the demo. The demo only prints it.
-pub type TourError = Box<dyn Error + Send + Sync>;
+pub(super) type TourError = Box<dyn Error + Send + Sync>;
 
 /// A file of the input.
-pub struct TextFile {
+pub(super) struct TextFile {
     /// The path of the file, which is used as the record key for each of its lines.
     pub key: String,
     /// The content of the file.
@@ -44,14 +44,14 @@ pub struct TextFile {
 
 impl TextFile {
     /// Returns the number of lines, their total size, and the size of the longest.
-    pub fn line_sizes(&self) -> (u64, u64, usize) {
+    pub(super) fn line_sizes(&self) -> (u64, u64, usize) {
         self.lines().fold((0, 0, 0), |(count, bytes, longest), line| {
             (count + 1, bytes + line.len() as u64, line.len().max(longest))
         })
     }
 
     /// Returns the non-empty lines, without their line ends. They share the file's buffer.
-    pub fn lines(&self) -> impl Iterator<Item = Bytes> {
+    pub(super) fn lines(&self) -> impl Iterator<Item = Bytes> {
         let lines = self.text.split(|byte| *byte == b'\n');
         lines.map(|line| self.text.slice_ref(line)).filter(|line| !line.is_empty())
     }
@@ -59,7 +59,7 @@ impl TextFile {
 
 /// The outcome of [`produce`].
 #[derive(Debug)]
-pub struct Produced {
+pub(super) struct Produced {
     /// All sent records.
     pub ledger: Ledger,
     /// The time until the last acknowledgement.
@@ -72,7 +72,7 @@ pub struct Produced {
 
 /// The outcome of [`consume`].
 #[derive(Debug)]
-pub struct Consumed {
+pub(super) struct Consumed {
     /// All consumed records.
     pub ledger: Ledger,
     /// The records in a time range from the middle of the run. A replay of that range must match them.
@@ -85,7 +85,7 @@ pub struct Consumed {
 ///
 /// # Errors
 /// A record is not stored, or `halfway` fails.
-pub async fn produce(
+pub(super) async fn produce(
     producer: Producer,
     files: &[TextFile],
     bytes: u64,
@@ -138,7 +138,7 @@ async fn await_acks(mut deliveries: mpsc::Receiver<Delivery>) -> Result<Duration
 ///
 /// # Errors
 /// A member stops, or cannot commit.
-pub async fn consume(
+pub(super) async fn consume(
     members: Vec<Consumer>,
     records: u64,
     middle_ms: Range<i64>,
@@ -171,7 +171,7 @@ pub async fn consume(
 ///
 /// # Errors
 /// The consumer stops.
-pub async fn replay(mut consumer: Consumer, times_ms: Range<i64>) -> Result<Ledger, TourError> {
+pub(super) async fn replay(mut consumer: Consumer, times_ms: Range<i64>) -> Result<Ledger, TourError> {
     let mut ledger = Ledger::default();
     while let Some(record) = consumer.next().await {
         let record = record?;

@@ -26,7 +26,7 @@ use crate::records::{Progress, RunError};
 
 /// Where records come from, and what is added to each.
 #[derive(Debug)]
-pub struct Production<'a> {
+pub(super) struct Production<'a> {
     /// The topic of all records.
     pub topic: &'a str,
     /// Values to send instead of the files.
@@ -66,7 +66,7 @@ impl Production<'_> {
     ///
     /// # Errors
     /// A file cannot be opened, or the command stopped before the end of its input.
-    pub async fn send(
+    pub(super) async fn send(
         &self,
         producer: Producer,
         progress: &dyn Progress,

@@ -12,11 +12,11 @@ use futures_util::future::LocalBoxFuture;
 use tidelog_proto::text::{DurationText, Timestamp};
 use tokio::time::{Instant, sleep_until};
 
-pub use self::copied::Copied;
-pub use self::merge::Merge;
-pub use self::pacing::{Pacer, Rate, Speed};
-pub use self::state::{PartitionState, ReplayState};
-pub use self::target::Target;
+pub(super) use self::copied::Copied;
+pub(super) use self::merge::Merge;
+pub(super) use self::pacing::{Pacer, Rate, Speed};
+pub(super) use self::state::{PartitionState, ReplayState};
+pub(super) use self::target::Target;
 use crate::records::runtime::Interrupt;
 use crate::records::totals::bytes_of;
 use crate::records::{Progress, RunError};
@@ -34,7 +34,7 @@ const WAIT_MIN: Duration = Duration::from_millis(1);
 const SHOWN_TOGETHER: u64 = 1024;
 
 /// A running replay.
-pub struct Replaying {
+pub(super) struct Replaying {
     /// The progress so far.
     pub state: ReplayState,
     /// The source of the records.
@@ -55,7 +55,7 @@ pub struct Replaying {
 
 /// The reason why [`Replaying::run`] has returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Break {
+pub(super) enum Break {
     /// The caller should store the progress, and continue.
     NoteDue,
     /// All records are written, or a signal asked the command to end.
@@ -69,7 +69,7 @@ impl Replaying {
     ///
     /// # Errors
     /// A record cannot be read or written.
-    pub async fn run(&mut self, progress: &dyn Progress, interrupt: &mut Interrupt) -> Result<Break, RunError> {
+    pub(super) async fn run(&mut self, progress: &dyn Progress, interrupt: &mut Interrupt) -> Result<Break, RunError> {
         let (noted, mut unshown) = (Instant::now(), 0);
         while let Some(record) = self.merge.next(interrupt).await? {
             let due = self.started + self.pacer.due(record.timestamp_ms, bytes_of(&record));

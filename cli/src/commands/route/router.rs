@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_client::{
-    AbortCause, CallError, CommitError, ConsumeError, ConsumedRecord, Consumer, ErrorCode, Offset, PartitionId,
-    Producer, Record, SendError, TopicName, Transaction, TransactionError, TransactionalProducer,
+    AbortCause, CommitError, ConsumedRecord, Consumer, Offset, PartitionId, Producer, Record, TopicName, Transaction,
+    TransactionError, TransactionalProducer,
 };
 use tidelog_proto::queue::MESSAGE_ID;
 use tokio::time::{Instant, timeout_at};
@@ -34,7 +34,7 @@ const ROUND_TIME_MAX: Duration = Duration::from_secs(6);
 const RECORD_OVERHEAD_BYTES: u64 = 10;
 
 /// The writing side of a route.
-pub enum Sink {
+pub(super) enum Sink {
     /// The cluster of the source: records and offsets are in one transaction.
     Local(Box<TransactionalProducer>),
     /// Another cluster: offsets are committed after the records are acknowledged.
@@ -42,7 +42,7 @@ pub enum Sink {
 }
 
 /// The reading side of a route.
-pub struct Router {
+pub(super) struct Router {
     /// A group member with `AutoCommit::Off`.
     pub consumer: Consumer,
     /// The name of the target topic.
@@ -66,7 +66,7 @@ enum Writer<'a> {
 
 impl Router {
     /// Returns a router into `topic`, which starts with small rounds.
-    pub const fn new(consumer: Consumer, topic: String, partition_count: u32) -> Self {
+    pub(super) const fn new(consumer: Consumer, topic: String, partition_count: u32) -> Self {
         Self { consumer, topic, partition_count, sent: BTreeMap::new(), bytes: 0, bytes_max: ROUND_BYTES_MIN }
     }
 
@@ -74,7 +74,7 @@ impl Router {
     ///
     /// # Errors
     /// See [`RoundError`].
-    pub async fn round(&mut self, sink: &mut Sink) -> Result<u64, RoundError> {
+    pub(super) async fn round(&mut self, sink: &mut Sink) -> Result<u64, RoundError> {
         self.sent.clear();
         self.bytes = 0;
         let started = Instant::now();

@@ -5,7 +5,7 @@ use tidelog_client::{ConsumeError, ConsumedRecord, Consumer};
 
 /// A text that is looked for in keys, values and headers, ignoring case.
 #[derive(Debug)]
-pub struct TextSearch {
+pub(crate) struct TextSearch {
     finder: Finder<'static>,
     /// The part of a record that is being searched, in lower case.
     lowered: Vec<u8>,
@@ -13,14 +13,14 @@ pub struct TextSearch {
 
 impl TextSearch {
     /// Creates a search. An empty text matches every record.
-    pub fn new(text: &str) -> Self {
+    pub(crate) fn new(text: &str) -> Self {
         let mut lowered = Vec::new();
         lower(text.as_bytes(), &mut lowered);
         Self { finder: Finder::new(&lowered).into_owned(), lowered }
     }
 
     /// Returns the next record of a consumer that has the text. Dropping the future loses no match.
-    pub async fn next(&mut self, consumer: &mut Consumer) -> Option<Result<ConsumedRecord, ConsumeError>> {
+    pub(crate) async fn next(&mut self, consumer: &mut Consumer) -> Option<Result<ConsumedRecord, ConsumeError>> {
         loop {
             match consumer.next().await {
                 Some(Ok(record)) if !self.matches(&record) => tokio::task::consume_budget().await,

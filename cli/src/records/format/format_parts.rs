@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 /// A parsed format string.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FormatParts(pub(crate) Vec<Part>);
+pub(crate) struct FormatParts(pub(crate) Vec<Part>);
 
 /// A piece of a format string.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub(crate) enum Encoding {
 
 /// An invalid format string.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum FormatError {
+pub(crate) enum FormatError {
     #[error("the format is empty; '%k %v\\n' is an example")]
     Empty,
     #[error("the format has no field such as %v; '%k:%v' is an example")]

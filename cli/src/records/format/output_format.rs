@@ -12,7 +12,7 @@ use crate::records::text::put_bytes;
 
 /// The output format of records.
 #[derive(Clone, Debug)]
-pub enum OutputRecord {
+pub(crate) enum OutputRecord {
     /// The fields and the text of a format string.
     Format(FormatParts),
     /// One JSON object per line.
@@ -25,12 +25,12 @@ pub enum OutputRecord {
 
 impl OutputRecord {
     /// Returns the default format: the value and a line break.
-    pub fn value_line() -> Self {
+    pub(crate) fn value_line() -> Self {
         Self::Format(FormatParts(vec![Part::Field(Field::Value(Encoding::Raw)), Part::Literal(b"\n".to_vec())]))
     }
 
     /// Appends a record to `to`.
-    pub fn write(&self, record: &ConsumedRecord, to: &mut Vec<u8>) {
+    pub(crate) fn write(&self, record: &ConsumedRecord, to: &mut Vec<u8>) {
         let length = |bytes: &Option<bytes::Bytes>| bytes.as_ref().map(bytes::Bytes::len);
         match self {
             Self::Format(parts) => {
@@ -74,7 +74,7 @@ impl OutputRecord {
 }
 
 /// Returns a record and its position as a JSON object.
-pub fn record_object(record: &ConsumedRecord) -> Value {
+pub(crate) fn record_object(record: &ConsumedRecord) -> Value {
     let mut object = place(record);
     put_content(&mut object, record.key.as_deref(), record.value.as_deref(), &record.headers);
     object

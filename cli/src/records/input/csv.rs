@@ -11,7 +11,7 @@ const DOWNLOADED: [&str; 6] = ["time", "partition", "offset", "key", "value", "h
 
 /// The flags that say how to read a table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct CsvOptions {
+pub(crate) struct CsvOptions {
     /// The field separator; `None` to detect it.
     pub separator: Option<u8>,
     /// The names of the columns; empty if the first row has them.

@@ -17,7 +17,7 @@ const NAME_CHARS_SHOWN: usize = 40;
 
 /// The layout of an input record: its fields, and the delimiter after each.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct InputFormat {
+pub(crate) struct InputFormat {
     /// The bytes before the first field.
     prefix: Vec<u8>,
     /// Each field with the delimiter that follows it. The last field's delimiter ends the record.
@@ -152,7 +152,7 @@ impl InputFormat {
     }
 
     /// Returns whether the format has a partition field.
-    pub fn has_partition(&self) -> bool {
+    pub(crate) fn has_partition(&self) -> bool {
         self.fields.iter().any(|(field, _)| *field == Field::Partition)
     }
 

@@ -9,7 +9,7 @@ use crate::records::format::format_parts::FormatError;
 
 /// The value of `produce --format`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RecordFormat {
+pub(crate) enum RecordFormat {
     /// One JSON object per line.
     Json,
     /// A format string.

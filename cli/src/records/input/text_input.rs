@@ -81,7 +81,7 @@ impl Read for Reopened {
 ///
 /// # Errors
 /// The input cannot be read or decoded, or is too long.
-pub fn read_to_string(path: &Path) -> Result<String, RunError> {
+pub(crate) fn read_to_string(path: &Path) -> Result<String, RunError> {
     let io_error = RunError::at(path);
     let mut text = String::new();
     let reader = decoded(open(path)?).map_err(&io_error)?;
@@ -96,7 +96,7 @@ pub fn read_to_string(path: &Path) -> Result<String, RunError> {
 ///
 /// # Errors
 /// The input cannot be read, or is too long.
-pub fn read_bytes(path: &Path) -> Result<bytes::Bytes, RunError> {
+pub(crate) fn read_bytes(path: &Path) -> Result<bytes::Bytes, RunError> {
     let (io_error, mut bytes) = (RunError::at(path), Vec::new());
     open(path)?.take(WHOLE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(&io_error)?;
     if bytes.len() as u64 > WHOLE_BYTES_MAX {

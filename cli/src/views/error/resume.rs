@@ -4,7 +4,7 @@ use std::fmt;
 
 /// Displays the command that lets a group resume after its unread records were deleted. `--to +0` moves only the
 /// partitions with deleted records; `--to start` would repeat the records of the others.
-pub struct Resume<'a> {
+pub(crate) struct Resume<'a> {
     /// The name of the group.
     pub group: &'a str,
 }

@@ -17,7 +17,7 @@ const STEADY_MS: u64 = 1_000;
 
 /// A group's committed offset in a partition, compared with the log.
 #[derive(Clone, Copy, Debug)]
-pub struct Behind {
+pub(crate) struct Behind {
     /// The committed offset, and the offsets of the log.
     pub place: ReaderPlace,
     /// The age of the first unread record, in milliseconds; `None` if the committed offset is beyond the log end
@@ -29,7 +29,7 @@ pub struct Behind {
 
 /// Looks up the lag for each entry of `group.partitions`, in the same order. The lag is `None` for a partition without
 /// a committed offset.
-pub async fn look_up_all(admin: &Admin, group: &GroupDescription) -> Vec<Result<Option<Behind>, AdminError>> {
+pub(crate) async fn look_up_all(admin: &Admin, group: &GroupDescription) -> Vec<Result<Option<Behind>, AdminError>> {
     let lookups: Vec<_> = group.partitions.iter().map(|partition| look_up(admin, partition)).collect();
     stream::iter(lookups).buffered(LOOKUPS_MAX).collect().await
 }
@@ -52,23 +52,23 @@ async fn look_up(admin: &Admin, partition: &GroupPartition) -> Result<Option<Beh
 
 impl Behind {
     /// Returns the number of unread offsets; `None` if the committed offset is beyond the log end offset.
-    pub fn records(&self) -> Option<u64> {
+    pub(crate) fn records(&self) -> Option<u64> {
         self.place.lag.map(|lag| lag.records)
     }
 
     /// Returns the high watermark of the partition.
-    pub const fn end(&self) -> u64 {
+    pub(crate) const fn end(&self) -> u64 {
         self.place.log.high_watermark.get()
     }
 
     /// Returns whether the lag is growing, shrinking or steady; `None` if that is not known yet.
-    pub fn trend(&self) -> Option<Trend> {
+    pub(crate) fn trend(&self) -> Option<Trend> {
         Some(Trend::of(self.earlier_ms?, self.behind_ms?))
     }
 
     /// Describes why a group cannot resume at its committed offset, and which command fixes that. Returns `None` if the
     /// group can resume.
-    pub fn problem(&self, group: &str, (topic, partition): (&str, u32), committed: Offset) -> Option<String> {
+    pub(crate) fn problem(&self, group: &str, (topic, partition): (&str, u32), committed: Offset) -> Option<String> {
         let log = self.place.log;
         match self.place.check {
             OffsetCheck::BelowLogStart { deleted } => Some(format!(
@@ -90,7 +90,7 @@ impl Behind {
 
 /// The direction in which the lag of a group changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Trend {
+pub(crate) enum Trend {
     /// The first unread record is older than before.
     Growing,
     /// It is about as old as before.

@@ -20,7 +20,7 @@ const OPENING_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A Raft group.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Group {
+pub(crate) enum Group {
     /// A partition, by its topic and number.
     Partition(String, u32),
     /// The metadata group.
@@ -38,7 +38,7 @@ impl fmt::Display for Group {
 
 /// The replicas of all groups, and their problems.
 #[derive(Debug, Default)]
-pub struct Replication {
+pub(crate) struct Replication {
     /// The brokers that vote in each group.
     pub voters: BTreeMap<Group, Vec<BrokerId>>,
     /// The number of open replicas on each broker that has answered.
@@ -171,7 +171,7 @@ impl Replication {
     }
 
     /// Returns the brokers that answer but have not opened all their partitions, each with the number it should have.
-    pub fn opening(&self) -> BTreeMap<BrokerId, u32> {
+    pub(crate) fn opening(&self) -> BTreeMap<BrokerId, u32> {
         let mut assigned: BTreeMap<BrokerId, u32> = BTreeMap::new();
         let partitions = self.voters.iter().filter(|(group, _)| **group != Group::Metadata);
         partitions.flat_map(|(_, voters)| voters).for_each(|broker| *assigned.entry(*broker).or_default() += 1);
@@ -205,7 +205,7 @@ impl Replication {
 }
 
 /// Names the first of some groups, and counts the others.
-pub fn some_of(groups: &BTreeSet<Group>) -> String {
+pub(crate) fn some_of(groups: &BTreeSet<Group>) -> String {
     let first = groups.first().map(Group::to_string).unwrap_or_default();
     match groups.len() {
         ..=1 => first,

@@ -18,7 +18,7 @@ use crate::views::offsets::Place;
 ///
 /// # Errors
 /// The text is not a start.
-pub fn start(text: &str) -> Result<QueueStart, String> {
+pub(crate) fn start(text: &str) -> Result<QueueStart, String> {
     let allowed = || format!("{text:?} is not a start; allowed are earliest, latest and @TIME, such as @-1h");
     match text.parse() {
         Ok(Place::Start) => Ok(QueueStart::Earliest),
@@ -32,7 +32,7 @@ pub fn start(text: &str) -> Result<QueueStart, String> {
 
 /// The effect of a seek in one partition.
 #[derive(Clone, Copy, Debug)]
-pub struct Move {
+pub(crate) struct Move {
     /// The number of the partition.
     pub partition: u32,
     /// The queue's position before the seek: the offset of its first unsettled record.
@@ -50,7 +50,7 @@ pub struct Move {
 ///
 /// # Errors
 /// One of the partitions has no leader.
-pub async fn plan(
+pub(crate) async fn plan(
     admin: &Admin,
     queue: &Queue,
     to: Place,
@@ -86,7 +86,7 @@ pub async fn plan(
 ///
 /// # Errors
 /// A change fails. Earlier ones remain.
-pub async fn change_each<F: Future<Output = Result<ChangeSummary, QueueError>>>(
+pub(crate) async fn change_each<F: Future<Output = Result<ChangeSummary, QueueError>>>(
     selections: &[RecordSelection],
     pace: Pace,
     change: impl Fn(RecordSelection, Pace) -> F,

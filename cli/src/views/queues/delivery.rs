@@ -11,7 +11,7 @@ use crate::views::values;
 
 /// The flags that control the delivery of a task.
 #[derive(Clone, Debug, Args)]
-pub struct Delivery {
+pub(crate) struct Delivery {
     /// Delay the delivery of the task by this long, such as 5m. The delay must be below the queue's ttl_ms, and within
     /// the topic's retention_ms plus the queue's retention_hold_ms: 14 days by default.
     #[arg(long, value_name = "TIME", value_parser = values::seconds)]
@@ -34,7 +34,7 @@ pub struct Delivery {
 
 impl Delivery {
     /// Sets the delivery headers of a record.
-    pub fn apply(&self, mut record: Record) -> Record {
+    pub(crate) fn apply(&self, mut record: Record) -> Record {
         let after = |ms: i64, time: Duration| ms.saturating_add(i64::try_from(time.as_millis()).unwrap_or(i64::MAX));
         let due_ms = self.at.or_else(|| self.delay.map(|delay| after(now_ms(), delay)));
         if let Some(due_ms) = due_ms {
@@ -57,7 +57,7 @@ impl Delivery {
 ///
 /// # Errors
 /// The text is not a priority.
-pub fn priority(text: &str) -> Result<u8, String> {
+pub(crate) fn priority(text: &str) -> Result<u8, String> {
     let priority = text.parse().ok().filter(|priority| *priority <= PRIORITY_MAX);
     priority.ok_or_else(|| format!("a priority is a whole number from 0 to {PRIORITY_MAX}"))
 }

@@ -16,11 +16,11 @@ use crate::views::error::UNIMPLEMENTED;
 const LOOKUPS_MAX: usize = 16;
 
 /// How long a command waits for the counts of all queues, so that an offline partition cannot block the listing.
-pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The queues of a cluster.
 #[derive(Debug)]
-pub struct Queues<'a> {
+pub(crate) struct Queues<'a> {
     client: &'a Client,
     /// The name, topic and configs of each queue.
     pub listings: Vec<QueueListing>,
@@ -30,7 +30,7 @@ pub struct Queues<'a> {
 
 /// A queue with the number of its records in each state.
 #[derive(Debug)]
-pub struct Summary {
+pub(crate) struct Summary {
     /// The name, topic and configs of the queue.
     pub listing: QueueListing,
     /// The state of the queue's partitions; `None` if any of them has no leader, or its leader does not answer.
@@ -47,7 +47,7 @@ impl<'a> Queues<'a> {
     ///
     /// # Errors
     /// The request fails.
-    pub async fn list(client: &'a Client) -> Result<Self, QueueError> {
+    pub(crate) async fn list(client: &'a Client) -> Result<Self, QueueError> {
         let owned = match client.queues_with_owners().await {
             // A broker that predates queues does not implement this request, and has no queues to list.
             Err(CallError::Status { grpc_status: UNIMPLEMENTED, .. }) => Vec::new(),
@@ -59,12 +59,12 @@ impl<'a> Queues<'a> {
     }
 
     /// Returns the queue with this name.
-    pub fn get(&self, name: &str) -> Option<&QueueListing> {
+    pub(crate) fn get(&self, name: &str) -> Option<&QueueListing> {
         self.listings.iter().find(|listing| listing.name == name)
     }
 
     /// Returns all queues except dead-letter queues.
-    pub fn sources(&self) -> Vec<&QueueListing> {
+    pub(crate) fn sources(&self) -> Vec<&QueueListing> {
         let holds_dead_letters = |queue: &QueueListing| {
             let source = queue.name.strip_suffix(DLQ_SUFFIX).and_then(|name| self.get(name));
             source.is_some_and(|source| source.dead_letter_topic.as_ref() == Some(&queue.topic))
@@ -73,7 +73,7 @@ impl<'a> Queues<'a> {
     }
 
     /// Looks up the record counts of `queues`. A count that does not arrive within `timeout` is left unknown.
-    pub async fn summaries(&self, queues: &[&QueueListing], timeout: Duration) -> Vec<Summary> {
+    pub(crate) async fn summaries(&self, queues: &[&QueueListing], timeout: Duration) -> Vec<Summary> {
         let deadline = Instant::now() + timeout;
         let lookups: Vec<_> = queues.iter().map(|queue| self.summary(queue, deadline)).collect();
         let mut summaries: Vec<Summary> = stream::iter(lookups).buffer_unordered(LOOKUPS_MAX).collect().await;
@@ -82,7 +82,7 @@ impl<'a> Queues<'a> {
     }
 
     /// Like [`Queues::summaries`], but returns the queues with the most unsettled records and dead letters first.
-    pub async fn by_backlog(&self, queues: &[&QueueListing], timeout: Duration) -> Vec<Summary> {
+    pub(crate) async fn by_backlog(&self, queues: &[&QueueListing], timeout: Duration) -> Vec<Summary> {
         let mut summaries = self.summaries(queues, timeout).await;
         let size = |queue: &Summary| Some(queue.sum(unsettled)? + queue.dead_letters.unwrap_or_default());
         // A queue with unknown counts has a problem, so it comes first.
@@ -91,14 +91,14 @@ impl<'a> Queues<'a> {
     }
 
     /// Looks up the counts of one queue.
-    pub async fn summary(&self, queue: &QueueListing, deadline: Instant) -> Summary {
+    pub(crate) async fn summary(&self, queue: &QueueListing, deadline: Instant) -> Summary {
         let (described, dead_letters) =
             tokio::join!(self.describe(queue, deadline), self.dead_letters(queue, deadline));
         self.summary_of(queue, described, dead_letters)
     }
 
     /// Combines the counts that were looked up for a queue.
-    pub fn summary_of(
+    pub(crate) fn summary_of(
         &self,
         queue: &QueueListing,
         described: Option<QueueDescription>,
@@ -108,12 +108,12 @@ impl<'a> Queues<'a> {
     }
 
     /// Checks whether all counts of a queue are known, including that of its dead letters.
-    pub fn is_complete(&self, queue: &Summary) -> bool {
+    pub(crate) fn is_complete(&self, queue: &Summary) -> bool {
         queue.described.is_some() && (queue.dead_letters.is_some() || self.dead_letter_queue(&queue.listing).is_none())
     }
 
     /// Counts the dead letters of a queue: see [`Summary::dead_letters`].
-    pub async fn dead_letters(&self, queue: &QueueListing, deadline: Instant) -> Option<u64> {
+    pub(crate) async fn dead_letters(&self, queue: &QueueListing, deadline: Instant) -> Option<u64> {
         Some(self.describe(self.dead_letter_queue(queue)?, deadline).await?.partitions.iter().map(unsettled).sum())
     }
 
@@ -131,27 +131,27 @@ impl<'a> Queues<'a> {
 
 impl Summary {
     /// Sums `count` over all partitions of the queue; `None` if they could not be described.
-    pub fn sum(&self, count: fn(&QueuePartition) -> u64) -> Option<u64> {
+    pub(crate) fn sum(&self, count: fn(&QueuePartition) -> u64) -> Option<u64> {
         Some(self.described.as_ref()?.partitions.iter().map(count).sum())
     }
 
     /// Returns the number of members; `None` if the queue could not be described.
-    pub fn member_count(&self) -> Option<u64> {
+    pub(crate) fn member_count(&self) -> Option<u64> {
         Some(self.described.as_ref()?.members.len() as u64)
     }
 
     /// Returns the age of the oldest unsettled record that is not delayed.
-    pub fn oldest_age_ms(&self) -> Option<u64> {
+    pub(crate) fn oldest_age_ms(&self) -> Option<u64> {
         self.described.as_ref()?.partitions.iter().filter_map(|partition| partition.oldest_age_ms).max()
     }
 
     /// Checks whether deliveries are paused.
-    pub fn is_paused(&self) -> bool {
+    pub(crate) fn is_paused(&self) -> bool {
         config(&self.listing, "paused") == "true"
     }
 
     /// Returns the queue's delivery state: `active`, `paused`, `restoring`, `suspended`, `full` or `unknown`.
-    pub fn state(&self) -> &'static str {
+    pub(crate) fn state(&self) -> &'static str {
         match self.sum(|partition| partition.is_full.into()) {
             None => "unknown",
             Some(_) if self.is_paused() => "paused",
@@ -164,16 +164,16 @@ impl Summary {
 }
 
 /// Counts the records that can be delivered as soon as a member asks for them.
-pub const fn ready(partition: &QueuePartition) -> u64 {
+pub(crate) const fn ready(partition: &QueuePartition) -> u64 {
     partition.ready()
 }
 
 /// Counts the records that are delayed, waiting for a retry, or blocked by an earlier record with the same key.
-pub const fn waiting(partition: &QueuePartition) -> u64 {
+pub(crate) const fn waiting(partition: &QueuePartition) -> u64 {
     partition.delayed + partition.backoff + partition.blocked
 }
 
 /// Counts the records that members may still have to process, including the unread ones.
-pub const fn unsettled(partition: &QueuePartition) -> u64 {
+pub(crate) const fn unsettled(partition: &QueuePartition) -> u64 {
     ready(partition) + partition.unread + waiting(partition) + partition.acquired
 }

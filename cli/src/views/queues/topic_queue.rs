@@ -10,7 +10,7 @@ use crate::views::text::{Counted, listed, printable};
 
 /// A queue of a topic. The fields are those of the JSON output, and of `backup.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TopicQueue {
+pub(crate) struct TopicQueue {
     /// The name of the queue.
     pub queue: String,
     /// The number of unsettled records; `None` if the leader of any partition did not answer.
@@ -24,7 +24,7 @@ impl TopicQueue {
     ///
     /// # Errors
     /// The queues cannot be listed.
-    pub async fn list(client: &Client, topic: &str) -> Result<Vec<Self>, QueueError> {
+    pub(crate) async fn list(client: &Client, topic: &str) -> Result<Vec<Self>, QueueError> {
         let queues = Queues::list(client).await?;
         let own: Vec<_> = queues.listings.iter().filter(|queue| queue.topic == topic).collect();
         if own.is_empty() {
@@ -36,13 +36,13 @@ impl TopicQueue {
 
 impl Queues<'_> {
     /// Returns the names of the queues of other topics that write their dead letters to `topic`.
-    pub fn writing_to(&self, topic: &str) -> Vec<String> {
+    pub(crate) fn writing_to(&self, topic: &str) -> Vec<String> {
         let writes = |queue: &&QueueListing| queue.dead_letter_topic.as_deref() == Some(topic) && queue.topic != topic;
         self.listings.iter().filter(writes).map(|queue| queue.name.clone()).collect()
     }
 
     /// Describes what the queues of a topic lose if it gets more partitions, which moves keys to other partitions.
-    pub async fn partition_warnings(&self, topic: &str) -> Vec<String> {
+    pub(crate) async fn partition_warnings(&self, topic: &str) -> Vec<String> {
         let mut own = self.sources();
         own.retain(|queue| queue.topic == topic);
         let deduplicating = own.iter().filter(|queue| config(queue, "dedup_window_ms") != "0");

@@ -4,7 +4,7 @@
 
 /// The new offsets of a restored partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Renumbered {
+pub(crate) struct Renumbered {
     /// The original offset of the first restored record; `None` if the partition has no records.
     pub old_start: Option<u64>,
     /// The original offset after the last restored record; 0 if the partition has no records.
@@ -19,7 +19,7 @@ pub struct Renumbered {
 
 impl Renumbered {
     /// Creates the mapping for one partition. `committed` lists the old committed offsets to convert.
-    pub fn new(committed: impl IntoIterator<Item = u64>) -> Self {
+    pub(crate) fn new(committed: impl IntoIterator<Item = u64>) -> Self {
         let mut old_committed: Vec<u64> = committed.into_iter().collect();
         old_committed.sort_unstable();
         Self { old_committed, ..Self::default() }
@@ -36,7 +36,7 @@ impl Renumbered {
     }
 
     /// Converts an old committed offset to the new offset at which the group resumes.
-    pub fn new_offset(&self, committed: u64) -> u64 {
+    pub(crate) fn new_offset(&self, committed: u64) -> u64 {
         // Offsets after the last record become the new log end offset.
         let place = self.old_committed.binary_search(&committed).ok();
         place.and_then(|place| self.new_committed.get(place)).copied().unwrap_or(self.records)

@@ -12,14 +12,14 @@ use hdrhistogram::Histogram;
 use super::schedule::Schedule;
 
 /// The period for which results are reported.
-pub const SECOND: Duration = Duration::from_secs(1);
+pub(crate) const SECOND: Duration = Duration::from_secs(1);
 
 /// The longest latency that is recorded: one hour, in microseconds. Longer latencies count as one hour.
 const LATENCY_MAX: u64 = 3_600_000_000;
 
 /// The results of all clients so far.
 #[derive(Debug)]
-pub struct Measured {
+pub(crate) struct Measured {
     pub(super) schedule: Schedule,
     /// Distinguishes the records of this benchmark from those of others in the same topic.
     pub(super) run: u64,
@@ -50,7 +50,7 @@ struct State {
 
 /// The results of one second of the run.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Second {
+pub(crate) struct Second {
     /// The number of completed records.
     pub records: u64,
     /// The size of their values.
@@ -61,7 +61,7 @@ pub struct Second {
 
 /// Percentiles of the latency, in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Shares {
+pub(crate) struct Shares {
     /// The median.
     pub p50: f64,
     /// The 99th percentile.
@@ -80,7 +80,7 @@ pub(super) struct Done {
 
 /// The results after the warm-up.
 #[derive(Clone, Debug)]
-pub struct Totals {
+pub(crate) struct Totals {
     /// The number of completed records.
     pub records: u64,
     /// The size of their values.
@@ -96,7 +96,7 @@ pub struct Totals {
 }
 
 /// Converts microseconds to milliseconds.
-pub fn millis(micros: u64) -> f64 {
+pub(crate) fn millis(micros: u64) -> f64 {
     micros as f64 / 1000.0
 }
 
@@ -110,7 +110,7 @@ impl Shares {
 impl Measured {
     /// Creates empty results.
     #[expect(clippy::missing_panics_doc, reason = "the bounds of the histogram are constants")]
-    pub fn new(schedule: &Schedule) -> Self {
+    pub(crate) fn new(schedule: &Schedule) -> Self {
         let state = State {
             latencies: Histogram::new_with_max(LATENCY_MAX, 3).expect("the bounds are allowed"),
             seconds: Vec::new(),
@@ -188,7 +188,7 @@ impl Measured {
     }
 
     /// Counts every stored record that no consumer has received as failed.
-    pub fn give_up_unread(&self) {
+    pub(crate) fn give_up_unread(&self) {
         let mut state = self.lock();
         if let Ok(unread @ 1..) = u64::try_from(state.unread) {
             state.failed += unread;
@@ -197,7 +197,7 @@ impl Measured {
     }
 
     /// Stops the clients.
-    pub fn stop(&self) {
+    pub(crate) fn stop(&self) {
         self.is_stopped.store(true, Ordering::Relaxed);
         let now = Instant::now();
         self.lock().stopped_at = (now < self.schedule.end).then_some(now);
@@ -209,7 +209,7 @@ impl Measured {
 
     /// Returns the results of second `number`, and frees its histogram. Its latency percentiles are then final, but its
     /// record and byte counts may still grow.
-    pub fn close_second(&self, number: u64) -> Second {
+    pub(crate) fn close_second(&self, number: u64) -> Second {
         let mut state = self.lock();
         let latencies = state.open.remove(&number).map(|latencies| Shares::of(&latencies));
         let second = second_at(&mut state.seconds, number);
@@ -218,14 +218,14 @@ impl Measured {
     }
 
     /// Returns the results of all seconds in order, including empty ones.
-    pub fn seconds(&self) -> Vec<Second> {
+    pub(crate) fn seconds(&self) -> Vec<Second> {
         let state = self.lock();
         let seconds = state.seconds.iter().copied().chain(std::iter::repeat(Second::default()));
         (0..self.end(&state).1).zip(seconds).map(|(_, second)| second).collect()
     }
 
     /// Returns the length of the run in seconds, rounded up.
-    pub fn seconds_begun(&self) -> u64 {
+    pub(crate) fn seconds_begun(&self) -> u64 {
         self.end(&self.lock()).1
     }
 
@@ -237,12 +237,12 @@ impl Measured {
     }
 
     /// Returns the number of records that were due after the warm-up; `None` without a rate.
-    pub fn due_count(&self) -> Option<u64> {
+    pub(crate) fn due_count(&self) -> Option<u64> {
         self.schedule.due_until(self.end(&self.lock()).0)
     }
 
     /// Sums up the results after the warm-up.
-    pub fn totals(&self) -> Totals {
+    pub(crate) fn totals(&self) -> Totals {
         let state = self.lock();
         let (end, seconds_begun) = self.end(&state);
         let counted = self.second_of(self.schedule.warm_end)..seconds_begun;

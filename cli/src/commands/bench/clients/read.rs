@@ -19,10 +19,16 @@ const LATE: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A partition, with its log start offset (inclusive) and its current log end offset (exclusive).
-pub type Range = (u32, Offset, Offset);
+pub(crate) type Range = (u32, Offset, Offset);
 
 /// Starts clients that read the ranges again and again until the end of the benchmark.
-pub fn start_over(readers: &[Client], topic: &str, ranges: &[Range], measured: &Arc<Measured>, clients: &mut Clients) {
+pub(crate) fn start_over(
+    readers: &[Client],
+    topic: &str,
+    ranges: &[Range],
+    measured: &Arc<Measured>,
+    clients: &mut Clients,
+) {
     for (number, (reader, ranges)) in (0..).zip(readers.iter().zip(shares(ranges, readers.len()))) {
         clients.spawn(read_over((number, reader.clone()), topic.to_owned(), ranges, Arc::clone(measured)));
     }
@@ -99,7 +105,7 @@ async fn read_when_due(
 
 /// Starts clients that read new records, and measure their latency. With `has_acks`, a missing or duplicate record
 /// counts as failed.
-pub fn follow_all(consumers: Vec<Consumer>, measured: &Arc<Measured>, has_acks: bool, clients: &mut Clients) {
+pub(crate) fn follow_all(consumers: Vec<Consumer>, measured: &Arc<Measured>, has_acks: bool, clients: &mut Clients) {
     for consumer in consumers {
         clients.spawn(follow(consumer, Arc::clone(measured), has_acks));
     }
@@ -147,7 +153,7 @@ fn value_bytes(record: &ConsumedRecord) -> u64 {
 }
 
 /// Distributes the partitions over the clients.
-pub fn shares(ranges: &[Range], clients: usize) -> Vec<Vec<Range>> {
+pub(crate) fn shares(ranges: &[Range], clients: usize) -> Vec<Vec<Range>> {
     let mut shares = vec![Vec::new(); clients];
     ranges.iter().enumerate().for_each(|(place, range)| shares[place % clients].push(*range));
     shares

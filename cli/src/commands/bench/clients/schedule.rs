@@ -7,7 +7,7 @@ const SET_UP: Duration = Duration::from_millis(200);
 
 /// The schedule of all clients.
 #[derive(Clone, Copy, Debug)]
-pub struct Schedule {
+pub(crate) struct Schedule {
     /// When the first record is due.
     pub start: Instant,
     /// The end of the warm-up. Latencies of records that are due earlier do not count.
@@ -20,7 +20,7 @@ pub struct Schedule {
 
 impl Schedule {
     /// Creates a schedule that starts shortly.
-    pub fn new(clients: u32, rate: Option<u32>, warm_up: Duration, duration: Duration) -> Self {
+    pub(crate) fn new(clients: u32, rate: Option<u32>, warm_up: Duration, duration: Duration) -> Self {
         let start = Instant::now() + SET_UP;
         Self { start, warm_end: start + warm_up, end: start + warm_up + duration, clients, rate }
     }

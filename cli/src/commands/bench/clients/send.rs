@@ -68,7 +68,7 @@ struct Sender {
 
 /// What all producing clients have in common.
 #[derive(Debug)]
-pub struct Senders {
+pub(crate) struct Senders {
     topic: Arc<str>,
     partition_count: u32,
     text: Bytes,
@@ -80,7 +80,13 @@ pub struct Senders {
 impl Senders {
     /// Prepares values with sizes in this range. With `is_stamped`, keys carry the send time and the consumers measure
     /// latency.
-    pub fn new(topic: &str, partition_count: u32, sizes: (u32, u32), batch_bytes: u32, is_stamped: bool) -> Self {
+    pub(crate) fn new(
+        topic: &str,
+        partition_count: u32,
+        sizes: (u32, u32),
+        batch_bytes: u32,
+        is_stamped: bool,
+    ) -> Self {
         Self {
             topic: topic.into(),
             partition_count,
@@ -92,7 +98,7 @@ impl Senders {
     }
 
     /// Starts client `number`.
-    pub fn start(&self, number: u32, producer: Producer, measured: &Arc<Measured>, clients: &mut Clients) {
+    pub(crate) fn start(&self, number: u32, producer: Producer, measured: &Arc<Measured>, clients: &mut Clients) {
         let is_grouped = measured.schedule.rate.is_none() && !self.is_stamped;
         let batch_records = self.batch_bytes / self.sizes.1.max(1);
         let waiting = (0..self.partition_count).map(|_| {

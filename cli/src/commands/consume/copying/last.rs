@@ -7,14 +7,14 @@ use crate::records::output::RecordOutput;
 
 /// Collects the records with the newest timestamps.
 #[derive(Debug)]
-pub struct Last {
+pub(crate) struct Last {
     count: usize,
     records: Vec<ConsumedRecord>,
 }
 
 impl Last {
     /// Creates a collection that keeps `count` records.
-    pub const fn new(count: usize) -> Self {
+    pub(crate) const fn new(count: usize) -> Self {
         Self { count, records: Vec::new() }
     }
 
@@ -22,7 +22,7 @@ impl Last {
     ///
     /// # Errors
     /// The consumer stops.
-    pub async fn read(&mut self, mut consumer: Consumer) -> Result<usize, RunError> {
+    pub(crate) async fn read(&mut self, mut consumer: Consumer) -> Result<usize, RunError> {
         let before = self.records.len();
         while let Some(record) = consumer.next().await {
             self.records.push(record?);
@@ -35,7 +35,7 @@ impl Last {
     }
 
     /// Orders the records by timestamp, and drops all but the newest.
-    pub fn keep_newest(&mut self) {
+    pub(crate) fn keep_newest(&mut self) {
         self.records.sort_by_key(|record| (record.timestamp_ms, record.partition, record.offset));
         self.records.drain(..self.records.len().saturating_sub(self.count));
     }
@@ -44,7 +44,7 @@ impl Last {
     ///
     /// # Errors
     /// The output cannot be written.
-    pub fn write(&self, output: &mut RecordOutput) -> Result<(), RunError> {
+    pub(crate) fn write(&self, output: &mut RecordOutput) -> Result<(), RunError> {
         self.records.iter().try_for_each(|record| output.write(record))?;
         output.flush()
     }

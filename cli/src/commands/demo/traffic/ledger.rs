@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 /// A record count and a checksum for each key.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Ledger {
+pub(crate) struct Ledger {
     by_key: HashMap<Bytes, Account>,
 }
 
@@ -31,12 +31,12 @@ impl Ledger {
     }
 
     /// Returns the number of records.
-    pub fn records(&self) -> u64 {
+    pub(crate) fn records(&self) -> u64 {
         self.by_key.values().map(|account| account.records).sum()
     }
 
     /// Returns the number of keys.
-    pub fn keys(&self) -> usize {
+    pub(crate) fn keys(&self) -> usize {
         self.by_key.len()
     }
 }

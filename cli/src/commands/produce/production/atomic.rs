@@ -22,7 +22,7 @@ impl Production<'_> {
     ///
     /// # Errors
     /// A file cannot be opened, or the transaction is not known to be committed.
-    pub async fn send_atomically(
+    pub(crate) async fn send_atomically(
         &self,
         transaction: Transaction<'_>,
         transaction_timeout: Duration,

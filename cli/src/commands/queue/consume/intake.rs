@@ -10,13 +10,13 @@ use tidelog_client::{Job, QueueConsumer};
 use tokio::signal::unix::Signal;
 use tokio::time::{Instant, sleep_until};
 
-pub use self::idle::Idle;
+pub(super) use self::idle::Idle;
 use crate::records::RunError;
 use crate::records::output::{RecordOutput, closed};
 use crate::records::runtime::{Interrupt, hangups};
 
 /// The maximum number of records that are printed before standard output is flushed.
-pub const WRITTEN_TOGETHER: usize = 1_000;
+pub(super) const WRITTEN_TOGETHER: usize = 1_000;
 
 /// The number of printed records after which the command looks for signals again.
 const WRITTEN_UNINTERRUPTED: usize = 32;
@@ -26,7 +26,7 @@ const WRITTEN_UNINTERRUPTED: usize = 32;
 const CATCH_UP_MAX: Duration = Duration::from_millis(10);
 
 /// A queue consumer, with its rate limit and the conditions under which it stops.
-pub struct Intake {
+pub(super) struct Intake {
     consumer: QueueConsumer,
     interrupt: Interrupt,
     /// SIGHUP, which ends the intake like an interrupt; `None` if the process ignores it.
@@ -45,7 +45,7 @@ impl Intake {
     ///
     /// # Errors
     /// SIGHUP cannot be handled.
-    pub fn new(
+    pub(super) fn new(
         consumer: QueueConsumer,
         interrupt: Interrupt,
         count: Option<u64>,
@@ -62,7 +62,7 @@ impl Intake {
     ///
     /// # Errors
     /// The consumer stops, or the queue is idle because it cannot be reached.
-    pub async fn next(&mut self, is_idle: bool) -> Result<Option<Job>, RunError> {
+    pub(super) async fn next(&mut self, is_idle: bool) -> Result<Option<Job>, RunError> {
         if self.left == Some(0) {
             return Ok(None);
         }
@@ -111,7 +111,7 @@ impl Intake {
     ///
     /// # Errors
     /// The consumer stops, or the output cannot be written.
-    pub async fn write_all(&mut self, output: RecordOutput) -> Result<(), RunError> {
+    pub(super) async fn write_all(&mut self, output: RecordOutput) -> Result<(), RunError> {
         tokio::select! {
             ended = write(self, output) => ended,
             () = closed() => Ok(()),
@@ -119,7 +119,7 @@ impl Intake {
     }
 
     /// Waits until the command must end, without taking a record.
-    pub async fn ended(&mut self) {
+    pub(super) async fn ended(&mut self) {
         if self.left != Some(0) {
             signalled(&mut self.interrupt, self.hangups.as_mut()).await;
         }
@@ -129,7 +129,7 @@ impl Intake {
     ///
     /// # Errors
     /// The brokers do not confirm the outcomes in time.
-    pub async fn close(self) -> Result<(), RunError> {
+    pub(super) async fn close(self) -> Result<(), RunError> {
         Ok(self.consumer.close_checked().await?)
     }
 }

@@ -14,7 +14,7 @@ use crate::records::RunError;
 /// records back from the target, and skips the matching source records. This requires equal partition counts, so that
 /// each target partition has its records in the same order as the source partition.
 #[derive(Debug)]
-pub struct Copied {
+pub(crate) struct Copied {
     admin: Admin,
     topic: String,
     /// The replayed partitions, in the order of [`ReplayState::partitions`].
@@ -37,7 +37,7 @@ impl Copied {
     ///
     /// # Errors
     /// The topic cannot be read, or has lost records.
-    pub async fn start(client: &Client, topic: &str, state: &ReplayState) -> Result<Self, RunError> {
+    pub(crate) async fn start(client: &Client, topic: &str, state: &ReplayState) -> Result<Self, RunError> {
         let (admin, mut partitions) = (client.admin(), Vec::new());
         for noted in state.partitions.iter().filter(|noted| noted.copied.is_some()) {
             // Deleting before offset 0 removes nothing. The call is a barrier: it returns only after the killed

@@ -17,7 +17,7 @@ const PARTITION_BUFFER_BYTES_MIN: u32 = 256 * 1024;
 /// Merges partitions by comparing the next record of each partition and taking the earliest. Each partition's records
 /// stay in order.
 #[derive(Debug)]
-pub struct Merge {
+pub(crate) struct Merge {
     /// The partitions in ascending order, each with its next record if that is read, and its consumer until its end.
     sources: Vec<(Option<ConsumedRecord>, Option<Consumer>)>,
     /// The timestamp of each next record, and its place in `sources`, earliest first.
@@ -31,7 +31,7 @@ impl Merge {
     ///
     /// # Errors
     /// A consumer cannot be built.
-    pub async fn start(client: &Client, topic: &str, state: &ReplayState) -> Result<Self, RunError> {
+    pub(crate) async fn start(client: &Client, topic: &str, state: &ReplayState) -> Result<Self, RunError> {
         let left: Vec<_> = state.partitions.iter().filter(|partition| partition.next < partition.end).collect();
         let count = u32::try_from(left.len()).unwrap_or(u32::MAX).max(1);
         let buffer_bytes = (BUFFER_BYTES / count).max(PARTITION_BUFFER_BYTES_MIN);

@@ -7,7 +7,7 @@ use tidelog_proto::text::{SizeError, parse_size};
 
 /// The speed of a replay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Speed {
+pub(crate) enum Speed {
     /// A multiple of the original speed.
     Times(u32),
     /// As fast as possible, without waiting between records.
@@ -16,11 +16,11 @@ pub enum Speed {
 
 /// A rate limit in bytes per second. It is never 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rate(u64);
+pub(crate) struct Rate(u64);
 
 /// An invalid speed or rate.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum PacingError {
+pub(crate) enum PacingError {
     #[error("{text:?} is not a speed; allowed are 1x, 10x and other whole multiples, and max")]
     Speed { text: String },
     #[error("{0}")]
@@ -31,7 +31,7 @@ pub enum PacingError {
 
 /// Computes the due time of each record in turn.
 #[derive(Debug)]
-pub struct Pacer {
+pub(crate) struct Pacer {
     speed: Speed,
     rate: Option<Rate>,
     /// The value of `--max-wait`. It caps waits caused by gaps between timestamps, but not waits caused by the byte
@@ -47,7 +47,7 @@ pub struct Pacer {
 
 impl Pacer {
     /// Creates a pacer for the values of `--speed`, `--rate` and `--max-wait`.
-    pub const fn new(speed: Speed, rate: Option<Rate>, wait_max: Option<Duration>) -> Self {
+    pub(crate) const fn new(speed: Speed, rate: Option<Rate>, wait_max: Option<Duration>) -> Self {
         let (last_due, left_out) = (Duration::ZERO, Duration::ZERO);
         Self { speed, rate, wait_max, first_timestamp_ms: None, last_due, left_out, bytes: 0 }
     }

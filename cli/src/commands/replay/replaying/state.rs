@@ -6,7 +6,7 @@ use crate::records::totals::Totals;
 
 /// The progress of a replay.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ReplayState {
+pub(crate) struct ReplayState {
     /// A string that describes the replay's source, range and target. Resuming from this state requires the same
     /// string.
     pub identity: String,
@@ -24,7 +24,7 @@ pub struct ReplayState {
 
 /// The progress of a replay in one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PartitionState {
+pub(crate) struct PartitionState {
     /// The number of the partition.
     pub partition: u32,
     /// The next offset to replay.
@@ -46,7 +46,7 @@ impl ReplayState {
     }
 
     /// Returns how many offsets remain to be replayed.
-    pub fn left(&self) -> u64 {
+    pub(crate) fn left(&self) -> u64 {
         self.partitions.iter().map(|state| state.end.get().saturating_sub(state.next.get())).sum()
     }
 }

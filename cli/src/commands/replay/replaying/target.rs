@@ -18,7 +18,7 @@ use crate::records::output::RecordOutput;
 const BUFFER_BYTES: usize = 256 * 1024;
 
 /// An open target.
-pub struct Target(Open);
+pub(crate) struct Target(Open);
 
 enum Open {
     Stdout(RecordOutput),
@@ -38,17 +38,17 @@ struct TopicTarget {
 
 impl Target {
     /// Creates a target that writes to the standard output.
-    pub fn stdout(format: OutputRecord) -> Self {
+    pub(crate) fn stdout(format: OutputRecord) -> Self {
         Self(Open::Stdout(RecordOutput::new(format)))
     }
 
     /// Creates a target that appends to a file, whose length is `bytes`.
-    pub fn file(path: PathBuf, file: File, format: OutputRecord, bytes: u64) -> Self {
+    pub(crate) fn file(path: PathBuf, file: File, format: OutputRecord, bytes: u64) -> Self {
         Self(Open::File { path, file, format, buffer: Vec::with_capacity(BUFFER_BYTES), bytes })
     }
 
     /// Creates a target that produces to a topic. With `copied`, records keep their partition.
-    pub fn topic(name: String, producer: Producer, copied: Option<Copied>) -> Self {
+    pub(crate) fn topic(name: String, producer: Producer, copied: Option<Copied>) -> Self {
         Self(Open::Topic(Box::new(TopicTarget { name, producer, deliveries: Deliveries::new(), copied })))
     }
 
@@ -87,7 +87,7 @@ impl Target {
     ///
     /// # Errors
     /// A record was not written.
-    pub async fn note(&mut self, state: &mut ReplayState) -> Result<bool, RunError> {
+    pub(crate) async fn note(&mut self, state: &mut ReplayState) -> Result<bool, RunError> {
         state.bytes = self.make_durable().await?;
         Ok(if let Open::Topic(topic) = &mut self.0 { topic.note(state).await } else { true })
     }
@@ -96,7 +96,7 @@ impl Target {
     ///
     /// # Errors
     /// A record was not written.
-    pub async fn make_durable(&mut self) -> Result<u64, RunError> {
+    pub(crate) async fn make_durable(&mut self) -> Result<u64, RunError> {
         self.flush()?;
         match &mut self.0 {
             Open::Stdout(_) => Ok(0),

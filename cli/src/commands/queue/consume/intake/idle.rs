@@ -17,7 +17,7 @@ const RECONNECT_TIME: Duration = Duration::from_secs(2);
 
 /// The flag `--idle-timeout`.
 #[derive(Debug)]
-pub struct Idle {
+pub(crate) struct Idle {
     /// The queue that is consumed.
     pub queue: Queue,
     /// How long no record may arrive.
