@@ -33,15 +33,6 @@ pub async fn call<Q: Payload, R>(
     client.cluster.call_once(Target::Broker(broker), 0, method, request).await
 }
 
-/// Looks a topic up, unless the client knows it under this ID.
-pub async fn learn_topic(client: &Client, topic: &TopicName, id: TopicId) -> Result<(), CallError> {
-    let metadata = &client.cluster.metadata;
-    if metadata.known_topic(topic.as_str()).is_none_or(|known| known.id != id) {
-        metadata.find(topic.clone()).await?;
-    }
-    Ok(())
-}
-
 /// Sends a record without waiting. Returns `None` if the topic is unknown, or the buffer is full.
 #[must_use]
 pub fn try_send(producer: &Producer, topic: &str, record: &RecordRef<'_>) -> Option<Result<Delivery, SendError>> {

@@ -19,13 +19,12 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use confirms::Confirms;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use settle::Verdict;
-use source::{Source, Unacked};
 use tidelog_broker::access::Access;
 use tidelog_broker::access::changes::Outcome;
+use tidelog_broker::access::permission::WriteTopic;
+use tidelog_broker::access::permit::Permit;
 use tidelog_broker::access::quota::Rate;
 use tokio::sync::mpsc;
 
@@ -37,6 +36,9 @@ use crate::session::meter::Charge;
 use crate::session::outbox::ANSWERS_BYTES;
 use crate::wire::fault::{Fault, Result, ensure, fault};
 use crate::wire::method::Method;
+use confirms::Confirms;
+use settle::Verdict;
+use source::{Source, Unacked};
 
 /// The commands that run before their acks are sent on together.
 const BATCH: usize = 256;
@@ -80,7 +82,7 @@ pub(crate) struct Channel {
     /// Wakes an idle channel, whose consumers must end with their permissions.
     rules_changed: Mutex<BoxFuture<'static, ()>>,
     /// The exchange or the topic that the last message was allowed to go to.
-    writable: String,
+    writable: Option<Arc<Permit<WriteTopic>>>,
     /// Whether the rules of the virtual host counted for that.
     is_writable_in_host: bool,
 }
@@ -102,7 +104,7 @@ impl Channel {
             signal: Arc::default(),
             rights_version: session.rights.version(),
             rules_changed: Mutex::new(session.rights.rules_changed()),
-            writable: String::new(),
+            writable: None,
             is_writable_in_host: false,
             hub,
             session,

@@ -29,20 +29,20 @@ use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
 use parking_lot::{Mutex, RwLock};
+use tidelog_broker::access::Access;
 use tidelog_broker::connections::Attempts;
 use tidelog_broker::connections::origin::Origin;
 use tidelog_broker::finding::Finding;
 use tidelog_broker::queues::owner::SelfContained;
 use tidelog_broker::removal::Removal;
 use tidelog_broker::replicas::Node;
-use tidelog_client::{Client, Producer, ProducerBuilder, embedded};
-use tidelog_link::Home;
+use tidelog_link::{Home, OwnClient, OwnProducer, ProducerSettings, WhenFull};
 use tidelog_log::LogIdentity;
 use tidelog_proto::ids::{BrokerId, PartitionId, TopicId};
 use tidelog_raft::metadata::MetadataState;
 use tokio::sync::{Notify, mpsc, watch};
 
-use crate::errors::unavailable;
+use crate::errors::{PATIENCE, unavailable};
 use crate::exclusive::{Dead, ExclusiveQueue};
 use crate::metrics::Metrics;
 use crate::topology::Topology;
@@ -52,6 +52,17 @@ use crate::wire::fault::{Fault, Result};
 /// The largest `batch_bytes_max` of a topic.
 const BATCH_BYTES_MAX: u32 = 8_323_072;
 
+/// The buffer never fills, so that a queue without a leader stops no other. Connections limit what they publish.
+const PRODUCER: ProducerSettings = ProducerSettings {
+    batch_bytes_max: BATCH_BYTES_MAX,
+    buffer_bytes: u32::MAX as usize,
+    delivery_timeout: PATIENCE,
+    when_full: WhenFull::Retry,
+    sends_by_id: true,
+};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Starts the client ID of each queue member that the listener runs.
 pub(crate) const MEMBER_PREFIX: &str = "amqp: ";
 
@@ -60,8 +71,10 @@ pub(crate) struct Hub {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) topology: RwLock<Topology>,
     metadata: watch::Receiver<MetadataState>,
-    client: Client,
-    producer: Producer,
+    client: OwnClient,
+    producer: OwnProducer,
+    /// For the work that no client has asked for.
+    own_access: Access,
     log: log::Log,
     relay: relay::Relay,
     transactions: transactions::Pool,
@@ -108,16 +121,18 @@ impl Hub {
     }
 
     pub(crate) async fn start(home: Arc<Home>, metrics: Arc<Metrics>) -> Result<Arc<Self>> {
-        let builder = Client::builder(home.node.address.as_str()).allow_auto_create_topics(false).retries_max(u32::MAX);
-        let client = embedded::client(builder, home.links())?;
+        let client = OwnClient::new(&home, REQUEST_TIMEOUT)?;
+        let settings =
+            ProducerSettings { delivery_timeout: Duration::from_secs(120), when_full: WhenFull::Outlast, ..PRODUCER };
         let (dead, of_exclusive_queues) = mpsc::unbounded_channel();
         let hub = Arc::new(Self {
             metadata: home.node.metadata.state(),
             started_ms: home.node.clock().now_ms(),
+            own_access: Access::own(&home.node.plane.gate),
             home,
             metrics,
             topology: RwLock::default(),
-            producer: embedded::outlasting_full_disks(producer(&client)).build().await.map_err(unavailable)?,
+            producer: client.producer(settings).await.map_err(unavailable)?,
             log: log::Log::new(&client).await?,
             client,
             relay: relay::Relay::default(),
@@ -207,14 +222,6 @@ impl Hub {
         let leadership = self.node().leadership(LogIdentity { topic_id, partition: PartitionId::new(partition) });
         leadership.and_then(|it| it.leader).ok_or_else(|| tidelog_client::CallError::NoLeader.into())
     }
-}
-
-/// Returns a producer whose buffer never fills, so that a queue without a leader stops no other. Connections limit
-/// what they publish.
-fn producer(client: &Client) -> ProducerBuilder {
-    let builder =
-        embedded::sending_by_id(client.producer()).batch_bytes_max(BATCH_BYTES_MAX).buffer_bytes(u32::MAX as usize);
-    builder.delivery_timeout(Duration::from_secs(120))
 }
 
 impl Signal {

@@ -19,8 +19,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The broker that a protocol runs in. Only tasks from [`Home::spawn`] may hold it.
 pub struct Home {
     pub node: Arc<Node>,
-    pub services: Routes,
-    pub connector: Connector,
+    pub(crate) services: Routes,
+    pub(crate) connector: Connector,
     /// The brokers whose heartbeats have stopped.
     pub down: watch::Sender<Vec<BrokerId>>,
     /// Set when the broker begins to stop. It then waits a while until all receivers are dropped.

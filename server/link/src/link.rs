@@ -46,7 +46,7 @@ struct WhileUp {
 }
 
 impl Home {
-    pub fn links(self: &Arc<Self>) -> Links {
+    pub(crate) fn links(self: &Arc<Self>) -> Links {
         let home = Arc::downgrade(self);
         Arc::new(move |to| {
             Arc::new(ToBroker { home: home.clone(), endpoint: to.clone(), connections: Mutex::default() })

@@ -1,4 +1,6 @@
 //! Lets a console in the broker's process call the cluster.
+//!
+//! Unlike the client of `tidelog-link`, it has no rights of its own, so that programs can bring their own pages.
 
 use std::io;
 use std::sync::Arc;

@@ -1,5 +1,4 @@
-//! What the broker does in the cluster for its callers. Its client has all rights, so a topic or a queue is found only
-//! with a permit.
+//! What the broker does in the cluster for its callers. A topic or a queue is found only with a permit.
 
 pub(crate) mod encoded;
 pub(crate) mod jobs;
@@ -16,8 +15,8 @@ use tidelog_broker::access::permission::{NamedTopic, Permission, ReadGroup};
 use tidelog_broker::access::permit::Permit;
 use tidelog_broker::data_plane::ended;
 use tidelog_broker::replicas::Node;
-use tidelog_client::{BrokerId, Client, PartitionId, Producer, TopicName, embedded};
-use tidelog_link::Home;
+use tidelog_client::{BrokerId, PartitionId, TopicName};
+use tidelog_link::{Home, OwnClient, OwnProducer};
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::v1::{self, admin_client};
 use tidelog_proto::group::GroupId;
@@ -43,9 +42,9 @@ pub(crate) struct Cluster {
     pub(crate) home: Arc<Home>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) metadata: watch::Receiver<MetadataState>,
-    client: Client,
+    client: OwnClient,
     /// By the `batch_bytes_max` of their topics, and by whether they send single records.
-    producers: Mutex<Vec<((u32, bool), Producer)>>,
+    producers: Mutex<Vec<((u32, bool), OwnProducer)>>,
     pub(crate) pages: page::Pages,
     pub(crate) encoded: encoded::EncodedRecords,
     /// The turns to watch the leaders of each queue.
@@ -62,8 +61,7 @@ pub(crate) struct Retries(Instant);
 
 impl Cluster {
     pub(crate) fn start(home: Arc<Home>, metrics: Arc<Metrics>) -> Result<Self> {
-        let builder = Client::builder(home.node.address.as_str()).allow_auto_create_topics(false);
-        let client = embedded::client(builder.request_timeout(PATIENCE).retries_max(u32::MAX), home.links())?;
+        let client = OwnClient::new(&home, PATIENCE)?;
         home.watch_brokers();
         let (metadata, pages) = (home.node.metadata.state(), page::Pages::new());
         let encoded_bytes_max = ENCODED_FACTOR * u64::from(home.node.config.in_flight_bytes_max);
@@ -190,9 +188,7 @@ impl Cluster {
                 "there is no topic {name}; to create it, run: tidelog topic create {name}"
             )
         })?;
-        if !embedded::knows_topic(&self.client, name, topic.id, topic.partitions.len()) {
-            embedded::refresh_topic(&self.client, name).await?;
-        }
+        self.client.learn_topic(name, topic.id, topic.partitions.len()).await?;
         Ok(topic)
     }
 
@@ -210,7 +206,7 @@ impl Cluster {
         if leader == self.node().config.node_id {
             return group.read_barrier().await.map_err(unavailable);
         }
-        let call = embedded::call(&self.client, leader, admin_client::DESCRIBE_CLUSTER, v1::DescribeClusterRequest {});
+        let call = self.client.ask(leader, admin_client::DESCRIBE_CLUSTER, v1::DescribeClusterRequest {});
         let (version, mut metadata) = (call.await.map_err(unavailable)?.metadata_version, self.metadata.clone());
         metadata.wait_for(|state| state.metadata_version().get() >= version).await.map(drop).map_err(unavailable)
     }

@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use tidelog_broker::access::Access;
-use tidelog_broker::access::permission::{ReadGroup, ReadTopic};
+use tidelog_link::MemberPermits;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::Channel;
@@ -61,14 +61,20 @@ impl Channel {
         ensure!(priority == Some(0), NotImplemented, "x-priority: consumers have no priorities");
         ensure!(arguments.entries().get("x-stream-offset").is_none(), NotImplemented, "x-stream-offset");
         self.barrier().await?;
-        let queue = if queue == REPLY_TO { self.open_replies(no_ack)? } else { self.readable(access, queue).await? };
+        let (queue, permits) = if queue == REPLY_TO {
+            (self.open_replies(no_ack)?, None)
+        } else {
+            let (queue, permits) = self.readable(access, queue).await?;
+            (queue, Some(permits))
+        };
         let (feed, lease) = if let Some(in_memory) = self.hub.exclusive(queue.id) {
             let id = new_id();
             let items = in_memory.subscribe(id, exclusive)?;
             (Feed::Exclusive(in_memory, Some((id, items))), None)
         } else {
             let entry = Entry { exclusive, ..self.session.named(Kind::Consumer, tag.clone()) };
-            (self.feed(&queue, &tag)?, Some(self.hub.attach(&queue, entry, &self.signal).await?))
+            let permits = permits.ok_or_else(|| fault!(NotFound, "no {queue}"))?;
+            (self.feed(&permits, &queue, &tag)?, Some(self.hub.attach(&queue, entry, &self.signal).await?))
         };
         let _counted = [&self.session.consumers, &self.hub.metrics.consumers].map(Counted::new);
         let timeout = self.ack_timeout(&queue, exclusive);
@@ -126,13 +132,13 @@ impl Channel {
     /// Delivers one message. Returns `false` if the queue is empty.
     pub(super) async fn get(&mut self, access: &Access, name: String, no_ack: bool) -> Result<bool> {
         self.barrier().await?;
-        let queue = self.readable(access, name).await?;
+        let (queue, permits) = self.readable(access, name).await?;
         self.hub.touch(&queue).await?;
         let (began, frame_max, mut used) = (Instant::now(), self.session.outbox.frame_max, None);
         while let (ready @ 1.., _) = self.hub.counts(&queue).await?
             && (used.is_none() || began.elapsed() < ARRIVAL_TIMEOUT)
         {
-            let id = *used.insert(self.getter(&queue)?);
+            let id = *used.insert(self.getter(&permits, &queue)?);
             let Some(source) = self.sources.get_mut(&id) else { break };
             source.request(1, 1);
             let next = timeout(RECOUNT_INTERVAL, poll_fn(|context| source.poll_next(frame_max, context))).await;
@@ -206,11 +212,11 @@ impl Channel {
         if std::mem::replace(&mut self.rights_version, version) == version {
             return Ok(());
         }
-        self.writable.clear();
+        self.writable = None;
         let access = self.session.rights.access("basic.consume");
         let used = self.sources.values().filter(|source| source.consumer().is_some() || source.unacked > 0);
         used.filter(|source| !source.queue.is_for_replies())
-            .try_for_each(|source| may_read(&self.session.rights, &access, &source.queue))
+            .try_for_each(|source| may_read(&self.session.rights, &access, &source.queue).map(drop))
     }
 
     /// Returns the source of the consumer with a tag.
@@ -319,9 +325,9 @@ impl Channel {
         Ok(())
     }
 
-    async fn readable(&self, access: &Access, name: String) -> Result<Arc<Declared>> {
+    async fn readable(&self, access: &Access, name: String) -> Result<(Arc<Declared>, MemberPermits)> {
         let queue = self.queue(access, name).await?;
-        may_read(&self.session.rights, access, &queue).map(|()| queue)
+        may_read(&self.session.rights, access, &queue).map(|permits| (queue, permits))
     }
 
     fn open_replies(&self, no_ack: bool) -> Result<Arc<Declared>> {
@@ -332,17 +338,17 @@ impl Channel {
     }
 
     /// Returns the source for `basic.get`.
-    fn getter(&mut self, queue: &Arc<Declared>) -> Result<u64> {
+    fn getter(&mut self, permits: &MemberPermits, queue: &Arc<Declared>) -> Result<u64> {
         let getters = || self.sources.iter().filter(|(_, source)| matches!(source.role, Role::Get));
         if let Some((id, _)) = getters().find(|(_, source)| source.queue.id == queue.id && !source.has_ended()) {
             return Ok(*id);
         }
         let oldest = getters().next().filter(|_| getters().count() >= GETTERS_MAX).map(|(id, _)| *id);
         oldest.and_then(|id| self.sources.get_mut(&id)).into_iter().for_each(|source| source.role = Role::Cancelled);
-        Ok(self.add_source(Source::new(Arc::clone(queue), self.feed(queue, "basic.get")?, Role::Get)))
+        Ok(self.add_source(Source::new(Arc::clone(queue), self.feed(permits, queue, "basic.get")?, Role::Get)))
     }
 
-    fn feed(&self, queue: &Declared, purpose: &str) -> Result<Feed> {
+    fn feed(&self, permits: &MemberPermits, queue: &Declared, purpose: &str) -> Result<Feed> {
         if queue.exclusive {
             return Ok(Feed::Exclusive(
                 self.hub.exclusive(queue.id).ok_or_else(|| fault!(NotFound, "no {queue}"))?,
@@ -351,7 +357,7 @@ impl Channel {
         }
         let client = self.session.client_property("connection_name").or(self.session.client_property("product"));
         let name = format!("{:.100} at {}, {purpose}", client.unwrap_or("client"), self.session.rights.origin.address);
-        self.hub.join(&queue.native, queue.topic(), &name).map(Feed::Stored)
+        self.hub.join(permits, &queue.native, queue.topic(), &name).map(Feed::Stored)
     }
 
     fn add_source(&mut self, source: Source) -> u64 {
@@ -361,8 +367,7 @@ impl Channel {
     }
 }
 
-fn may_read(rights: &Rights, access: &Access, queue: &Declared) -> Result<()> {
+fn may_read(rights: &Rights, access: &Access, queue: &Declared) -> Result<MemberPermits> {
     let access = &access_to(access, queue);
-    rights.on_queue::<ReadGroup>(access, queue)?;
-    rights.on_topic::<ReadTopic>(access, queue, queue.topic())
+    Ok(MemberPermits { queue: rights.on_queue(access, queue)?, topic: rights.on_topic(access, queue, queue.topic())? })
 }

@@ -55,9 +55,9 @@ impl Channel {
                 self.barrier().await?;
                 let queue = self.queue(access, name).await?;
                 let access = &access_to(access, &queue);
-                self.session.rights.on_queue::<SeekGroup>(access, &queue)?;
+                let permit = self.session.rights.on_queue::<SeekGroup>(access, &queue)?;
                 self.session.rights.on_topic::<ReadTopic>(access, &queue, queue.topic())?;
-                let purged = self.hub.purge(&queue).await?;
+                let purged = self.hub.purge(&permit, &queue).await?;
                 self.hub.count(Removal::AmqpPurged, purged);
                 return Ok((no_wait, Method::QueuePurgeOk { messages: capped(purged) }));
             }
@@ -284,6 +284,7 @@ impl Channel {
         self.session
             .rights
             .on_queue::<DescribeGroup>(&self.to_queue(access, &wanted.name), &self.entry_named(&wanted.name))
+            .map(drop)
     }
 
     /// Authorizes an alternate or a dead-letter exchange. For the default exchange without a key, each letter is checked.
@@ -372,7 +373,7 @@ impl Channel {
         }
         let to_target = &access_to(access, &target);
         match kind {
-            Kind::Queue => self.session.rights.on_queue::<AlterGroup>(to_target, &target)?,
+            Kind::Queue => drop(self.session.rights.on_queue::<AlterGroup>(to_target, &target)?),
             _ => drop(on_topic::<AlterTopic>(to_target, &target.native)?),
         }
         if !is_added {

@@ -4,11 +4,12 @@ use std::future::poll_fn;
 use std::sync::Arc;
 
 use tidelog_broker::access::permission::WriteTopic;
+use tidelog_broker::access::permit::Permit;
 use tidelog_proto::ids::TopicName;
 use tidelog_proto::security::Operation;
 
 use super::Channel;
-use crate::hub::send::{Outcome, Sending, Targets, reply_queue};
+use crate::hub::send::{Destination, Outcome, Sending, Targets, reply_queue};
 use crate::message::{Message, expiration_ms};
 use crate::session::meter::Charge;
 use crate::session::rights::on_topic;
@@ -31,7 +32,7 @@ impl Channel {
         self.check_properties(&mut message)?;
         self.authorize_names(&message)?;
         let targets = self.hub.route(&self.session.virtual_host, &mut message).await?;
-        self.authorize(&message, &targets)?;
+        let destinations = self.authorize(&message, &targets)?;
         match &mut self.transaction {
             Some(_) if targets.is_empty() && !is_mandatory => Ok(()),
             Some(transaction) => transaction.add(&self.session, message, targets),
@@ -39,13 +40,19 @@ impl Channel {
                 if targets.is_empty() && is_mandatory {
                     self.return_unroutable(&message);
                 }
-                self.send_copies(&message, targets, charge).await
+                self.send_copies(&message, &destinations, charge).await
             }
         }
     }
 
-    pub(super) async fn send_copies(&mut self, message: &Message, targets: Targets, mut charge: Charge) -> Result<()> {
-        for (earlier, queue) in targets.into_iter().enumerate() {
+    pub(super) async fn send_copies(
+        &mut self,
+        message: &Message,
+        destinations: &[Destination],
+        mut charge: Charge,
+    ) -> Result<()> {
+        for (earlier, to) in destinations.iter().enumerate() {
+            let queue = &to.queue;
             if earlier > 0 && !queue.exclusive {
                 if self.session.pending.exceeds(u64::MAX, COPIES_BYTES_MAX, 0) {
                     poll_fn(|context| self.poll_confirms(context)).await?;
@@ -53,8 +60,8 @@ impl Channel {
                 }
                 charge.add(message.bytes());
             }
-            let has_room = !queue.options.rejects_overflow || Box::pin(self.has_room(&queue)).await?;
-            let copy = if has_room { self.hub.send(queue, message) } else { Sending::Ended(Outcome::Refused) };
+            let has_room = !queue.options.rejects_overflow || Box::pin(self.has_room(queue)).await?;
+            let copy = if has_room { self.hub.send(to, message) } else { Sending::Ended(Outcome::Refused) };
             self.confirms.add_copy(copy);
         }
         self.confirms.end_message(charge);
@@ -77,14 +84,22 @@ impl Channel {
     }
 
     /// Checks that the user may write to the exchange, or through the default exchange to each queue.
-    pub(super) fn authorize(&mut self, message: &Message, targets: &Targets) -> Result<()> {
+    pub(super) fn authorize(&mut self, message: &Message, targets: &Targets) -> Result<Vec<Destination>> {
         if !message.exchange.is_empty() {
-            return self.check_write(&names::native(&self.session.virtual_host, &message.exchange), true);
+            let permit = self.check_write(&names::native(&self.session.virtual_host, &message.exchange), true)?;
+            return Ok(targets.iter().map(|queue| Destination::new(Arc::clone(queue), Arc::clone(&permit))).collect());
         }
-        targets.iter().filter(|it| !it.is_for_replies()).try_for_each(|queue| {
-            let usual = self.session.rights.deciding_topic(queue, queue.topic(), Operation::Write);
-            self.check_write(usual.as_ref().unwrap_or_else(|| queue.topic()).as_str(), queue.belongs_to_host())
-        })
+        targets.iter().map(|queue| self.authorize_queue(queue)).collect()
+    }
+
+    fn authorize_queue(&mut self, queue: &Arc<Declared>) -> Result<Destination> {
+        if let Some(reply) = Destination::of_reply(queue) {
+            return Ok(reply);
+        }
+        let usual = self.session.rights.deciding_topic(queue, queue.topic(), Operation::Write);
+        let permit =
+            self.check_write(usual.as_ref().unwrap_or_else(|| queue.topic()).as_str(), queue.belongs_to_host())?;
+        Ok(Destination::new(Arc::clone(queue), permit))
     }
 
     /// Checks the same before routing, which shows whether a name exists.
@@ -110,16 +125,20 @@ impl Channel {
         Ok(())
     }
 
-    fn check_write(&mut self, topic: &str, is_in_host: bool) -> Result<()> {
-        if self.writable != topic || self.is_writable_in_host != is_in_host {
-            let name = TopicName::new(topic).map_err(|error| Code::AccessRefused.because(&error))?;
-            let access = self.session.rights.access("basic.publish");
-            let access = if is_in_host { access.in_virtual_host(&self.session.virtual_host) } else { access };
-            on_topic::<WriteTopic>(&access, &name)?;
-            self.is_writable_in_host = is_in_host;
-            topic.clone_into(&mut self.writable);
+    fn check_write(&mut self, topic: &str, is_in_host: bool) -> Result<Arc<Permit<WriteTopic>>> {
+        if let Some(permit) = &self.writable
+            && permit.target().name.as_str() == topic
+            && self.is_writable_in_host == is_in_host
+        {
+            return Ok(Arc::clone(permit));
         }
-        Ok(())
+        let name = TopicName::new(topic).map_err(|error| Code::AccessRefused.because(&error))?;
+        let access = self.session.rights.access("basic.publish");
+        let access = if is_in_host { access.in_virtual_host(&self.session.virtual_host) } else { access };
+        let permit = Arc::new(on_topic(&access, &name)?);
+        self.is_writable_in_host = is_in_host;
+        self.writable = Some(Arc::clone(&permit));
+        Ok(permit)
     }
 
     /// Checks the properties that the broker acts on, and fills in the address for a direct reply.

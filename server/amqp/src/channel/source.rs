@@ -7,9 +7,10 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use tidelog_client::embedded::{self, ProxyMember, Settled};
 use tidelog_client::{ErrorCode, Job, QueueError};
-use tidelog_proto::api::v1::{self, settlement::Outcome};
+use tidelog_link::{ProxyMember, Settled};
+use tidelog_proto::api::v1;
+use tidelog_proto::api::v1::settlement::Outcome;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, Sleep, sleep};
 
@@ -270,7 +271,7 @@ impl Source {
             _ => Outcome::Release(v1::Release { delay_ms: 0, is_unseen: verdict == Verdict::Unsent }),
         };
         let requeued = if verdict == Verdict::Requeue { jobs.len() } else { 0 };
-        self.settling.push_back((embedded::settle(jobs, &outcome), requeued));
+        self.settling.push_back((tidelog_link::settle(jobs, &outcome), requeued));
     }
 }
 

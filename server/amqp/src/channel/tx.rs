@@ -44,7 +44,7 @@ impl Transaction {
 impl Channel {
     pub(super) async fn commit(&mut self) -> Result<()> {
         self.barrier().await?;
-        let Transaction { mut messages, settlements, charge: _charge, .. } = self.take_transaction()?;
+        let Transaction { messages: routed, settlements, charge: _charge, .. } = self.take_transaction()?;
         let (mut jobs, mut later) = (BTreeMap::<u64, Vec<Job>>::new(), Vec::new());
         for (tag, Unacked { source, lock, since }, verdict) in settlements {
             match (lock, self.sources.get_mut(&source)) {
@@ -60,8 +60,12 @@ impl Channel {
             }
         }
         self.check_rights()?;
-        messages.iter().try_for_each(|(message, targets)| self.authorize(message, targets))?;
-        let stored: Targets = messages.iter().flat_map(|(_, to)| to).filter(|it| !it.exclusive).cloned().collect();
+        let stored: Targets = routed.iter().flat_map(|(_, to)| to).filter(|it| !it.exclusive).cloned().collect();
+        let mut messages = Vec::new();
+        for (message, targets) in routed {
+            let destinations = self.authorize(&message, &targets)?;
+            messages.push((message, destinations));
+        }
         let returned: Vec<_> = messages.extract_if(.., |(_, targets)| targets.is_empty()).collect();
         // A single record is atomic by itself.
         if stored.len() > 1 || !jobs.is_empty() {
@@ -75,11 +79,11 @@ impl Channel {
                 reserved.extend(queue.storage.get().map(|storage| Counted::new(&storage.unconfirmed)));
             }
             Box::pin(self.hub.commit(&messages, jobs.into_values().collect())).await?;
-            messages.iter_mut().for_each(|(_, targets)| targets.retain(|queue| queue.exclusive));
+            messages.iter_mut().for_each(|(_, targets)| targets.retain(|to| to.queue.exclusive));
         }
         self.confirms.has_refused = false;
         for (message, targets) in messages {
-            self.send_copies(&message, targets, self.session.pending.charge(0)).await?;
+            self.send_copies(&message, &targets, self.session.pending.charge(0)).await?;
         }
         self.barrier().await?;
         ensure!(!self.confirms.has_refused, PreconditionFailed, "partial tx completion: a queue has refused a message");

@@ -228,8 +228,10 @@ impl Hub {
             };
             if !request.offsets.is_empty() {
                 self.check_exists(native)?;
-                let answer =
-                    self.call(native.topic_id, partition.partition, queues_client::CHANGE_RECORDS, request).await?;
+                let permit = self.own_access.permit(native.name.clone())?;
+                let answer = self
+                    .call(&permit, native.topic_id, partition.partition, queues_client::CHANGE_RECORDS, request)
+                    .await?;
                 self.count(Removal::AmqpQueueDeleted, answer.changed.len() as u64);
             }
             next = page.next_offset;
@@ -253,7 +255,8 @@ impl Hub {
             records_max: PAGE_RECORDS,
             ..Default::default()
         };
-        self.call(native.topic_id, partition.partition, queues_client::LIST_RECORDS, request).await
+        let permit = self.own_access.permit(native.name.clone())?;
+        self.call(&permit, native.topic_id, partition.partition, queues_client::LIST_RECORDS, request).await
     }
 }
 

@@ -20,7 +20,8 @@ use tidelog_broker::finding::{AlertRule, Finding};
 use tidelog_broker::queues::calls::definition::put_queue;
 use tidelog_broker::queues::owner::barred_from;
 use tidelog_broker::removal::Removal;
-use tidelog_client::{Job, Operation, Resource, embedded};
+use tidelog_client::{Job, Operation, Resource};
+use tidelog_link::MemberPermits;
 use tidelog_proto::api::v1::{self, settlement};
 use tidelog_proto::ids::{TopicId, TopicName};
 use tidelog_proto::queue::{DLQ_CAUSE, DLQ_INCOMPLETE, DLQ_TOPIC_ID};
@@ -29,12 +30,12 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::Hub;
-
-use super::send::{Outcome, Sending};
+use super::send::{Destination, Outcome, Sending};
 use crate::errors::{PATIENCE, unavailable};
 use crate::exclusive::Dead;
 use crate::message::record::header;
 use crate::message::{Message, death};
+use crate::session::rights::{on_queue, on_topic};
 use crate::topology::entry::{Declared, Kind};
 use crate::topology::names;
 use crate::wire::fault::{Code, Result, ensure};
@@ -190,8 +191,13 @@ impl Hub {
         self.catch_up().await?;
         let topic = self.led_letters(queue).and_then(|topic_id| self.metadata().topic(topic_id).cloned());
         let Some(topic) = topic else { return Ok(()) };
-        embedded::learn_topic(&self.client, &topic.name, topic.id).await?;
-        let mut member = self.join(&names::dead_letters(&queue.native), &topic.name, "dead-letter exchange")?;
+        self.client.learn_topic(&topic.name, topic.id, 0).await?;
+        let letters = names::dead_letters(&queue.native);
+        let permits = MemberPermits {
+            queue: on_queue(&self.own_access, &letters)?,
+            topic: on_topic(&self.own_access, &topic.name)?,
+        };
+        let mut member = self.join(&permits, &letters, &topic.name, "dead-letter exchange")?;
         member.request(BATCH);
         while self.led_letters(queue).is_some() {
             let mut next = timeout(4 * INTERVAL, poll_fn(|context| member.poll_next(context))).await.ok();
@@ -204,7 +210,7 @@ impl Hub {
                 if self.has_arrived(queue, copies, failures).await {
                     job.accept_nowait();
                 } else {
-                    drop(embedded::settle(
+                    drop(tidelog_link::settle(
                         vec![job],
                         &settlement::Outcome::Release(v1::Release { delay_ms: RETRY_MS, ..Default::default() }),
                     ));
@@ -277,10 +283,12 @@ impl Hub {
         for target in targets {
             let has_room = self.has_room(&target).await?;
             ensure!(has_room || !keeps, PreconditionFailed, "{target} is full");
-            with_room.extend(has_room.then_some(target));
+            // `barred` has checked the rights of the queue's owner, which has no session.
+            let permit = Arc::new(on_topic(&self.own_access, target.topic())?);
+            with_room.extend(has_room.then(|| Destination::new(target, permit)));
         }
         self.count(Removal::AmqpUnroutable, with_room.is_empty().into());
-        Ok(with_room.into_iter().map(|target| self.send(target, &message)).collect())
+        Ok(with_room.iter().map(|target| self.send(target, &message)).collect())
     }
 
     /// Waits for the copies of a letter, and logs a failure.

@@ -11,7 +11,8 @@ use futures_util::future::join_all;
 use prost::Message as _;
 use tidelog_broker::cluster::create_topics::create_internal;
 use tidelog_broker::replicas::Node;
-use tidelog_client::{AppendError, Client, Offset, OutOfRange, Position, Producer, RecordRef, embedded};
+use tidelog_client::{AppendError, Offset, RecordRef};
+use tidelog_link::{OwnClient, OwnProducer};
 use tidelog_proto::api::v1::{self, broker_client, list_offsets_query, list_offsets_result};
 use tidelog_proto::api::{TopicSelector, peer};
 use tidelog_proto::ids::{TopicId, TopicName};
@@ -23,6 +24,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::storage::CALL_TIMEOUT;
 use super::{Hub, Live};
 use crate::errors::{PATIENCE, Retries, unavailable};
+use crate::session::rights::on_topic;
 use crate::topology::Topology;
 use crate::topology::entry::{Change, Entry, Kind, key_of, new_id};
 use crate::wire::fault::{Result, ensure, fault};
@@ -45,9 +47,9 @@ const CONFIGS: [(&str, &str); 5] = [
 
 pub(super) struct Log {
     /// A producer of its own, so that declarations do not wait behind messages.
-    producer: Producer,
+    producer: OwnProducer,
     /// Another for conditional changes, whose refusals must not affect the others.
-    conditional: Producer,
+    conditional: OwnProducer,
     /// The offset after the last applied record.
     applied: watch::Sender<u64>,
     /// When the last successful catching up began. Locked during the next, so that concurrent misses share it.
@@ -57,9 +59,9 @@ pub(super) struct Log {
 }
 
 impl Log {
-    pub(super) async fn new(client: &Client) -> Result<Self> {
+    pub(super) async fn new(client: &OwnClient) -> Result<Self> {
         // A change must not take effect long after its method has failed.
-        let new = async || super::producer(client).delivery_timeout(PATIENCE).build().await.map_err(unavailable);
+        let new = async || client.producer(super::PRODUCER).await.map_err(unavailable);
         let (producer, conditional, applied) = (new().await?, new().await?, watch::Sender::new(0));
         Ok(Self { producer, conditional, applied, caught_up: Mutex::default(), ready: Default::default() })
     }
@@ -105,13 +107,14 @@ impl Hub {
     /// other changes keep coming between, so that a later sweep decides.
     pub(super) async fn write_if(&self, holds: &(dyn Fn(&Topology) -> bool + Sync), change: Change) -> Result<bool> {
         let (key, value) = self.encode(change);
+        let permit = on_topic(&self.own_access, &name())?;
         for _ in 0..CONFLICTS_MAX {
             let expected = Offset::new(*self.log.applied.borrow());
             if !holds(&self.topology.read()) {
                 break;
             }
             let record = record(&key, value.as_deref(), self.timestamp_ms());
-            match self.log.conditional.append_at(AMQP_TOPIC, 0, expected, &[record]).await {
+            match self.log.conditional.append_at(&permit, expected, record).await {
                 Ok(end) => return self.announce(end.get()).await.map(|()| true),
                 Err(AppendError::Mismatch { end, .. }) => self.read_to(end.get()).await?,
                 Err(error) => return Err(unavailable(error)),
@@ -125,12 +128,13 @@ impl Hub {
         if changes.is_empty() {
             return Ok(());
         }
-        embedded::learn_topic(&self.client, &name(), self.log_topic()?).await?;
+        self.client.learn_topic(&name(), self.log_topic()?, 0).await?;
+        let permit = on_topic(&self.own_access, &name())?;
         let mut deliveries = Vec::new();
         for change in changes {
             let (key, value) = self.encode(change);
             let record = record(&key, value.as_deref(), self.timestamp_ms());
-            let sent = embedded::try_send(&self.log.producer, AMQP_TOPIC, &record);
+            let sent = self.log.producer.send(&permit, &record);
             deliveries.push(sent.ok_or_else(|| unavailable("too many changes wait"))?.map_err(unavailable)?);
         }
         let mut last = None;
@@ -179,9 +183,9 @@ impl Hub {
     }
 
     async fn read_on(&self) -> Result<std::convert::Infallible> {
-        let from = Position::Offset(Offset::new(*self.log.applied.borrow()));
-        let reader = self.client.consumer().assign([(AMQP_TOPIC, 0, from)]).out_of_range(OutOfRange::Earliest);
-        let mut reader = reader.build().await.map_err(unavailable)?;
+        let permit = on_topic(&self.own_access, &name())?;
+        let from = *self.log.applied.borrow();
+        let mut reader = self.client.follow(&permit, from).await.map_err(unavailable)?;
         loop {
             let next = if let Ok(record) = timeout(PAUSE, reader.next()).await {
                 let record = record.ok_or_else(|| unavailable("the reader has ended"))?.map_err(unavailable)?;
@@ -225,7 +229,7 @@ impl Hub {
             ..Default::default()
         };
         let request = v1::ListOffsetsRequest { queries: vec![query], ..Default::default() };
-        let mut response = self.call(topic_id, 0, broker_client::LIST_OFFSETS, request).await?;
+        let mut response = self.ask(topic_id, 0, broker_client::LIST_OFFSETS, request).await?;
         match response.results.pop().and_then(|it| it.result) {
             Some(list_offsets_result::Result::Listed(listed)) => Ok(listed.offset.unwrap_or(0)),
             Some(list_offsets_result::Result::Error(error)) => Err(unavailable(error.message)),

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use tidelog_broker::access::Access;
 use tidelog_broker::removal::Removal;
-use tidelog_client::embedded;
 use tidelog_proto::ids::TopicName;
 use tidelog_proto::security::{Operation, Resource};
 use tidelog_raft::metadata::Queue;
@@ -129,7 +128,7 @@ impl Hub {
             };
             let Some(topic) = self.metadata().topic(topic_id).map(|it| it.name.clone()) else { return Ok(false) };
             let is_own = self.own_topics(queue).contains(&topic_id);
-            match embedded::learn_topic(&self.client, &topic, topic_id).await {
+            match self.client.learn_topic(&topic, topic_id, 0).await {
                 Ok(()) => drop(queue.storage.set(Storage::new(topic, topic_id, is_own))),
                 Err(error) => retries.after(error.into()).await?,
             }

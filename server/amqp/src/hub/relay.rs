@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidelog_broker::removal::Removal;
-use tidelog_client::embedded;
 use tidelog_proto::api::peer::amqp_server::Amqp;
 use tidelog_proto::api::peer::{RelayRequest, RelayResponse, RelayedMessage, amqp_client};
 use tidelog_proto::ids::BrokerId;
@@ -85,7 +84,7 @@ impl Hub {
     ) -> Option<RelayResponse> {
         let began = Instant::now();
         while self.node().is_up(to) && began.elapsed() < patience {
-            let call = embedded::call(&self.client, to, amqp_client::RELAY, request.clone());
+            let call = self.client.ask(to, amqp_client::RELAY, request.clone());
             match timeout(patience.min(CALL_TIMEOUT), call).await {
                 Ok(Ok(response)) => return Some(response),
                 _ => sleep(RETRY).await,

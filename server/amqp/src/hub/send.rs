@@ -5,8 +5,10 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 
 use futures_util::FutureExt;
+use tidelog_broker::access::permission::WriteTopic;
+use tidelog_broker::access::permit::Permit;
 use tidelog_broker::removal::Removal;
-use tidelog_client::{Delivery, embedded};
+use tidelog_client::Delivery;
 use tidelog_raft::ClusterClock;
 use tokio::sync::oneshot;
 
@@ -20,6 +22,29 @@ use crate::wire::fault::{Result, fault};
 
 /// The queues of a message.
 pub(crate) type Targets = Vec<Arc<Declared>>;
+
+/// A queue that a message may go to.
+pub(crate) struct Destination {
+    pub(crate) queue: Arc<Declared>,
+    /// For the queue, or for the exchange of the message. `None` only for a direct reply.
+    permit: Option<Arc<Permit<WriteTopic>>>,
+}
+
+impl Destination {
+    pub(crate) const fn new(queue: Arc<Declared>, permit: Arc<Permit<WriteTopic>>) -> Self {
+        Self { queue, permit: Some(permit) }
+    }
+
+    /// Returns a queue for direct replies, which needs no permit; `None` for any other.
+    pub(crate) fn of_reply(queue: &Arc<Declared>) -> Option<Self> {
+        queue.is_for_replies().then(|| Self { queue: Arc::clone(queue), permit: None })
+    }
+
+    /// Returns the permit to write to the queue's topic; `None` if the queue is in memory.
+    pub(super) fn permit_to_store(&self) -> Option<&Permit<WriteTopic>> {
+        self.permit.as_deref().filter(|_| !self.queue.exclusive)
+    }
+}
 
 /// What has become of a copy, from best to worst.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,29 +77,27 @@ impl Hub {
         Ok(targets)
     }
 
-    pub(crate) fn send(self: &Arc<Self>, queue: Arc<Declared>, message: &Message) -> Sending {
+    pub(crate) fn send(self: &Arc<Self>, to: &Destination, message: &Message) -> Sending {
+        let queue = &to.queue;
         if queue.exclusive && queue.broker() != self.me() {
-            return Sending::Relayed(self.relay(&queue, message));
+            return Sending::Relayed(self.relay(queue, message));
         }
-        if queue.exclusive {
+        let Some(permit) = to.permit_to_store() else {
             return Sending::Ended(if self.push(queue.id, message) { Outcome::Done } else { Outcome::Refused });
-        }
-        if !self.is_open(&queue) && self.is_deleted(&queue) {
-            return Sending::Ended(self.missed(&queue));
+        };
+        if !self.is_open(queue) && self.is_deleted(queue) {
+            return Sending::Ended(self.missed(queue));
         }
         let _counted = queue.storage.get().map(|storage| Counted::new(&storage.unconfirmed));
-        let headers = record_headers(&queue, message, self.node().clock());
+        let headers = record_headers(queue, message, self.node().clock());
         let headers = headers.borrowed();
-        let failure = match embedded::try_send(
-            &self.producer,
-            queue.topic().as_str(),
-            &message.record(&headers, self.timestamp_ms()),
-        ) {
-            Some(Ok(delivery)) => return Sending::Stored { delivery, queue: Arc::clone(&queue), _counted },
-            Some(Err(error)) => error.to_string(),
-            None if self.is_deleted(&queue) => return Sending::Ended(self.missed(&queue)),
-            None => "its topic was replaced, or too many messages wait".to_owned(),
-        };
+        let failure =
+            match self.producer.send_routed(permit, queue.topic(), &message.record(&headers, self.timestamp_ms())) {
+                Some(Ok(delivery)) => return Sending::Stored { delivery, queue: Arc::clone(queue), _counted },
+                Some(Err(error)) => error.to_string(),
+                None if self.is_deleted(queue) => return Sending::Ended(self.missed(queue)),
+                None => "its topic was replaced, or too many messages wait".to_owned(),
+            };
         Sending::Ended(Outcome::Failed(format!("{queue} has not stored a message: {failure}")))
     }
 

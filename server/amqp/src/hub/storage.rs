@@ -4,14 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_broker::access::Access;
+use tidelog_broker::access::permission::SeekGroup;
+use tidelog_broker::access::permit::Permit;
 use tidelog_broker::cluster::change::propose_error;
 use tidelog_broker::cluster::create_topics::create_topics;
 use tidelog_broker::queues::calls::definition::{delete_queue, put_queue};
 use tidelog_broker::queues::holds;
-use tidelog_client::embedded::{self, ProxyMember};
 use tidelog_client::{ErrorCode, QueueListing};
+use tidelog_link::{MemberPermits, Needs, OwnRequest, ProxyMember};
 use tidelog_proto::api::TopicSelector;
-use tidelog_proto::api::grpc::{Method, Payload};
+use tidelog_proto::api::grpc::Method;
 use tidelog_proto::api::v1::{self, RecordState, queues_client};
 use tidelog_proto::ids::{TopicId, TopicName};
 use tidelog_raft::metadata::{MetadataCommand, Queue, TopicSettings};
@@ -78,11 +80,17 @@ impl Hub {
     }
 
     /// Joins a native queue, whose topic the client knows.
-    pub(crate) fn join(&self, queue: &TopicName, topic: &TopicName, purpose: &str) -> Result<ProxyMember> {
+    pub(crate) fn join(
+        &self,
+        permits: &MemberPermits,
+        queue: &TopicName,
+        topic: &TopicName,
+        purpose: &str,
+    ) -> Result<ProxyMember> {
         let (name, topic) = (queue.to_string(), topic.to_string());
         let listing = QueueListing { name, topic, dead_letter_topic: None, configs: Default::default() };
-        let queue = self.client.listed_queue(listing).map_err(unavailable)?;
-        Ok(ProxyMember::new(&queue, format!("{MEMBER_PREFIX}{}", purpose.replace(char::is_control, " "))))
+        let client_id = format!("{MEMBER_PREFIX}{}", purpose.replace(char::is_control, " "));
+        self.client.join(permits, listing, client_id).map_err(unavailable)
     }
 
     /// Returns the numbers of ready messages and of consumers.
@@ -112,7 +120,7 @@ impl Hub {
     }
 
     /// Discards the ready messages, and returns their number.
-    pub(crate) async fn purge(&self, queue: &Declared) -> Result<u64> {
+    pub(crate) async fn purge(&self, permit: &Permit<SeekGroup>, queue: &Declared) -> Result<u64> {
         let Some(storage) = queue.storage.get() else { return Ok(self.exclusive(queue.id).map_or(0, |it| it.purge())) };
         let native = self.ready(queue)?;
         let (described, mut purged) = (self.describe(&native).await?, 0);
@@ -127,13 +135,13 @@ impl Hub {
                 let count = count.min(length_max(queue, &native));
                 let (queue, offset, partition) = (queue.native.to_string(), partition.end_offset, partition.partition);
                 let request = v1::SeekQueueRequest { queue, partition, offset };
-                let sought = self.call(storage.topic_id, partition, queues_client::SEEK_QUEUE, request).await;
+                let sought = self.call(permit, storage.topic_id, partition, queues_client::SEEK_QUEUE, request).await;
                 if sought.is_ok() {
                     (next, purged) = (None, purged + count);
                 }
             }
             while let Some(from) = next {
-                match self.purge_page(queue.native.to_string(), storage.topic_id, &partition, from).await {
+                match self.purge_page(permit, queue.native.to_string(), storage.topic_id, &partition, from).await {
                     Ok((count, rest)) => (next, purged, retries) = (rest, purged + count, Retries::new()),
                     Err(fault) => retries.after(fault).await?,
                 }
@@ -182,7 +190,7 @@ impl Hub {
             });
         }
         // The queue of the dead letters belongs to the first, and needs no rule of its own.
-        for (request, access) in requests.into_iter().zip([access, &Access::own(&self.node().plane.gate)]) {
+        for (request, access) in requests.into_iter().zip([access, &self.own_access]) {
             put_queue(self.node(), access, request).await?;
         }
         let native = self.native_queue(&queue.native).ok_or_else(|| fault!(NotFound, "no {queue}"))?;
@@ -235,9 +243,11 @@ impl Hub {
         // A topic takes its queues with it, and unlike them it is named by an ID that no successor has.
         let mut has_deleted = self.delete_topics(topics).await?;
 
-        let (access, retries) = (Access::own(&self.node().plane.gate), Retries::new());
+        let retries = Retries::new();
         while self.native_of(queue).is_some() {
-            if let Err(error) = timeout(PATIENCE, delete_queue(self.node(), &access, queue.native.as_str())).await? {
+            if let Err(error) =
+                timeout(PATIENCE, delete_queue(self.node(), &self.own_access, queue.native.as_str())).await?
+            {
                 retries.after(unavailable(error.message)).await?;
             } else {
                 has_deleted = true;
@@ -264,7 +274,7 @@ impl Hub {
     }
 
     /// Calls the leader of a partition once.
-    pub(super) async fn call<Q: Payload, R>(
+    pub(super) async fn ask<Q: OwnRequest, R>(
         &self,
         topic_id: TopicId,
         partition: u32,
@@ -272,7 +282,20 @@ impl Hub {
         request: Q,
     ) -> Result<R> {
         let leader = self.leader(topic_id, partition)?;
-        Ok(timeout(CALL_TIMEOUT, embedded::call(&self.client, leader, method, request)).await??)
+        Ok(timeout(CALL_TIMEOUT, self.client.ask(leader, method, request)).await??)
+    }
+
+    /// Like [`Hub::ask`], to list or discard records.
+    pub(super) async fn call<Q: Needs<SeekGroup>, R>(
+        &self,
+        permit: &Permit<SeekGroup>,
+        topic_id: TopicId,
+        partition: u32,
+        method: Method<Q, R>,
+        request: Q,
+    ) -> Result<R> {
+        let leader = self.leader(topic_id, partition)?;
+        Ok(timeout(CALL_TIMEOUT, self.client.call(permit, leader, method, request)).await??)
     }
 
     async fn create_topics(&self, access: &Access, names: &[&TopicName]) -> Result<()> {
@@ -326,7 +349,7 @@ impl Hub {
                 return Ok(all);
             }
             let request = v1::DescribeQueueRequest { name: name.to_string() };
-            let fault = match self.call(native.topic_id, next, queues_client::DESCRIBE_QUEUE, request).await {
+            let fault = match self.ask(native.topic_id, next, queues_client::DESCRIBE_QUEUE, request).await {
                 Ok(answer) => match answer.partitions.into_iter().find(|it| it.partition == next) {
                     Some(partition) => {
                         all.partitions.push(partition);
@@ -346,6 +369,7 @@ impl Hub {
     /// Discards ready records from an offset on. Returns their number, and where to continue.
     async fn purge_page(
         &self,
+        permit: &Permit<SeekGroup>,
         queue: String,
         topic: TopicId,
         of: &v1::QueuePartition,
@@ -361,11 +385,11 @@ impl Hub {
             records_max: 1000,
             ..Default::default()
         };
-        let page = self.call(topic, partition, queues_client::LIST_RECORDS, request).await?;
+        let page = self.call(permit, topic, partition, queues_client::LIST_RECORDS, request).await?;
         let offsets = page.records.iter().filter_map(|it| Some(it.record.as_ref()?.offset)).collect();
         let action = v1::RecordAction::Settle.into();
         let request = v1::ChangeRecordsRequest { queue, partition, offsets, action, follow_duplicates: false };
-        self.call(topic, partition, queues_client::CHANGE_RECORDS, request)
+        self.call(permit, topic, partition, queues_client::CHANGE_RECORDS, request)
             .await
             .map(|it| (it.changed.len() as u64, page.next_offset))
     }

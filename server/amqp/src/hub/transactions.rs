@@ -6,12 +6,12 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tidelog_client::{Job, TransactionError, TransactionalProducer, embedded};
+use tidelog_client::{Job, TransactionError};
+use tidelog_link::OwnTransactionalProducer;
 use tokio::sync::Semaphore;
 
-use super::send::{Targets, record_headers};
-use super::{Hub, producer};
-use crate::errors::PATIENCE;
+use super::send::{Destination, record_headers};
+use super::{Hub, PRODUCER};
 use crate::message::Message;
 use crate::wire::fault::{Result, fault};
 
@@ -22,7 +22,7 @@ const IDS: usize = 32;
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The number of a transactional id, and its producer once that is started.
-type Slot = (usize, Option<TransactionalProducer>);
+type Slot = (usize, Option<OwnTransactionalProducer>);
 
 pub(super) struct Pool {
     turns: Semaphore,
@@ -38,7 +38,7 @@ impl Default for Pool {
 
 impl Hub {
     /// Stores the copies for stored queues, and accepts the jobs of each member: all of it, or nothing.
-    pub(crate) async fn commit(&self, messages: &[(Message, Targets)], jobs: Vec<Vec<Job>>) -> Result<()> {
+    pub(crate) async fn commit(&self, messages: &[(Message, Vec<Destination>)], jobs: Vec<Vec<Job>>) -> Result<()> {
         let _turn = self.transactions.turns.acquire().await;
         // The future is dropped only when the listener stops.
         let mut slot = self.transactions.free.lock().pop().ok_or_else(|| fault!(Unavailable, "the broker stops"))?;
@@ -54,35 +54,33 @@ impl Hub {
     async fn transact(
         &self,
         (number, started): &mut Slot,
-        messages: &[(Message, Targets)],
+        messages: &[(Message, Vec<Destination>)],
         jobs: Vec<Vec<Job>>,
     ) -> Result<(), TransactionError> {
         let producer = match started {
             Some(producer) => producer,
             None => {
                 let id = format!("__amqp-{}-{number}", self.me());
-                let builder = producer(&self.client).delivery_timeout(PATIENCE).transactional(id);
-                started.insert(builder.timeout(TIMEOUT.min(self.node().config.transaction_timeout_max)).build().await?)
+                let timeout = TIMEOUT.min(self.node().config.transaction_timeout_max);
+                started.insert(self.client.transactional_producer(PRODUCER, id, timeout).await?)
             }
         };
         let transaction = producer.begin().await?;
         for (message, targets) in messages {
-            for queue in targets.iter().filter(|queue| !queue.exclusive) {
+            for to in targets {
+                let Some(permit) = to.permit_to_store() else { continue };
+                let queue = &to.queue;
                 if self.is_deleted(queue) {
                     self.missed(queue);
                     continue;
                 }
                 let headers = record_headers(queue, message, self.node().clock());
                 let headers = headers.borrowed();
-                drop(
-                    transaction
-                        .send_all(queue.topic().as_str(), &[message.record(&headers, self.timestamp_ms())])
-                        .await?,
-                );
+                transaction.send_routed(permit, queue.topic(), message.record(&headers, self.timestamp_ms())).await?;
             }
         }
         for of_member in jobs {
-            transaction.accept_all(embedded::batch(of_member)).await?;
+            transaction.accept(of_member).await?;
         }
         transaction.commit().await
     }

@@ -1,5 +1,4 @@
-//! The permissions and quotas of a connection's user. The broker's own client has all rights, so every method must ask
-//! here first.
+//! The permissions and quotas of a connection's user.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,9 +49,13 @@ impl Rights {
     }
 
     /// Authorizes an operation on a queue, also by the rules of its usual name.
-    pub(crate) fn on_queue<P: Permission<Target = GroupId>>(&self, access: &Access, queue: &Entry) -> Result<()> {
+    pub(crate) fn on_queue<P: Permission<Target = GroupId>>(
+        &self,
+        access: &Access,
+        queue: &Entry,
+    ) -> Result<Permit<P>> {
         let usual = self.deciding_name(queue, P::OPERATION, |name| Resource::Group(name.as_str()));
-        on_queue::<P>(access, &usual.unwrap_or_else(|| queue.native())).map(drop)
+        on_queue::<P>(access, &usual.unwrap_or_else(|| queue.native()))
     }
 
     /// Authorizes an operation on the topic of a queue, also by the rules of its usual name.
@@ -61,8 +64,8 @@ impl Rights {
         access: &Access,
         queue: &Entry,
         topic: &TopicName,
-    ) -> Result<()> {
-        on_topic::<P>(access, self.deciding_topic(queue, topic, P::OPERATION).as_ref().unwrap_or(topic)).map(drop)
+    ) -> Result<Permit<P>> {
+        on_topic::<P>(access, self.deciding_topic(queue, topic, P::OPERATION).as_ref().unwrap_or(topic))
     }
 
     /// Returns the name whose rules decide instead of those of a queue's topic, if any.

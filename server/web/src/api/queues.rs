@@ -9,7 +9,9 @@ use tidelog_broker::access::permission::{DescribeGroup, DescribeTopic, ReadGroup
 use tidelog_broker::access::permit::Permit;
 use tidelog_broker::access::quota::Rate;
 use tidelog_client::{Headers, Offset, RecordHeader, RecordView, TaskId};
-use tidelog_proto::api::v1::{self, settlement::Outcome};
+use tidelog_link::MemberPermits;
+use tidelog_proto::api::v1;
+use tidelog_proto::api::v1::settlement::Outcome;
 use tidelog_proto::group::GroupId;
 use tidelog_proto::queue::{DELIVER_AT, EXPIRES_AT, ONLY_FOR_QUEUE, PRIORITY, RESULT_BYTES_MAX, RETRY_DELAY_MAX};
 use tidelog_proto::record_json;
@@ -89,8 +91,9 @@ pub(super) async fn receive(mut call: Call<'_>) -> Result<Reply> {
         return Err(no_room());
     }
     let member = rights.user().map_or_else(|| MEMBER.to_owned(), |user| format!("{MEMBER}:{:.60}", user.as_str()));
+    let permits = MemberPermits { queue: permit.clone(), topic: of_topic.clone() };
     let revoked = rights.revoked(Box::new(move |access| access.renew(&mut permit).and(access.renew(&mut of_topic))));
-    let receiver = Receiver { queue, topic, member, max: max as usize, deadline: Instant::now() + wait };
+    let receiver = Receiver { permits, queue, topic, member, max: max as usize, deadline: Instant::now() + wait };
     let jobs = unless(revoked, cluster.receive(receiver.clone())).await?;
     let mut lines = Vec::new();
     for job in jobs {
@@ -127,7 +130,8 @@ pub(super) async fn settle(mut call: Call<'_>) -> Result<Reply> {
     call.rights.confirm(&permit)?;
     call.rights.confirm(&of_topic)?;
     let (is_renewal, task) = (matches!(outcome, Outcome::Renew(_)), receipt.task());
-    let answer = match cluster.settle(&topic, &receipt, outcome).await {
+    let permits = MemberPermits { queue: permit, topic: of_topic };
+    let answer = match cluster.settle(&permits, &topic, &receipt, outcome).await {
         Ok(is_cancelled) if is_renewal => json!({ "task": task, "cancelled": is_cancelled }),
         Ok(_) => json!({ "task": task }),
         Err(Failure { status: 409, .. }) => {
@@ -166,7 +170,7 @@ async fn outcome(call: &mut Call<'_>) -> Result<Outcome> {
 
 async fn wait_for(
     call: &mut Call<'_>,
-    mut permit: Permit<ReadGroup>,
+    permit: Permit<ReadGroup>,
     topic: &Topic,
     task: &TaskId,
     wait: Duration,
@@ -174,8 +178,9 @@ async fn wait_for(
     call.rights.admit(Rate::FetchBytes, 0).await?;
     let TaskId { queue, partition, offset } = task.clone();
     let request = v1::AwaitRecordRequest { queue, partition, offset, wait_ms: 0 };
-    let revoked = call.rights.revoked(Box::new(move |access| access.renew(&mut permit)));
-    let found = unless(revoked, call.api.cluster.task_status(topic, request, Instant::now() + wait)).await?;
+    let mut watched = permit.clone();
+    let revoked = call.rights.revoked(Box::new(move |access| access.renew(&mut watched)));
+    let found = unless(revoked, call.api.cluster.task_status(&permit, topic, request, Instant::now() + wait)).await?;
     call.rights.charge(Rate::FetchBytes, found.result.as_ref().map_or(0, bytes::Bytes::len));
     Ok(found)
 }

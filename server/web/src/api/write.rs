@@ -92,7 +92,7 @@ impl Api {
         }
         self.cluster.catch_up_with(name, records.iter().filter_map(|(record, _)| record.partition).max()).await?;
         let topic = self.cluster.topic(permit).await?;
-        let (writer, mut keyless) = (self.cluster.writer(&topic, records.len() == 1).await?, None);
+        let (writer, mut keyless) = (self.cluster.writer(permit, &topic, records.len() == 1).await?, None);
         rights.confirm(permit)?;
         for (record, line) in &mut records {
             let stamped = rights.stamp(name, record);

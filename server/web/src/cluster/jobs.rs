@@ -5,7 +5,10 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::stream::{BoxStream, StreamExt};
-use tidelog_client::{BrokerId, CallError, QueueError, Record, embedded};
+use tidelog_broker::access::permission::ReadGroup;
+use tidelog_broker::access::permit::Permit;
+use tidelog_client::{BrokerId, CallError, QueueError, Record};
+use tidelog_link::MemberPermits;
 use tidelog_proto::api::v1::consume_request::Step;
 use tidelog_proto::api::v1::settlement::Outcome;
 use tidelog_proto::api::v1::{self, queues_client};
@@ -52,6 +55,7 @@ struct Member {
 /// A call that takes up to `max` jobs, and waits for the first until `deadline`.
 #[derive(Clone)]
 pub(crate) struct Receiver {
+    pub(crate) permits: MemberPermits,
     pub(crate) queue: Arc<Queue>,
     pub(crate) topic: Arc<Topic>,
     pub(crate) member: String,
@@ -85,8 +89,10 @@ impl Cluster {
             let Ok((_, topic)) = cluster.find_queue(&receiver.queue.name).await else { return };
             for receipt in receipts {
                 let (topic, own, release) = (Arc::clone(&topic), Arc::clone(&cluster), v1::Release::default());
+                let permits = receiver.permits.clone();
                 // If this fails, the lock ends by its time.
-                let release = async move { drop(own.settle(&topic, &receipt, Outcome::Release(release)).await) };
+                let release =
+                    async move { drop(own.settle(&permits, &topic, &receipt, Outcome::Release(release)).await) };
                 cluster.home.spawn(release);
             }
         });
@@ -113,8 +119,8 @@ impl Cluster {
                     return Ok(jobs);
                 }
                 let known = members.iter().position(|member| member.broker == leader);
-                let mut member = known
-                    .map_or_else(|| self.join(leader, queue.name.as_str(), member_id), |at| members.swap_remove(at));
+                let mut member =
+                    known.map_or_else(|| self.join(&receiver.permits, leader, member_id), |at| members.swap_remove(at));
                 match member.take(max, &mut jobs).await {
                     Ok(()) => members.push(member),
                     Err(error) => failure = Some(error),
@@ -151,13 +157,19 @@ impl Cluster {
     }
 
     /// Settles a job or renews its lock. Returns whether the leader reports the job as cancelled.
-    pub(crate) async fn settle(&self, topic: &Topic, receipt: &Receipt, outcome: Outcome) -> Result<bool> {
+    pub(crate) async fn settle(
+        &self,
+        permits: &MemberPermits,
+        topic: &Topic,
+        receipt: &Receipt,
+        outcome: Outcome,
+    ) -> Result<bool> {
         let (&Receipt { partition, offset, lock_id, .. }, retries, mut is_sent) = (receipt, Retries::new(), false);
         check_partition(topic, Some(partition))?;
         let item = v1::Settlement { partition, offset, lock_id, outcome: Some(outcome), ..Default::default() };
         loop {
             let failure = match self.leader(topic, partition) {
-                Ok(leader) => match self.join(leader, &receipt.queue, &receipt.member).settle(&item).await {
+                Ok(leader) => match self.join(permits, leader, &receipt.member).settle(&item).await {
                     Ok(is_cancelled) => return Ok(is_cancelled),
                     Err(failure) => {
                         is_sent = true;
@@ -174,6 +186,7 @@ impl Cluster {
     /// Returns the status of a task once it has ended, at `deadline`, or when the broker stops.
     pub(crate) async fn task_status(
         &self,
+        permit: &Permit<ReadGroup>,
         topic: &Topic,
         mut request: v1::AwaitRecordRequest,
         deadline: Instant,
@@ -186,7 +199,7 @@ impl Cluster {
             request.wait_ms = u32::try_from(wait.as_millis()).unwrap_or(0);
             let poll = async {
                 let leader = self.leader(topic, request.partition)?;
-                let call = embedded::call(&self.client, leader, queues_client::AWAIT_RECORD, request.clone());
+                let call = self.client.call(permit, leader, queues_client::AWAIT_RECORD, request.clone());
                 Ok(timeout(wait + CALL_TIMEOUT, call).await??)
             };
             match poll.await {
@@ -204,9 +217,7 @@ impl Cluster {
         };
         let record = task.headers.iter().fold(Record::to(""), add);
         let now_ms = self.node().clock().earliest_ms();
-        let check = async {
-            embedded::check_task(&self.client.queue(queue.name.as_str()).open().await?, &record, now_ms).await
-        };
+        let check = self.client.check_task(queue.name.as_str(), &record, now_ms);
         check.await.map_err(|error| if let QueueError::Call(error) = error { error.into() } else { invalid(error) })
     }
 
@@ -226,13 +237,13 @@ impl Cluster {
     }
 
     /// Returns a member. It connects when it first waits for a response.
-    fn join(&self, broker: BrokerId, queue: &str, member_id: &str) -> Member {
+    fn join(&self, permits: &MemberPermits, broker: BrokerId, member_id: &str) -> Member {
         let address = self.metadata.borrow().broker(broker).map(|it| it.address.to_string()).unwrap_or_default();
         let (requests, receiver) = mpsc::unbounded_channel();
-        let responses = embedded::consume(&self.client, &address, receiver);
+        let responses = self.client.consume(permits, &address, receiver);
         let member = Member { broker, requests, responses, may_have_jobs: true, served_partitions: 0 };
         let (queue, member_id, client_id, bytes_max) =
-            (queue.into(), member_id.into(), "HTTP API".into(), JOBS_BYTES_MAX);
+            (permits.queue.target().to_string(), member_id.into(), "HTTP API".into(), JOBS_BYTES_MAX);
         member.send(Step::Open(v1::ConsumeOpen {
             queue,
             member_id,

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use tidelog_broker::access::permission::ReadTopic;
 use tidelog_broker::access::permit::Permit;
-use tidelog_client::embedded;
 use tidelog_proto::api::TopicSelector;
 use tidelog_proto::api::v1::list_offsets_query::Place;
 use tidelog_proto::api::v1::{self, broker_client, list_offsets_result};
@@ -20,6 +19,7 @@ const PARTITIONS_MAX: usize = 1000;
 
 /// The records that a reader has yet to read.
 pub(crate) struct Range {
+    pub(crate) permit: Permit<ReadTopic>,
     pub(crate) topic: Arc<Topic>,
     pub(crate) cursor: Arc<Cursor>,
     pub(crate) end: Arc<Cursor>,
@@ -67,9 +67,9 @@ impl Cluster {
             // A leader that was just replaced reports an old end. It steps down long before this time is over.
             let trusts_end = retries.0.elapsed() > PATIENCE * 2 / 3;
             match self
-                .bounds(&topic, start, partition)
+                .bounds(permit, &topic, start, partition)
                 .await
-                .and_then(|it| resolve(topic, start, partition, &it, trusts_end))
+                .and_then(|it| resolve(permit.clone(), topic, start, partition, &it, trusts_end))
             {
                 Ok(located) => return Ok(located),
                 Err(failure) => retries.after(failure).await?,
@@ -77,7 +77,13 @@ impl Cluster {
         }
     }
 
-    async fn bounds(&self, topic: &Topic, start: &Start, only: Option<u32>) -> Result<Vec<Bounds>> {
+    async fn bounds(
+        &self,
+        permit: &Permit<ReadTopic>,
+        topic: &Topic,
+        start: &Start,
+        only: Option<u32>,
+    ) -> Result<Vec<Bounds>> {
         let listed = self.offsets(topic, start, v1::IsolationLevel::ReadCommitted).await?;
         let of = |[first, end, anchor]: [u64; 3]| Bounds { first, stable: end.max(first), end: end.max(first), anchor };
         let mut all: Vec<_> = listed.into_iter().map(of).collect();
@@ -98,7 +104,7 @@ impl Cluster {
             let first: Vec<_> =
                 (0..).zip(&all).map(|(number, it)| if is_read(number) { it.first } else { it.stable }).collect();
             let ends: Vec<_> = all.iter().map(|bounds| bounds.stable).collect();
-            for (bounds, anchor) in all.iter_mut().zip(self.record_ends(topic, &first, &ends).await?) {
+            for (bounds, anchor) in all.iter_mut().zip(self.record_ends(permit, &first, &ends).await?) {
                 bounds.anchor = anchor;
             }
         }
@@ -121,7 +127,7 @@ impl Cluster {
                     slots.push((partition as usize, slot));
                 }
             }
-            let call = embedded::call(&self.client, leader, broker_client::LIST_OFFSETS, request);
+            let call = self.client.ask(leader, broker_client::LIST_OFFSETS, request);
             for ((partition, slot), result) in slots.into_iter().zip(timeout(CALL_TIMEOUT, call).await??.results) {
                 match result.result {
                     Some(list_offsets_result::Result::Error(error)) => return Err((*error).into()),
@@ -138,6 +144,7 @@ impl Cluster {
 }
 
 fn resolve(
+    permit: Permit<ReadTopic>,
     topic: Arc<Topic>,
     start: &Start,
     only: Option<u32>,
@@ -190,5 +197,5 @@ fn resolve(
         positions.push(position.clamp(first, end));
         ends.push(stable);
     }
-    Ok((Range { cursor: Cursor::new(topic.id, positions), end: Cursor::new(topic.id, ends), topic }, gap))
+    Ok((Range { permit, cursor: Cursor::new(topic.id, positions), end: Cursor::new(topic.id, ends), topic }, gap))
 }

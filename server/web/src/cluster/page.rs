@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::future::{BoxFuture, OptionFuture};
-use tidelog_client::{ConsumeError, Consumer, Offset, Position, RecordView};
-use tidelog_raft::metadata::Topic;
+use futures_util::future::OptionFuture;
+use tidelog_broker::access::permission::ReadTopic;
+use tidelog_broker::access::permit::Permit;
+use tidelog_client::{ConsumeError, Consumer, RecordView};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -68,22 +69,13 @@ impl Pages {
 
 impl Cluster {
     /// Starts a reader of the partitions that have records before `ends`, or of all.
-    pub(crate) fn reader<'a>(
-        &'a self,
-        topic: &Topic,
+    pub(crate) async fn reader(
+        &self,
+        permit: &Permit<ReadTopic>,
         from: &[u64],
         ends: Option<&[u64]>,
-    ) -> BoxFuture<'a, Result<Consumer>> {
-        let (mut builder, name) = (self.client.consumer().buffer_bytes(BUFFER_BYTES), topic.name.as_str());
-        for (partition, offset) in (0..).zip(from) {
-            let position = Position::Offset(Offset::new(*offset));
-            builder = match ends.map(|ends| ends[partition as usize]) {
-                None => builder.assign([(name, partition, position)]),
-                Some(end) if end > *offset => builder.assign_until(name, partition, position, Offset::new(end)),
-                Some(_) => builder,
-            };
-        }
-        Box::pin(async { builder.build().await.map_err(unavailable) })
+    ) -> Result<Consumer> {
+        self.client.read(permit, from, ends, BUFFER_BYTES).await.map_err(unavailable)
     }
 
     /// Passes the next selected records to `take`, and moves the range behind them. Returns the bytes of the others.
@@ -101,7 +93,7 @@ impl Cluster {
         let _turn = turn.map_err(|_| failure!(503, Overloaded, "too many callers read old records"))?;
         let (mut offsets, mut skipped) = (range.cursor.offsets.clone(), 0);
         for ends in rounds(range) {
-            match self.scan((&range.topic, &ends), selection, take, (&mut offsets, &mut skipped)).await {
+            match self.scan(range, &ends, selection, take, &mut offsets, &mut skipped).await {
                 Ok(true) => {}
                 Err(failure) if offsets == range.cursor.offsets => return Err(failure),
                 Ok(false) | Err(_) => break,
@@ -112,7 +104,12 @@ impl Cluster {
     }
 
     /// Returns the offset after the last record of each partition in `first..ends`. Aborted records may follow it.
-    pub(super) async fn record_ends(&self, topic: &Topic, first: &[u64], ends: &[u64]) -> Result<Vec<u64>> {
+    pub(super) async fn record_ends(
+        &self,
+        permit: &Permit<ReadTopic>,
+        first: &[u64],
+        ends: &[u64],
+    ) -> Result<Vec<u64>> {
         let _turn = timeout(PATIENCE, self.pages.reads.acquire()).await?;
         let deadline = Instant::now() + CALL_TIMEOUT;
         let mut found = ends.to_vec();
@@ -121,7 +118,7 @@ impl Cluster {
         while unsearched.iter().zip(first).any(|(end, first)| end > first) {
             let from: Vec<_> =
                 unsearched.iter().zip(first).map(|(end, first)| end.saturating_sub(piece).max(*first)).collect();
-            let mut reader = self.reader(topic, &from, Some(&unsearched)).await?;
+            let mut reader = self.reader(permit, &from, Some(&unsearched)).await?;
             unsearched = from;
             while let Some(batch) = timeout_at(deadline, reader.next_batch()).await?.transpose()? {
                 let partition = batch.partition().get() as usize;
@@ -136,13 +133,15 @@ impl Cluster {
     /// Reads up to `ends`. Returns whether the page has room for more.
     async fn scan(
         &self,
-        (topic, ends): (&Topic, &[u64]),
+        Range { permit, topic, .. }: &Range,
+        ends: &[u64],
         selection: &Selection,
         take: Take<'_>,
-        (offsets, skipped): (&mut Vec<u64>, &mut usize),
+        offsets: &mut [u64],
+        skipped: &mut usize,
     ) -> Result<bool> {
         let deadline = Instant::now() + CALL_TIMEOUT;
-        let mut reader = self.reader(topic, offsets, Some(ends)).await?;
+        let mut reader = self.reader(permit, offsets, Some(ends)).await?;
         while let Some(batch) = timeout_at(deadline, reader.next_batch()).await?.transpose()? {
             // The reader finds its topic by name.
             self.metadata.borrow().topic(topic.id).ok_or_else(|| unavailable("the topic was deleted"))?;

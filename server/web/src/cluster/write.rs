@@ -1,7 +1,10 @@
 //! Writes records. All callers share batches, and a leader refuses a batch as a whole, so each record is checked first.
 
+use tidelog_broker::access::permission::WriteTopic;
+use tidelog_broker::access::permit::Permit;
 use tidelog_broker::replicas::Node;
-use tidelog_client::{Delivery, PartitionId, Producer, RecordHeader, RecordRef, embedded};
+use tidelog_client::{Delivery, PartitionId, RecordHeader, RecordRef};
+use tidelog_link::{OwnProducer, ProducerSettings, WhenFull};
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::v1;
 use tidelog_proto::batch::{BatchBuilder, Compression, NewRecord, ProduceError, ProduceLimits, validate_produced};
@@ -12,8 +15,6 @@ use tidelog_raft::metadata::Topic;
 
 use super::{Cluster, PATIENCE, check_partition, no_leader};
 use crate::failure::{Result, ensure, failure, invalid, unavailable};
-
-const BATCH_BYTES: u32 = 256 * 1024;
 
 /// The buffer of a producer has room for the largest request.
 const BUFFER_BYTES_MIN: usize = 64 * 1024 * 1024;
@@ -30,26 +31,36 @@ pub(crate) struct Writer<'a> {
     node: &'a Node,
     topic: &'a Topic,
     limits: ProduceLimits,
-    producer: Producer,
+    producer: OwnProducer,
+    permit: &'a Permit<WriteTopic>,
     /// The partitions that store nothing, and must leave the rest of the buffer to others.
     congested: Vec<PartitionId>,
 }
 
 impl Cluster {
     /// Returns a writer. At a full queue or disk, a single record fails, and several wait, to keep their order.
-    pub(crate) async fn writer<'a>(&'a self, topic: &'a Topic, is_single: bool) -> Result<Writer<'a>> {
+    pub(crate) async fn writer<'a>(
+        &'a self,
+        permit: &'a Permit<WriteTopic>,
+        topic: &'a Topic,
+        is_single: bool,
+    ) -> Result<Writer<'a>> {
         let config = &self.node().config;
         let limits = self.node().defaults().settings(&topic.configs).produce_limits(self.node().clock().now_ms());
         let (max, buffer_bytes) = (limits.batch_bytes_max, BUFFER_BYTES_MIN.max(config.in_flight_bytes_max as usize));
         loop {
             if let Some((_, producer)) = self.producers.lock().iter().find(|(of, _)| *of == (max, is_single)) {
-                let congested = embedded::congested(producer, &topic.name);
-                return Ok(Writer { node: self.node(), topic, limits, producer: producer.clone(), congested });
+                let congested = producer.congested(&topic.name);
+                return Ok(Writer { node: self.node(), topic, limits, producer: producer.clone(), permit, congested });
             }
-            let builder = self.client.producer();
-            let builder = if is_single { embedded::failing_when_full(builder) } else { builder };
-            let builder = builder.batch_bytes(BATCH_BYTES.min(max)).batch_bytes_max(max);
-            let producer = builder.buffer_bytes(buffer_bytes).delivery_timeout(PATIENCE).build().await;
+            let settings = ProducerSettings {
+                batch_bytes_max: max,
+                buffer_bytes,
+                delivery_timeout: PATIENCE,
+                when_full: if is_single { WhenFull::Fail } else { WhenFull::Retry },
+                sends_by_id: false,
+            };
+            let producer = self.client.producer(settings).await;
             self.producers.lock().push(((max, is_single), producer.map_err(unavailable)?));
         }
     }
@@ -115,7 +126,7 @@ impl Writer<'_> {
         sent = record.value.as_ref().map_or(sent, |value| sent.value(value));
         sent = record.partition.map_or(sent, |partition| sent.partition(partition));
         sent = sent.timestamp(record.timestamp_ms.unwrap_or_else(|| self.node.clock().earliest_ms()));
-        let sent = embedded::try_send(&self.producer, self.topic.name.as_str(), &sent);
+        let sent = self.producer.send(self.permit, &sent);
         sent.ok_or_else(|| failure!(503, Overloaded, "too many records wait to be stored"))?.map_err(invalid)
     }
 }

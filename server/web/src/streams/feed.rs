@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tidelog_broker::access::permission::ReadTopic;
+use tidelog_broker::access::permit::Permit;
 use tidelog_client::{ConsumedBatch, Consumer, RecordView};
 use tidelog_link::Counted;
 use tidelog_raft::metadata::Topic;
@@ -33,6 +35,8 @@ const CURSOR_BYTES: usize = 32 * 1024 * 1024;
 const TURN: usize = 20_000;
 
 pub(super) struct Feed {
+    /// That of the first subscriber. Each subscription ends with its own.
+    permit: Permit<ReadTopic>,
     topic: Arc<Topic>,
     state: Mutex<State>,
 }
@@ -68,7 +72,7 @@ impl Streams {
             feeds.iter().find(|it| it.topic.id == topic.id && it.topic.partitions.len() == topic.partitions.len());
         let feed = found.cloned().unwrap_or_else(|| {
             let state = Mutex::new(State { offsets: range.end.offsets.clone(), ..State::default() });
-            let feed = feeds.push_mut(Arc::new(Feed { topic: Arc::clone(topic), state }));
+            let feed = feeds.push_mut(Arc::new(Feed { permit: range.permit.clone(), topic: Arc::clone(topic), state }));
             self.cluster.home.spawn(Arc::clone(self).run(Arc::clone(feed)));
             Arc::clone(feed)
         });
@@ -92,7 +96,7 @@ impl Streams {
 
     async fn follow(&self, feed: &Feed) -> Result<Interruption> {
         let (cluster, from) = (&self.cluster, feed.state.lock().offsets.clone());
-        let (mut metadata, mut reader) = (cluster.metadata.clone(), cluster.reader(&feed.topic, &from, None).await?);
+        let (mut metadata, mut reader) = (cluster.metadata.clone(), cluster.reader(&feed.permit, &from, None).await?);
         let (mut timer, mut ticks, mut unused, mut leaderless) = (interval_at(Instant::now() + TICK, TICK), 0, 0, 0);
         timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while cluster.is_current(&feed.topic) && unused < TICKS {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tidelog_broker::access::Access;
-use tidelog_broker::access::permission::ReadTopic;
+use tidelog_broker::access::permission::{NamedTopic, Permission};
 use tidelog_broker::access::permit::Permit;
 use tidelog_broker::cluster::create_topics::create_internal;
 use tidelog_broker::connections::Attempts;
@@ -99,7 +99,7 @@ impl Presence {
         Ok(Visit { presence: Arc::clone(self), topic, subscriber: Arc::clone(subscriber), entries })
     }
 
-    fn permit(&self) -> Result<Permit<ReadTopic>> {
+    fn permit<P: Permission<Target = NamedTopic>>(&self) -> Result<Permit<P>> {
         on_topic(&Access::own(&self.cluster.node().plane.gate), &name())
     }
 
@@ -121,7 +121,7 @@ impl Presence {
     async fn read_on(&self) -> Result<std::convert::Infallible> {
         let (range, _) = self.cluster.locate(&self.permit()?, &Start::AfterFirst(0), None).await?;
         let from = range.end.offsets[0].min(*self.applied.borrow()).max(range.cursor.offsets[0]);
-        let mut reader = self.cluster.reader(&range.topic, &[from], None).await?;
+        let mut reader = self.cluster.reader(&range.permit, &[from], None).await?;
         loop {
             // The position also moves without a record, over a compacted end of the log.
             if let Ok(record) = timeout(INTERVAL, reader.next()).await {
@@ -169,8 +169,9 @@ impl Presence {
     }
 
     async fn write(&self, changes: &[(String, bool)]) -> Result<()> {
-        let topic = self.cluster.topic(&self.permit()?).await?;
-        let (writer, mut deliveries) = (self.cluster.writer(&topic, false).await?, Vec::new());
+        let permit = self.permit()?;
+        let topic = self.cluster.topic(&permit).await?;
+        let (writer, mut deliveries) = (self.cluster.writer(&permit, &topic, false).await?, Vec::new());
         for (entry, is_present) in changes {
             let (key, value) = (Some(entry.clone().into()), is_present.then(Bytes::new));
             deliveries.push(writer.send(&JsonRecord { key, value, ..JsonRecord::default() })?);
