@@ -11,7 +11,7 @@ use std::sync::Weak;
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
-use tidelog_broker::admin::alert_book::AlertBook;
+use tidelog_broker::alert_book::AlertBook;
 pub use tidelog_broker::config::{WebhookError, WebhookUrl};
 use tidelog_broker::gauges::gauge;
 use tidelog_broker::replicas::Node;
@@ -25,7 +25,7 @@ pub(crate) struct AlertGauges(pub(crate) Weak<Node>);
 impl Collector for AlertGauges {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let Some(node) = self.0.upgrade() else { return Ok(()) };
-        let alerts = AlertBook::of(&node);
+        let alerts = node.alerts.lock();
         gauge(&mut encoder, "alerts_firing", "Firing alerts of this broker", alerts.firing().count() as u64)?;
         let more = "Problems without an alert of their own, as their rule already has 100 alerts";
         gauge(&mut encoder, "alerts_left_out", more, alerts.left_out() as u64)

@@ -1,9 +1,7 @@
 //! The calls of administrators, for all protocols.
 //!
-//! - `topics`, `replicas`, `brokers`: one file for each call. Features create topics too, so that is in `cluster`
-//! - `alert_book`: decides when a finding fires an alert, and when the alert resolves
+//! Each call has a file in `topics`, `replicas` or `brokers`. Features create topics too, so that is in `cluster`.
 
-pub mod alert_book;
 pub mod brokers;
 pub mod replicas;
 pub mod topics;

@@ -23,6 +23,7 @@
 
 pub mod access;
 pub mod admin;
+pub mod alert_book;
 mod blocking_pool;
 pub mod clock;
 pub mod cluster;

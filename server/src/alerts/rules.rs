@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_broker::admin::alert_book::{AlertBook, AlertChange, OnDemand};
+use tidelog_broker::alert_book::{AlertBook, AlertChange, OnDemand};
 use tidelog_broker::clock::now_ms;
 use tidelog_broker::cluster::describe;
 use tidelog_broker::finding::{AlertRule, Finding};
@@ -49,7 +49,7 @@ async fn check_periodically(node: &Node, webhook: &mpsc::Sender<AlertChange>) {
     // Check at least four times within `alert_after`, so that two brief violations are not mistaken for a lasting one.
     let mut ticks = interval(INTERVAL.min(node.config.alert_after / 4));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let on_demand = node.plane.extensions.get_or_init(OnDemand::default);
+    let on_demand = &node.alert_checks;
     let mut sync_p99 = None;
     loop {
         tokio::select! {
@@ -58,7 +58,7 @@ async fn check_periodically(node: &Node, webhook: &mpsc::Sender<AlertChange>) {
             () = on_demand.asked.notified() => {}
         }
         let findings = check_rules(node, sync_p99);
-        let changes = AlertBook::of(node).note(findings, Instant::now(), now_ms());
+        let changes = node.alerts.lock().note(findings, Instant::now(), now_ms());
         on_demand.checked.notify_waiters();
         for change in changes {
             let (rule, message) = (change.alert.rule.as_str(), &change.alert.message);

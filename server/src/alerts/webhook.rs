@@ -10,7 +10,7 @@ use http::{Request, StatusCode, header};
 use prometheus_client::metrics::counter::Counter;
 use serde_json::{Value, json};
 use tidelog_broker::access::read_secret_file;
-use tidelog_broker::admin::alert_book::AlertChange;
+use tidelog_broker::alert_book::AlertChange;
 use tidelog_broker::config::WebhookUrl;
 use tidelog_proto::ids::BrokerId;
 use tidelog_proto::security::SecretFileError;
@@ -142,7 +142,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use tidelog_broker::admin::alert_book::Alert;
+    use tidelog_broker::alert_book::Alert;
 
     #[tokio::test]
     async fn failed_delivery_is_retried_with_all_changes() {

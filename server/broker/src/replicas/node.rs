@@ -9,6 +9,7 @@ use futures_util::{StreamExt, stream};
 use parking_lot::{Mutex, MutexGuard};
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::{TopicSelector, v1};
+use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{BrokerId, RaftIndex, TopicId};
 use tidelog_raft::metadata::{Address, MetadataCommand};
 use tidelog_raft::peers::Peers;
@@ -19,10 +20,13 @@ use tokio::task::JoinHandle;
 use super::defaults::{Defaults, Reports};
 use super::feature::Feature;
 use super::missing_replicas::GrowingTopics;
+use super::old_replicas::OldReplicas;
 use super::open_partition::OpenPartition;
+use super::reach::Reach;
 use super::routing::{self, Routing};
 use super::status::Statuses;
 use crate::access::Access;
+use crate::alert_book::{AlertBook, OnDemand};
 use crate::config::BrokerConfig;
 use crate::data_plane::DataPlane;
 use crate::fetch::list_offsets::list_offsets;
@@ -81,6 +85,14 @@ pub struct Node {
     /// The topics that still need more replicas. Updated by calls that create topics and partitions, and by the task
     /// that adds replicas.
     pub growing_topics: Mutex<GrowingTopics>,
+    pub(super) reach: watch::Sender<Reach>,
+    pub(super) old_replicas: Mutex<OldReplicas>,
+    pub alerts: Mutex<AlertBook>,
+    pub alert_checks: OnDemand,
+    /// Why schedules cannot submit their tasks, by queue and name.
+    pub(crate) schedule_failures: Mutex<BTreeMap<(GroupId, String), String>>,
+    /// Held while a change is derived from the current security settings.
+    pub(crate) security_turn: tokio::sync::Mutex<()>,
 }
 
 impl Node {
@@ -98,6 +110,12 @@ impl Node {
         let defaults = Defaults::new(&metadata.state().borrow(), &plane.config, &Reports::new());
         Self {
             defaults: watch::Sender::new(Arc::new(defaults)),
+            reach: watch::Sender::default(),
+            old_replicas: Mutex::default(),
+            alerts: Mutex::new(AlertBook::new(plane.config.alert_after)),
+            alert_checks: OnDemand::default(),
+            schedule_failures: Mutex::default(),
+            security_turn: tokio::sync::Mutex::default(),
             started_ms: host.environment().now_ms(),
             reports: watch::Sender::default(),
             config: Arc::clone(&plane.config),

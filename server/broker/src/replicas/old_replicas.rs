@@ -12,20 +12,16 @@ use super::{Node, maintenance};
 use crate::removal::Removal;
 
 #[derive(Debug, Default)]
-struct OldReplicas {
+pub(super) struct OldReplicas {
     /// The partitions that may have old replicas.
     to_visit: BTreeSet<LogIdentity>,
     /// The old replicas that only an operator may delete.
     kept: Vec<OldReplica>,
 }
 
-fn known(node: &Node) -> MutexGuard<'_, OldReplicas> {
-    node.plane.extensions.get_or_init(Mutex::<OldReplicas>::default).lock()
-}
-
 /// Returns the old replicas that may have the last copy of acknowledged records.
 pub(super) fn kept(node: &Node) -> Vec<OldReplica> {
-    known(node).kept.clone()
+    node.old_replicas.lock().kept.clone()
 }
 
 /// Checks whether the files of a replica may have acknowledged records that even a complete replica lacks.
@@ -47,7 +43,7 @@ pub(super) async fn set_aside(node: &Node, identity: LogIdentity, partition: &Pa
     let successor = partition.replica_on(node.config.node_id).filter(|_| !must_stay);
     let dir = node.host.quarantine_until(identity, successor).await?;
     tracing::warn!(partition = %identity, dir = %dir.display(), "rebuilding replica; old files set aside");
-    known(node).to_visit.insert(identity);
+    node.old_replicas.lock().to_visit.insert(identity);
     node.plane.metrics.removed(Removal::ReplicaSetAside, 1);
     Ok(())
 }
@@ -56,17 +52,20 @@ pub(super) async fn set_aside(node: &Node, identity: LogIdentity, partition: &Pa
 pub(super) async fn run(node: &Node) {
     {
         let state = node.metadata.state().borrow().clone();
-        known(node).to_visit.extend(state.topics().flat_map(|topic| topic.partitions()).map(|(identity, _)| identity));
+        node.old_replicas
+            .lock()
+            .to_visit
+            .extend(state.topics().flat_map(|topic| topic.partitions()).map(|(identity, _)| identity));
     }
     let mut ticks = maintenance::ticks();
     loop {
         ticks.tick().await;
-        let partitions = Vec::from_iter(mem::take(&mut known(node).to_visit));
+        let partitions = Vec::from_iter(mem::take(&mut node.old_replicas.lock().to_visit));
         if !partitions.is_empty()
             && let Err(error) = visit(node, partitions.clone()).await
         {
             tracing::warn!(%error, "failed to clean up old replicas, will retry");
-            known(node).to_visit.extend(partitions);
+            node.old_replicas.lock().to_visit.extend(partitions);
         }
     }
 }
@@ -78,7 +77,7 @@ async fn visit(node: &Node, partitions: Vec<LogIdentity>) -> Result<(), HostErro
     for old in found {
         let LogIdentity { topic_id, partition } = old.identity;
         let Some(partition) = state.topic(topic_id).and_then(|topic| topic.partition(partition)) else { continue };
-        known(node).to_visit.insert(old.identity);
+        node.old_replicas.lock().to_visit.insert(old.identity);
         let replica = partition.replica_on(node.config.node_id);
         if replica.is_none_or(|replica| old.superseded_by != Some(replica.incarnation())) {
             kept.push(old);
@@ -88,6 +87,6 @@ async fn visit(node: &Node, partitions: Vec<LogIdentity>) -> Result<(), HostErro
             tracing::info!(partition = %old.identity, "replica rebuilt, old files deleted");
         }
     }
-    known(node).kept = kept;
+    node.old_replicas.lock().kept = kept;
     Ok(())
 }

@@ -27,7 +27,7 @@ pub struct Reach {
 impl Node {
     /// Returns what this broker reaches, and its changes.
     pub fn reach(&self) -> &watch::Sender<Reach> {
-        self.plane.extensions.get_or_init(watch::Sender::default)
+        &self.reach
     }
 
     /// Checks whether lost brokers keep this one from writing to a partition, so that another one may do better. An

@@ -49,16 +49,12 @@ const RETRY: Duration = Duration::from_millis(500);
 /// The queue and the name of a schedule.
 type Key = (GroupId, String);
 
-/// Why the last step of a schedule has failed.
-#[derive(Default)]
-struct Failures(Mutex<BTreeMap<Key, String>>);
-
 pub async fn run(node: Arc<Node>) {
     let mut leadership = node.metadata.leadership();
     while leadership.wait_for(|leadership| leadership.is_serving).await.is_ok() {
         tokio::select! {
             () = lead(&node) => return,
-            _ = leadership.wait_for(|leadership| !leadership.is_serving) => failures(&node).lock().clear(),
+            _ = leadership.wait_for(|leadership| !leadership.is_serving) => node.schedule_failures.lock().clear(),
         }
     }
 }
@@ -70,11 +66,7 @@ pub fn findings(node: &Node) -> Vec<Finding> {
         group: Some(queue.to_string()),
         message: format!("schedule {name} of queue {queue} cannot submit its task: {failure}"),
     };
-    failures(node).lock().iter().map(finding).collect()
-}
-
-fn failures(node: &Node) -> &Mutex<BTreeMap<Key, String>> {
-    &node.plane.extensions.get_or_init(Failures::default).0
+    node.schedule_failures.lock().iter().map(finding).collect()
 }
 
 /// Follows each schedule of the metadata.
@@ -123,12 +115,12 @@ async fn follow(node: &Node, key: Key, mut schedule: watch::Receiver<Arc<Schedul
         let stepped = timeout(STEP_TIMEOUT, step(node, &key)).await;
         let wait = match stepped.unwrap_or_else(|_| Err(failure("no answer in time"))) {
             Ok(wait) => {
-                failures(node).lock().remove(&key);
+                node.schedule_failures.lock().remove(&key);
                 // The confirmed time jumps when a doubt ends.
                 wait.min(if node.clock().doubt().is_some() { RETRY } else { SLEEP_MAX })
             }
             Err(v1::Error { message, .. }) => {
-                if failures(node).lock().insert(key.clone(), message.clone()).is_none() {
+                if node.schedule_failures.lock().insert(key.clone(), message.clone()).is_none() {
                     tracing::warn!(queue = %key.0, schedule = key.1, error = message, "task not submitted, will retry");
                 }
                 RETRY
@@ -139,7 +131,7 @@ async fn follow(node: &Node, key: Key, mut schedule: watch::Receiver<Arc<Schedul
             changed = schedule.changed() => if changed.is_err() { break },
         }
     }
-    failures(node).lock().remove(&key);
+    node.schedule_failures.lock().remove(&key);
 }
 
 /// Submits the next task of a schedule if it is due. Returns the time until the next step.

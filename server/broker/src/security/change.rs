@@ -51,9 +51,7 @@ pub async fn apply_derived<E: From<CallError>>(
     permit: &Permit<impl Permission>,
     derive: impl Fn(&Security) -> Result<Option<SecurityCommand>, E>,
 ) -> Result<(), E> {
-    #[derive(Default)]
-    struct Turn(tokio::sync::Mutex<()>);
-    let _turn = node.plane.extensions.get_or_init(Turn::default).0.lock().await;
+    let _turn = node.security_turn.lock().await;
     catch_up(node).await?;
     let (mut security, mut tries_left) = (node.metadata.security(), DERIVED_TRIES_MAX);
     loop {

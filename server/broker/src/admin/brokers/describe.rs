@@ -14,8 +14,8 @@ use tidelog_raft::{Election, METADATA_LOG};
 
 use crate::access::Access;
 use crate::access::permission::DescribeCluster;
-use crate::admin::alert_book::{self, Alert, AlertBook};
 use crate::admin::replicas::sizes;
+use crate::alert_book::{self, Alert, AlertBook};
 use crate::cluster::describe;
 use crate::open_files;
 use crate::replicas::health::{Trouble, troubles};
@@ -65,10 +65,10 @@ pub async fn describe_broker(
     })?;
     let disk_check = OptionFuture::from(request.check_disk.then(|| disk_check::run(node))).await;
     if request.check_disk {
-        alert_book::check_now(node).await;
+        node.alert_checks.check_now().await;
     }
     let (alerts, alerts_left_out) = {
-        let known = AlertBook::of(node);
+        let known = node.alerts.lock();
         (known.firing().map(alert).collect(), count(known.left_out()))
     };
     let (troubled_partitions, troubled_partitions_left_out) = troubled(node);
@@ -97,7 +97,7 @@ pub async fn describe_broker(
         exhausted_descriptors_max: open_files::limit().filter(|_| node.lacks_descriptors.load(Ordering::Relaxed)),
         replica_sizes: if request.include_replica_sizes { sizes::own(node) } else { Vec::new() },
         disk_check,
-        problems: AlertBook::of(node).problems().map(alert).collect(),
+        problems: node.alerts.lock().problems().map(alert).collect(),
     })
 }
 

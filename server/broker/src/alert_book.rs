@@ -4,12 +4,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
 use crate::finding::{AlertRule, Finding};
-use crate::replicas::Node;
 
 /// Maximum number of alerts tracked for one rule. If hundreds of groups lag, further alerts add no information.
 const ALERTS_PER_RULE_MAX: usize = 100;
@@ -56,11 +54,6 @@ pub struct AlertChange {
 }
 
 impl AlertBook {
-    /// Locks the alerts of a broker.
-    pub fn of(node: &Node) -> MutexGuard<'_, Self> {
-        node.plane.extensions.get_or_init(|| Mutex::new(Self::new(node.config.alert_after))).lock()
-    }
-
     /// Creates an empty book. An alert fires once its violation has lasted for the duration `after`, and resolves once
     /// the violation has been absent for the same duration. Some rules fire immediately instead.
     pub fn new(after: Duration) -> Self {
@@ -127,19 +120,20 @@ impl AlertBook {
 const ON_DEMAND_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Lets a caller ask for a check between the periodic ones.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub struct OnDemand {
     pub asked: Notify,
     pub checked: Notify,
 }
 
-/// Checks the rules now, so that a health check sees what has just happened.
-pub(crate) async fn check_now(node: &Node) {
-    let on_demand = node.plane.extensions.get_or_init(OnDemand::default);
-    let checked = on_demand.checked.notified();
-    on_demand.asked.notify_one();
-    // No check follows during a shutdown.
-    drop(timeout(ON_DEMAND_TIMEOUT, checked).await);
+impl OnDemand {
+    /// Checks the rules now, so that a health check sees what has just happened.
+    pub(crate) async fn check_now(&self) {
+        let checked = self.checked.notified();
+        self.asked.notify_one();
+        // No check follows during a shutdown.
+        drop(timeout(ON_DEMAND_TIMEOUT, checked).await);
+    }
 }
 
 #[cfg(test)]
