@@ -271,6 +271,13 @@ impl Metrics {
         self.registry.lock().register(name, help, metric);
     }
 
+    /// Registers a new counter or gauge, and returns it.
+    pub fn add<M: Metric + Clone + Default>(&self, name: &str, help: &str) -> M {
+        let metric = M::default();
+        self.register(name, help, metric.clone());
+        metric
+    }
+
     /// Registers metrics that are computed at each scrape.
     pub fn register_collector(&self, collector: impl Collector) {
         self.registry.lock().register_collector(Box::new(collector));
