@@ -5,4 +5,5 @@ pub(crate) mod bootstrap;
 pub(crate) mod broker_streams;
 pub(crate) mod channel;
 pub(crate) mod connector;
+pub(crate) mod former_leader;
 pub(crate) mod pool;

@@ -12,6 +12,7 @@ use super::batch::{Appended, BatchNumber, Completion, Encoded, Slot};
 use super::window::Window;
 use crate::connection::backoff::{Backoff, Moment};
 use crate::connection::broker_streams::StreamId;
+use crate::connection::former_leader::Unanswered;
 use crate::metadata::{Metadata, Route};
 use crate::{BrokerError, CallError, ProduceError};
 
@@ -177,14 +178,17 @@ impl<T: Default> Dispatcher<T> {
 
     /// Finds the streams to give up, and the topics whose leaders to look up.
     fn check_silent_leaders(&mut self, round: &mut Round<'_, T>) {
+        let unanswered =
+            if self.settings.is_idempotent { Unanswered::RepeatableWrites } else { Unanswered::OtherWrites };
         let is_lookup_due = self.next_lookup <= round.now;
         for window in self.windows.values() {
             let Some((stream, sent_at)) = window.stream.zip(window.oldest_sent_at()) else { continue };
             let is_silent = sent_at + SILENCE <= round.now;
             let leader = || round.metadata.route(&window.topic, window.partition).map(|route| route.broker);
-            // Without idempotence, a repeated batch may be stored twice, so the former leader gets its whole time.
-            let is_replaced = || self.settings.is_idempotent && leader().is_some_and(|it| Some(it) != window.broker);
-            if sent_at + self.settings.ack_timeout <= round.now || is_silent && is_replaced() {
+            let is_replaced = || leader().is_some_and(|it| Some(it) != window.broker);
+            if sent_at + self.settings.ack_timeout <= round.now
+                || unanswered.is_overdue(round.now - sent_at) && is_replaced()
+            {
                 round.stuck.insert(stream);
             } else if is_silent && is_lookup_due {
                 round.unrouted.insert(window.topic.clone());

@@ -15,6 +15,7 @@ use super::credit::{Credit, StreamId};
 use super::partition::{Assignment, Phase, Ready, Slot, offset_of};
 use super::step::{CloseReason, FetchEvent, FetchStep, FetchStreams, Stale};
 use crate::connection::backoff::{Backoff, Moment};
+use crate::connection::former_leader::Unanswered;
 use crate::metadata::Route;
 use crate::{ConsumeError, ConsumedBatch, OutOfRange};
 
@@ -164,8 +165,9 @@ impl Fetcher {
                 step.wake_at(assignment.retry_at);
             }
             Phase::Closed => self.open(slot, moment, streams, step),
-            // The former leader may hang, and never answer.
-            Phase::Open { is_confirmed: false, .. } if has_moved(assignment, streams) => {
+            Phase::Open { is_confirmed: false, sent_at, .. }
+                if has_moved(assignment, streams) && Unanswered::Reads.is_overdue(moment.now - sent_at) =>
+            {
                 self.stop(slot, Phase::Closed);
                 step.wake_at(moment.now);
             }

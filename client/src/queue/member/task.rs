@@ -19,6 +19,7 @@ use super::credit::Credits;
 use super::held::{Held, ROUNDS_PER_LOCK};
 use super::streams::{EVENTS_MAX, Event, Streams};
 use super::suspects::Suspects;
+use crate::connection::former_leader::Unanswered;
 use crate::queue::definition::Queue;
 use crate::queue::error::QueueError;
 use crate::queue::job::Job;
@@ -31,10 +32,6 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a member waits for the brokers to confirm that it has left.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// How long a former leader may take to give back its credit and answer pending settlements. After that, its stream is
-/// closed, so that the credit and the settlements can go to the new leader.
-const FORMER_LEADER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The shortest interval between lock renewals.
 const RENEWAL_INTERVAL_MIN: Duration = Duration::from_millis(100);
@@ -254,7 +251,9 @@ impl MemberTask {
         }
         let leaders: BTreeSet<BrokerId> = self.routes.iter().flatten().map(|(leader, _)| *leader).collect();
         for &former in self.leaders.iter().filter(|broker| !leaders.contains(broker)) {
-            self.timers.insert(Timer::FormerLeader(former), Instant::now() + FORMER_LEADER_TIMEOUT);
+            if let Some(grace) = Unanswered::RepeatableWrites.grace() {
+                self.timers.insert(Timer::FormerLeader(former), Instant::now() + grace);
+            }
         }
         self.leaders = leaders;
         for broker in self.streams.brokers() {
