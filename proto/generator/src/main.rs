@@ -36,6 +36,9 @@ const STORED: &str = "raft/state/proto";
 /// The folder of the generated code for the messages that brokers store on disk.
 const STORED_CODE: &str = "raft/state/src/generated";
 
+/// The folder of the list of messages that the fuzzer decodes.
+const FUZZ_CODE: &str = "tests/fuzz/src/generated";
+
 /// The document into which the definitions of the on-disk messages are copied.
 const DOCUMENT: &str = "docs/FORMAT.md";
 
@@ -65,12 +68,15 @@ fn main() -> Result<(), Box<dyn Error>> {
 /// Writes all generated files to the source tree at `out`. The target folders must already exist.
 fn generate(out: &Path) -> Result<(), Box<dyn Error>> {
     let root = Path::new(ROOT);
-    for package in [PUBLISHED, PEER, OTLP] {
+    let mut fuzzed = fs::read_to_string(root.join(FUZZ_CODE).join("messages.rs"))?;
+    for (package, module) in [(PUBLISHED, "v1"), (PEER, "peer"), (OTLP, "otlp")] {
         let mut compiler = compiled(&root.join(API), &root.join(API).join(package.replace('.', "/")))?;
         let descriptors = compiler.include_source_info(false).encode_file_descriptor_set();
         fs::write(out.join(API_CODE).join(format!("{package}.bin")), descriptors)?;
         write_code(&mut compiler, &out.join(API_CODE))?;
+        add_fuzzed(&mut fuzzed, &compiler, module);
     }
+    fs::write(out.join(FUZZ_CODE).join("messages.rs"), fuzzed)?;
     write_code(&mut compiled(&root.join(STORED), &root.join(STORED))?, &out.join(STORED_CODE))?;
     let document = with_messages(&fs::read_to_string(root.join(DOCUMENT))?, &root.join(STORED))?;
     Ok(fs::write(out.join(DOCUMENT), document)?)
@@ -93,6 +99,18 @@ fn write_code(compiler: &mut protox::Compiler, out_dir: &Path) -> io::Result<()>
     let files = compiler.include_source_info(true).file_descriptor_set();
     let skipped = SECRET.map(|message| format!(".{PUBLISHED}.{message}"));
     generator.skip_debug(skipped).compile_fds(files)
+}
+
+/// Adds the requests and responses of a package that the fuzzer's list lacks.
+fn add_fuzzed(list: &mut String, compiler: &protox::Compiler, module: &str) {
+    let files = compiler.file_descriptor_set().file;
+    let methods = files.iter().flat_map(|file| &file.service).flat_map(|service| &service.method);
+    for message in methods.flat_map(|method| [method.input_type(), method.output_type()]) {
+        let line = format!("    check::<{module}::{}>,\n", message.rsplit('.').next().unwrap_or_default());
+        if !list.contains(&line) {
+            list.insert_str(list.len() - "]\n".len(), &line);
+        }
+    }
 }
 
 /// Returns the files of a folder in sorted order, so that the generated code is deterministic.
@@ -134,11 +152,11 @@ mod tests {
             names.sort();
             names
         };
-        for folder in [API_CODE, STORED_CODE, "docs"] {
+        for folder in [API_CODE, STORED_CODE, FUZZ_CODE, "docs"] {
             fs::create_dir_all(dir.path().join(folder)).unwrap();
         }
         generate(dir.path()).unwrap();
-        for folder in [API_CODE, STORED_CODE, "docs"] {
+        for folder in [API_CODE, STORED_CODE, FUZZ_CODE, "docs"] {
             let [new, kept] = [dir.path(), Path::new(ROOT)].map(|root| root.join(folder));
             assert!(folder == "docs" || names(&new) == names(&kept), "{folder} has other files");
             for name in names(&new) {
