@@ -14,6 +14,8 @@ pub trait Mapping: fmt::Debug + Send + Sync {
 
     /// Returns the bytes in `range` as a slice that keeps the mapping alive. The real environment does not copy them.
     ///
+    /// # Safety
+    /// The function is released as a safe one, but it is sound only under these conditions, which the log keeps.
     /// The bytes in the range must already be written, must lie within the file, and must not change while a slice of
     /// them exists.
     ///
