@@ -387,7 +387,8 @@ impl<T: Default> Dispatcher<T> {
             let expires = window.oldest_created_at().map(|at| at + settings.delivery_timeout);
             let after = |wait| window.oldest_sent_at().map(|at| at + wait);
             let lookup = after(SILENCE).map(|at| at.max(self.next_lookup));
-            [Some(window.retry_at), expires, after(settings.ack_timeout), after(SILENCE), lookup]
+            let leave = Unanswered::RepeatableWrites.grace().and_then(after);
+            [Some(window.retry_at), expires, after(settings.ack_timeout), leave, lookup]
         });
         let of_queues = accumulator.filled().flat_map(|slot| {
             let expires = accumulator.oldest_created_at(slot).map(|at| at + settings.delivery_timeout);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_broker::alert_book::{AlertBook, AlertChange, OnDemand};
+use tidelog_broker::alert_book::AlertChange;
 use tidelog_broker::clock::now_ms;
 use tidelog_broker::cluster::describe;
 use tidelog_broker::finding::{AlertRule, Finding};

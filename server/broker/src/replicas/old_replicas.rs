@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::mem;
 
-use parking_lot::{Mutex, MutexGuard};
 use tidelog_log::LogIdentity;
 use tidelog_raft::metadata::Partition;
 use tidelog_raft::{HostError, OldReplica};

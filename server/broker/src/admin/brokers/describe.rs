@@ -15,7 +15,7 @@ use tidelog_raft::{Election, METADATA_LOG};
 use crate::access::Access;
 use crate::access::permission::DescribeCluster;
 use crate::admin::replicas::sizes;
-use crate::alert_book::{self, Alert, AlertBook};
+use crate::alert_book::Alert;
 use crate::cluster::describe;
 use crate::open_files;
 use crate::replicas::health::{Trouble, troubles};
