@@ -6,6 +6,7 @@ mod local_time;
 pub(crate) mod output;
 mod progress;
 mod table;
+pub(crate) mod unoptimised;
 
 pub(crate) use self::exit_status::ExitStatus;
 pub(crate) use self::local_time::LocalTimestamp;

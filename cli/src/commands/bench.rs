@@ -34,6 +34,7 @@ use crate::records::RunError;
 use crate::session::producer_options::ProducerOptions;
 use crate::session::{Interrupt, running};
 use crate::terminal::output::Output;
+use crate::terminal::unoptimised;
 
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum BenchCommand {
@@ -93,6 +94,7 @@ impl BenchCommand {
             };
             match self.start(&topic).await {
                 Ok((schedule, measured, clients)) => {
+                    unoptimised::warn();
                     let run = Run { load: self.load().clone(), topic, schedule, measured };
                     run.end(&self, clients, interrupt, options).await
                 }

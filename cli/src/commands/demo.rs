@@ -12,7 +12,7 @@ use crate::error::CommandError;
 use crate::flags::values;
 use crate::options::{Options, Outcome};
 use crate::session::running;
-use crate::terminal::{Output, Progress};
+use crate::terminal::{Output, Progress, unoptimised};
 
 /// The default of --input-bytes.
 const INPUT_BYTES_MAX: u64 = 64 * 1024 * 1024;
@@ -40,6 +40,7 @@ impl Demo {
         running::run(async {
             tour::run(&input, self.data_dir, &mut output, &progress).await.map_err(CommandError::Demo)?;
             output.finish()?;
+            unoptimised::warn();
             Ok(Outcome::Done)
         })
     }

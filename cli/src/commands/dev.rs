@@ -15,7 +15,7 @@ use crate::flags::values;
 use crate::options::{Options, Outcome};
 use crate::session::dev_cluster::DevState;
 use crate::session::{ChosenBy, Connection, running};
-use crate::terminal::{Output, Table, or_dash};
+use crate::terminal::{Output, Table, or_dash, unoptimised};
 
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum DevCommand {
@@ -99,6 +99,7 @@ impl DevCommand {
         let takes_away = matches!(self, Self::Kill(_) | Self::Pause(_) | Self::Cut(_));
         match self {
             Self::Up(up) => {
+                unoptimised::warn();
                 let mut cluster = DevCluster::open(up.data_dir.map_or_else(default_data_dir, Ok)?, up.nodes)?;
                 cluster.up().await?;
                 print_cluster(&cluster, &mut output)?;

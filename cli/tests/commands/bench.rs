@@ -105,3 +105,10 @@ fn an_interrupted_bench_ends_soon_and_reports_the_time_it_ran() {
     assert!(number(&report, "/unsent") < 50.0 + in_flight, "{report}");
     assert_eq!(broker.done("topic list --output json"), "", "the temporary topic is deleted");
 }
+
+#[test]
+fn an_unoptimised_build_says_so() {
+    let broker = Broker::start();
+    let mut bench = broker.spawn("bench produce --rate 10 --duration 1 --warm-up 0");
+    assert_eq!(bench.errors().contains(crate::shell::UNOPTIMISED), cfg!(debug_assertions));
+}

@@ -12,6 +12,9 @@ pub(crate) fn program() -> std::path::PathBuf {
     std::env::var_os("TESTED_TIDELOG").unwrap_or_else(|| env!("CARGO_BIN_EXE_tidelog").into()).into()
 }
 
+/// Starts the warning of a debug build, which a [`Run`] leaves out.
+pub(crate) const UNOPTIMISED: &str = "warning: this build is unoptimised";
+
 /// The result of a run.
 #[derive(Debug)]
 pub(crate) struct Run {
@@ -47,6 +50,7 @@ impl Run {
 impl From<Output> for Run {
     fn from(output: Output) -> Self {
         let [stdout, stderr] = [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap());
+        let stderr = stderr.split_inclusive('\n').filter(|line| !line.starts_with(UNOPTIMISED)).collect();
         Self { code: output.status.code().unwrap(), stdout, stderr }
     }
 }

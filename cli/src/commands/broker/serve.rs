@@ -20,7 +20,7 @@ use crate::error::CommandError;
 use crate::options::{Options, Outcome};
 use crate::records::RunError;
 use crate::session::{Interrupt, running};
-use crate::terminal::Output;
+use crate::terminal::{Output, unoptimised};
 
 /// The log filter to use if neither TIDELOG_LOG nor RUST_LOG is set.
 const DEFAULT_FILTER: &str = "info";
@@ -143,6 +143,9 @@ async fn serve(
     let console = Console::new(&config, address, broker.local_link(), broker.latency_metrics(), local_cluster);
     broker.set_pages(Arc::new(console));
     tracing::info!(node_id, %address, %http_address, "broker started");
+    if let Some(warning) = unoptimised::WARNING {
+        tracing::warn!("{warning}");
+    }
     let mut output = Output::new(options.output);
     let scheme = if config.tls == TlsMode::Required { "https" } else { "http" };
     // Scripts wait for this line and read the address from it, so it does not name the other protocols.
