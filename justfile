@@ -115,10 +115,10 @@ group-load *ARGS: (soak "--only" "groups,members" ARGS)
 ci:
     .ci/run
 
-# Compare the instructions of the release build with packaging/weights.txt; `--record` updates that file
+# Compare the instructions of the release build with benches/weights.txt; `--record` updates that file
 weigh *ARGS:
     cargo build --release --locked -p tidelog
-    packaging/weigh "${CARGO_TARGET_DIR:-target}/release/tidelog" {{ ARGS }}
+    benches/weigh "${CARGO_TARGET_DIR:-target}/release/tidelog" {{ ARGS }}
 
 # Update the features that the test kit enables, after a change of dependencies
 features:

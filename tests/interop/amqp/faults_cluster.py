@@ -1,4 +1,4 @@
-"""The brokers and clients of faults.py, perftest.py and replies.py, built on the helpers for Kafka's clients.
+"""The brokers and clients of faults.py, amqp_perftest.py and replies.py, built on the helpers for Kafka's clients.
 
 Clients are installed in AMQP_INTEROP_CLIENTS. Servers listen on loopback, on 20 ports from AMQP_INTEROP_PORT on.
 """

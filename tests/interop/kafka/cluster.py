@@ -81,11 +81,11 @@ def java(main, *artifacts):
     return ["java", "-Xmx1g", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-cp", ":".join(path), main]
 
 
-def compiled(main, class_path=None):
-    """Returns the command for a Java program of this folder. The default class path is Kafka's."""
+def compiled(main, class_path=None, sources=HERE):
+    """Returns the command for a Java program in `sources`. The default class path is Kafka's."""
     *command, own, _ = java("")
     source, class_path = f"{main}.java", class_path or own
-    folder = installed(main, {source: (HERE / source).read_text()}, ["javac", "-proc:none", "-cp", class_path, source])
+    folder = installed(main, {source: (sources / source).read_text()}, ["javac", "-proc:none", "-cp", class_path, source])
     return [*command, f"{folder}:{class_path}", main]
 
 

@@ -1,4 +1,4 @@
-"""The brokers and clients of streams.py and speed.py. Servers listen on six ports from WEB_INTEROP_PORT on."""
+"""The brokers and clients of streams.py and web_speed.py. Servers listen on six ports from WEB_INTEROP_PORT on."""
 
 import asyncio
 import json

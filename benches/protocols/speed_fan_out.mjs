@@ -1,4 +1,4 @@
-// One run of `speed.py fan-out`. For every server, one WebSocket publishes each message singly. Subscribers search
+// One run of `web_speed.py fan-out`. For every server, one WebSocket publishes each message singly. Subscribers search
 // their bytes for the number of each message, and fail on a gap or a repeat.
 import { readFileSync } from "node:fs";
 import { connect } from "node:net";

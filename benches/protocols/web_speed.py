@@ -10,9 +10,11 @@ import os
 import sys
 import time
 from collections import defaultdict
+from pathlib import Path
 from statistics import median
 
-from streams_clients import HERE, PORT, Cluster, call, installed, run, ticket, until
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/interop/web"))
+from streams_clients import PORT, Cluster, call, installed, run, ticket, until
 
 # `tidelog bench` cannot limit its records in flight, so those rows call ProduceRecords instead.
 REQUESTS = {
@@ -45,7 +47,7 @@ server.listen(process.argv[2], "127.0.0.1", () => console.log("listening"));
 
 
 def node(script, **load):
-    return json.loads(run("node", HERE / script, json.dumps(load), timeout=120))
+    return json.loads(run("node", Path(__file__).with_name(script), json.dumps(load), timeout=120))
 
 
 def requests(cluster, rounds, seconds):

@@ -1,4 +1,4 @@
-"""Runs RabbitMQ's PerfTest against Tidelog and quorum queues in turns: perftest.py TIDELOG RABBITMQ_DIR
+"""Runs RabbitMQ's PerfTest against Tidelog and quorum queues in turns: amqp_perftest.py TIDELOG RABBITMQ_DIR
 
 RABBITMQ_DIR is a conda environment with `rabbitmq-server`. Both systems have their default configs: a replica on each
 of the one or three brokers, and a sync on a majority before a confirm. Each turn has a new queue, with one publisher
@@ -9,7 +9,7 @@ and one consumer on the broker that leads it. Messages are persistent and have 1
 
 The first seconds of each turn warm up the JVM, and do not count. The systems swap places in each round. Prints the
 median [minimum, maximum] of the rounds, and of the ratios within rounds. The defaults take about 8 minutes.
-faults_cluster.py names the environment variables.
+tests/interop/amqp/faults_cluster.py names the environment variables.
 """
 
 import argparse
@@ -28,6 +28,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from statistics import mean, median
 
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/interop/amqp"))
 from faults_cluster import PORT, Cluster, connect, jars, until
 
 SYSTEMS = ["tidelog", "rabbitmq"]

@@ -1,4 +1,4 @@
-// One run of `speed.py requests`. Each connection has one request in flight. Requests are prepared bytes, as Node's
+// One run of `web_speed.py requests`. Each connection has one request in flight. Requests are prepared bytes, as Node's
 // own clients would cost more than the broker. Without `records`, it reads the topic again and again.
 import { connect } from "node:net";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -36,7 +36,7 @@ function http(socket) {
   };
 }
 
-// The same for ProduceRecords with ACKS_ALL. speed.py checks that the records are stored.
+// The same for ProduceRecords with ACKS_ALL. web_speed.py checks that the records are stored.
 function grpc(socket) {
   const frame = (type, flags, stream, payload) =>
     bytes([...word(payload.length).slice(1), type, flags, ...word(stream)], payload);

@@ -1,4 +1,4 @@
-"""Measures commits a second of Tidelog and Apache Kafka in turns: commits.py TIDELOG [ROUNDS [SECONDS [CONFIG...]]]
+"""Measures commits a second of Tidelog and Apache Kafka in turns: kafka_commits.py TIDELOG [ROUNDS [SECONDS [CONFIG...]]]
 
 Both have three brokers, keep three replicas, and sync before they acknowledge. One Java process loads both. Each
 transaction writes 100 bytes to each of three partitions, and is read back after the turn. Uncounted turns let the JVMs
@@ -14,6 +14,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/interop/kafka"))
 from cluster import KAFKA, Brokers, compiled, java, run
 
 ROUNDS = int(sys.argv[2]) if sys.argv[2:] else 5
@@ -64,7 +65,8 @@ def spread(values):
 
 with Brokers(sys.argv[1], 3) as cluster, open(cluster.home / "client.log", "w") as log:
     systems, rows = {"Tidelog": (cluster.bootstrap, cluster.brokers.values()), "Kafka": start_kafka(cluster)}, {}
-    client = subprocess.Popen(compiled("Commits"), stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, text=True)
+    driver = compiled("Commits", sources=Path(__file__).parent)
+    client = subprocess.Popen(driver, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, text=True)
     cluster.started.append(client)
     turn(client, *systems["Tidelog"], "warm-up", 16, 2 * SECONDS)
     for number in range(WARM_UP_TURNS):

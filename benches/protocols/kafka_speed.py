@@ -1,4 +1,4 @@
-"""Runs Kafka's performance tools against Tidelog and Apache Kafka in turns: speed.py TIDELOG [ROUNDS]
+"""Runs Kafka's performance tools against Tidelog and Apache Kafka in turns: kafka_speed.py TIDELOG [ROUNDS]
 
 Both have one broker and a topic of one partition. Prints MB/s: the median, and the range of the rounds. A first,
 uncounted turn lets Kafka's broker compile its code.
@@ -7,7 +7,9 @@ uncounted turn lets Kafka's broker compile its code.
 import re
 import statistics
 import sys
+from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/interop/kafka"))
 from cluster import Cluster, java, run, start_kafka
 
 # The configs of a topic with which each system syncs before it acknowledges, and with which it does not.

@@ -1,4 +1,4 @@
-// The load of commits.py. For each line `BOOTSTRAP TOPIC PRODUCERS SECONDS` of its input, it prints `ready`, commits
+// The load of kafka_commits.py. For each line `BOOTSTRAP TOPIC PRODUCERS SECONDS` of its input, it prints `ready`, commits
 // for that time, prints `COMMITS SECONDS`, reads the topic, and prints `verified`.
 import java.time.Duration;
 import java.util.ArrayList;
