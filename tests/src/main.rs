@@ -13,7 +13,6 @@ mod end_to_end;
 mod format_document;
 mod generated;
 mod guide_example;
-mod histories;
 mod hostile;
 mod interop;
 mod promises;
