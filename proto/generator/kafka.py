@@ -1,4 +1,4 @@
-"""Generates server/kafka/src/generated/kafka.rs from Kafka's message schemas: kafka.py kafka-clients-4.1.2.jar
+"""Prints server/kafka/src/generated/kafka.rs from Kafka's message schemas: kafka.py JAR. `kafka-code` runs it.
 
 The output lists the fields of the served versions only, and server/kafka/src/codec.rs enforces the limits for all of
 them. No crate does this job: the released `kafka-protocol` aborts the process on a forged count, and `kafka-wire` has
@@ -9,7 +9,6 @@ import json
 import re
 import sys
 import zipfile
-from pathlib import Path
 
 # The highest version of each API that brokers serve. Fields of later versions are left out.
 HIGHEST = {
@@ -103,4 +102,4 @@ for name, highest in HIGHEST.items():
                                 for kind, message in (("Request", request), ("Response", response))])
 parts = [structs(name, schema(f"ConsumerProtocol{name}")["fields"], (0, 0)) for name in ("Subscription", "Assignment")]
 text += module("ConsumerProtocol", "", parts)
-(Path(__file__).parent / "../../server/kafka/src/generated/kafka.rs").write_text(text)
+sys.stdout.write(text)
