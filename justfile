@@ -115,16 +115,17 @@ group-load *ARGS: (soak "--only" "groups,members" ARGS)
 ci:
     .ci/run
 
+# Run every check of the repository, or the named ones, and print a table; `--list` names them
+[positional-arguments]
+check-all *ARGS:
+    tests/all/run "$@"
+
 # Compare the instructions of the release build with benches/weights.txt; `--record` updates that file
 weigh *ARGS:
     cargo build --release --locked -p tidelog
     benches/weigh "${CARGO_TARGET_DIR:-target}/release/tidelog" {{ ARGS }}
 
-# Update the features that the test kit enables, after a change of dependencies
-features:
-    tests/testkit/features
-
-# Create an archive and a Debian package in target/package, with profile-guided optimisation; needs llvm-tools
+# Create an archive and a Debian package in target/package, with LTO and profile guidance; needs llvm-tools
 package:
     program=$(packaging/optimise) && packaging/package "$program" "${CARGO_TARGET_DIR:-target}/package"
 
@@ -132,17 +133,13 @@ package:
 package-check:
     packaging/check
 
-# Run the examples of proto/examples in Python and Go; PYTHON needs grpcio and grpcio-tools
-examples PYTHON='python3':
-    cargo build --locked -p tidelog
-    proto/examples/check "${CARGO_TARGET_DIR:-target}/debug/tidelog" {{ PYTHON }}
+# Run the examples of proto/examples in Python and Go
+examples *ARGS:
+    tests/all/run grpc/examples {{ ARGS }}
 
-# Run the recipes of the manual, as root; `check` and `pages` in packaging/recipes name what they need
-recipes PYTHON='python3':
-    cargo build --locked -p tidelog
-    {{ PYTHON }} packaging/recipes/check "${CARGO_TARGET_DIR:-target}/debug/tidelog"
-    {{ PYTHON }} packaging/recipes/pages "${CARGO_TARGET_DIR:-target}/debug/tidelog"
-    packaging/recipes/image
+# Run the recipes of the manual, as root
+recipes *ARGS:
+    tests/all/run recipes {{ ARGS }}
 
 # Check the licences, sources and known vulnerabilities of all dependencies
 deny:
@@ -154,12 +151,8 @@ console:
     tests/console/run
 
 # Test the HTTP API against its description, in a headless browser, and with many streams; kill a route 50 times
-web program=(env("CARGO_TARGET_DIR", "target") / "release/tidelog"):
-    cargo build --release --locked -p tidelog
-    python3 tests/interop/web/schema.py {{program}}
-    python3 tests/interop/web/browser.py {{program}}
-    for check in faults idle once; do python3 tests/interop/web/streams.py $check {{program}} || exit; done
-    python3 tests/interop/route_kills.py {{program}}
+web *ARGS:
+    tests/all/run web faults/route {{ ARGS }}
 
 # Update the documents that are generated from the code
 documents:
@@ -168,6 +161,10 @@ documents:
 # Update the Rust code that is generated from the .proto files
 api-code:
     cargo run -p tidelog-proto-generator --features generate
+
+# Update the Rust code that is generated from Kafka's schemas
+kafka-code:
+    proto/generator/kafka-code
 
 # Update the listing of the published API after an intended change
 api-listing:

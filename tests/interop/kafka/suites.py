@@ -1,6 +1,6 @@
 """Runs the test suites of Kafka clients against a broker: suites.py TIDELOG [SUITE...]
 
-A suite fails if a test in `passing/SUITE.txt` does not pass. Tests that pass for the first time are added there. The
+A suite fails if a test in `passing/SUITE.txt` does not pass. KAFKA_INTEROP_RECORD=1 adds new ones that pass. The
 suites in Python need a clone of their repository, in the folder that KAFKA_INTEROP_SOURCES names.
 """
 
@@ -115,7 +115,8 @@ def check(name, suite):
         results = suite(cluster)
     file, passed = HERE / f"passing/{name}.txt", {test for test, has_passed in results.items() if has_passed}
     known = set(file.read_text().splitlines()) if file.exists() else set()
-    file.write_text("".join(f"{test}\n" for test in sorted(known | passed)))
+    if os.environ.get("KAFKA_INTEROP_RECORD"):
+        file.write_text("".join(f"{test}\n" for test in sorted(known | passed)))
     assert known <= passed, f"these tests no longer pass: {sorted(known - passed)}"
     return f"{len(passed)} of {len(results)} pass"
 

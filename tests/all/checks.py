@@ -1,0 +1,158 @@
+"""The table of all checks."""
+
+import re
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True)
+class Check:
+    # GROUP/NAME. The workflow runs each group on a machine of its own.
+    name: str
+    # The time limit. It ends a check that hangs, so it allows for a first build on a busy machine.
+    minutes: float
+    # A line for bash, which runs in the root of the checkout. needs.py provides the variables.
+    command: str
+    # Names from needs.py, separated by spaces.
+    tools: str = ""
+
+    @property
+    def group(self) -> str:
+        return self.name.partition("/")[0]
+
+    @property
+    def needs(self) -> list[str]:
+        return self.tools.split() + re.findall(r"\$([A-Z_]+)", self.command)
+
+
+def interop(name: str, minutes: float, script: str, tools: str = "") -> Check:
+    """Returns the check for a script in tests/interop whose first argument is the program."""
+    file, _, arguments = script.partition(" ")
+    return Check(name, minutes, f'python3 tests/interop/{file} "$TIDELOG" {arguments}'.strip(), f"venv {tools}")
+
+
+def prove(name: str, arguments: str, tools: str = "") -> Check:
+    return Check(f"faults/{name}", 45, f'"$PROVE" --tidelog "$TIDELOG" {arguments}', tools)
+
+
+def page(name: str, title: str, tools: str = "") -> Check:
+    return Check(name, 45, f'packaging/recipes/pages "$TIDELOG" {title}', f"{NAMESPACES} {tools}")
+
+
+JAVA = "javac mvn"
+NODE = "node npm"
+ACCOUNTS = f"cc strace venv {JAVA}"
+NAMESPACES = "root ip namespaces openssl"
+RUST_TESTS = "compiler openssl sqlite3 strace"
+
+CHECKS = [
+    Check("lint/format", 10, "cargo fmt --all --check", "cargo"),
+    *(Check(f"lint/{tool}", 10, f".ci/lint-scripts {tool}", "PYTHON") for tool in ("ruff", "mypy", "shellcheck")),
+    Check("lint/workflows", 5, "actionlint", "go actionlint PYTHON"),
+    Check("lint/table", 5, "tests/all/guard.py"),
+    Check("lint/readme", 1, "grep --line-regexp 'cargo test --workspace' README.md"),
+    Check("lint/fuzz-lock", 10, "cargo update --workspace --locked --manifest-path tests/fuzz/Cargo.toml", "cargo"),
+    Check("lint/planted-patch", 5, "tests/planted/run check"),
+    Check("lint/kafka-code", 10, "proto/generator/kafka-code --check", "mvn"),
+    Check("lint/dependencies", 15, "cargo deny --locked check bans licenses sources", "cargo cargo-deny"),
+    Check("lint/advisories", 15, "cargo deny --locked check advisories", "internet cargo cargo-deny"),
+    Check("lint/clippy", 60, "cargo clippy --workspace --all-targets --all-features --locked -- -D warnings", "compiler"),
+    Check("lint/rustdoc", 60, "RUSTDOCFLAGS=-Dwarnings cargo doc --workspace --no-deps --all-features --locked", "compiler"),
+    Check("lint/api-code", 30, "cargo test --locked -p tidelog-proto-generator --features generate", "compiler"),
+
+    Check("tests/runner", 5, "python3 tests/all/runner_test.py"),
+    Check("tests/quick", 90, "cargo test --workspace --locked", RUST_TESTS),
+    Check("tests/slow", 90, 'tests/prove/slow "$TIDELOG"', RUST_TESTS),
+    Check("tests/long", 150, 'TESTED_TIDELOG="$TIDELOG" tests/prove/long', RUST_TESTS),
+    Check("tests/crash-points", 60,
+          "TIDELOG_ALL_SEEDS=1 TIDELOG_CRASH_POINTS=1 cargo test --locked -p tidelog-log-tests log_crash::points", "compiler"),
+    Check("tests/scale", 60,
+          "TIDELOG_FULL_SCALE=1 cargo test --release --locked -p tidelog-raft --lib peers::scale_tests -- --test-threads 1",
+          "compiler"),
+    Check("tests/fuzz", 60, "tests/fuzz/run smoke", "compiler c++"),
+
+    Check("compat/topics", 10, 'tests/compat/check --tidelog "$TIDELOG"'),
+    Check("compat/features", 10, 'tests/compat/features check --tidelog "$TIDELOG"'),
+    Check("compat/protocols", 15, 'tests/compat/protocols check --tidelog "$TIDELOG"'),
+    Check("compat/upgrade", 30, 'tests/compat/upgrade "$RELEASED" "$TIDELOG"', f"{ACCOUNTS} PROVE"),
+    Check("compat/embed", 45, "tests/compat/embed", "compiler"),
+
+    Check("faults/slice", 30, 'tests/prove/slice "$TIDELOG"', "strace PROVE"),
+    Check("faults/accounts", 30, 'tests/prove/accounts "$TIDELOG"', f"{ACCOUNTS} PROVE"),
+    prove("kills-and-cuts", "--faults 12 --fault kill,cut"),
+    prove("one-broker", "--brokers 1 --faults 20 --fault kill --hurry"),
+    prove("mixture", "--faults 20 --fault kill-all,pause,one-way-cut,slow-disk,failed-sync,resets", "strace"),
+    prove("disks", "--faults 20 --fault power-cut,power-cut-all,full-disk --hurry", "root mkfs.ext4"),
+    prove("membership", "--faults 15 --fault replace,exchange,reassign,new-addresses,lost-majority"),
+    prove("queues", "--queues erratic --transfers 10 --restarts 3 --faults 10"),
+    prove("transactions", "--transactions --faults 15"),
+    prove("heal", "--heal 20", "strace"),
+    prove("random-pairs", "--accounts --faults 15", ACCOUNTS),
+    interop("faults/route", 30, "route_kills.py"),
+    interop("faults/mirror", 30, "route_kills.py --mirror"),
+
+    Check("simulation/groups", 45, '"$SIMULATE" "$SEED" --seeds 20'),
+    *(Check(f"simulation/{load}", 45, f'"$SIMULATE" "$SEED" --seeds 20 --{load}')
+      for load in ("queues", "transactions", "accounts")),
+
+    Check("grpc/python", 10, '"$PYTHON" tests/interop/grpc_client.py --tidelog "$TIDELOG"'),
+    Check("grpc/examples", 30, 'proto/examples/check "$TIDELOG" "$PYTHON"', "go"),
+
+    Check("kafka/batches", 5, '"$PYTHON" tests/interop/kafka_python_vectors.py --check tests/interop/from-tidelog'),
+    interop("kafka/python", 30, "kafka/clients.py kafka-python confluent-kafka aiokafka"),
+    interop("kafka/node", 15, "kafka/clients.py kafkajs", NODE),
+    interop("kafka/go", 30, "kafka/clients.py franz-go sarama", "go"),
+    interop("kafka/java", 30, "kafka/clients.py java", JAVA),
+    interop("kafka/consumers", 30, "kafka/consumers.py", f"go {JAVA}"),
+    interop("kafka/rolling", 45, "kafka/rolling.py 3", f"go {JAVA} {NODE}"),
+    interop("kafka/tools", 60, "kafka/tools.py", f"kcat postgresql {JAVA}"),
+    interop("kafka/mirror-maker", 45, "kafka/mirror.py", JAVA),
+    interop("kafka/transactions", 90, "kafka/transactions.py", f"go {JAVA}"),
+    interop("kafka/verifiable", 20, "kafka/suites.py verifiable", JAVA),
+    interop("kafka/franz-go-suite", 60, "kafka/suites.py franz-go", "go"),
+
+    interop("amqp/python", 10, "amqp/clients.py pika"),
+    interop("amqp/node", 10, "amqp/clients.py amqplib", NODE),
+    interop("amqp/go", 15, "amqp/clients.py go", "go"),
+    interop("amqp/java", 15, "amqp/clients.py spring", JAVA),
+    interop("amqp/replies", 15, "amqp/replies.py"),
+    # A shorter run does not check the memory.
+    interop("amqp/faults", 40, "amqp/faults.py --minutes 10"),
+
+    interop("web/schema", 20, "web/schema.py"),
+    interop("web/browser", 30, "web/browser.py", "chromium"),
+    *(Check(f"web/streams-{part}", 20, f'python3 tests/interop/web/streams.py {part} "$TIDELOG"')
+      for part in ("once", "idle", "faults")),
+    Check("web/console", 15, 'tests/console/run "$RESULTS/console"', "node chromium TIDELOG"),
+
+    page("recipes/readme", "README"),
+    page("recipes/topics", "TOPICS"),
+    page("recipes/migration", "MIGRATION", JAVA),
+    page("recipes/connecting", "CONNECTING", f"compiler venv go {JAVA} {NODE}"),
+    Check("recipes/containers", 15, '"$RECIPES_PYTHON" packaging/recipes/check "$TIDELOG"', NAMESPACES),
+    Check("recipes/image", 10, "packaging/recipes/image", "buildah"),
+
+    Check("packages/archives", 15, 'packaging/check-archives "$TIDELOG"', "dpkg-deb objdump"),
+    Check("packages/crates", 15, "packaging/crates --no-verify --allow-dirty --quiet", "cargo"),
+    Check("packages/install", 150, "packaging/check", "compiler"),
+    Check("packages/optimised", 180, 'program=$(packaging/optimise) && packaging/check-archives "$program"',
+          "compiler llvm-profdata dpkg-deb objdump"),
+
+    # The figures of `--quick` mean nothing. These rows check that the programs work.
+    Check("benches/limits", 30, '"$BENCHES/limits" --quick'),
+    Check("benches/end-to-end", 45, '"$BENCHES/end-to-end" --quick --peers none'),
+    Check("benches/micro", 45, "cargo test --locked -p tidelog-benches --features micro --bench codec --bench log", "compiler"),
+
+    # The targets of these hold on an idle machine, so no workflow runs them.
+    Check("idle/instructions", 30, 'benches/weigh "$TIDELOG"', "valgrind"),
+    Check("idle/soak", 45, '"$BENCHES/soak"'),
+
+    # These need checkouts of other projects, so no workflow runs them.
+    *(interop(f"upstream/{suite}", 60, f"kafka/suites.py {suite}", "KAFKA_INTEROP_SOURCES")
+      for suite in ("kafka-python", "confluent-kafka", "confluent-kafka-848")),
+    *(interop(f"upstream/{suite}", 60, f"amqp/suites.py {suite}", "AMQP_INTEROP_SOURCES")
+      for suite in ("pika", "aio-pika", "kombu", "amqp091-go")),
+    interop("upstream/amqplib", 60, "amqp/suites.py amqplib", f"AMQP_INTEROP_SOURCES {NODE}"),
+    page("upstream/karapace", "SCHEMAS", "karapace curl venv"),
+
+    Check("planted/mistakes", 330, "tests/planted/run", f"{RUST_TESTS} valgrind"),
+]

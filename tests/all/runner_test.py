@@ -1,0 +1,75 @@
+"""Tests the runner with made-up checks, and the guard with incomplete tables."""
+
+import io
+import tempfile
+import unittest
+from contextlib import redirect_stderr, redirect_stdout
+from pathlib import Path
+from unittest.mock import patch
+
+from checks import CHECKS, Check
+from guard import complaints
+from needs import BUILDS, Build, Provider
+from runner import main
+
+
+class Runner(unittest.TestCase):
+    def setUp(self) -> None:
+        self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.output = self.enterContext(redirect_stdout(io.StringIO()))
+        self.enterContext(redirect_stderr(self.output))
+
+    def exit_code(self, commands: list[str], *arguments: str) -> int:
+        checks = [Check(f"group/{number}", 1, command) for number, command in enumerate(commands)]
+        return main(checks, ["--results", str(self.folder), *arguments])
+
+    def test_a_failure_fails_the_run_but_does_not_end_it(self) -> None:
+        self.assertEqual(self.exit_code(["false | cat", "true"]), 1)
+        self.assertIn("1 passed, 1 failed, 0 not run", self.output.getvalue())
+
+    def test_a_check_that_leaves_out_a_part_has_not_passed(self) -> None:
+        self.assertEqual(self.exit_code(["echo 'SKIPPED: Go'"]), 3)
+        self.assertEqual(self.exit_code(["echo 'NOT RUN: disks'; exit 3"]), 3)
+        self.assertEqual(self.exit_code(["echo 'SKIPPED: Go'; exit 1"]), 1)
+
+    def test_a_given_program_needs_no_build(self) -> None:
+        self.assertEqual(self.exit_code(['"$TIDELOG" -c true'], "--no-build"), 3)
+        self.assertEqual(self.exit_code(['"$TIDELOG" -c true'], "--no-build", "--tidelog", "/bin/bash"), 0)
+
+    def test_a_failed_build_fails_the_check(self) -> None:
+        with patch.dict(BUILDS, TIDELOG=Build("false", "none")), patch.object(Provider, "has", return_value=True):
+            self.assertEqual(self.exit_code(['echo "$TIDELOG"']), 1)
+
+    def test_a_check_fails_at_its_time_limit(self) -> None:
+        self.assertEqual(self.exit_code(["sleep 60"], "--minutes", "0.01"), 1)
+        self.assertIn("timed out", self.output.getvalue())
+
+    def test_a_detached_process_ends_with_its_check(self) -> None:
+        self.assertEqual(self.exit_code(['setsid sleep 60 & printf $! >"$RESULTS/pid"']), 0)
+        self.assertFalse(Path("/proc", (self.folder / "pid").read_text()).exists())
+
+    def test_a_resumed_run_repeats_only_what_has_not_passed(self) -> None:
+        self.assertEqual(self.exit_code(["true", "false"]), 1)
+        self.assertEqual(self.exit_code(["false", "true"], "--resume"), 0)
+
+    def test_an_interrupted_run_shows_no_earlier_result(self) -> None:
+        self.assertEqual(self.exit_code(["true", "true"]), 0)
+        with patch("runner.execute", side_effect=KeyboardInterrupt):
+            self.assertEqual(self.exit_code(["true", "true"]), 3)
+        self.assertIn("0 passed, 0 failed, 2 not run", self.output.getvalue())
+
+    def test_names_select_checks_and_must_match(self) -> None:
+        self.assertEqual(self.exit_code(["true", "false"], "group", "--skip", "*/1"), 0)
+        self.assertRaises(SystemExit, self.exit_code, ["true"], "other")
+        self.assertRaises(SystemExit, self.exit_code, ["true"], "--skip", "group")
+
+
+class Guard(unittest.TestCase):
+    def test_scripts_recipes_and_steps_need_a_row(self) -> None:
+        found = "\n".join(complaints([check for check in CHECKS if check.group != "web"]))
+        for expected in ("tests/console/run", "streams_faults.py", "`just console`", "web/schema of .ci/run"):
+            self.assertIn(f"{expected} is in no row", found)
+
+
+if __name__ == "__main__":
+    unittest.main()
