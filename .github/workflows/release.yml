@@ -1,4 +1,4 @@
-# Builds the archives and Debian packages of a tag, and attaches them to a draft release.
+# Builds the archives and Debian packages of a tag, tests their program, and attaches them to a draft release.
 name: release
 
 on:
@@ -30,20 +30,36 @@ jobs:
           "$RUNNER_TEMP/tidelog" demo docs
           docker build -t tidelog -f packaging/Containerfile --build-arg "ARCHIVE=$archive" target/package
           docker run --rm tidelog --version
+      # The job `checks` runs on x86_64 only, so these run for both processors.
+      - name: Test the program with old data, with each protocol, and under faults
+        run: |
+          rustup toolchain install
+          sudo env "PATH=$PATH" "RUSTUP_HOME=$HOME/.rustup" CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false \
+            tests/all/run --install --tidelog "$RUNNER_TEMP/tidelog" \
+            compat/topics compat/features '*/python' web/schema tests/slow faults/slice faults/accounts
+      - if: failure()
+        run: tail -n 100 target/checks/*/*.log
       - uses: actions/upload-artifact@v4
         with:
-          name: ${{ matrix.runner }}
+          name: package-${{ matrix.runner }}
           path: target/package/*
           if-no-files-found: error
 
-  release:
+  checks:
     needs: package
+    uses: ./.github/workflows/all-checks.yml
+    with:
+      artifact: package-ubuntu-24.04
+
+  release:
+    needs: checks
     runs-on: ubuntu-24.04
     permissions:
       contents: write
     steps:
       - uses: actions/download-artifact@v4
         with:
+          pattern: package-*
           merge-multiple: true
       - name: Create a draft release
         env:
