@@ -18,31 +18,29 @@ use tidelog_broker::config::{BrokerConfig, ConfigError, Settings};
 use tidelog_broker::data_plane::DataPlane;
 use tidelog_broker::lifecycle::start_error::StartError;
 use tidelog_broker::partitions::table::ClusterSnapshot;
-use tidelog_broker::replicas::Node;
-use tidelog_broker::replicas::reach;
+use tidelog_broker::replicas::{Node, reach};
+use tidelog_broker::schedules::ticker;
+use tidelog_broker::security::audit_topic;
 use tidelog_grpc::dial::start_error::SecurityStartError;
 use tidelog_grpc::other_brokers::Forwarder;
-use tidelog_grpc::platform::Platform;
 use tidelog_grpc::port;
-use tidelog_grpc::tls::dialer::Dialer;
+use tidelog_grpc::services::security::SecurityService;
+use tidelog_grpc::services::trust::TrustService;
 use tidelog_kafka::KafkaServer;
 use tidelog_link::Running;
 use tidelog_log::environment::{Environment, RealEnvironment};
+use tidelog_port::platform::Platform;
+use tidelog_port::tls::dialer::Dialer;
 use tidelog_proto::ids::BrokerId;
 use tidelog_raft::metadata::{Address, AddressError, ListenerAddresses, RackError};
 use tidelog_raft::{DirectoryIdentity, Host, HostConfig, HostError, blocking};
 
-use crate::admin::kafka::FOR_KAFKA;
-use crate::admin::{AdminService, queues};
 use crate::alerts::{AlertGauges, rules};
 use crate::broker::advertised_address::advertised;
 use crate::broker::local_link::LocalLink;
 use crate::broker::process::{BindError, Ended, Ports, Process};
-use crate::schedules::ticker;
-use crate::security::service::SecurityService;
 use crate::security::startup::{self, Prepared};
-use crate::security::trust::TrustService;
-use crate::security::{audit_topic, upkeep};
+use crate::security::upkeep;
 use crate::trace_exporter::Exporter;
 use crate::transport::http::Pages;
 use crate::transport::{greeting, grpc, visitors};
@@ -73,8 +71,7 @@ impl Broker {
         Self::start_on(Platform::default(), settings).await
     }
 
-    /// Starts a broker on a platform that may be simulated. The future is boxed, so that its code is compiled once
-    /// here, and not again in every crate that awaits it.
+    /// Starts a broker on a platform that may be simulated.
     ///
     /// # Errors
     /// A config is invalid, a port or the data directory cannot be used, or the cluster rejects the broker.
@@ -107,8 +104,7 @@ impl Broker {
                 Node::open(environment.clone(), connector.clone(), plane.clone(), advertised, settings.described());
             let node = node.await.map_err(BrokerError::Start)?;
             disk_space::check(&environment, &plane).await;
-            let routes = port::routes(&node, queues::service(Arc::clone(&node)));
-            let routes = routes.add_service(AdminService::new(Arc::clone(&node)).into_server());
+            let routes = port::routes(&node);
             let signpost = Box::new(move |headers: &_| greeting::pointer(headers, Some(http_address)));
             let web = tidelog_web::start(&node, connector.clone(), routes.clone(), signpost);
             let (amqp, routes) = tidelog_amqp::start(&node, connector, routes);
@@ -116,15 +112,15 @@ impl Broker {
             let routes = routes.add_service(SecurityService::server(Arc::clone(&node)));
             let routes = routes.add_service(TrustService::server(Arc::clone(&node)));
             node.plane.metrics.register_collector(AlertGauges(Arc::downgrade(&node)));
-            node.spawn(Box::pin(upkeep::reload(Arc::clone(&node))));
-            spawn_once_registered(&node, Box::pin(upkeep::follow(Arc::clone(&node))));
-            spawn_once_registered(&node, Box::pin(audit_topic::run(Arc::clone(&node))));
-            spawn_once_registered(&node, Box::pin(rules::run(Arc::clone(&node))));
-            spawn_once_registered(&node, Box::pin(ticker::run(Arc::clone(&node))));
-            node.spawn(Box::pin(end_streams_after_panic(Arc::clone(&node))));
+            node.spawn(upkeep::reload(Arc::clone(&node)));
+            spawn_once_registered(&node,upkeep::follow(Arc::clone(&node)));
+            spawn_once_registered(&node,audit_topic::run(Arc::clone(&node)));
+            spawn_once_registered(&node,rules::run(Arc::clone(&node)));
+            spawn_once_registered(&node,ticker::run(Arc::clone(&node)));
+            node.spawn(end_streams_after_panic(Arc::clone(&node)));
             visitors::attach(&node);
             // Start serving before joining: other brokers must be able to reach this one for it to join the cluster.
-            let kafka = KafkaServer::start(&node, &FOR_KAFKA);
+            let kafka = KafkaServer::start(&node);
             ports.grpc = extra_ports::joined(&node, ports.grpc, std::mem::take(&mut ports.extra), &extra);
             let process = Process::start(ports, (routes, health), plane, environment);
             let broker = Self { process, kafka, amqp, web, node, address, http_address, exporter, dialer };
@@ -147,7 +143,7 @@ impl Broker {
                 tracing::warn!("{warning}");
             }
             broker.process.set_ready().await;
-broker.node.spawn(Box::pin(reach::run(Arc::clone(&broker.node), broker.process.cut_off_reporter())));
+broker.node.spawn(reach::run(Arc::clone(&broker.node), broker.process.cut_off_reporter()));
             Ok(broker)
         }
         .boxed()
@@ -273,13 +269,13 @@ async fn end_streams_after_panic(node: Arc<Node>) {
 
 /// Runs a background task from the broker's registration until its shutdown.
 #[track_caller]
-fn spawn_once_registered(node: &Node, task: BoxFuture<'static, ()>) {
+fn spawn_once_registered(node: &Node, task: impl Future<Output = ()> + Send + 'static) {
     let mut registered = node.registered.subscribe();
-    node.spawn(Box::pin(async move {
+    node.spawn(async move {
         // The wait cannot fail, because the task holds the node.
         drop(registered.wait_for(|registered| *registered).await);
         task.await;
-    }));
+    });
 }
 
 /// Returns the address that clients and other brokers use to reach this broker, which is bound to `listen`.

@@ -13,7 +13,6 @@ use tidelog_log::environment::Environment;
 use tidelog_proto::api::peer;
 use tidelog_proto::api::peer::answer::Message as Reply;
 use tidelog_proto::ids::BrokerId;
-use tidelog_proto::sorted_map::{SortedMap, filled};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -22,12 +21,6 @@ use crate::clock::{ClusterClock, STEP_MAX_MS};
 
 /// A broker counts as down if this broker has listened for this long, and no request has arrived from it.
 pub(super) const SILENCE: Duration = Duration::from_millis(1000);
-
-/// This broker counts as paused or cut off if it hears no majority for this long.
-const ABSENCE: Duration = Duration::from_secs(2);
-
-/// How long a broker may take to learn what has changed in its absence.
-const CATCHING_UP: Duration = Duration::from_secs(15);
 
 /// The number of clock readings kept per broker. Several are needed, because a delayed heartbeat distorts its reading.
 const CLOCK_READINGS: usize = 4;
@@ -43,34 +36,12 @@ pub(crate) struct Heartbeats {
     news: watch::Sender<u64>,
     /// Whether this broker rejects records for lack of disk space.
     pub(crate) is_full: AtomicBool,
-    contact: Mutex<Contact>,
-}
-
-/// When this broker has heard a majority.
-#[derive(Debug, Default)]
-struct Contact {
-    last: Option<Instant>,
-    /// The end of the last absence.
-    resumed: Option<Instant>,
-}
-
-impl Contact {
-    fn is_lost(&self) -> bool {
-        self.last.is_some_and(|last| last.elapsed() >= ABSENCE)
-    }
-
-    fn note(&mut self) {
-        if self.is_lost() {
-            self.resumed = Some(Instant::now());
-        }
-        self.last = Some(Instant::now());
-    }
 }
 
 /// The state behind the lock of [`Heartbeats`].
 #[derive(Debug, Default)]
 pub(crate) struct PeerHeartbeats {
-    brokers: SortedMap<BrokerId, Broker>,
+    brokers: BTreeMap<BrokerId, Broker>,
     /// What the failure detector has not seen yet.
     news: PeerNews,
     /// The groups whose leader may have changed since [`PeerHeartbeats::take_rerouted`].
@@ -157,7 +128,6 @@ impl Heartbeats {
             heard: Mutex::default(),
             news: watch::Sender::new(0),
             is_full: AtomicBool::new(false),
-            contact: Mutex::default(),
         }
     }
 
@@ -170,26 +140,11 @@ impl Heartbeats {
         self.news.subscribe()
     }
 
-    /// Notes whether this broker hears a majority of the `brokers`, which include itself. Call it regularly.
-    pub(super) fn check_contact(&self, brokers: impl ExactSizeIterator<Item = BrokerId>) {
-        let count = brokers.len();
-        let heard = 1 + brokers.filter(|broker| self.heard().is_up(*broker)).count();
-        if 2 * heard > count {
-            self.contact.lock().note();
-        }
-    }
-
-    /// Checks whether this broker is paused or cut off, or was so a moment ago.
-    pub(super) fn was_just_absent(&self) -> bool {
-        let contact = self.contact.lock();
-        contact.is_lost() || contact.resumed.is_some_and(|resumed| resumed.elapsed() < CATCHING_UP)
-    }
-
     /// Records a heartbeat, and returns the response.
     pub(crate) fn take(&self, from: BrokerId, heartbeat: peer::Heartbeat) -> Reply {
         let (version, is_news) = {
             let PeerHeartbeats { brokers, news, rerouted } = &mut *self.heard();
-            let broker = brokers.get_or_default(from);
+            let broker = brokers.entry(from).or_default();
             let was_down = broker.up_until.replace(Instant::now() + SILENCE).is_none();
             (broker.is_gone, broker.is_full) = (false, heartbeat.is_full);
             if let Some(time_ms) = heartbeat.time_ms {
@@ -249,7 +204,7 @@ impl Heartbeats {
     pub(crate) fn note_gone(&self, broker: BrokerId) {
         {
             let PeerHeartbeats { brokers, news, rerouted } = &mut *self.heard();
-            let broker = brokers.get_or_default(broker);
+            let broker = brokers.entry(broker).or_default();
             if mem::replace(&mut broker.is_gone, true) {
                 return;
             }
@@ -279,7 +234,7 @@ impl PeerHeartbeats {
     /// Returns the origin of each broker's clock. Only covers live brokers that report their time.
     pub(super) fn clock_origins(&self) -> BTreeMap<BrokerId, i64> {
         let up = self.brokers.iter().filter(|(_, broker)| broker.is_up());
-        filled(up.filter_map(|(id, broker)| Some((*id, broker.clock_origin()?))))
+        up.filter_map(|(id, broker)| Some((*id, broker.clock_origin()?))).collect()
     }
 
     /// Checks whether a broker has fallen silent or refuses connections. One that has just joined is neither up nor down.
@@ -363,24 +318,6 @@ mod tests {
         liveness.expire(Duration::ZERO);
         liveness.note_requests(PEER);
         assert!(!liveness.heard().is_up(PEER), "only a heartbeat brings it back");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn broker_is_absent_from_the_loss_of_its_majority_until_it_has_caught_up() {
-        let liveness = Heartbeats::new(Arc::new(SimulatedEnvironment::new(1)));
-        let hear_one_of = async |count: u32, span: Duration| {
-            for _ in 0..span.as_secs() {
-                answer(&liveness, peer::Heartbeat::default());
-                liveness.check_contact((0..count).map(|number| BrokerId::new(PEER.get() + number)));
-                advance(Duration::from_secs(1)).await;
-            }
-            liveness.was_just_absent()
-        };
-        advance(ABSENCE).await;
-        assert!(!hear_one_of(3, ABSENCE).await, "a start is no absence");
-        assert!(hear_one_of(5, ABSENCE).await, "a neighbour does not hide a cut");
-        assert!(hear_one_of(3, ABSENCE).await);
-        assert!(!hear_one_of(3, CATCHING_UP).await);
     }
 
     #[test]

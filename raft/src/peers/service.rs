@@ -33,7 +33,6 @@ use crate::peers::rpc_stream::bytes_of;
 use crate::peers::segment_transfer::{prefer_own_entries, truncate_diverged};
 use crate::snapshot::format::{StateContent, StoredState};
 use crate::state_machine::StateSnapshot;
-use crate::tasks::spawn;
 
 /// The timeout for the caller's handshake.
 const INTRODUCTION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -84,17 +83,11 @@ impl PeerService {
 
 type Responses<T> = BoxStream<'static, Result<T, Status>>;
 
-tidelog_proto::implement_service!(Peer for PeerService {
+#[tonic::async_trait]
+impl Peer for PeerService {
     type LinkStream = Responses<peer::Answers>;
     type ReadLogStream = Responses<peer::LogPart>;
-    fn describe(peer::DescribeRequest) -> peer::DescribeResponse;
-    fn link(Streaming<peer::Requests>) -> Responses<peer::Answers>;
-    fn install_state(Streaming<peer::StatePart>) -> peer::StateInstalled;
-    fn read_log(peer::ReadLogRequest) -> Responses<peer::LogPart>;
-    fn propose(peer::ProposeRequest) -> peer::ProposeResponse;
-});
 
-impl PeerService {
     async fn describe(
         &self,
         request: Request<peer::DescribeRequest>,
@@ -183,7 +176,7 @@ impl PeerService {
         let meta = SnapshotMetaOf::<TypeConfig> { last_log_id: Some(state.applied), last_membership: state.membership };
         let snapshot = SnapshotOf::<TypeConfig, _> { meta, snapshot: StateSnapshot(bytes) };
         let (answer, installed) = oneshot::channel();
-        spawn(async move {
+        tokio::spawn(async move {
             let installed = raft.install_full_snapshot(vote, snapshot).await;
             let is_taken = installed.as_ref().is_ok_and(|installed| installed.vote == vote);
             // openraft responds before the log is reset to start after the snapshot. Wait for that reset, because the
@@ -341,6 +334,11 @@ async fn reply(peers: &Peers, caller: BrokerId, group: LogIdentity, request: pee
             let (raft, _) = peers.groups().find(group, replica)?;
             let response = raft.handle_transfer_leader(wire::read_transfer(&transfer)?).await.ok()?;
             Some(wire::transfer_answer(&response))
+        }
+        Message::Compare(end) => {
+            let (_, log) = peers.groups().find(group, replica)?;
+            let last = wire::read_entry_id(end.last?)?;
+            log.history.has_committed(&wire::read_terms(&end.term_starts), last).map(Reply::HasLog)
         }
         // These are not addressed to a replica, so they are not handled here.
         Message::Heartbeat(_) | Message::Mark(_) => None,

@@ -19,15 +19,13 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use confirms::Confirms;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use settle::Verdict;
-use source::{Source, Unacked};
 use tidelog_broker::access::Access;
 use tidelog_broker::access::changes::Outcome;
+use tidelog_broker::access::permission::WriteTopic;
+use tidelog_broker::access::permit::Permit;
 use tidelog_broker::access::quota::Rate;
-use tidelog_proto::sorted_map::SortedMap;
 use tokio::sync::mpsc;
 
 use crate::hub::{Hub, Signal};
@@ -38,6 +36,9 @@ use crate::session::meter::Charge;
 use crate::session::outbox::ANSWERS_BYTES;
 use crate::wire::fault::{Fault, Result, ensure, fault};
 use crate::wire::method::Method;
+use confirms::Confirms;
+use settle::Verdict;
+use source::{Source, Unacked};
 
 /// The commands that run before their acks are sent on together.
 const BATCH: usize = 256;
@@ -65,7 +66,7 @@ pub(crate) struct Channel {
     confirms: Confirms,
     /// Set after `tx.select`.
     transaction: Option<tx::Transaction>,
-    sources: SortedMap<u64, Source>,
+    sources: BTreeMap<u64, Source>,
     last_source: u64,
     last_served: u64,
     unacked: BTreeMap<u64, Unacked>,
@@ -81,7 +82,7 @@ pub(crate) struct Channel {
     /// Wakes an idle channel, whose consumers must end with their permissions.
     rules_changed: Mutex<BoxFuture<'static, ()>>,
     /// The exchange or the topic that the last message was allowed to go to.
-    writable: String,
+    writable: Option<Arc<Permit<WriteTopic>>>,
     /// Whether the rules of the virtual host counted for that.
     is_writable_in_host: bool,
 }
@@ -92,7 +93,7 @@ impl Channel {
             number,
             confirms: Confirms::default(),
             transaction: None,
-            sources: SortedMap::new(),
+            sources: BTreeMap::new(),
             last_source: 0,
             last_served: 0,
             unacked: BTreeMap::new(),
@@ -103,7 +104,7 @@ impl Channel {
             signal: Arc::default(),
             rights_version: session.rights.version(),
             rules_changed: Mutex::new(session.rights.rules_changed()),
-            writable: String::new(),
+            writable: None,
             is_writable_in_host: false,
             hub,
             session,
@@ -262,7 +263,7 @@ impl Channel {
         // The messages return first, so that the next single active consumer gets them in order.
         let settled = self.settled().await;
         let cancelled = self.cancel(all).await;
-        self.sources = SortedMap::new();
+        self.sources = BTreeMap::new();
         poll_fn(|context| self.poll_confirms(context)).await.and(settled).and(cancelled)
     }
 

@@ -24,16 +24,22 @@ struct AmqpListener {
     /// `None` if the config `amqp` is off. The limits of connections bound the channel.
     server: Option<mpsc::UnboundedSender<Accepted>>,
     refused: Attempts,
+    /// Leads to the hub, once it has started.
+    relay: RelayService,
 }
 
 /// Starts the listener, which calls `services` as the broker's own client. Returns them with its service for peers.
 pub fn start(node: &Arc<Node>, connector: Connector, services: Routes) -> (Running, Routes) {
     let ((sender, accepted), relay) = (mpsc::unbounded_channel(), RelayService::default());
     let server = node.config.amqp.then_some(sender);
-    node.plane.listeners.register(Arc::new(AmqpListener { server, refused: Attempts::default() }));
+    node.plane.listeners.register(Arc::new(AmqpListener {
+        server,
+        refused: Attempts::default(),
+        relay: relay.clone(),
+    }));
     let metrics = Arc::new(Metrics::registered(&node.plane.metrics));
     let (home, running) = Home::new(node, connector, services.clone());
-    home.spawn(Box::pin(serve(Arc::clone(&home), metrics, relay.clone(), accepted)));
+    home.spawn(serve(Arc::clone(&home), metrics, relay.clone(), accepted));
     let relay = amqp_server::AmqpServer::new(relay).max_decoding_message_size(MESSAGE_BYTES_MAX);
     (running, services.add_service(relay))
 }
@@ -57,18 +63,22 @@ async fn serve(
     };
     relay.0.get_or_init(|| Arc::downgrade(&hub));
     while let Some((stream, caller)) = if next.is_some() { next.take() } else { accepted.recv().await } {
-        hub.home.spawn_for_client(Box::pin(connection::serve(
+        hub.home.spawn_for_client(connection::serve(
             Arc::clone(&hub),
             stream,
             caller.origin,
             hub.home.stopping.subscribe(),
-        )));
+        ));
     }
 }
 
 impl Listener for AmqpListener {
     fn recognises(&self, head: Head) -> bool {
         head.starts_with(b"AMQP")
+    }
+
+    fn rules_warning(&self) -> Option<String> {
+        self.relay.0.get()?.upgrade()?.overlapping_rule()
     }
 
     fn accept(&self, stream: Box<dyn ByteStream>, caller: Caller) -> BoxFuture<'_, ()> {

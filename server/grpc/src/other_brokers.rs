@@ -4,6 +4,7 @@
 //! forwarded at most once: the receiving broker rejects records of partitions that it does not lead. The records count
 //! against the forwarding broker's in-flight limits until the leader answers or the client's deadline passes.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -14,6 +15,7 @@ use parking_lot::Mutex;
 use tidelog_broker::limits::MESSAGE_BYTES_MAX;
 use tidelog_broker::remote::{Answer, OtherBrokers, Reply};
 use tidelog_proto::api::peer::participation_client::ParticipationClient;
+use tidelog_proto::api::peer::trust_client::TrustClient;
 use tidelog_proto::api::v1::admin_client::AdminClient;
 use tidelog_proto::api::v1::broker_client::BrokerClient;
 use tidelog_proto::api::v1::groups_client::GroupsClient;
@@ -21,7 +23,6 @@ use tidelog_proto::api::{decode_status_details, peer, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::BrokerId;
-use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::metadata::Address;
 use tidelog_raft::peers::{Connector, Peers};
 use tokio::sync::OnceCell;
@@ -38,9 +39,9 @@ const FORWARDED: &str = "tidelog-forwarded";
 pub struct Forwarder {
     connector: Connector,
     /// The address of each broker, and the connection to it. A broken connection reopens by itself.
-    channels: Mutex<SortedMap<u32, (String, Channel)>>,
+    channels: Mutex<BTreeMap<u32, (String, Channel)>>,
     /// The connections for transactions. One that fails is replaced, because only a new one is authenticated.
-    lanes: Mutex<SortedMap<(BrokerId, Lane), LazyChannel>>,
+    lanes: Mutex<BTreeMap<(BrokerId, Lane), LazyChannel>>,
 }
 
 /// A connection that its first caller opens.
@@ -117,6 +118,30 @@ impl OtherBrokers for Forwarder {
         })
     }
 
+    fn describe_broker<'a>(
+        &self,
+        peers: &'a Peers,
+        broker: BrokerId,
+        request: v1::DescribeBrokerRequest,
+    ) -> Answer<'a, v1::DescribeBrokerResponse> {
+        Box::pin(async move {
+            let mut client = AdminClient::new(peers.channel(broker).await.map_err(reason)?);
+            Ok(client.describe_broker(request).await.map_err(reason)?.into_inner())
+        })
+    }
+
+    fn confirm<'a>(
+        &self,
+        peers: &'a Peers,
+        broker: BrokerId,
+        request: peer::ConfirmRequest,
+    ) -> Answer<'a, peer::ConfirmResponse> {
+        Box::pin(async move {
+            let mut client = TrustClient::new(peers.channel(broker).await.map_err(reason)?);
+            Ok(client.confirm(request).await.map_err(reason)?.into_inner())
+        })
+    }
+
     fn has_group<'a>(&self, peers: &'a Peers, coordinator: BrokerId, group_id: &'a GroupId) -> Answer<'a, bool> {
         Box::pin(async move {
             let mut client = GroupsClient::new(peers.channel(coordinator).await.map_err(reason)?);
@@ -182,7 +207,7 @@ impl Forwarder {
         peers: &Peers,
         key: (BrokerId, Lane),
     ) -> Result<ParticipationClient<Channel>, v1::Error> {
-        let lane = Arc::clone(self.lanes.lock().get_or_default(key));
+        let lane = Arc::clone(self.lanes.lock().entry(key).or_default());
         let channel =
             lane.get_or_try_init(|| peers.channel(key.0)).await.map_err(|status| self.unanswered(key, &status))?;
         Ok(ParticipationClient::new(channel.clone()))

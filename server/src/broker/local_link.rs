@@ -1,4 +1,6 @@
 //! Lets a console in the broker's process call the cluster.
+//!
+//! Unlike the client of `tidelog-link`, it has no rights of its own, so that programs can bring their own pages.
 
 use std::io;
 use std::sync::Arc;
@@ -7,7 +9,7 @@ use tidelog_broker::access::gate::Gate;
 use tidelog_broker::access::tokens::{Holder, Session};
 use tidelog_broker::clock::now_ms;
 use tidelog_broker::connections::ByteStream;
-use tidelog_grpc::tls::dialer::Dialer;
+use tidelog_port::tls::dialer::Dialer;
 use tidelog_proto::security::Secret;
 
 const HOUR_MS: i64 = 60 * 60 * 1000;

@@ -17,20 +17,20 @@ use tidelog_broker::access::tokens::JoinToken;
 use tidelog_broker::access::{ClusterSecret, read_secret_file};
 use tidelog_broker::config::{BrokerConfig, TlsMode};
 use tidelog_broker::data_plane::DataPlane;
+use tidelog_broker::security::files::Files;
 use tidelog_grpc::dial;
 use tidelog_grpc::dial::start_error::SecurityStartError;
-use tidelog_grpc::tls::acceptor::Acceptor;
-use tidelog_grpc::tls::authority::authorities;
-use tidelog_grpc::tls::dialer::Dialer;
-use tidelog_grpc::tls::provider::provider;
 use tidelog_log::environment::{Environment, RealEnvironment};
+use tidelog_port::tls::acceptor::Acceptor;
+use tidelog_port::tls::authority::authorities;
+use tidelog_port::tls::dialer::Dialer;
+use tidelog_port::tls::provider::provider;
 use tidelog_proto::security::scram::Verifier;
 use tidelog_raft::metadata::Address;
 use tidelog_raft::peers::Connector;
 use tidelog_raft::{DirectoryIdentity, lone_founder};
 use tokio::time::Instant;
 
-use super::files::Files;
 use super::{joining, upkeep};
 
 /// What the rest of the start needs.
@@ -139,9 +139,10 @@ pub async fn check_files(config: &BrokerConfig) -> Result<(), SecurityStartError
 
 async fn read_jwt_keys(issuers: &JwtIssuers) -> Result<(), SecurityStartError> {
     for (issuer, keys) in issuers.all() {
-        provider()?;
         // An issuer that is offline must not keep the broker from starting, but a wrong file must.
-        if !upkeep::is_url(&issuer.keys) {
+        if upkeep::is_url(&issuer.keys) {
+            provider()?;
+        } else {
             let began_at = Instant::now();
             let unread = |error| SecurityStartError::JwtKeys(format!("{}: {error}", issuer.config_key("keys")));
             keys.replace(upkeep::fetch_jwt_keys(&issuer.keys).await, began_at).map_err(unread)?;

@@ -1,12 +1,13 @@
 //! The gRPC port, with health checks and reflection.
 
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 
 use tidelog_broker::data_plane::DataPlane;
 use tidelog_broker::limits::MESSAGE_BYTES_MAX;
-use tidelog_grpc::platform::Port;
 use tidelog_grpc::port;
+use tidelog_port::platform::Port;
 use tidelog_proto::api::FILE_DESCRIPTOR_SET;
 use tidelog_proto::api::v1::broker_server::Broker;
 use tokio::sync::{oneshot, watch};
@@ -63,7 +64,7 @@ pub async fn serve(
 ) -> Result<(), tonic::transport::Error> {
     plane.listeners.register(Arc::new(Signpost(http_address)));
     let (stopping, stopped) = oneshot::channel();
-    let mut served = port::serve(port, routes, plane, stopped);
+    let mut served = pin!(port::serve(port, routes, plane, stopped));
     tokio::select! {
         served = &mut served => return served,
         () = stop => drop(stopping),
@@ -75,7 +76,8 @@ pub async fn serve(
 mod tests {
     use std::collections::HashMap;
 
-    use tidelog_grpc::port::{FRAME_BYTES, HEADER_BYTES_MAX};
+    use tidelog_grpc::port::FRAME_BYTES;
+    use tidelog_port::http_api::HEADER_BYTES_MAX;
     use tidelog_raft::peers::PEER_WINDOW_BYTES;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpStream;

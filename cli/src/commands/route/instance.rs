@@ -3,22 +3,22 @@
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
-use chrono::Utc;
+use jiff::Timestamp;
 use serde_json::json;
 use tidelog_client::{
     AdminError, AutoCommit, CallError, Client, Compression, Consumer, ErrorCode, Filter, GroupDescription, Position,
     SendError, TopicDescription, TopicListing, TransactionState,
 };
-use tidelog_console::views::groups::existing;
-use tidelog_console::views::routes::RouteMark;
-use tidelog_records::route::{RoundError, Router, Sink};
 
 use super::Route;
 use super::mirror::Needs;
 use super::offsets::Resumption;
-use crate::error::{CommandError, RouteError};
+use super::router::{Router, Sink};
+use crate::error::{CommandError, RoundError, RouteError};
 use crate::terminal::note;
 use crate::topic_configs::config;
+use crate::views::groups::existing;
+use crate::views::routes::RouteMark;
 
 /// The timeout of sessions and transactions: how long a killed process holds its partitions and the target's readers.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -272,7 +272,7 @@ impl<'a> Instance<'a> {
         let members = admin.describe_group(&self.route.name).await?.members;
         for it in admin.list_transactions().await?.iter().filter(|it| it.id.starts_with(&prefix)) {
             let is_idle =
-                it.state != TransactionState::Open && it.updated_ms < (Utc::now() - TIMEOUT).timestamp_millis();
+                it.state != TransactionState::Open && it.updated_ms < (Timestamp::now() - TIMEOUT).as_millisecond();
             if is_idle && members.iter().all(|member| !member.client_id.starts_with(&it.id)) {
                 admin.delete_transactional_id(&it.id).await?;
             }

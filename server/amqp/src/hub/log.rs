@@ -7,11 +7,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::join_all;
 use prost::Message as _;
 use tidelog_broker::cluster::create_topics::create_internal;
 use tidelog_broker::replicas::Node;
-use tidelog_client::{AppendError, Client, Offset, OutOfRange, Position, Producer, RecordRef, embedded};
+use tidelog_client::{AppendError, Offset, RecordRef};
+use tidelog_link::{OwnClient, OwnProducer};
 use tidelog_proto::api::v1::{self, broker_client, list_offsets_query, list_offsets_result};
 use tidelog_proto::api::{TopicSelector, peer};
 use tidelog_proto::ids::{TopicId, TopicName};
@@ -23,6 +24,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::storage::CALL_TIMEOUT;
 use super::{Hub, Live};
 use crate::errors::{PATIENCE, Retries, unavailable};
+use crate::session::rights::on_topic;
 use crate::topology::Topology;
 use crate::topology::entry::{Change, Entry, Kind, key_of, new_id};
 use crate::wire::fault::{Result, ensure, fault};
@@ -45,9 +47,9 @@ const CONFIGS: [(&str, &str); 5] = [
 
 pub(super) struct Log {
     /// A producer of its own, so that declarations do not wait behind messages.
-    producer: Producer,
+    producer: OwnProducer,
     /// Another for conditional changes, whose refusals must not affect the others.
-    conditional: Producer,
+    conditional: OwnProducer,
     /// The offset after the last applied record.
     applied: watch::Sender<u64>,
     /// When the last successful catching up began. Locked during the next, so that concurrent misses share it.
@@ -57,9 +59,9 @@ pub(super) struct Log {
 }
 
 impl Log {
-    pub(super) async fn new(client: &Client) -> Result<Self> {
+    pub(super) async fn new(client: &OwnClient) -> Result<Self> {
         // A change must not take effect long after its method has failed.
-        let new = async || super::producer(client).delivery_timeout(PATIENCE).build().await.map_err(unavailable);
+        let new = async || client.producer(super::PRODUCER).await.map_err(unavailable);
         let (producer, conditional, applied) = (new().await?, new().await?, watch::Sender::new(0));
         Ok(Self { producer, conditional, applied, caught_up: Mutex::default(), ready: Default::default() })
     }
@@ -79,24 +81,22 @@ impl Hub {
     }
 
     /// Waits until this broker knows every change that was answered before the call, and the metadata of its writer.
-    pub(crate) fn catch_up(&self) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async {
-            let (called, retries) = (Instant::now(), Retries::new());
-            let mut caught_up = timeout(PATIENCE, self.log.caught_up.lock()).await?;
-            while caught_up.is_none_or(|at| at + ANNOUNCE_TIMEOUT / 2 < called) {
-                let began = Instant::now();
-                match self.read_to_end().await {
-                    Ok(()) => *caught_up = Some(began),
-                    Err(fault) => retries.after(fault).await?,
-                }
+    pub(crate) async fn catch_up(&self) -> Result<()> {
+        let (called, retries) = (Instant::now(), Retries::new());
+        let mut caught_up = timeout(PATIENCE, self.log.caught_up.lock()).await?;
+        while caught_up.is_none_or(|at| at + ANNOUNCE_TIMEOUT / 2 < called) {
+            let began = Instant::now();
+            match self.read_to_end().await {
+                Ok(()) => *caught_up = Some(began),
+                Err(fault) => retries.after(fault).await?,
             }
-            drop(caught_up);
-            self.log.ready.get_or_init(|| ());
-            let (version, mut state) = (self.topology.read().metadata_version, self.node().metadata.state());
-            // After `cluster recover`, that version may never come.
-            drop(timeout(CALL_TIMEOUT, state.wait_for(|state| state.metadata_version().get() >= version)).await);
-            Ok(())
-        })
+        }
+        drop(caught_up);
+        self.log.ready.get_or_init(|| ());
+        let (version, mut state) = (self.topology.read().metadata_version, self.node().metadata.state());
+        // After `cluster recover`, that version may never come.
+        drop(timeout(CALL_TIMEOUT, state.wait_for(|state| state.metadata_version().get() >= version)).await);
+        Ok(())
     }
 
     pub(super) fn is_caught_up(&self) -> bool {
@@ -105,49 +105,43 @@ impl Hub {
 
     /// Stores a change only if `holds` is true of the topology right before it. Returns whether it has. Gives up if
     /// other changes keep coming between, so that a later sweep decides.
-    pub(super) fn write_if<'a>(
-        &'a self,
-        holds: &'a (dyn Fn(&Topology) -> bool + Sync),
-        change: Change,
-    ) -> BoxFuture<'a, Result<bool>> {
-        Box::pin(async move {
-            let (key, value) = self.encode(change);
-            for _ in 0..CONFLICTS_MAX {
-                let expected = Offset::new(*self.log.applied.borrow());
-                if !holds(&self.topology.read()) {
-                    break;
-                }
-                let record = record(&key, value.as_deref(), self.timestamp_ms());
-                match self.log.conditional.append_at(AMQP_TOPIC, 0, expected, &[record]).await {
-                    Ok(end) => return self.announce(end.get()).await.map(|()| true),
-                    Err(AppendError::Mismatch { end, .. }) => self.read_to(end.get()).await?,
-                    Err(error) => return Err(unavailable(error)),
-                }
+    pub(super) async fn write_if(&self, holds: &(dyn Fn(&Topology) -> bool + Sync), change: Change) -> Result<bool> {
+        let (key, value) = self.encode(change);
+        let permit = on_topic(&self.own_access, &name())?;
+        for _ in 0..CONFLICTS_MAX {
+            let expected = Offset::new(*self.log.applied.borrow());
+            if !holds(&self.topology.read()) {
+                break;
             }
-            Ok(false)
-        })
+            let record = record(&key, value.as_deref(), self.timestamp_ms());
+            match self.log.conditional.append_at(&permit, expected, record).await {
+                Ok(end) => return self.announce(end.get()).await.map(|()| true),
+                Err(AppendError::Mismatch { end, .. }) => self.read_to(end.get()).await?,
+                Err(error) => return Err(unavailable(error)),
+            }
+        }
+        Ok(false)
     }
 
     /// Stores changes in their order, and waits until the brokers have applied them.
-    pub(super) fn write(&self, changes: Vec<Change>) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
-            if changes.is_empty() {
-                return Ok(());
-            }
-            embedded::learn_topic(&self.client, &name(), self.log_topic()?).await?;
-            let mut deliveries = Vec::new();
-            for change in changes {
-                let (key, value) = self.encode(change);
-                let record = record(&key, value.as_deref(), self.timestamp_ms());
-                let sent = embedded::try_send(&self.log.producer, AMQP_TOPIC, &record);
-                deliveries.push(sent.ok_or_else(|| unavailable("too many changes wait"))?.map_err(unavailable)?);
-            }
-            let mut last = None;
-            for delivery in deliveries {
-                last = delivery.await.map_err(unavailable)?.offset;
-            }
-            self.announce(if let Some(last) = last { last.get() + 1 } else { self.log_end().await? }).await
-        })
+    pub(super) async fn write(&self, changes: Vec<Change>) -> Result<()> {
+        if changes.is_empty() {
+            return Ok(());
+        }
+        self.client.learn_topic(&name(), self.log_topic()?, 0).await?;
+        let permit = on_topic(&self.own_access, &name())?;
+        let mut deliveries = Vec::new();
+        for change in changes {
+            let (key, value) = self.encode(change);
+            let record = record(&key, value.as_deref(), self.timestamp_ms());
+            let sent = self.log.producer.send(&permit, &record);
+            deliveries.push(sent.ok_or_else(|| unavailable("too many changes wait"))?.map_err(unavailable)?);
+        }
+        let mut last = None;
+        for delivery in deliveries {
+            last = delivery.await.map_err(unavailable)?.offset;
+        }
+        self.announce(if let Some(last) = last { last.get() + 1 } else { self.log_end().await? }).await
     }
 
     fn encode(&self, (id, entry): Change) -> (String, Option<Vec<u8>>) {
@@ -158,16 +152,14 @@ impl Hub {
         )
     }
 
-    fn announce(&self, topology_end: u64) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
-            let (state, broker_id) = (self.metadata(), self.me().get());
-            let request = peer::RelayRequest { broker_id, request_id: new_id(), topology_end, messages: Vec::new() };
-            let others = state.brokers().map(|(id, _)| id).filter(|id| *id != self.me() && self.node().is_up(*id));
-            let calls: Vec<_> = others.map(|id| self.call_relay(id, &request, ANNOUNCE_TIMEOUT)).collect();
-            // A broker that does not answer catches up before its next message.
-            join_all(calls).await;
-            self.read_to(topology_end).await
-        })
+    async fn announce(&self, topology_end: u64) -> Result<()> {
+        let (state, broker_id) = (self.metadata(), self.me().get());
+        let request = peer::RelayRequest { broker_id, request_id: new_id(), topology_end, messages: Vec::new() };
+        let others = state.brokers().map(|(id, _)| id).filter(|id| *id != self.me() && self.node().is_up(*id));
+        let calls: Vec<_> = others.map(|id| self.call_relay(id, &request, ANNOUNCE_TIMEOUT)).collect();
+        // A broker that does not answer catches up before its next message.
+        join_all(calls).await;
+        self.read_to(topology_end).await
     }
 
     pub(super) async fn read_to(&self, end: u64) -> Result<()> {
@@ -191,9 +183,9 @@ impl Hub {
     }
 
     async fn read_on(&self) -> Result<std::convert::Infallible> {
-        let from = Position::Offset(Offset::new(*self.log.applied.borrow()));
-        let reader = self.client.consumer().assign([(AMQP_TOPIC, 0, from)]).out_of_range(OutOfRange::Earliest);
-        let mut reader = reader.build().await.map_err(unavailable)?;
+        let permit = on_topic(&self.own_access, &name())?;
+        let from = *self.log.applied.borrow();
+        let mut reader = self.client.follow(&permit, from).await.map_err(unavailable)?;
         loop {
             let next = if let Ok(record) = timeout(PAUSE, reader.next()).await {
                 let record = record.ok_or_else(|| unavailable("the reader has ended"))?.map_err(unavailable)?;
@@ -237,7 +229,7 @@ impl Hub {
             ..Default::default()
         };
         let request = v1::ListOffsetsRequest { queries: vec![query], ..Default::default() };
-        let mut response = self.call(topic_id, 0, broker_client::LIST_OFFSETS, request).await?;
+        let mut response = self.ask(topic_id, 0, broker_client::LIST_OFFSETS, request).await?;
         match response.results.pop().and_then(|it| it.result) {
             Some(list_offsets_result::Result::Listed(listed)) => Ok(listed.offset.unwrap_or(0)),
             Some(list_offsets_result::Result::Error(error)) => Err(unavailable(error.message)),

@@ -3,17 +3,15 @@
 //! While such a broker is offline, its messages wait until it is back, or the sweep has removed its queues. A nack would
 //! make the publisher repeat a message that its other queues have.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tidelog_broker::removal::Removal;
-use tidelog_client::embedded;
 use tidelog_proto::api::peer::amqp_server::Amqp;
 use tidelog_proto::api::peer::{RelayRequest, RelayResponse, RelayedMessage, amqp_client};
 use tidelog_proto::ids::BrokerId;
-use tidelog_proto::sorted_map::SortedMap;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Request, Response, Status};
@@ -45,13 +43,13 @@ type Waiting = (RelayedMessage, Waiter);
 #[derive(Default)]
 pub(super) struct Relay {
     /// The task for each broker. Connections limit the messages that wait.
-    senders: Mutex<SortedMap<BrokerId, mpsc::UnboundedSender<Waiting>>>,
+    senders: Mutex<BTreeMap<BrokerId, mpsc::UnboundedSender<Waiting>>>,
     /// The last request of each broker and its answer, in case it is repeated.
-    answered: Mutex<SortedMap<u32, (u64, RelayResponse)>>,
+    answered: Mutex<BTreeMap<u32, (u64, RelayResponse)>>,
 }
 
 /// The gRPC service `tidelog.peer.v1.Amqp`. The hub starts when the cluster first uses AMQP.
-#[derive(Clone, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct RelayService(pub(crate) Arc<OnceLock<Weak<Hub>>>);
 
 impl Hub {
@@ -63,7 +61,7 @@ impl Hub {
             RelayedMessage { queue_id: queue.id, exchange, routing_key: key, properties, body, delay_ms, deaths };
         let start = || {
             let (sender, waiting) = mpsc::unbounded_channel();
-            self.home.spawn(Box::pin(Arc::clone(self).relay_all(to, waiting)));
+            self.home.spawn(Arc::clone(self).relay_all(to, waiting));
             sender
         };
         let (reply, outcome) = oneshot::channel();
@@ -72,29 +70,27 @@ impl Hub {
             drop(reply.send(self.missed(queue)));
         } else {
             let waiter = Waiter { queue_id: queue.id, deadline: Instant::now() + PATIENCE, reply };
-            drop(self.relay.senders.lock().get_or_insert_with(to, start).send((message, waiter)));
+            drop(self.relay.senders.lock().entry(to).or_insert_with(start).send((message, waiter)));
         }
         outcome
     }
 
     /// Repeats a request until it is answered, the broker is down, or `patience` has passed.
-    pub(super) fn call_relay<'a>(
-        &'a self,
+    pub(super) async fn call_relay(
+        &self,
         to: BrokerId,
-        request: &'a RelayRequest,
+        request: &RelayRequest,
         patience: Duration,
-    ) -> BoxFuture<'a, Option<RelayResponse>> {
-        Box::pin(async move {
-            let began = Instant::now();
-            while self.node().is_up(to) && began.elapsed() < patience {
-                let call = embedded::call(&self.client, to, amqp_client::RELAY, request.clone());
-                match timeout(patience.min(CALL_TIMEOUT), call).await {
-                    Ok(Ok(response)) => return Some(response),
-                    _ => sleep(RETRY).await,
-                }
+    ) -> Option<RelayResponse> {
+        let began = Instant::now();
+        while self.node().is_up(to) && began.elapsed() < patience {
+            let call = self.client.ask(to, amqp_client::RELAY, request.clone());
+            match timeout(patience.min(CALL_TIMEOUT), call).await {
+                Ok(Ok(response)) => return Some(response),
+                _ => sleep(RETRY).await,
             }
-            None
-        })
+        }
+        None
     }
 
     async fn relay_all(self: Arc<Self>, to: BrokerId, mut waiting: mpsc::UnboundedReceiver<Waiting>) {
@@ -135,7 +131,7 @@ impl Hub {
 
     fn receive(&self, request: RelayRequest) -> RelayResponse {
         let mut answered = self.relay.answered.lock();
-        let (last, response) = answered.get_or_default(request.broker_id);
+        let (last, response) = answered.entry(request.broker_id).or_default();
         if std::mem::replace(last, request.request_id) != request.request_id {
             response.refused.clear();
             for (place, message) in (0..).zip(request.messages) {
@@ -155,11 +151,8 @@ impl Hub {
     }
 }
 
-tidelog_proto::implement_service!(Amqp for RelayService {
-    fn relay(RelayRequest) -> RelayResponse;
-});
-
-impl RelayService {
+#[tonic::async_trait]
+impl Amqp for RelayService {
     async fn relay(&self, request: Request<RelayRequest>) -> Result<Response<RelayResponse>, Status> {
         let request = request.into_inner();
         if request.request_id == 0 {

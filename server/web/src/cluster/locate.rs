@@ -2,10 +2,8 @@
 
 use std::sync::Arc;
 
-use futures_util::future::BoxFuture;
 use tidelog_broker::access::permission::ReadTopic;
 use tidelog_broker::access::permit::Permit;
-use tidelog_client::embedded;
 use tidelog_proto::api::TopicSelector;
 use tidelog_proto::api::v1::list_offsets_query::Place;
 use tidelog_proto::api::v1::{self, broker_client, list_offsets_result};
@@ -21,6 +19,7 @@ const PARTITIONS_MAX: usize = 1000;
 
 /// The records that a reader has yet to read.
 pub(crate) struct Range {
+    pub(crate) permit: Permit<ReadTopic>,
     pub(crate) topic: Arc<Topic>,
     pub(crate) cursor: Arc<Cursor>,
     pub(crate) end: Arc<Cursor>,
@@ -47,40 +46,44 @@ impl Range {
 impl Cluster {
     /// Returns the range from `start` to the current end, in one partition or in all. If the log lacks that start,
     /// returns what is left of the range, and the reason.
-    pub(crate) fn locate<'a>(
-        &'a self,
-        permit: &'a Permit<ReadTopic>,
-        start: &'a Start,
+    pub(crate) async fn locate(
+        &self,
+        permit: &Permit<ReadTopic>,
+        start: &Start,
         partition: Option<u32>,
-    ) -> BoxFuture<'a, Result<(Range, Option<Failure>)>> {
-        Box::pin(async move {
-            let (retries, name) = (Retries::new(), &permit.target().name);
-            if let Start::Cursor(cursor) = start {
-                self.catch_up_unless(&|state| state.topic_by_name(name).is_none_or(|it| cursor.is_of(it.id))).await?;
+    ) -> Result<(Range, Option<Failure>)> {
+        let (retries, name) = (Retries::new(), &permit.target().name);
+        if let Start::Cursor(cursor) = start {
+            self.catch_up_unless(&|state| state.topic_by_name(name).is_none_or(|it| cursor.is_of(it.id))).await?;
+        }
+        self.catch_up_with(name, partition).await?;
+        loop {
+            let topic = self.topic(permit).await?;
+            check_partition(&topic, partition)?;
+            ensure!(
+                topic.partitions.len() <= PARTITIONS_MAX,
+                "HTTP reads topics of at most {PARTITIONS_MAX} partitions"
+            );
+            // A leader that was just replaced reports an old end. It steps down long before this time is over.
+            let trusts_end = retries.0.elapsed() > PATIENCE * 2 / 3;
+            match self
+                .bounds(permit, &topic, start, partition)
+                .await
+                .and_then(|it| resolve(permit.clone(), topic, start, partition, &it, trusts_end))
+            {
+                Ok(located) => return Ok(located),
+                Err(failure) => retries.after(failure).await?,
             }
-            self.catch_up_with(name, partition).await?;
-            loop {
-                let topic = self.topic(permit).await?;
-                check_partition(&topic, partition)?;
-                ensure!(
-                    topic.partitions.len() <= PARTITIONS_MAX,
-                    "HTTP reads topics of at most {PARTITIONS_MAX} partitions"
-                );
-                // A leader that was just replaced reports an old end. It steps down long before this time is over.
-                let trusts_end = retries.0.elapsed() > PATIENCE * 2 / 3;
-                match self
-                    .bounds(&topic, start, partition)
-                    .await
-                    .and_then(|it| resolve(topic, start, partition, &it, trusts_end))
-                {
-                    Ok(located) => return Ok(located),
-                    Err(failure) => retries.after(failure).await?,
-                }
-            }
-        })
+        }
     }
 
-    async fn bounds(&self, topic: &Topic, start: &Start, only: Option<u32>) -> Result<Vec<Bounds>> {
+    async fn bounds(
+        &self,
+        permit: &Permit<ReadTopic>,
+        topic: &Topic,
+        start: &Start,
+        only: Option<u32>,
+    ) -> Result<Vec<Bounds>> {
         let listed = self.offsets(topic, start, v1::IsolationLevel::ReadCommitted).await?;
         let of = |[first, end, anchor]: [u64; 3]| Bounds { first, stable: end.max(first), end: end.max(first), anchor };
         let mut all: Vec<_> = listed.into_iter().map(of).collect();
@@ -101,7 +104,7 @@ impl Cluster {
             let first: Vec<_> =
                 (0..).zip(&all).map(|(number, it)| if is_read(number) { it.first } else { it.stable }).collect();
             let ends: Vec<_> = all.iter().map(|bounds| bounds.stable).collect();
-            for (bounds, anchor) in all.iter_mut().zip(self.record_ends(topic, &first, &ends).await?) {
+            for (bounds, anchor) in all.iter_mut().zip(self.record_ends(permit, &first, &ends).await?) {
                 bounds.anchor = anchor;
             }
         }
@@ -124,7 +127,7 @@ impl Cluster {
                     slots.push((partition as usize, slot));
                 }
             }
-            let call = embedded::call(&self.client, leader, broker_client::LIST_OFFSETS, request);
+            let call = self.client.ask(leader, broker_client::LIST_OFFSETS, request);
             for ((partition, slot), result) in slots.into_iter().zip(timeout(CALL_TIMEOUT, call).await??.results) {
                 match result.result {
                     Some(list_offsets_result::Result::Error(error)) => return Err((*error).into()),
@@ -141,6 +144,7 @@ impl Cluster {
 }
 
 fn resolve(
+    permit: Permit<ReadTopic>,
     topic: Arc<Topic>,
     start: &Start,
     only: Option<u32>,
@@ -193,5 +197,5 @@ fn resolve(
         positions.push(position.clamp(first, end));
         ends.push(stable);
     }
-    Ok((Range { cursor: Cursor::new(topic.id, positions), end: Cursor::new(topic.id, ends), topic }, gap))
+    Ok((Range { permit, cursor: Cursor::new(topic.id, positions), end: Cursor::new(topic.id, ends), topic }, gap))
 }
