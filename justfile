@@ -152,7 +152,7 @@ console:
 
 # Test the HTTP API against its description, in a headless browser, and with many streams; kill a route 50 times
 web *ARGS:
-    tests/all/run web faults/route {{ ARGS }}
+    tests/all/run web idle/streams faults/route {{ ARGS }}
 
 # Update the documents that are generated from the code
 documents:

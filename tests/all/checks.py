@@ -121,7 +121,7 @@ CHECKS = [
     interop("web/schema", 20, "web/schema.py"),
     interop("web/browser", 30, "web/browser.py", "chromium"),
     *(Check(f"web/streams-{part}", 20, f'python3 tests/interop/web/streams.py {part} "$TIDELOG"')
-      for part in ("once", "idle", "faults")),
+      for part in ("once", "faults")),
     Check("web/console", 15, 'tests/console/run "$RESULTS/console"', "node chromium TIDELOG"),
 
     page("recipes/readme", "README"),
@@ -144,6 +144,7 @@ CHECKS = [
 
     # The targets of these hold on an idle machine, so no workflow runs them.
     Check("idle/instructions", 30, 'benches/weigh "$TIDELOG"', "valgrind"),
+    Check("idle/streams", 20, 'python3 tests/interop/web/streams.py idle "$TIDELOG"'),
     Check("idle/soak", 45, '"$BENCHES/soak"'),
 
     # These need checkouts of other projects, so no workflow runs them.
