@@ -8,8 +8,8 @@
 //! - [`alerts`], `trace_exporter`: alerts and traces
 //!
 //! ```
-//! use crate::Broker;
-//! use crate::config::Settings;
+//! use tidelog_server::Broker;
+//! use tidelog_server::config::Settings;
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! let data_dir = tempfile::tempdir()?;

@@ -6,7 +6,7 @@
 //! | `ranges` | the offsets that consumers read |
 //! | `report`, `chart` | the output |
 //!
-//! The clients are in [`self::clients`].
+//! The clients are in `clients`.
 
 mod chart;
 mod clients;

@@ -50,7 +50,8 @@ impl Run {
 impl From<Output> for Run {
     fn from(output: Output) -> Self {
         let [stdout, stderr] = [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap());
-        let stderr = stderr.split_inclusive('\n').filter(|line| !line.starts_with(UNOPTIMISED)).collect();
+        let [stdout, stderr] = [stdout, stderr]
+            .map(|text| text.split_inclusive('\n').filter(|line| !line.starts_with(UNOPTIMISED)).collect());
         Self { code: output.status.code().unwrap(), stdout, stderr }
     }
 }

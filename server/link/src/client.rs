@@ -21,7 +21,7 @@ use crate::Home;
 ///
 /// ```
 /// # use tidelog_broker::access::{permission::*, permit::Permit};
-/// async fn read(client: &crate::OwnClient, permit: &Permit<ReadTopic>) {
+/// async fn read(client: &tidelog_link::OwnClient, permit: &Permit<ReadTopic>) {
 ///     client.follow(permit, 0).await.unwrap();
 /// }
 /// ```
@@ -30,7 +30,7 @@ use crate::Home;
 ///
 /// ```compile_fail,E0308
 /// # use tidelog_broker::access::{permission::*, permit::Permit};
-/// async fn read(client: &crate::OwnClient, permit: &Permit<DescribeTopic>) {
+/// async fn read(client: &tidelog_link::OwnClient, permit: &Permit<DescribeTopic>) {
 ///     client.follow(permit, 0).await.unwrap();
 /// }
 /// ```

@@ -1,7 +1,7 @@
 //! A cluster within one process, for tests, with fault injection.
 //!
 //! ```
-//! use crate::TestCluster;
+//! use tidelog_server::TestCluster;
 //!
 //! # #[tokio::main(flavor = "multi_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -3,11 +3,13 @@
 use crate::source::{Source, contains_words};
 
 /// The code that may read the local wall clock: for certificates, logins, logs and displays.
-const WALL_CLOCK: [&str; 12] = [
+const WALL_CLOCK: [&str; 14] = [
     "server/broker/src/access/",
     "server/broker/src/clock.rs",
     "server/broker/src/data_plane.rs",
+    "server/broker/src/security/",
     "server/broker/src/trace/",
+    "server/grpc/src/services/trust.rs",
     "server/port/src/tls/",
     "server/kafka/src/sasl.rs",
     "server/src/alerts/",

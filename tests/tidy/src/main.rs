@@ -36,7 +36,7 @@ fn modules_do_not_import_each_other_in_circles() {
 #[test]
 fn every_message_is_fuzzed() {
     let protos = TREE.texts.iter().filter(|(path, _)| path.ends_with(".proto")).map(|(_, text)| text.as_str());
-    assert_tidy(&messages::not_fuzzed(protos, TREE.text("tests/fuzz/src/messages.rs")));
+    assert_tidy(&messages::not_fuzzed(protos, TREE.text("tests/fuzz/src/generated/messages.rs")));
 }
 
 #[test]

@@ -9,5 +9,5 @@ pub(crate) fn not_fuzzed<'a>(protos: impl IntoIterator<Item = &'a str>, fuzzed: 
     let sent = calls.flat_map(|call| call.split(['(', ')']).skip(1).step_by(2));
     let names = sent.map(|name| name.trim_start_matches("stream "));
     let missing = names.filter(|name| !contains_words(fuzzed, name));
-    missing.map(|name| format!("{name} is not fuzzed; add it to the end of tests/fuzz/src/messages.rs")).collect()
+    missing.map(|name| format!("{name} is not fuzzed; run `just api-code`")).collect()
 }

@@ -3,7 +3,6 @@
 //! A queue's task checks that a transaction is open and takes the accept in one step. So once the ledger has closed the
 //! transaction, a visit of that task finds all its accepts.
 
-use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use tidelog_log::LogIdentity;
 use tidelog_proto::ids::{PartitionId, ProducerId};
