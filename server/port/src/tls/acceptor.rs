@@ -197,7 +197,8 @@ fn issue(secret: &ClusterSecret, names: &[String]) -> Result<CertifiedKey, TlsEr
 fn configured(config: &BrokerConfig) -> Result<Option<Arc<CertifiedKey>>, TlsError> {
     let (Some(path), Some(key_path)) = (&config.tls_cert_file, &config.tls_key_file) else { return Ok(None) };
     let chain = read_certificates(path)?;
-    if certificate::validity_ms(&chain[0]).is_none_or(|validity| !validity.contains(&now_ms())) {
+    let is_current = certificate::validity_ms(&chain[0]).is_some_and(|validity| validity.contains(&now_ms()));
+    if !is_current || webpki::EndEntityCert::try_from(&chain[0]).is_err() {
         return Err(TlsError::file(
             path,
             "the first certificate has expired, is not valid yet, or is not X.509 version 3",

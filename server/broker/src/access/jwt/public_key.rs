@@ -34,15 +34,19 @@ impl PublicKey {
     pub(super) fn read(jwk: &Value) -> Option<Self> {
         use Algorithm::{ES256, ES384, EdDSA, PS256, PS384, PS512, RS256, RS384, RS512};
         let field = |name: &str| Some(jwk[name].as_str()?.trim_end_matches('='));
+        let bytes = |name: &str| BASE64.decode(field(name)?).ok();
         // A key that names no algorithm has the first of its kind.
         let (key, algorithms): (_, &[Algorithm]) = match (field("kty")?, field("crv")) {
-            ("RSA", _) if is_strong_modulus(field("n")?) => (
+            ("RSA", _) if is_strong_rsa(&bytes("n")?, &bytes("e")?) => (
                 DecodingKey::from_rsa_components(field("n")?, field("e")?),
                 &[RS256, RS384, RS512, PS256, PS384, PS512],
             ),
             ("EC", Some("P-256")) => (DecodingKey::from_ec_components(field("x")?, field("y")?), &[ES256]),
             ("EC", Some("P-384")) => (DecodingKey::from_ec_components(field("x")?, field("y")?), &[ES384]),
-            ("OKP", Some("Ed25519")) => (DecodingKey::from_ed_components(field("x")?), &[EdDSA]),
+            // The library panics on a shorter key.
+            ("OKP", Some("Ed25519")) if bytes("x")?.len() == 32 => {
+                (DecodingKey::from_ed_components(field("x")?), &[EdDSA])
+            }
             _ => return None,
         };
         let key = key.ok()?;
@@ -87,8 +91,12 @@ impl PublicKey {
     }
 }
 
-fn is_strong_modulus(text: &str) -> bool {
-    BASE64.decode(text).is_ok_and(|bytes| MODULUS_BYTES.contains(&bytes.iter().skip_while(|byte| **byte == 0).count()))
+/// Checks the big-endian numbers of an RSA key. The library does so only with each signature.
+fn is_strong_rsa(modulus: &[u8], exponent: &[u8]) -> bool {
+    let length = |number: &[u8]| number.iter().skip_while(|byte| **byte == 0).count();
+    let is_odd = |number: &[u8]| number.last().is_some_and(|byte| byte % 2 == 1);
+    let is_one = length(exponent) == 1 && exponent.ends_with(&[1]);
+    MODULUS_BYTES.contains(&length(modulus)) && is_odd(modulus) && length(exponent) <= 4 && is_odd(exponent) && !is_one
 }
 
 #[cfg(test)]
@@ -107,6 +115,7 @@ mod tests {
         assert_eq!(rsa(256, Some("PS512")), Some(Algorithm::PS512));
         assert_eq!(rsa(256, Some("HS256")), None);
         assert_eq!(rsa(128, None), None);
+        assert_eq!([1, 2, 3].map(|exponent| is_strong_rsa(&[0xff; 256], &[exponent])), [false, false, true]);
         assert_eq!(algorithm(json!({"kty": "oct", "k": "AQAB", "alg": "HS256"})), None);
         assert_eq!(algorithm(json!({"kty": "OKP", "crv": "Ed25519", "x": "AQAB"})), None);
         assert_eq!(algorithm(json!({"kty": "EC", "crv": "P-256", "x": "AQAB", "y": "AQAB"})), None);
