@@ -4,13 +4,13 @@
 mod tls;
 
 use std::error::Error;
-use std::{io, iter};
+use std::{env, io, iter};
 
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 use reqwest::Client;
-use reqwest::redirect::Policy;
+use reqwest::redirect::{Action, Attempt, Policy};
 use tidelog_raft::blocking;
 
 const REDIRECTS_MAX: usize = 5;
@@ -21,9 +21,11 @@ pub(crate) async fn send(request: Request<Bytes>, bytes_max: usize) -> io::Resul
     let request = reqwest::Request::try_from(request).map_err(explained)?;
     let is_https = request.url().scheme() == "https";
     // A redirect would turn a POST into a GET, whose success would hide that the body was not delivered.
-    let redirects = if request.method() == Method::GET { Policy::limited(REDIRECTS_MAX) } else { Policy::none() };
+    let redirects = if request.method() == Method::GET { Policy::custom(follow) } else { Policy::none() };
     let mut builder = Client::builder().redirect(redirects).https_only(is_https).referer(false);
-    if !is_https || matches!(request.url().host_str(), Some("localhost" | "127.0.0.1" | "[::1]")) {
+    // The library applies `*` only to names, not to addresses.
+    let is_exempt = ["NO_PROXY", "no_proxy"].iter().any(|name| env::var(name).is_ok_and(|hosts| hosts.trim() == "*"));
+    if !is_https || is_exempt || matches!(request.url().host_str(), Some("localhost" | "127.0.0.1" | "[::1]")) {
         // A proxy would see the token in a plain request, and has a loopback of its own.
         builder = builder.no_proxy();
     }
@@ -37,7 +39,20 @@ pub(crate) async fn send(request: Request<Bytes>, bytes_max: usize) -> io::Resul
     if bytes_max == 0 {
         return Ok((head.status, Bytes::new()));
     }
-    Ok((head.status, Limited::new(body, bytes_max).collect().await.map_err(io::Error::other)?.to_bytes()))
+    Ok((
+        head.status,
+        Limited::new(body.map_err(explained), bytes_max).collect().await.map_err(io::Error::other)?.to_bytes(),
+    ))
+}
+
+fn follow(redirect: Attempt<'_>) -> Action {
+    if redirect.url().scheme() != "https" {
+        redirect.error("the server redirects to an address without https")
+    } else if redirect.previous().len() > REDIRECTS_MAX {
+        redirect.error("the server redirects too often")
+    } else {
+        redirect.follow()
+    }
 }
 
 /// Returns an error with its causes, and without its URL.
