@@ -2,8 +2,9 @@
 
 use std::fmt;
 
-use jiff::tz::TimeZone;
 use tidelog_proto::text::Timestamp;
+
+use crate::records::clock::LOCAL_ZONE;
 
 /// Shows milliseconds since 1970 as local time with its UTC offset.
 #[derive(Clone, Copy, Debug)]
@@ -13,6 +14,6 @@ impl fmt::Display for LocalTimestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Ok(time) = jiff::Timestamp::from_millisecond(self.0) else { return Timestamp(self.0).fmt(f) };
         let format = if time.subsec_millisecond() == 0 { "%F %T %:z" } else { "%F %T%.3f %:z" };
-        write!(f, "{}", time.to_zoned_datetime(TimeZone::system()).strftime(format))
+        write!(f, "{}", time.to_zoned_datetime(LOCAL_ZONE.clone()).strftime(format))
     }
 }

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use jiff::{ToSpan as _, ZonedDateTime};
+use jiff::{Timestamp, ToSpan as _};
 use tidelog_proto::filter::{Filter, FilterError};
 use tidelog_proto::text::{DurationError, TimeError, parse_duration, parse_time};
 
-use crate::records::clock::clock;
+use crate::records::clock::{LOCAL_ZONE, clock};
 
 /// The lowest accepted rate, in records per second. It equals one record a day.
 const RECORD_RATE_MIN: f64 = 1.0 / 86_400.0;
@@ -33,7 +33,7 @@ pub(crate) fn filter(text: &str) -> Result<Filter, FilterError> {
 /// The text is not a time.
 pub(crate) fn time_ms(text: &str) -> Result<i64, TimeError> {
     let text = text.strip_prefix('@').unwrap_or(text);
-    let tomorrow = ZonedDateTime::now().date().saturating_add(1.day());
+    let tomorrow = LOCAL_ZONE.to_datetime(Timestamp::now()).date().saturating_add(1.day());
     let text = match text.strip_prefix("tomorrow") {
         // Add 00:00 to get local midnight, because a date without a time is parsed as midnight UTC.
         Some("") => format!("{tomorrow} 00:00"),
