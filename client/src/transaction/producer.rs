@@ -274,7 +274,7 @@ impl TransactionalProducer {
         if Handle::try_current().is_ok() {
             // After a failure, the next transaction or the timeout aborts this one.
             tokio::spawn(async move {
-                drop(cluster.call(Target::Leader(&topic, partition), END_TRANSACTION, request).await)
+                drop(cluster.call(Target::Leader(&topic, partition), END_TRANSACTION, request).await);
             });
         }
     }

@@ -98,7 +98,7 @@ impl Plan {
     /// Keeps their owners from reading `partitions`, whose committed offsets are not final.
     pub(crate) fn withhold(&mut self, partitions: &[LogIdentity]) {
         self.is_withholding = !partitions.is_empty();
-        for (_, reading) in &mut self.reading {
+        for reading in self.reading.values_mut() {
             for partition in partitions {
                 reading.remove(partition);
             }
