@@ -7,6 +7,7 @@ mod error;
 mod lone_cluster;
 mod old_replicas;
 mod superseded_metadata;
+mod truncated;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -341,6 +342,7 @@ impl Host {
     /// # Errors
     /// See [`Host::remove_group`].
     pub async fn remove_topic(&self, topic_id: TopicId) -> Result<(), HostError> {
+        self.remove_truncated_records(topic_id).await?;
         let remembered = self.hard_states.partition_count(topic_id);
         let (environment, dir) = (Arc::clone(&self.environment), self.dir.path().to_owned());
         let identity = move |partition| LogIdentity { topic_id, partition: PartitionId::new(partition) };

@@ -51,8 +51,6 @@ struct Known {
     has_met_restored: bool,
     /// Whether a broker has ever entered `restored`.
     has_ever_met_restored: bool,
-    /// The mark of each other broker that was stored at the start, or else the first one since.
-    first: BTreeMap<BrokerId, DirectoryMark>,
 }
 
 impl Marks {
@@ -87,14 +85,7 @@ impl Marks {
             None => DirectoryMark { series: environment.random_u64(), count: 0, count_at_start: 0 },
         };
         let has_ever_met_restored = restored.remove(&me);
-        let known = Mutex::new(Known {
-            own,
-            first: others.clone(),
-            others,
-            restored,
-            has_ever_met_restored,
-            ..Known::default()
-        });
+        let known = Mutex::new(Known { own, others, restored, has_ever_met_restored, ..Known::default() });
         Ok(Self { environment, path, me, known, writing: Mutex::default() })
     }
 
@@ -149,7 +140,6 @@ impl Marks {
     pub(crate) fn note(&self, broker: BrokerId, mark: DirectoryMark) {
         let is_outdated = self.is_outdated(broker, mark);
         let mut known = self.known.lock();
-        known.first.entry(broker).or_insert(mark);
         known.has_ever_met_restored |= is_outdated;
         known.has_met_restored |= is_outdated;
         if known.others.insert(broker, mark).is_some_and(|seen| seen.series != mark.series) {
@@ -173,13 +163,6 @@ impl Marks {
 
     pub(crate) fn has_ever_met_restored(&self) -> bool {
         self.known.lock().has_ever_met_restored
-    }
-
-    /// Checks whether `broker` may have restarted since the previous run of this one. `current` is its answer, if any.
-    pub(crate) fn may_have_restarted(&self, broker: BrokerId, current: Option<DirectoryMark>) -> bool {
-        self.known.lock().first.get(&broker).is_some_and(|first| {
-            current.is_none_or(|mark| first.series != mark.series || first.count_at_start != mark.count_at_start)
-        })
     }
 
     pub(crate) fn note_rejection(&self, reason: &str) {

@@ -72,13 +72,13 @@ impl Host {
         Ok(aside)
     }
 
-    /// Checks whether a replica has saved records that it had to truncate.
+    /// Checks whether this broker has segments of a partition, apart from old replicas.
     ///
     /// # Errors
     /// Fails on an I/O error.
-    pub async fn has_truncated_records(&self, identity: LogIdentity) -> Result<bool, HostError> {
-        let dir = state_dir(&identity.dir(self.path()));
-        self.in_dir(dir, |environment, dir| Ok(!or_none(truncated::list(environment, dir))?.is_empty())).await
+    pub async fn has_log(&self, identity: LogIdentity) -> Result<bool, HostError> {
+        let files = self.in_dir(identity.dir(self.path()), |environment, dir| or_none(environment.list_files(dir)));
+        Ok(files.await?.iter().any(|file| SegmentName::parse_log(file).is_some()))
     }
 
     /// Lists the old replicas of some partitions.
@@ -174,7 +174,7 @@ pub(super) fn mark(environment: &dyn Environment, dir: &Path, name: &str) -> io:
 }
 
 /// Treats a missing directory as an empty one.
-fn or_none(files: io::Result<Vec<String>>) -> io::Result<Vec<String>> {
+pub(super) fn or_none(files: io::Result<Vec<String>>) -> io::Result<Vec<String>> {
     match files {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         files => files,

@@ -102,34 +102,42 @@ fn a_replica_that_a_restored_majority_has_moved_away_is_kept() {
     eventually(&cluster, "topic alter t -c retention_ms=none");
     let copy = snapshot(&cluster, &third);
     cluster.done("produce t -z none --value acknowledged");
-    // The first save may have begun before the copy. After the next ones, broker 1 knows a later mark of broker 3.
-    for broker in [3, 3, 1, 1] {
-        let marks = || fs::read(dir_of(&cluster, broker).join("marks")).ok();
-        let before = marks();
-        poll("the broker saves its marks", || (marks() != before).then_some(()));
-    }
     drop(third);
     cluster.done("dev kill 1");
     fs::remove_dir_all(dir_of(&cluster, 3)).unwrap();
     fs::rename(copy, dir_of(&cluster, 3)).unwrap();
 
-    let [_second, third] = [start(&cluster, 2), start(&cluster, 3)];
+    let _majority = [start(&cluster, 2), start(&cluster, 3)];
     eventually(&Shell::at(&address_of(&cluster, 2)), "cluster reassign t/0 2,3");
-    // Broker 1 cannot ask broker 3 for its mark.
-    drop(third);
     let dir = cluster.log_dir(1, 0);
     assert!(kept_records(&dir, &mut start(&cluster, 1)).contains("acknowledged"));
 }
 
-/// Waits until a broker has dealt with its moved replica in `dir`, and returns the segments that it has kept.
+/// Waits until a broker has dealt with its moved replica in `dir`, and returns the records that it has kept.
 fn kept_records(dir: &Path, broker: &mut Process) -> String {
     // If its metadata are in conflict, the broker stops, and leaves the replica in place.
     poll("the broker has dealt with the replica", || {
         (!dir.exists() || broker.0.try_wait().unwrap().is_some()).then_some(())
     });
     let kept = if dir.exists() { dir.to_owned() } else { dir.with_extension("damaged") };
-    let bytes: Vec<u8> = files(&kept, "log").into_iter().flat_map(|file| fs::read(file).unwrap()).collect();
+    let data_dir = dir.ancestors().find(|dir| dir.join("brokers").exists()).unwrap();
+    let dirs = [kept.join("state"), kept, data_dir.join("truncated")].into_iter().filter(|dir| dir.exists());
+    let kept = dirs.flat_map(|dir| [files(&dir, "log"), files(&dir, "truncated")].concat());
+    let bytes: Vec<u8> = kept.flat_map(|file| fs::read(file).unwrap()).collect();
     String::from_utf8_lossy(&bytes).into_owned()
+}
+
+#[test]
+#[ignore = "slow; `just slow` runs it"]
+fn a_follower_that_was_moved_while_it_was_down_is_compared_and_deleted() {
+    let (cluster, [second, _third]) = three_brokers();
+    let first = Shell::at(&address_of(&cluster, 1));
+    eventually(&first, "cluster transfer-leader t/0 3");
+    first.done("produce t --value second");
+    let dir = cluster.log_dir(2, 0);
+    drop(second);
+    eventually(&first, "cluster reassign t/0 3,1");
+    assert_eq!(kept_records(&dir, &mut start(&cluster, 2)), "");
 }
 
 /// Regression: a leaving replica often misses the last entries of its move, and was kept for that alone.

@@ -77,8 +77,13 @@ impl TruncatedRecords {
 }
 
 fn is_due(name: &str, log_start_offset: Offset, now_ms: i64) -> bool {
+    *name < *format!("{:020}", log_start_offset.get()) && is_old(name, now_ms)
+}
+
+/// Checks whether a file was saved over a week ago.
+pub(crate) fn is_old(name: &str, now_ms: i64) -> bool {
     let saved_ms = name.trim_end_matches(ENDING).splitn(3, '-').nth(2).and_then(|ms| ms.parse::<i64>().ok());
-    *name < *format!("{:020}", log_start_offset.get()) && saved_ms.is_some_and(|ms| now_ms.saturating_sub(ms) > KEPT_MS)
+    saved_ms.is_some_and(|ms| now_ms.saturating_sub(ms) > KEPT_MS)
 }
 
 /// Lists the files of truncated records in `dir`, by ascending offset.
@@ -135,5 +140,13 @@ mod tests {
         let saved = super::list(host.environment().as_ref(), &dir).unwrap();
         assert!(String::from_utf8_lossy(&fs::read(dir.join(&saved[0])).unwrap()).contains("only here"));
         assert_eq!(host.peers().metrics().truncated_records.get(), 1);
+
+        groups[0].close().await.unwrap();
+        host.detach_truncated_records(GROUP).await.unwrap();
+        host.remove_group(GROUP).await.unwrap();
+        let detached = || fs::read_dir(host.path().join("truncated")).unwrap().count();
+        assert_eq!(detached(), saved.len(), "the records outlast their replica");
+        host.remove_topic(GROUP.topic_id).await.unwrap();
+        assert_eq!(detached(), 0, "but not their topic");
     }
 }

@@ -49,19 +49,12 @@ impl Peers {
         self.0.marks.restored()
     }
 
-    /// Asks the other brokers for their marks, and checks whether any has run on an older copy of its data directory.
-    /// Returns `None` if that may have gone unnoticed, because a broker has restarted or does not answer.
-    pub async fn meets_restored_broker(&self) -> Option<bool> {
+    /// Asks the live brokers for their marks, and checks whether any has run on an older copy of its data directory.
+    pub async fn meets_restored_broker(&self) -> bool {
         let others = self.others();
-        let restarts = others.iter().map(|&broker| async move {
-            let mark = if self.is_down(broker) { None } else { self.fetch_mark(broker, false).await };
-            self.0.marks.may_have_restarted(broker, mark)
-        });
-        let is_unknown = join_all(restarts).await.contains(&true);
-        if self.0.marks.has_met_restored(&others) {
-            return Some(true);
-        }
-        (!is_unknown).then_some(false)
+        let live = others.iter().filter(|broker| !self.is_down(**broker));
+        join_all(live.map(|broker| self.fetch_mark(*broker, false))).await;
+        self.0.marks.has_met_restored(&others)
     }
 
     /// Checks whether this broker has ever found another on an older copy, also in an earlier run.
@@ -70,13 +63,13 @@ impl Peers {
         self.0.marks.has_ever_met_restored()
     }
 
-    async fn fetch_mark(&self, broker: BrokerId, advance: bool) -> Option<peer::DirectoryMark> {
+    async fn fetch_mark(&self, broker: BrokerId, advance: bool) {
         let message = Some(Message::Mark(peer::MarkRequest { advance }));
         let link = self.link(broker);
         let reply = link.urgent.ask(peer::Request { message, ..peer::Request::default() }, ASK_TIMEOUT);
-        let Ok(Some(Reply::Mark(mark))) = timeout(ASK_TIMEOUT, reply).await else { return None };
-        self.0.marks.note(broker, mark);
-        Some(mark)
+        if let Ok(Some(Reply::Mark(mark))) = timeout(ASK_TIMEOUT, reply).await {
+            self.0.marks.note(broker, mark);
+        }
     }
 
     async fn advance_mark(&self) -> io::Result<()> {

@@ -2,13 +2,18 @@
 
 use std::collections::BTreeSet;
 use std::mem;
+use std::time::Duration;
 
 use tidelog_log::LogIdentity;
 use tidelog_raft::metadata::Partition;
-use tidelog_raft::{HostError, OldReplica};
+use tidelog_raft::{HostError, OldReplica, ReplicaId};
+use tokio::time::Instant;
 
 use super::{Node, maintenance};
 use crate::removal::Removal;
+
+/// How often the broker looks for old files of truncated records.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(3600);
 
 #[derive(Debug, Default)]
 pub(super) struct OldReplicas {
@@ -36,10 +41,12 @@ pub(super) async fn may_have_last_copy(
     Ok(node.peers().has_ever_met_restored_broker() && node.host.has_truncated_records(identity).await?)
 }
 
-/// Sets the files of this broker's previous replica of a partition aside.
-pub(super) async fn set_aside(node: &Node, identity: LogIdentity, partition: &Partition) -> Result<(), HostError> {
-    let must_stay = may_have_last_copy(node, identity, partition).await?;
-    let successor = partition.replica_on(node.config.node_id).filter(|_| !must_stay);
+/// Sets the files of this broker's previous replica aside. They are deleted once `successor` has caught up, if any.
+pub(super) async fn set_aside(
+    node: &Node,
+    identity: LogIdentity,
+    successor: Option<ReplicaId>,
+) -> Result<(), HostError> {
     let dir = node.host.quarantine_until(identity, successor).await?;
     tracing::warn!(partition = %identity, dir = %dir.display(), "rebuilding replica; old files set aside");
     node.old_replicas.lock().to_visit.insert(identity);
@@ -57,8 +64,15 @@ pub(super) async fn run(node: &Node) {
             .extend(state.topics().flat_map(|topic| topic.partitions()).map(|(identity, _)| identity));
     }
     let mut ticks = maintenance::ticks();
+    let mut next_expiry = Instant::now();
     loop {
         ticks.tick().await;
+        if let Some(now) = node.clock().confirmed().filter(|_| next_expiry <= Instant::now()) {
+            next_expiry = Instant::now() + EXPIRY_INTERVAL;
+            if let Err(error) = node.host.expire_truncated_records(now).await {
+                tracing::warn!(%error, "failed to delete old truncated records, will retry");
+            }
+        }
         let partitions = Vec::from_iter(mem::take(&mut node.old_replicas.lock().to_visit));
         if !partitions.is_empty()
             && let Err(error) = visit(node, partitions.clone()).await

@@ -139,9 +139,8 @@ async fn reconcile(
     let wanted = wanted_here(node, state, topics);
     let unwanted = take_unwanted(node, topics, &wanted);
     close(node, state, unwanted.clone()).await;
-    let contained = moved_replicas::compare(state, unwanted).await;
     node.offline.lock().retain(|identity| !topics.contains(&identity.topic_id) || wanted.contains_key(identity));
-    let (removed, mut failed) = moved_replicas::delete(node, state, topics, &contained).await;
+    let (removed, mut failed) = moved_replicas::delete(node, state, topics, unwanted).await;
     failed.extend(open_missing(node, &wanted).await);
     failed.extend(apply_settings(node, &wanted).await);
     routing::update(node);
@@ -178,8 +177,7 @@ fn wanted_here(node: &Node, state: &MetadataState, topics: &Topics) -> Wanted {
         .filter_map(|topic_id| state.topic(*topic_id))
         .flat_map(|topic| {
             let settings = Arc::new(node.defaults().settings(&topic.configs));
-            let keeps_groups = topic.internal && topic.name.as_str() == COORDINATOR_TOPIC;
-            let kind = if keeps_groups { GroupKind::ConsumerGroups } else { GroupKind::Records };
+            let kind = kind_of(topic);
             let here = |(identity, partition): (LogIdentity, &metadata::Partition)| {
                 let (replica, settings) = (partition.replica_on(me)?, Arc::clone(&settings));
                 let topic = topic.name.clone();
@@ -204,6 +202,11 @@ fn wanted_here(node: &Node, state: &MetadataState, topics: &Topics) -> Wanted {
             topic.partitions().filter_map(here).collect::<Vec<_>>()
         })
         .collect()
+}
+
+fn kind_of(topic: &metadata::Topic) -> GroupKind {
+    let keeps_groups = topic.internal && topic.name.as_str() == COORDINATOR_TOPIC;
+    if keeps_groups { GroupKind::ConsumerGroups } else { GroupKind::Records }
 }
 
 /// Takes the replicas of `topics` that are no longer assigned to this broker. If a replica was removed and added again,

@@ -109,7 +109,6 @@ impl Shares {
 
 impl Measured {
     /// Creates empty results.
-    #[expect(clippy::missing_panics_doc, reason = "the bounds of the histogram are constants")]
     pub(crate) fn new(schedule: &Schedule) -> Self {
         let state = State {
             latencies: Histogram::new_with_max(LATENCY_MAX, 3).expect("the bounds are allowed"),
