@@ -197,7 +197,9 @@ fn every_command_of_the_readme_works() {
     fs::write(cluster.home.path().join("text.txt"), "some text\n".repeat(1000)).unwrap();
     let mut user = User::new(cluster.home.path(), Vec::new());
     tutorial::follow(&user, "README.md");
-    let commands = commands("README.md");
+    assert!(document("README.md").contains("\ncargo run -- demo\n"));
+    let mut commands = commands("README.md");
+    commands.insert(0, "tidelog demo".to_owned());
     assert!(commands.len() > 10, "{commands:?}");
     commands.iter().for_each(|command| user.follow(command));
     user.finish();

@@ -167,6 +167,10 @@ fn a_moved_replica_with_records_that_the_others_lack_is_kept() {
     let dir = cluster.log_dir(2, 0);
     cluster.done("dev kill 1");
     let third_shell = Shell::at(&address_of(&cluster, 3));
+    // A broker's first producer changes the metadata. After the copy, that would only fence broker 2.
+    for broker in [2, 3] {
+        eventually(&Shell::at(&address_of(&cluster, broker)), "produce t --value early");
+    }
     eventually(&third_shell, "topic alter t -c retention_ms=none");
     let copy = snapshot(&cluster, &third);
     third_shell.done("produce t -z none --value acknowledged");
