@@ -48,7 +48,11 @@ pub(super) async fn set_aside(
     successor: Option<ReplicaId>,
 ) -> Result<(), HostError> {
     let dir = node.host.quarantine_until(identity, successor).await?;
-    tracing::warn!(partition = %identity, dir = %dir.display(), "rebuilding replica; old files set aside");
+    if successor.is_some() {
+        tracing::warn!(partition = %identity, dir = %dir.display(), "rebuilding replica; old files set aside");
+    } else {
+        tracing::warn!(partition = %identity, dir = %dir.display(), "removed replica may have the last copy of records; old files set aside");
+    }
     node.old_replicas.lock().to_visit.insert(identity);
     node.plane.metrics.removed(Removal::ReplicaSetAside, 1);
     Ok(())

@@ -108,12 +108,11 @@ impl Removed<'_> {
         if closed.has_conflict() {
             return false;
         }
-        // The leader has compared a log that has the entry of its own move.
-        if closed.is_leaving() {
-            return true;
+        if let Some(is_contained) = closed.is_contained_in(&self.partition.replicas).await {
+            return is_contained;
         }
-        let is_rebuilt_after_damage = closed.is_lost() && self.successor().is_some();
-        closed.is_contained_in(&self.partition.replicas).await.unwrap_or(is_rebuilt_after_damage)
+        // Brokers of 0.3.0 cannot answer. But the leader has compared a log that has the entry of its own move.
+        closed.is_leaving() || closed.is_lost() && self.successor().is_some()
     }
 
     async fn delete(&self, is_redundant: bool) -> Result<(), HostError> {
