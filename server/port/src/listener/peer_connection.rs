@@ -38,7 +38,7 @@ pub(crate) async fn read_settings(stream: &mut (impl AsyncRead + Unpin), head: &
     Ok(())
 }
 
-/// Returns whether the first bytes of a connection, after [`read_settings`], announce the window of a broker.
+/// Returns whether the first bytes of a connection, after `read_settings`, announce the window of a broker.
 pub fn is_peer(head: &[u8]) -> bool {
     let mut settings = head.get(PREFACE_BYTES + FRAME_HEADER_BYTES..).unwrap_or_default().chunks_exact(SETTING_BYTES);
     settings.any(|setting| setting[..2] == INITIAL_WINDOW_SIZE && setting[2..] == PEER_WINDOW_BYTES.to_be_bytes())
