@@ -229,7 +229,7 @@ impl Group {
         let metrics = self.replica.raft.metrics();
         let metrics = metrics.borrow_watched();
         let next_voters = metrics.membership_config.membership().get_joint_config().last();
-        let is_learner = metrics.membership_config.membership().learner_ids().any(|id| id == self.replica.id);
+        let is_learner = metrics.membership_config.membership().non_write_voter_ids().any(|id| id == self.replica.id);
         !is_learner && next_voters.is_none_or(|voters| !voters.contains(&self.replica.id))
     }
 
