@@ -223,14 +223,13 @@ impl Group {
         self.replica.raft.voter_ids().collect()
     }
 
-    /// Checks whether this replica's own log says that it is no member, or a voter that is about to be none.
+    /// Checks whether this replica's own log says that it is a voter, and is about to be none.
     #[must_use]
     pub fn is_leaving(&self) -> bool {
         let metrics = self.replica.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let next_voters = metrics.membership_config.membership().get_joint_config().last();
-        let is_learner = metrics.membership_config.membership().non_write_voter_ids().any(|id| id == self.replica.id);
-        !is_learner && next_voters.is_none_or(|voters| !voters.contains(&self.replica.id))
+        let configs = metrics.membership_config.membership().get_joint_config();
+        matches!(&configs[..], [old, new] if old.contains(&self.replica.id) && !new.contains(&self.replica.id))
     }
 
     /// Asks `replicas` whether they have committed all entries of this one, which is closed; `None` if none can tell.

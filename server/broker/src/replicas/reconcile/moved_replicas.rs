@@ -112,7 +112,7 @@ impl Removed<'_> {
             return is_contained;
         }
         // Brokers of 0.3.0 cannot answer. But the leader has compared a log that has the entry of its own move.
-        closed.is_leaving() || closed.is_lost() && self.successor().is_some()
+        closed.is_leaving() || closed.reader().end_index().get() == 0 || closed.is_lost() && self.successor().is_some()
     }
 
     async fn delete(&self, is_redundant: bool) -> Result<(), HostError> {
