@@ -79,6 +79,8 @@ CHECKS = [
     Check("faults/slice", 30, 'tests/prove/slice "$TIDELOG"', "strace PROVE"),
     Check("faults/accounts", 30, 'tests/prove/accounts "$TIDELOG"', f"{ACCOUNTS} PROVE"),
     prove("kills-and-cuts", "--faults 12 --fault kill,cut"),
+    prove("leaders", "--faults 12 --fault kill-coordinator,transfer"),
+    prove("rolling-restarts", "--faults 5 --fault rolling-restart"),
     prove("one-broker", "--brokers 1 --faults 20 --fault kill --hurry"),
     prove("mixture", "--faults 20 --fault kill-all,pause,one-way-cut,slow-disk,failed-sync,resets", "strace"),
     prove("disks", "--faults 20 --fault power-cut,power-cut-all,full-disk --hurry", "root mkfs.ext4"),

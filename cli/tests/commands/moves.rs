@@ -1,10 +1,8 @@
-//! Reassigning partitions and replacing a lost disk, both under load.
+//! Reassigning partitions and replacing a lost disk. `prove` does both under load.
 
 use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
-use tidelog_client::Client;
-use tidelog_prove::{LOAD_TOPIC, Load};
 use tidelog_testkit::pass;
 
 use crate::dev_cluster::DevCluster;
@@ -17,15 +15,10 @@ const DEFAULT_RATE_MIB: u64 = 16;
 
 const PARTITIONS: u32 = 6;
 
-async fn load(cluster: &DevCluster) -> Load {
-    let client = Client::connect(cluster.bootstrap()).await.unwrap();
-    Load::start(&client, PARTITIONS, Duration::from_millis(2)).await
-}
-
 /// A partition move must still complete if a broker is killed during the move.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test]
 #[ignore = "takes long; `just long` runs it"]
-async fn a_large_partition_moves_at_the_limited_rate_while_brokers_are_killed() {
+fn a_large_partition_moves_at_the_limited_rate_while_brokers_are_killed() {
     let mib = env::var("TIDELOG_MOVED_MIB").map_or(MOVED_MIB, |text| text.parse().unwrap());
     let cluster = DevCluster::up_on_default_ports();
     cluster.done("topic create big -p 1 -c segment_bytes=67108864");
@@ -36,16 +29,12 @@ async fn a_large_partition_moves_at_the_limited_rate_while_brokers_are_killed() 
         cluster.done(&format!("produce big -z none {}", file.display()));
     }
     cluster.done("dev up -n 4");
-    let mut load = load(&cluster).await;
-    pass(Duration::from_secs(3));
-    eprintln!("before the move: {}", load.take_latencies());
     let begun = Instant::now();
     cluster.done("cluster reassign big/0 4,2,3");
     let taken = begun.elapsed();
-    eprintln!("while {mib} MiB moved, in {taken:?}: {}", load.take_latencies());
+    eprintln!("{mib} MiB moved in {taken:?}");
     let least = Duration::from_secs(mib / DEFAULT_RATE_MIB);
     assert!(taken > least.mul_f64(0.8), "{taken:?} is too fast for {mib} MiB");
-    load.progress("a move").await;
 
     // Move the partition three more times, and kill a different participant each time: first the source broker, then
     // the target broker, then a broker that keeps its replica.
@@ -58,19 +47,26 @@ async fn a_large_partition_moves_at_the_limited_rate_while_brokers_are_killed() 
             let moved = moving.join().unwrap();
             assert!(moved.contains("was moved to brokers"), "{moved}");
         });
-        load.progress(&format!("a move during which broker {victim} was killed")).await;
     }
     cluster.wait_until_healthy();
     let partition = &cluster.json("topic describe big", "partition")[0];
     assert_eq!(partition["high_watermark"].as_u64(), Some(mib.div_ceil(16) * 64 * 16));
-    load.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test]
 #[ignore = "slow; `just slow` runs it"]
-async fn partitions_move_and_a_lost_disk_is_replaced_under_load() {
+fn partitions_move_and_a_lost_disk_is_replaced() {
     let cluster = DevCluster::up_on_default_ports();
-    let mut load = load(&cluster).await;
+    cluster.done(&format!("topic create t -p {PARTITIONS}"));
+    let mut written = String::new();
+    let mut write = |step: &str| {
+        let line = format!("after {step}\n");
+        for partition in 0..PARTITIONS {
+            cluster.produce(&format!("t --partition {partition}"), &line);
+        }
+        written.push_str(&line);
+    };
+    write("the start");
     let restart = |broker: u32| {
         cluster.done(&format!("dev kill {broker}"));
         cluster.done(&format!("dev restart {broker}"));
@@ -81,13 +77,13 @@ async fn partitions_move_and_a_lost_disk_is_replaced_under_load() {
 
     // Move all replicas from broker 1, which leads some partitions, to the new broker.
     for partition in 0..PARTITIONS {
-        let moved = cluster.done(&format!("cluster reassign {LOAD_TOPIC}/{partition} 4,2,3"));
+        let moved = cluster.done(&format!("cluster reassign t/{partition} 4,2,3"));
         assert!(moved.contains("was moved to brokers 4, 2, 3"), "{moved}");
         if partition == PARTITIONS / 2 {
             restart(4);
         }
     }
-    load.progress("the moves").await;
+    write("the moves");
     cluster.wait_until_healthy();
     cluster.done("cluster rebalance");
     let brokers = cluster.json("dev status", "broker");
@@ -100,20 +96,20 @@ async fn partitions_move_and_a_lost_disk_is_replaced_under_load() {
     assert_eq!(cluster.run("dev restart 2").code, 1);
     let log = fs::read_to_string(cluster.data_dir().join("broker-2.log")).unwrap();
     assert!(log.contains("tidelog cluster replace 2"), "{log}");
-    load.progress("the loss of a disk").await;
+    write("the loss of a disk");
     cluster.done("cluster replace 2");
     cluster.done("dev restart 2");
     cluster.wait_until_healthy();
 
     // The replaced broker counts towards the quorum again, so the cluster can tolerate losing another broker.
     cluster.done("dev kill 3");
-    load.progress("the end of another broker").await;
+    write("the end of another broker");
     cluster.done("dev restart 3");
     cluster.wait_until_healthy();
 
     // The cluster restores the third replica of a coordinator partition by itself, so an assignment of two replicas
     // does not last. The command must return instead of waiting for that assignment forever.
-    cluster.done(&format!("consume {LOAD_TOPIC} --group readers -o start -n 1"));
+    cluster.done("consume t --group readers -o start -n 1");
     let undone = cluster.run("cluster reassign __coordinator/0 2,4");
     assert!(undone.code == 0 || undone.stderr.contains("another change moved __coordinator/0 to"), "{undone:?}");
 
@@ -122,14 +118,16 @@ async fn partitions_move_and_a_lost_disk_is_replaced_under_load() {
     cluster.done("cluster add 1");
     let removed = cluster.done("cluster remove 3");
     assert!(removed.contains("broker 3 was removed from the cluster"), "{removed}");
-    load.progress("the removal of a broker").await;
+    write("the removal of a broker");
     let members = cluster.json("cluster members", "member");
     let members: Vec<u64> = members.iter().map(|member| member["broker"].as_u64().unwrap()).collect();
     assert_eq!(members, [1, 2, 4]);
     cluster.done("dev kill 3");
     assert_eq!(cluster.run("dev restart 3").code, 1, "a removed broker does not start");
     cluster.refuses("cluster remove 2", "the cluster has 2 brokers");
-    assert!(load.finish().await > 0);
+    for partition in 0..PARTITIONS {
+        assert_eq!(cluster.done(&format!("consume t -p {partition} -o start:end")), written);
+    }
 }
 
 /// Regression test: a rebalance counted only replicas, so a broker with empty partitions got no data.

@@ -51,6 +51,8 @@ rules! {
     OffsetRealtime = "offset-realtime",
     /// An offset that was acknowledged twice.
     OffsetReuse = "offset-reuse",
+    /// A send that a rolling restart delayed for longer than elections take.
+    RestartStall = "restart-stall",
     /// A reported log end offset that is too low: a record at or after it was already known to be stored.
     EndStale = "end-stale",
     /// A log start offset that moved back.

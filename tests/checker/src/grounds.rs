@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::history::{Action, FaultState, History, Outcome};
+use crate::history::{Action, FaultState, History, Outcome, ROLLING_RESTART};
 use crate::logs::Logs;
 
 /// The minimum number of records that have to be acknowledged and read in each partition.
@@ -55,7 +55,8 @@ fn faults(history: &History, has_failover: bool) -> Vec<String> {
     // that crashes leaves unknown outcomes even without a fault.
     let mut of_log = history.operations.iter().filter(|operation| !matches!(operation.action, Action::Queue(_)));
     let is_felt = has_failover || of_log.any(|operation| operation.outcome == Outcome::Unknown);
-    if !acted.is_empty() && !is_felt {
+    // A rolling restart is meant to pass unnoticed.
+    if acted.keys().any(|name| *name != ROLLING_RESTART) && !is_felt {
         doubts.push("there were faults, but no client noticed them".to_owned());
     }
     doubts

@@ -11,6 +11,9 @@ use crate::transaction_events::TransactionEvent;
 /// The value of a record, which is unique within its partition.
 pub(crate) type Value = u64;
 
+/// The name of the fault that shuts down and starts one broker after the other.
+pub(crate) const ROLLING_RESTART: &str = "rolling-restart";
+
 /// One line of a history. A single writer appends all lines in order, so all times come from the same clock.
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct Event {

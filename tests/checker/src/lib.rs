@@ -9,7 +9,7 @@
 //! | `logs` | collects what all operations reveal about each partition |
 //! | `contents` | finds records that are lost, corrupt, stored twice, or were never sent |
 //! | `reading` | finds records that a consumer skipped or read twice |
-//! | `sending` | finds records that are stored out of order |
+//! | `sending` | finds records that are stored out of order, and sends that a rolling restart stalls |
 //! | `ends` | finds log start and end offsets that move back |
 //! | `groups` | finds partitions with two owners, lost and late commits, skipped records |
 //! | `queues` | finds violations of the guarantees of queues |

@@ -1,14 +1,18 @@
-//! Finds records that are stored out of order.
+//! Finds records that are stored out of order, and sends that a rolling restart stalls.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use crate::anomalies::{Anomalies, Rule};
-use crate::history::{Action, History, Moment, Outcome};
+use crate::history::{Action, FaultState, History, Moment, Outcome, ROLLING_RESTART};
 use crate::logs::Logs;
+
+/// How long a send may take during a rolling restart: enough for elections, but not for a request timeout.
+const RESTART_SEND_NS_MAX: u64 = 12_000_000_000;
 
 pub(crate) fn check(history: &History, logs: &Logs<'_>, anomalies: &mut Anomalies) {
     check_senders(history, logs, anomalies);
     check_time(history, anomalies);
+    check_restarts(history, anomalies);
 }
 
 /// Checks that each process's records are stored in the order in which they were sent.
@@ -64,6 +68,31 @@ fn check_time(history: &History, anomalies: &mut Anomalies) {
                     *known = u64::max(*known, offset);
                 }
             }
+        }
+    }
+}
+
+/// Checks the duration of the sends that overlap a rolling restart and no other fault.
+fn check_restarts(history: &History, anomalies: &mut Anomalies) {
+    for send in &history.operations {
+        let Action::Send { partition, .. } = &send.action else { continue };
+        let taken_ns = send.ended_at.saturating_sub(send.begun_at);
+        if taken_ns <= RESTART_SEND_NS_MAX {
+            continue;
+        }
+        let mut faults = HashSet::new();
+        for operation in history.operations.iter().take_while(|operation| operation.begun < send.ended) {
+            let Action::Fault { name, state } = &operation.action else { continue };
+            if *state == FaultState::Healed && operation.begun < send.begun {
+                faults.remove(name.as_str());
+            } else {
+                faults.insert(name.as_str());
+            }
+        }
+        if faults == HashSet::from([ROLLING_RESTART]) {
+            anomalies.add(Rule::RestartStall, || {
+                format!("{partition}: a send of process {} took {} ms", send.process, taken_ns / 1_000_000)
+            });
         }
     }
 }

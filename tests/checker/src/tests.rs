@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::anomalies::Rule;
-use crate::history::{Action, Event, FaultState, History, HistoryError, Kind, Value};
+use crate::history::{Action, Event, FaultState, History, HistoryError, Kind, ROLLING_RESTART, Value};
 use crate::verdict::{Status, Verdict};
 
 const PARTITION: &str = "t/0";
@@ -68,6 +68,10 @@ impl Story {
 
     fn fault(self, state: FaultState) -> Self {
         self.event(99, Kind::Ok, Action::Fault { name: "kill".to_owned(), state })
+    }
+
+    fn restart(self, state: FaultState) -> Self {
+        self.event(99, Kind::Ok, Action::Fault { name: ROLLING_RESTART.to_owned(), state })
     }
 
     fn owns(self, process: u64, epoch: u64, from: Option<u64>) -> Self {
@@ -241,6 +245,20 @@ fn an_offset_is_acknowledged_once() {
 }
 
 #[test]
+fn a_rolling_restart_stalls_no_send() {
+    let sent_in = |mut story: Story, seconds: u64| {
+        story = story.sent(1, &[(10, 0)]);
+        story.0.last_mut().unwrap().time += (seconds - 1) * 1_000_000_000;
+        story
+    };
+    let restarting = story().restart(FaultState::Begun);
+    sent_in(restarting.clone(), 13).breaks(&[Rule::RestartStall]);
+    sent_in(restarting.clone(), 12).breaks_nothing();
+    sent_in(restarting.clone().fault(FaultState::Begun), 13).breaks_nothing();
+    sent_in(restarting.restart(FaultState::Healed), 13).breaks_nothing();
+}
+
+#[test]
 fn partition_offsets_only_grow() {
     story().sent(1, &[(10, 5)]).listed(2, 0, 5).breaks(&[Rule::EndStale]);
     story().sent(1, &[(10, 5)]).listed(2, 0, 6).breaks_nothing();
@@ -351,6 +369,7 @@ fn a_history_with_too_little_proves_nothing() {
 fn faults_need_an_effect_that_clients_notice() {
     let status = |story: Story| story.verdict().status();
     let felt = grounded().fault(FaultState::Begun).sent_and(1, 200, Kind::Info);
+    assert_eq!(status(grounded().restart(FaultState::Begun).restart(FaultState::Acted)), Status::Valid);
     assert_eq!(status(felt.clone()), Status::Unknown);
     assert_eq!(status(felt.fault(FaultState::Acted)), Status::Valid);
     assert_eq!(status(grounded().fault(FaultState::Begun).fault(FaultState::Acted)), Status::Unknown);

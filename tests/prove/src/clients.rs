@@ -51,7 +51,7 @@ pub const COORDINATOR_COUNT: u32 = 8;
 const WATCHED: &str = "watched";
 
 /// A group whose members join and leave.
-pub(crate) const SHARED: &str = "shared";
+pub const SHARED: &str = "shared";
 
 /// Returns the rack of a broker. Every broker has its own rack.
 #[must_use]

@@ -18,7 +18,7 @@ mod transactions;
 mod until;
 
 pub use accounts::{Account, Accounts, Books, Entry, Rules, persist};
-pub use clients::{COORDINATOR_COUNT, COORDINATORS, Clients, Connect, PARTITIONS, TOPIC, rack};
+pub use clients::{COORDINATOR_COUNT, COORDINATORS, Clients, Connect, PARTITIONS, SHARED, TOPIC, rack};
 pub use link::{Dial, Socket, dial};
 pub use load::{LOAD_TOPIC, Load};
 pub use plain::connect;

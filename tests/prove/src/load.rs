@@ -6,7 +6,7 @@
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use tidelog_client::{Client, Consumer, NewTopic, Partitioning, Position, Producer, Record};
@@ -24,22 +24,11 @@ const IN_FLIGHT_MAX: usize = 100_000;
 /// The producer's delivery timeout. It is longer than any fault, so no send fails.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Counts one kind of event in a partition, either acknowledgements or reads. Also tracks the longest pause between two
-/// events.
-#[derive(Clone, Copy, Debug, Default)]
-struct Events {
-    count: u64,
-    last: Option<Instant>,
-    longest_gap: Duration,
-}
-
-/// What producer and consumer have observed.
+/// The numbers of acknowledged and of read records, by partition.
 #[derive(Debug, Default)]
 struct Observed {
-    acks: Vec<Events>,
-    reads: Vec<Events>,
-    /// The time from sending each record to its acknowledgement.
-    latencies: Vec<Duration>,
+    acks: Vec<u64>,
+    reads: Vec<u64>,
 }
 
 /// A running producer and consumer.
@@ -50,20 +39,8 @@ pub struct Load {
     tasks: JoinSet<()>,
 }
 
-impl Events {
-    fn add(&mut self) {
-        let now = Instant::now();
-        let gap = self.last.replace(now).map_or(Duration::ZERO, |last| now - last);
-        (self.count, self.longest_gap) = (self.count + 1, self.longest_gap.max(gap));
-    }
-}
-
 fn lock(observed: &Mutex<Observed>) -> MutexGuard<'_, Observed> {
     observed.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-fn sum(events: &[Events]) -> u64 {
-    events.iter().map(|events| events.count).sum()
 }
 
 impl Load {
@@ -77,8 +54,8 @@ impl Load {
         let producer = Arc::new(producer.build().await.expect("valid settings"));
         let start = (0..partitions).map(|partition| (LOAD_TOPIC, partition, Position::Start));
         let consumer = client.consumer().assign(start).build().await.expect("partitions that exist");
-        let none = || vec![Events::default(); partitions as usize];
-        let observed = Arc::new(Mutex::new(Observed { acks: none(), reads: none(), latencies: Vec::new() }));
+        let none = || vec![0; partitions as usize];
+        let observed = Arc::new(Mutex::new(Observed { acks: none(), reads: none() }));
         let mut load = Self { observed, is_over: Arc::default(), tasks: JoinSet::new() };
         for partition in 0..partitions {
             let (observed, is_over) = (Arc::clone(&load.observed), Arc::clone(&load.is_over));
@@ -103,7 +80,7 @@ impl Load {
     pub async fn progress(&mut self, after: &str) {
         let counts = |load: &Self| -> Vec<u64> {
             let observed = lock(&load.observed);
-            observed.acks.iter().chain(&observed.reads).map(|events| events.count).collect()
+            observed.acks.iter().chain(&observed.reads).copied().collect()
         };
         let before = counts(self);
         until(&format!("every partition makes progress after {after}"), async || {
@@ -111,25 +88,6 @@ impl Load {
             counts(self).iter().zip(&before).all(|(now, before)| now > before).then_some(())
         })
         .await;
-    }
-
-    /// Returns the longest pause between two acknowledgements and the longest pause between two reads. Both cover all
-    /// partitions since the previous call.
-    #[must_use]
-    pub fn take_gaps(&self) -> (Duration, Duration) {
-        let mut observed = lock(&self.observed);
-        let take =
-            |events: &mut Vec<Events>| events.iter_mut().map(|events| std::mem::take(&mut events.longest_gap)).max();
-        (take(&mut observed.acks).unwrap_or_default(), take(&mut observed.reads).unwrap_or_default())
-    }
-
-    /// Summarises the latencies measured since this method was last called.
-    #[must_use]
-    pub fn take_latencies(&self) -> String {
-        let mut taken = std::mem::take(&mut lock(&self.observed).latencies);
-        taken.sort_unstable();
-        let at = |percent: usize| taken.get(taken.len() * percent / 100).copied().unwrap_or_default();
-        format!("{} acks, p50 {:?}, p99 {:?}", taken.len(), at(50), at(99))
     }
 
     /// Stops the producer, waits until the consumer has read all records, and returns their number.
@@ -142,7 +100,7 @@ impl Load {
             self.check();
             let (acked, read) = {
                 let observed = lock(&self.observed);
-                (sum(&observed.acks), sum(&observed.reads))
+                (observed.acks.iter().sum::<u64>(), observed.reads.iter().sum::<u64>())
             };
             // If the consumer's task is the only one left, all records have been sent.
             let is_sent = self.tasks.len() == 1;
@@ -168,21 +126,18 @@ async fn send(
                 return None;
             }
             let record = Record::to(LOAD_TOPIC).partition(partition).value(number.to_string());
-            let begun = Instant::now();
             let delivery = producer.send(record).await.expect("the buffer has room");
-            let acked = async move { (delivery.await.expect("the producer retries"), begun.elapsed()) };
+            let acked = async move { delivery.await.expect("the producer retries") };
             Some((acked, number + 1))
         }
     });
     let mut acked = pin!(sent.buffered(IN_FLIGHT_MAX).enumerate());
-    while let Some((number, (stored, latency))) = acked.next().await {
+    while let Some((number, stored)) = acked.next().await {
         // A broker that detects a duplicate may no longer know the offset of the first copy.
         if let Some(offset) = stored.offset {
             assert_eq!(offset.get(), number as u64, "record {number} of partition {partition}");
         }
-        let mut observed = lock(&observed);
-        observed.latencies.push(latency);
-        observed.acks[partition as usize].add();
+        lock(&observed).acks[partition as usize] += 1;
     }
 }
 
@@ -191,14 +146,14 @@ async fn read(mut consumer: Consumer, observed: Arc<Mutex<Observed>>) {
         let record = record.expect("stored records are readable");
         let partition = record.partition.get();
         let mut observed = lock(&observed);
-        let events = &mut observed.reads[partition as usize];
+        let count = &mut observed.reads[partition as usize];
         let value = record.value.as_deref().map(String::from_utf8_lossy);
-        let expected = events.count;
+        let expected = *count;
         assert_eq!(
             (record.offset.get(), value),
             (expected, Some(expected.to_string().into())),
             "partition {partition}"
         );
-        events.add();
+        *count += 1;
     }
 }

@@ -61,7 +61,7 @@ struct Arguments {
     /// Number of brokers.
     #[arg(long, default_value_t = 3)]
     brokers: u32,
-    /// Number of faults to inject.
+    /// Number of faults to inject. They are divided evenly among the kinds.
     #[arg(long, default_value_t = 20)]
     faults: u32,
     /// Faults to choose from [default: all; with --queues: kills, pauses and cuts; with --transactions: also moves].
@@ -136,8 +136,10 @@ async fn prove(arguments: &Arguments) -> Result<Option<Status>, Box<dyn Error>> 
     if let Some(fault) = arguments.kinds.iter().find(|kind| queues.is_some() && kind.needs_groups()) {
         return Err(format!("the fault {} is not available with --queues", fault.name()).into());
     }
-    if arguments.transaction_run.transactions && arguments.kinds.contains(&Fault::LostMajority) {
-        return Err("the fault lost-majority is not available with --transactions".into());
+    for fault in [Fault::KillCoordinator, Fault::LostMajority] {
+        if arguments.transaction_run.transactions && arguments.kinds.contains(&fault) {
+            return Err(format!("the fault {} is not available with --transactions", fault.name()).into());
+        }
     }
     let temporary = tempfile::tempdir()?;
     let dir = arguments.keep.as_deref().unwrap_or(temporary.path());
@@ -229,7 +231,7 @@ async fn run(arguments: &Arguments, dir: &Path, disks: Vec<Disk>, kinds: &[Fault
     };
     let finished = watch::Sender::new(false);
     let leaders = tokio::spawn(count_leaders(client, finished.subscribe()));
-    let mut faults: Vec<Fault> = (0..arguments.faults).filter_map(|_| fastrand::choice(kinds).copied()).collect();
+    let mut faults = plan(kinds, arguments.faults);
     match arguments.queue_run.queues {
         Some(workers) => arguments.queue_run.run(workers, &mut cluster, (clients, over), &faults).await?,
         None if arguments.transaction_run.transactions => {
@@ -249,6 +251,15 @@ async fn run(arguments: &Arguments, dir: &Path, disks: Vec<Disk>, kinds: &[Fault
     println!("{} brokers, {} s, {} leader changes{done}", arguments.brokers, begun.elapsed().as_secs(), leaders.await?);
     print!("{verdict}");
     Ok(verdict.status())
+}
+
+/// Returns `count` faults in random order, divided evenly among `kinds`, so that even a short run has every kind.
+fn plan(kinds: &[Fault], count: u32) -> Vec<Fault> {
+    let mut kinds = kinds.to_vec();
+    fastrand::shuffle(&mut kinds);
+    let mut faults: Vec<Fault> = kinds.into_iter().cycle().take(count as usize).collect();
+    fastrand::shuffle(&mut faults);
+    faults
 }
 
 /// Runs producers, consumers and consumer groups while faults are injected, and then reads all partitions.
@@ -276,6 +287,10 @@ async fn run_groups(
     sleep(CALM).await;
     end(&over, &mut tasks).await?;
     clients.drain().await;
+    // The small file systems of disk faults may stay short of space.
+    if cluster.disks.is_empty() {
+        cluster.wait_until_healthy().await?;
+    }
     Ok(())
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use tidelog_client::{BrokerId, Client};
-use tidelog_prove::{COORDINATOR_COUNT, COORDINATORS, PARTITIONS, Recorder, TOPIC};
+use tidelog_prove::{COORDINATOR_COUNT, COORDINATORS, PARTITIONS, Recorder, SHARED, TOPIC, until};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::disk::Disk;
@@ -35,6 +35,12 @@ pub(crate) enum Fault {
     Kill,
     /// Kills all brokers at once.
     KillAll,
+    /// Kills the coordinator of a consumer group, and starts it only after the members have committed again.
+    KillCoordinator,
+    /// Shuts down and starts one broker after the other.
+    RollingRestart,
+    /// Transfers the leadership of every partition of the clients' topic.
+    Transfer,
     /// Pauses one broker process (SIGSTOP), and resumes it later.
     Pause,
     /// Cuts all links of one broker to the others, in both directions.
@@ -79,7 +85,7 @@ impl Fault {
 
     /// Returns whether the fault involves consumer group coordinators. A run with queues has none.
     pub(crate) const fn needs_groups(self) -> bool {
-        matches!(self, Self::Replace | Self::Exchange | Self::Reassign | Self::LostMajority)
+        matches!(self, Self::KillCoordinator | Self::Replace | Self::Exchange | Self::Reassign | Self::LostMajority)
     }
 
     /// Returns whether each broker needs its own file system.
@@ -90,7 +96,8 @@ impl Fault {
     /// Returns the minimum number of brokers for this fault.
     pub(crate) const fn brokers_min(self) -> u32 {
         match self {
-            Self::Cut | Self::OneWayCut => 2,
+            Self::Cut | Self::OneWayCut | Self::Transfer => 2,
+            Self::KillCoordinator | Self::RollingRestart => 3,
             Self::Replace | Self::Exchange | Self::Reassign | Self::LostMajority => 3,
             _ => 1,
         }
@@ -144,20 +151,18 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Injects a fault into the broker with the index `victim`, waits, and heals it.
     pub(crate) async fn inject(&mut self, fault: Fault, victim: usize, recorder: &Recorder) -> io::Result<()> {
+        let victim = if fault == Fault::KillCoordinator { self.coordinator().await } else { victim };
         let other = (victim + fastrand::usize(1..self.brokers.len().max(2))) % self.brokers.len();
         let lasts = Duration::from_millis(fastrand::u64(DURATION_MS)) / self.speedup;
         let mut injection = None;
         recorder.fault(&fault.name(), "begun");
         match fault {
-            Fault::Kill => self.brokers[victim].kill()?,
+            Fault::Kill | Fault::KillCoordinator => self.brokers[victim].kill()?,
             Fault::KillAll => self.brokers.iter_mut().try_for_each(Broker::kill)?,
+            Fault::RollingRestart => (0..self.brokers.len()).try_for_each(|broker| self.restart(broker))?,
+            Fault::Transfer => self.transfer().await?,
             Fault::Pause => self.brokers[victim].pause()?,
-            Fault::Cut => {
-                self.cut(victim, &self.ids_but(victim)).await;
-                for broker in (0..self.brokers.len()).filter(|broker| *broker != victim) {
-                    self.cut(broker, &[self.id(victim)]).await;
-                }
-            }
+            Fault::Cut => self.isolate(victim).await,
             Fault::OneWayCut => self.cut(victim, &[self.id(other)]).await,
             Fault::PowerCut => self.cut_power(victim)?,
             Fault::PowerCutAll => {
@@ -183,6 +188,10 @@ impl Cluster {
         sleep(if is_silent { lasts + self.extra_silence } else { lasts }).await;
         match fault {
             Fault::Kill | Fault::PowerCut => self.start(victim)?,
+            Fault::KillCoordinator => {
+                self.wait_for_commit().await;
+                self.start(victim)?;
+            }
             Fault::KillAll | Fault::PowerCutAll => self.start_all()?,
             Fault::NewAddresses => {
                 self.brokers.iter_mut().for_each(Broker::change_address);
@@ -192,7 +201,7 @@ impl Cluster {
             Fault::Cut | Fault::OneWayCut => self.heal().await,
             Fault::FullDisk => self.disks[victim].empty()?,
             Fault::Replace => self.replace(victim).await?,
-            Fault::Exchange | Fault::Reassign => {}
+            Fault::RollingRestart | Fault::Transfer | Fault::Exchange | Fault::Reassign => {}
             Fault::LostMajority => self.recover(victim).await?,
             Fault::SlowDisk | Fault::Resets => drop(injection),
             // A broker does not retry a failed sync, so it has to restart.
@@ -225,6 +234,38 @@ impl Cluster {
     pub(crate) fn restart(&mut self, broker: usize) -> io::Result<()> {
         self.brokers[broker].shut_down()?;
         self.start(broker)
+    }
+
+    /// Waits until `tidelog cluster health` succeeds.
+    pub(crate) async fn wait_until_healthy(&self) -> io::Result<()> {
+        self.operate(&["cluster", "health"]).await
+    }
+
+    /// Returns the index of the broker that coordinates the group [`SHARED`].
+    async fn coordinator(&self) -> usize {
+        until("the group has a coordinator", async || {
+            let group = self.client.admin().describe_group(SHARED).await.ok()?;
+            (0..self.brokers.len()).find(|broker| self.id(*broker) == group.coordinator)
+        })
+        .await
+    }
+
+    /// Waits until the committed offsets of the group [`SHARED`] advance.
+    async fn wait_for_commit(&self) {
+        let committed = async || {
+            let group = self.client.admin().describe_group(SHARED).await.ok()?;
+            let commits = group.partitions.into_iter().filter_map(|partition| partition.committed);
+            Some(commits.map(|commit| commit.offset.get()).sum::<u64>())
+        };
+        let before = until("the group has a coordinator", &committed).await;
+        until("the group commits", async || committed().await.filter(|now| *now > before)).await;
+    }
+
+    async fn transfer(&self) -> io::Result<()> {
+        for partition in 0..PARTITIONS {
+            self.operate(&["cluster", "transfer-leader", &format!("{TOPIC}/{partition}")]).await?;
+        }
+        Ok(())
     }
 
     /// Sets a broker's join list to the current addresses of the other brokers. Takes effect at its next start.
@@ -367,6 +408,14 @@ impl Cluster {
 
     fn ids_but(&self, victim: usize) -> Vec<BrokerId> {
         (0..self.brokers.len()).filter(|broker| *broker != victim).map(|broker| self.id(broker)).collect()
+    }
+
+    /// Cuts all links of a broker, in both directions.
+    async fn isolate(&self, victim: usize) {
+        self.cut(victim, &self.ids_but(victim)).await;
+        for broker in (0..self.brokers.len()).filter(|broker| *broker != victim) {
+            self.cut(broker, &[self.id(victim)]).await;
+        }
     }
 
     /// Cuts the links from a broker to others.
