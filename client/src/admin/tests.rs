@@ -20,67 +20,35 @@ struct Scripted {
     refusals: Arc<Mutex<Vec<ErrorCode>>>,
 }
 
-/// Implements the admin service for `Scripted`. The methods listed as arguments return `UNIMPLEMENTED`.
-macro_rules! unscripted {
-    ($($call:ident($request:ty) -> $response:ty;)*) => {
-        #[tonic::async_trait]
-        impl AdminService for Scripted {
-            async fn create_topics(
-                &self,
-                request: Request<v1::CreateTopicsRequest>,
-            ) -> Result<Response<v1::CreateTopicsResponse>, Status> {
-                let topic = request.into_inner().topics.remove(0);
-                let result = match self.refusals.lock().unwrap().pop() {
-                    Some(code) => v1::create_topics_result::Result::Error(Box::new(v1::Error::new(code, "scripted"))),
-                    None => v1::create_topics_result::Result::Created(v1::CreatedTopic {
-                        replicas_wanted: None,
-                        topic_id: bytes::Bytes::from_static(&[3; 16]),
-                        partition_count: topic.partition_count.unwrap_or(1),
-                        replication_factor: 1,
-                    }),
-                };
-                let results = vec![v1::CreateTopicsResult { result: Some(result) }];
-                Ok(Response::new(v1::CreateTopicsResponse { results }))
-            }
+#[tonic::async_trait]
+impl AdminService for Scripted {
+    async fn create_topics(
+        &self,
+        request: Request<v1::CreateTopicsRequest>,
+    ) -> Result<Response<v1::CreateTopicsResponse>, Status> {
+        let topic = request.into_inner().topics.remove(0);
+        let result = match self.refusals.lock().unwrap().pop() {
+            Some(code) => v1::create_topics_result::Result::Error(Box::new(v1::Error::new(code, "scripted"))),
+            None => v1::create_topics_result::Result::Created(v1::CreatedTopic {
+                replicas_wanted: None,
+                topic_id: bytes::Bytes::from_static(&[3; 16]),
+                partition_count: topic.partition_count.unwrap_or(1),
+                replication_factor: 1,
+            }),
+        };
+        let results = vec![v1::CreateTopicsResult { result: Some(result) }];
+        Ok(Response::new(v1::CreateTopicsResponse { results }))
+    }
 
-            async fn describe_topics(
-                &self,
-                _: Request<v1::DescribeTopicsRequest>,
-            ) -> Result<Response<v1::DescribeTopicsResponse>, Status> {
-                let error = v1::Error::new(ErrorCode::UnknownTopicOrPartition, "scripted");
-                let result = Some(v1::describe_topics_result::Result::Error(Box::new(error)));
-                let results = vec![v1::DescribeTopicsResult { result }];
-                Ok(Response::new(v1::DescribeTopicsResponse { results }))
-            }
-
-            $(
-                async fn $call(&self, _: Request<$request>) -> Result<Response<$response>, Status> {
-                    Err(Status::unimplemented("not in the script"))
-                }
-            )*
-        }
-    };
-}
-
-unscripted! {
-    list_topics(v1::ListTopicsRequest) -> v1::ListTopicsResponse;
-    transfer_leadership(v1::TransferLeadershipRequest) -> v1::TransferLeadershipResponse;
-    assign_replicas(v1::AssignReplicasRequest) -> v1::AssignReplicasResponse;
-    replace_broker(v1::ReplaceBrokerRequest) -> v1::ReplaceBrokerResponse;
-    remove_broker(v1::RemoveBrokerRequest) -> v1::RemoveBrokerResponse;
-    spread_replicas(v1::SpreadReplicasRequest) -> v1::SpreadReplicasResponse;
-    recover_partition(v1::RecoverPartitionRequest) -> v1::RecoverPartitionResponse;
-    set_link_cuts(v1::SetLinkCutsRequest) -> v1::SetLinkCutsResponse;
-    delete_topics(v1::DeleteTopicsRequest) -> v1::DeleteTopicsResponse;
-    alter_topic_configs(v1::AlterTopicConfigsRequest) -> v1::AlterTopicConfigsResponse;
-    create_partitions(v1::CreatePartitionsRequest) -> v1::CreatePartitionsResponse;
-    delete_records(v1::DeleteRecordsRequest) -> v1::DeleteRecordsResponse;
-    describe_configs(v1::DescribeConfigsRequest) -> v1::DescribeConfigsResponse;
-    describe_cluster(v1::DescribeClusterRequest) -> v1::DescribeClusterResponse;
-    describe_broker(v1::DescribeBrokerRequest) -> v1::DescribeBrokerResponse;
-    describe_cluster_configs(v1::DescribeClusterConfigsRequest) -> v1::DescribeClusterConfigsResponse;
-    alter_cluster_configs(v1::AlterClusterConfigsRequest) -> v1::AlterClusterConfigsResponse;
-    upgrade_cluster(v1::UpgradeClusterRequest) -> v1::UpgradeClusterResponse;
+    async fn describe_topics(
+        &self,
+        _: Request<v1::DescribeTopicsRequest>,
+    ) -> Result<Response<v1::DescribeTopicsResponse>, Status> {
+        let error = v1::Error::new(ErrorCode::UnknownTopicOrPartition, "scripted");
+        let result = Some(v1::describe_topics_result::Result::Error(Box::new(error)));
+        let results = vec![v1::DescribeTopicsResult { result }];
+        Ok(Response::new(v1::DescribeTopicsResponse { results }))
+    }
 }
 
 /// Starts a fake broker that returns the errors in `refusals`, last one first.

@@ -12,8 +12,12 @@ impl ServiceGenerator for Stubs {
     fn generate(&mut self, service: Service, code: &mut String) {
         let unary = service.methods.iter().filter(|method| !method.client_streaming && !method.server_streaming);
         let constants: String = unary.map(|method| constant(&service, method)).collect();
+        // With default handlers, a new call breaks no implementation. They would remove the released types of streams.
+        let has_defaults = !service.methods.iter().any(|method| method.server_streaming);
         let mut tonic = tonic_prost_build::configure()
             .build_transport(false)
+            .generate_default_stubs(has_defaults)
+            .codec_path("crate::api::grpc::codec::BytesCodec")
             .client_mod_attribute(".", r#"#[cfg(feature = "client")]"#)
             .server_mod_attribute(".", r#"#[cfg(feature = "server")]"#)
             .service_generator();

@@ -3,6 +3,7 @@
 
 #[cfg(feature = "client")]
 mod client;
+pub(crate) mod codec;
 pub(super) mod message_stream;
 mod payload;
 mod pieces;

@@ -148,7 +148,7 @@ pub mod amqp_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.peer.v1.Amqp/Relay",
             );
@@ -178,7 +178,9 @@ pub mod amqp_server {
         async fn relay(
             &self,
             request: tonic::Request<super::RelayRequest>,
-        ) -> std::result::Result<tonic::Response<super::RelayResponse>, tonic::Status>;
+        ) -> std::result::Result<tonic::Response<super::RelayResponse>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
     }
     /// Calls between the AMQP listeners of brokers. Since cluster version 3.
     #[derive(Debug)]
@@ -285,7 +287,7 @@ pub mod amqp_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RelaySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -999,7 +1001,7 @@ pub mod peer_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.peer.v1.Peer/Describe",
             );
@@ -1025,7 +1027,7 @@ pub mod peer_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.peer.v1.Peer/Link",
             );
@@ -1046,7 +1048,7 @@ pub mod peer_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.peer.v1.Peer/InstallState",
             );
@@ -1072,7 +1074,7 @@ pub mod peer_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.peer.v1.Peer/ReadLog",
             );
@@ -1097,7 +1099,7 @@ pub mod peer_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.peer.v1.Peer/Propose",
             );
@@ -1272,7 +1274,7 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DescribeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1316,7 +1318,7 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = LinkSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1359,7 +1361,7 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = InstallStateSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1405,7 +1407,7 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ReadLogSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1448,7 +1450,7 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ProposeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1701,7 +1703,7 @@ pub mod participation_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.peer.v1.Participation/JoinTransaction",
             );
@@ -1728,7 +1730,7 @@ pub mod participation_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.peer.v1.Participation/ApplyOutcome",
             );
@@ -1755,7 +1757,7 @@ pub mod participation_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.peer.v1.Participation/CheckTransaction",
             );
@@ -1790,7 +1792,9 @@ pub mod participation_server {
         ) -> std::result::Result<
             tonic::Response<super::JoinTransactionResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Tells the leader of partitions the outcome of a transaction.
         async fn apply_outcome(
             &self,
@@ -1798,7 +1802,9 @@ pub mod participation_server {
         ) -> std::result::Result<
             tonic::Response<super::ApplyOutcomeResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Asks the coordinator about a transaction that has been open in a partition for long.
         async fn check_transaction(
             &self,
@@ -1806,7 +1812,9 @@ pub mod participation_server {
         ) -> std::result::Result<
             tonic::Response<super::CheckTransactionResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
     }
     /// Calls between the coordinator of a transaction and its participants: the partitions that hold its records, offsets or
     /// accepts. Since cluster version 3. Every call may be repeated.
@@ -1917,7 +1925,7 @@ pub mod participation_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = JoinTransactionSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1962,7 +1970,7 @@ pub mod participation_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ApplyOutcomeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2008,7 +2016,7 @@ pub mod participation_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CheckTransactionSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2255,7 +2263,7 @@ pub mod trust_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.peer.v1.Trust/Challenge",
             );
@@ -2277,7 +2285,7 @@ pub mod trust_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.peer.v1.Trust/Prove",
             );
@@ -2299,7 +2307,7 @@ pub mod trust_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.peer.v1.Trust/Redeem",
             );
@@ -2324,7 +2332,7 @@ pub mod trust_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.peer.v1.Trust/Confirm",
             );
@@ -2357,22 +2365,33 @@ pub mod trust_server {
         ) -> std::result::Result<
             tonic::Response<super::ChallengeResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Completes the authentication. From then on, all calls on this connection come from a broker.
         async fn prove(
             &self,
             request: tonic::Request<super::ProveRequest>,
-        ) -> std::result::Result<tonic::Response<super::ProveResponse>, tonic::Status>;
+        ) -> std::result::Result<tonic::Response<super::ProveResponse>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Exchanges a join token for the cluster secret. Neither of them crosses the network in clear text.
         async fn redeem(
             &self,
             request: tonic::Request<super::RedeemRequest>,
-        ) -> std::result::Result<tonic::Response<super::RedeemResponse>, tonic::Status>;
+        ) -> std::result::Result<tonic::Response<super::RedeemResponse>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Waits until the receiver has applied a change of the metadata.
         async fn confirm(
             &self,
             request: tonic::Request<super::ConfirmRequest>,
-        ) -> std::result::Result<tonic::Response<super::ConfirmResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ConfirmResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
     }
     /// Authentication between brokers, by the cluster secret. Like `Peer`, it is not part of the public API.
     #[derive(Debug)]
@@ -2479,7 +2498,7 @@ pub mod trust_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ChallengeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2522,7 +2541,7 @@ pub mod trust_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ProveSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2565,7 +2584,7 @@ pub mod trust_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RedeemSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2608,7 +2627,7 @@ pub mod trust_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ConfirmSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,

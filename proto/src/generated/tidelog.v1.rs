@@ -1660,7 +1660,7 @@ pub mod admin_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Admin/CreateTopics",
             );
@@ -1685,7 +1685,7 @@ pub mod admin_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Admin/ListTopics",
             );
@@ -1710,7 +1710,7 @@ pub mod admin_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Admin/DescribeTopics",
             );
@@ -1735,7 +1735,7 @@ pub mod admin_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Admin/DeleteTopics",
             );
@@ -1760,7 +1760,7 @@ pub mod admin_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Admin/AlterTopicConfigs",
             );
@@ -1786,7 +1786,7 @@ pub mod admin_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Admin/CreatePartitions",
             );
@@ -1811,7 +1811,7 @@ pub mod admin_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Admin/DeleteRecords",
             );
@@ -1836,7 +1836,7 @@ pub mod admin_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Admin/DescribeConfigs",
             );
@@ -1861,7 +1861,7 @@ pub mod admin_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Admin/DescribeClusterConfigs",
             );
@@ -1887,7 +1887,7 @@ pub mod admin_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Admin/AlterClusterConfigs",
             );
@@ -1912,7 +1912,7 @@ pub mod admin_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Admin/DescribeCluster",
             );
@@ -1937,7 +1937,7 @@ pub mod admin_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Admin/DescribeBroker",
             );
@@ -1963,7 +1963,7 @@ pub mod admin_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Admin/TransferLeadership",
             );
@@ -1990,7 +1990,7 @@ pub mod admin_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Admin/AssignReplicas",
             );
@@ -2016,7 +2016,7 @@ pub mod admin_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Admin/ReplaceBroker",
             );
@@ -2042,7 +2042,7 @@ pub mod admin_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Admin/RemoveBroker",
             );
@@ -2067,7 +2067,7 @@ pub mod admin_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Admin/SpreadReplicas",
             );
@@ -2093,7 +2093,7 @@ pub mod admin_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Admin/RecoverPartition",
             );
@@ -2119,7 +2119,7 @@ pub mod admin_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Admin/UpgradeCluster",
             );
@@ -2145,7 +2145,7 @@ pub mod admin_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Admin/SetLinkCuts",
             );
@@ -2178,7 +2178,9 @@ pub mod admin_server {
         ) -> std::result::Result<
             tonic::Response<super::CreateTopicsResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Lists topics without their partitions and configs.
         async fn list_topics(
             &self,
@@ -2186,7 +2188,9 @@ pub mod admin_server {
         ) -> std::result::Result<
             tonic::Response<super::ListTopicsResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Describes topics with their partitions and configs.
         async fn describe_topics(
             &self,
@@ -2194,7 +2198,9 @@ pub mod admin_server {
         ) -> std::result::Result<
             tonic::Response<super::DescribeTopicsResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Deletes topics and all their records permanently.
         async fn delete_topics(
             &self,
@@ -2202,7 +2208,9 @@ pub mod admin_server {
         ) -> std::result::Result<
             tonic::Response<super::DeleteTopicsResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Changes the configs of topics.
         async fn alter_topic_configs(
             &self,
@@ -2210,7 +2218,9 @@ pub mod admin_server {
         ) -> std::result::Result<
             tonic::Response<super::AlterTopicConfigsResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Adds partitions to topics. Keys may map to other partitions afterwards. Returns once the new partitions have a
         /// leader, or after 10 s.
         async fn create_partitions(
@@ -2219,7 +2229,9 @@ pub mod admin_server {
         ) -> std::result::Result<
             tonic::Response<super::CreatePartitionsResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Deletes the records before an offset permanently. Must be sent to the partition leaders.
         async fn delete_records(
             &self,
@@ -2227,7 +2239,9 @@ pub mod admin_server {
         ) -> std::result::Result<
             tonic::Response<super::DeleteRecordsResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Returns the configs of topics and brokers.
         async fn describe_configs(
             &self,
@@ -2235,7 +2249,9 @@ pub mod admin_server {
         ) -> std::result::Result<
             tonic::Response<super::DescribeConfigsResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Returns the defaults that hold for the whole cluster, and where the config files of brokers differ.
         async fn describe_cluster_configs(
             &self,
@@ -2243,7 +2259,9 @@ pub mod admin_server {
         ) -> std::result::Result<
             tonic::Response<super::DescribeClusterConfigsResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Changes defaults for the whole cluster, without a restart. They override the config files of all brokers. Needs
         /// cluster version 4.
         async fn alter_cluster_configs(
@@ -2252,7 +2270,9 @@ pub mod admin_server {
         ) -> std::result::Result<
             tonic::Response<super::AlterClusterConfigsResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Returns the brokers of the cluster.
         async fn describe_cluster(
             &self,
@@ -2260,7 +2280,9 @@ pub mod admin_server {
         ) -> std::result::Result<
             tonic::Response<super::DescribeClusterResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Returns the version, disk usage, replicas and alerts of the broker that receives the call.
         async fn describe_broker(
             &self,
@@ -2268,7 +2290,9 @@ pub mod admin_server {
         ) -> std::result::Result<
             tonic::Response<super::DescribeBrokerResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Transfers the leadership of a partition to another replica. Must be sent to the leader. Returns once the new leader
         /// is elected.
         async fn transfer_leadership(
@@ -2277,7 +2301,9 @@ pub mod admin_server {
         ) -> std::result::Result<
             tonic::Response<super::TransferLeadershipResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Reassigns partitions to other brokers. The partition leaders move the replicas in the background;
         /// `PartitionMetadata.moving` is true until they are done. The call may be repeated, also with a new assignment, while
         /// replicas are moving.
@@ -2287,7 +2313,9 @@ pub mod admin_server {
         ) -> std::result::Result<
             tonic::Response<super::AssignReplicasResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Accepts the loss of a broker's data directory, so that the broker may start with an empty one. Its replicas are
         /// rebuilt from other brokers. A partition without another replica loses all records.
         async fn replace_broker(
@@ -2296,7 +2324,9 @@ pub mod admin_server {
         ) -> std::result::Result<
             tonic::Response<super::ReplaceBrokerResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Removes a broker from the cluster. The first call starts to move its replicas to other brokers, in the background.
         /// Further calls return how many partitions are left, and remove the broker once there are none.
         async fn remove_broker(
@@ -2305,7 +2335,9 @@ pub mod admin_server {
         ) -> std::result::Result<
             tonic::Response<super::RemoveBrokerResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Balances racks, the replicas and preferred leaders of each topic, and the bytes across brokers, in the background.
         async fn spread_replicas(
             &self,
@@ -2313,7 +2345,9 @@ pub mod admin_server {
         ) -> std::result::Result<
             tonic::Response<super::SpreadReplicasResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Recovers a partition from the replica on the broker that receives the call, after most of its replicas were lost
         /// permanently. Records that only the lost replicas had are lost.
         async fn recover_partition(
@@ -2322,7 +2356,9 @@ pub mod admin_server {
         ) -> std::result::Result<
             tonic::Response<super::RecoverPartitionResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Raises the cluster version to the newest one that this broker supports, which enables its features. Rejected while
         /// a registered broker does not support that version. Cannot be undone.
         async fn upgrade_cluster(
@@ -2331,7 +2367,9 @@ pub mod admin_server {
         ) -> std::result::Result<
             tonic::Response<super::UpgradeClusterResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Injects network faults for tests: cuts the links from this broker to others. Rejected unless the broker config
         /// `allow_link_cuts` is true.
         async fn set_link_cuts(
@@ -2340,7 +2378,9 @@ pub mod admin_server {
         ) -> std::result::Result<
             tonic::Response<super::SetLinkCutsResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
     }
     /// Manages topics, configs and brokers. Every broker serves it.
     ///
@@ -2452,7 +2492,7 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CreateTopicsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2495,7 +2535,7 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListTopicsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2540,7 +2580,7 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DescribeTopicsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2585,7 +2625,7 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DeleteTopicsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2630,7 +2670,7 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AlterTopicConfigsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2675,7 +2715,7 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CreatePartitionsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2720,7 +2760,7 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DeleteRecordsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2765,7 +2805,7 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DescribeConfigsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2811,7 +2851,7 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DescribeClusterConfigsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2856,7 +2896,7 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AlterClusterConfigsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2901,7 +2941,7 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DescribeClusterSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2946,7 +2986,7 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DescribeBrokerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2991,7 +3031,7 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TransferLeadershipSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3036,7 +3076,7 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AssignReplicasSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3081,7 +3121,7 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ReplaceBrokerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3126,7 +3166,7 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RemoveBrokerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3171,7 +3211,7 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SpreadReplicasSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3216,7 +3256,7 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RecoverPartitionSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3261,7 +3301,7 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = UpgradeClusterSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3304,7 +3344,7 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SetLinkCutsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -4339,7 +4379,7 @@ pub mod broker_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Broker/Produce",
             );
@@ -4368,7 +4408,7 @@ pub mod broker_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static("/tidelog.v1.Broker/Fetch");
             let mut req = request.into_streaming_request();
             req.extensions_mut().insert(GrpcMethod::new("tidelog.v1.Broker", "Fetch"));
@@ -4390,7 +4430,7 @@ pub mod broker_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Broker/ListOffsets",
             );
@@ -4415,7 +4455,7 @@ pub mod broker_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Broker/Metadata",
             );
@@ -4440,7 +4480,7 @@ pub mod broker_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Broker/InitProducerId",
             );
@@ -4467,7 +4507,7 @@ pub mod broker_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Broker/ProduceRecords",
             );
@@ -4492,7 +4532,7 @@ pub mod broker_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Broker/FetchRecords",
             );
@@ -4726,7 +4766,7 @@ pub mod broker_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ProduceSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -4772,7 +4812,7 @@ pub mod broker_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = FetchSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -4817,7 +4857,7 @@ pub mod broker_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListOffsetsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -4860,7 +4900,7 @@ pub mod broker_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = MetadataSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -4905,7 +4945,7 @@ pub mod broker_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = InitProducerIdSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -4950,7 +4990,7 @@ pub mod broker_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ProduceRecordsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -4996,7 +5036,7 @@ pub mod broker_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = FetchRecordsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -5618,7 +5658,7 @@ pub mod groups_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static("/tidelog.v1.Groups/Join");
             let mut req = request.into_streaming_request();
             req.extensions_mut().insert(GrpcMethod::new("tidelog.v1.Groups", "Join"));
@@ -5640,7 +5680,7 @@ pub mod groups_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Groups/CommitOffsets",
             );
@@ -5665,7 +5705,7 @@ pub mod groups_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Groups/DescribeGroup",
             );
@@ -5691,7 +5731,7 @@ pub mod groups_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Groups/ListGroups",
             );
@@ -5716,7 +5756,7 @@ pub mod groups_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Groups/DeleteOffsets",
             );
@@ -5741,7 +5781,7 @@ pub mod groups_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Groups/DeleteGroup",
             );
@@ -5940,7 +5980,7 @@ pub mod groups_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = JoinSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -5985,7 +6025,7 @@ pub mod groups_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CommitOffsetsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -6030,7 +6070,7 @@ pub mod groups_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DescribeGroupSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -6073,7 +6113,7 @@ pub mod groups_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListGroupsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -6118,7 +6158,7 @@ pub mod groups_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DeleteOffsetsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -6163,7 +6203,7 @@ pub mod groups_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DeleteGroupSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -7322,7 +7362,7 @@ pub mod queues_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Queues/Consume",
             );
@@ -7346,7 +7386,7 @@ pub mod queues_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Queues/PutQueue",
             );
@@ -7371,7 +7411,7 @@ pub mod queues_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Queues/DeleteQueue",
             );
@@ -7396,7 +7436,7 @@ pub mod queues_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Queues/ListQueues",
             );
@@ -7421,7 +7461,7 @@ pub mod queues_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Queues/DescribeQueue",
             );
@@ -7447,7 +7487,7 @@ pub mod queues_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Queues/ListRecords",
             );
@@ -7473,7 +7513,7 @@ pub mod queues_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Queues/ChangeRecords",
             );
@@ -7499,7 +7539,7 @@ pub mod queues_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Queues/SeekQueue",
             );
@@ -7524,7 +7564,7 @@ pub mod queues_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Queues/AwaitRecord",
             );
@@ -7549,7 +7589,7 @@ pub mod queues_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Queues/ExportQueue",
             );
@@ -7575,7 +7615,7 @@ pub mod queues_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Queues/ImportQueue",
             );
@@ -7600,7 +7640,7 @@ pub mod queues_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Queues/PutSchedule",
             );
@@ -7625,7 +7665,7 @@ pub mod queues_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Queues/DeleteSchedule",
             );
@@ -7650,7 +7690,7 @@ pub mod queues_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Queues/ListSchedules",
             );
@@ -7916,7 +7956,7 @@ pub mod queues_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ConsumeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -7959,7 +7999,7 @@ pub mod queues_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = PutQueueSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -8004,7 +8044,7 @@ pub mod queues_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DeleteQueueSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -8047,7 +8087,7 @@ pub mod queues_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListQueuesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -8092,7 +8132,7 @@ pub mod queues_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DescribeQueueSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -8137,7 +8177,7 @@ pub mod queues_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListRecordsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -8182,7 +8222,7 @@ pub mod queues_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ChangeRecordsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -8225,7 +8265,7 @@ pub mod queues_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SeekQueueSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -8270,7 +8310,7 @@ pub mod queues_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AwaitRecordSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -8315,7 +8355,7 @@ pub mod queues_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ExportQueueSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -8360,7 +8400,7 @@ pub mod queues_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ImportQueueSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -8405,7 +8445,7 @@ pub mod queues_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = PutScheduleSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -8450,7 +8490,7 @@ pub mod queues_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DeleteScheduleSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -8495,7 +8535,7 @@ pub mod queues_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListSchedulesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -9187,7 +9227,7 @@ pub mod security_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Security/Login",
             );
@@ -9211,7 +9251,7 @@ pub mod security_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Security/DescribeCaller",
             );
@@ -9236,7 +9276,7 @@ pub mod security_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Security/CreateUser",
             );
@@ -9261,7 +9301,7 @@ pub mod security_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Security/AlterUser",
             );
@@ -9286,7 +9326,7 @@ pub mod security_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Security/DeleteUser",
             );
@@ -9311,7 +9351,7 @@ pub mod security_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Security/ListUsers",
             );
@@ -9336,7 +9376,7 @@ pub mod security_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Security/CreateRole",
             );
@@ -9361,7 +9401,7 @@ pub mod security_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Security/DeleteRole",
             );
@@ -9386,7 +9426,7 @@ pub mod security_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Security/ListRoles",
             );
@@ -9411,7 +9451,7 @@ pub mod security_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Security/ChangeRules",
             );
@@ -9436,7 +9476,7 @@ pub mod security_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Security/CheckAccess",
             );
@@ -9461,7 +9501,7 @@ pub mod security_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Security/CreateToken",
             );
@@ -9486,7 +9526,7 @@ pub mod security_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Security/DeleteToken",
             );
@@ -9511,7 +9551,7 @@ pub mod security_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Security/ListTokens",
             );
@@ -9536,7 +9576,7 @@ pub mod security_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Security/CreateJoinToken",
             );
@@ -9561,7 +9601,7 @@ pub mod security_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Security/SetAccess",
             );
@@ -9586,7 +9626,7 @@ pub mod security_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Security/DescribeAccess",
             );
@@ -9611,7 +9651,7 @@ pub mod security_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Security/SetQuota",
             );
@@ -9874,7 +9914,7 @@ pub mod security_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = LoginSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -9919,7 +9959,7 @@ pub mod security_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DescribeCallerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -9964,7 +10004,7 @@ pub mod security_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CreateUserSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -10009,7 +10049,7 @@ pub mod security_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AlterUserSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -10054,7 +10094,7 @@ pub mod security_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DeleteUserSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -10099,7 +10139,7 @@ pub mod security_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListUsersSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -10144,7 +10184,7 @@ pub mod security_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CreateRoleSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -10189,7 +10229,7 @@ pub mod security_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DeleteRoleSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -10234,7 +10274,7 @@ pub mod security_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListRolesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -10279,7 +10319,7 @@ pub mod security_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ChangeRulesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -10324,7 +10364,7 @@ pub mod security_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CheckAccessSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -10369,7 +10409,7 @@ pub mod security_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CreateTokenSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -10414,7 +10454,7 @@ pub mod security_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DeleteTokenSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -10459,7 +10499,7 @@ pub mod security_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListTokensSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -10504,7 +10544,7 @@ pub mod security_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CreateJoinTokenSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -10549,7 +10589,7 @@ pub mod security_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SetAccessSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -10594,7 +10634,7 @@ pub mod security_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DescribeAccessSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -10637,7 +10677,7 @@ pub mod security_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SetQuotaSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -11091,7 +11131,7 @@ pub mod transactions_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Transactions/InitTransactions",
             );
@@ -11118,7 +11158,7 @@ pub mod transactions_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Transactions/SendOffsets",
             );
@@ -11149,7 +11189,7 @@ pub mod transactions_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Transactions/EndTransaction",
             );
@@ -11175,7 +11215,7 @@ pub mod transactions_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Transactions/ListTransactions",
             );
@@ -11200,7 +11240,7 @@ pub mod transactions_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Transactions/AbortTransaction",
             );
@@ -11226,7 +11266,7 @@ pub mod transactions_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Transactions/DeleteTransactionalId",
             );
@@ -11253,7 +11293,7 @@ pub mod transactions_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Transactions/ListOpenTransactions",
             );
@@ -11281,7 +11321,7 @@ pub mod transactions_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::grpc::codec::BytesCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/tidelog.v1.Transactions/EndOrphanedTransaction",
             );
@@ -11317,7 +11357,9 @@ pub mod transactions_server {
         ) -> std::result::Result<
             tonic::Response<super::InitTransactionsResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Adds offsets of a consumer group to a transaction: all of them or none. Served by the coordinator of the group.
         /// Fails with FENCED_MEMBER_EPOCH unless the member has owned every partition since `epoch`, with UNKNOWN_MEMBER_ID if
         /// it has left, and with INVALID_PRODUCER_EPOCH if the transaction has ended. The producer must then abort.
@@ -11327,7 +11369,9 @@ pub mod transactions_server {
         ) -> std::result::Result<
             tonic::Response<super::SendOffsetsResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Commits or aborts a transaction. May be repeated until it has a result. Before a commit, all batches, offsets and
         /// accepts must be acknowledged. Success means that the outcome is durable. Readers see it when the call returns,
         /// unless a partition has not answered within 5 s.
@@ -11341,7 +11385,9 @@ pub mod transactions_server {
         ) -> std::result::Result<
             tonic::Response<super::EndTransactionResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Describes one transactional id, or all those that this broker coordinates. The latter fails with
         /// COORDINATOR_LOAD_IN_PROGRESS while a coordinator has no leader.
         async fn list_transactions(
@@ -11350,7 +11396,9 @@ pub mod transactions_server {
         ) -> std::result::Result<
             tonic::Response<super::ListTransactionsResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Aborts the open transaction of an id, for an operator. Its producer can go on with the next one.
         async fn abort_transaction(
             &self,
@@ -11358,7 +11406,9 @@ pub mod transactions_server {
         ) -> std::result::Result<
             tonic::Response<super::AbortTransactionResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Deletes a transactional id, which fences its producer. Fails with CONCURRENT_TRANSACTIONS while it has a
         /// transaction. The next `InitTransactions` gets a new producer id.
         async fn delete_transactional_id(
@@ -11367,7 +11417,9 @@ pub mod transactions_server {
         ) -> std::result::Result<
             tonic::Response<super::DeleteTransactionalIdResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Lists the transactions that are open in one partition, or in all partitions that this broker leads.
         async fn list_open_transactions(
             &self,
@@ -11375,7 +11427,9 @@ pub mod transactions_server {
         ) -> std::result::Result<
             tonic::Response<super::ListOpenTransactionsResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Ends a transaction in one partition, if its coordinator has lost it. Served by the leader of the partition. Fails
         /// with INVALID_TXN_STATE if the coordinator knows the transaction, and with RESOURCE_NOT_FOUND if it is not open.
         async fn end_orphaned_transaction(
@@ -11384,7 +11438,9 @@ pub mod transactions_server {
         ) -> std::result::Result<
             tonic::Response<super::EndOrphanedTransactionResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
     }
     /// Transactions: records in several partitions, offsets of consumer groups and accepts of queue records that take effect
     /// together or not at all. They need cluster version 3.
@@ -11502,7 +11558,7 @@ pub mod transactions_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = InitTransactionsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -11547,7 +11603,7 @@ pub mod transactions_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SendOffsetsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -11592,7 +11648,7 @@ pub mod transactions_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = EndTransactionSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -11638,7 +11694,7 @@ pub mod transactions_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListTransactionsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -11684,7 +11740,7 @@ pub mod transactions_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AbortTransactionSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -11733,7 +11789,7 @@ pub mod transactions_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DeleteTransactionalIdSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -11779,7 +11835,7 @@ pub mod transactions_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListOpenTransactionsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -11828,7 +11884,7 @@ pub mod transactions_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = EndOrphanedTransactionSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
