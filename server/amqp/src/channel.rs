@@ -7,7 +7,7 @@
 
 mod confirms;
 mod consume;
-mod declare;
+pub(crate) mod declare;
 mod publish;
 mod settle;
 mod source;

@@ -113,7 +113,7 @@ async fn close(hub: &Hub, session: &Session, reader: &mut Reader, end: End) {
         channels.recv().await;
         let queues = session.exclusive_queues.lock().iter().copied().collect();
         // After a failure, the sweep removes them.
-        drop(hub.remove(queues).await);
+        drop(hub.remove_own(queues).await);
     };
     let mut finish = std::pin::pin!(futures_util::future::maybe_done(finish));
     let last = match end {

@@ -14,6 +14,7 @@ mod exchanges;
 mod history;
 mod length;
 pub(crate) mod log;
+pub(crate) mod permitted;
 mod queues;
 pub(crate) mod relay;
 pub(crate) mod send;

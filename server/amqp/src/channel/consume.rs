@@ -101,7 +101,7 @@ impl Channel {
             let is_unused = self.hub.exclusive(source.queue.id).is_some_and(|queue| queue.counts().1 == 0);
             abandoned.extend((is_unused && source.queue.auto_delete).then_some(source.queue.id));
         }
-        self.hub.remove(abandoned).await?;
+        self.hub.remove_own(abandoned).await?;
         self.hub.detach(leases.iter().map(|lease| lease.id).collect()).await
     }
 

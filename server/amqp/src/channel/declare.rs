@@ -12,6 +12,7 @@ use tidelog_proto::security::{Operation, Resource};
 
 use super::{Channel, unexpected};
 use crate::errors::{Retries, unavailable};
+use crate::hub::permitted::MayAlter;
 use crate::hub::send::reply_queue;
 use crate::session::rights::{access_to, on_queue, on_topic};
 use crate::topology::arguments::{Matching, Options};
@@ -30,6 +31,9 @@ struct Binding {
     key: Short,
     arguments: Table,
 }
+
+/// Proves that the caller has all permissions that the declaration of a queue needs.
+pub(crate) struct MayCreate(());
 
 impl Channel {
     /// Returns the answer, and whether the client does not wait for it.
@@ -113,20 +117,20 @@ impl Channel {
                 found => return wanted.check_same(&*found?),
             }
             check_name(&wanted)?;
-            on_topic::<CreateTopic>(access, &wanted.native())?;
+            let permit = on_topic::<CreateTopic>(access, &wanted.native())?;
             self.may_pass_on(access, &wanted, &Options::of(&wanted)?)?;
-            self.hub.claim(new_id(), wanted.clone(), None).await?;
+            self.hub.declare_exchange(&permit, wanted.clone()).await?;
         }
     }
 
     async fn delete_exchange(&mut self, access: &Access, name: String, if_unused: bool) -> Result<()> {
         ensure!(!name.starts_with("amq."), AccessRefused, "deletion of system exchange '{name}' not allowed");
         let Some(exchange) = or_missing(self.exchange(access, name).await.map(Some))? else { return Ok(()) };
-        on_topic::<DeleteTopic>(access, &exchange.native)?;
+        let permit = on_topic::<DeleteTopic>(access, &exchange.native)?;
         let is_in_use = self.hub.topology.read().is_in_use(exchange.id);
         ensure!(!(if_unused && is_in_use), PreconditionFailed, "{exchange} in use");
         self.await_letters(&exchange).await?;
-        self.hub.remove(vec![exchange.id]).await
+        self.hub.delete_exchange(&permit, &exchange).await
     }
 
     async fn declare_queue(&mut self, access: &Access, mut wanted: Entry, is_passive: bool) -> Result<Method> {
@@ -187,9 +191,8 @@ impl Channel {
             match hub.entry_of_queue(wanted).await? {
                 // A client that has lost its broker declares its queue again at another one.
                 Some(queue) if queue.exclusive && !hub.node().is_up(queue.broker()) => {
-                    self.session.rights.on_queue::<AlterGroup>(&self.in_host(access), &queue)?;
-                    hub.remove(vec![queue.id]).await?;
-                    hub.count(Removal::AmqpQueueLost, 1);
+                    let permit = self.session.rights.on_queue::<AlterGroup>(&self.in_host(access), &queue)?;
+                    hub.remove_lost_queue(&permit, &queue).await?;
                 }
                 // After a restore, a publisher may use a queue before its application declares the arguments.
                 Some(queue)
@@ -199,8 +202,8 @@ impl Channel {
                 {
                     wanted.native_name.clone_from(&queue.native_name);
                     wanted.creates_topic = false;
-                    self.may_create(access, wanted, &options)?;
-                    hub.remove(vec![queue.id]).await?;
+                    let permit = self.may_create(access, wanted, &options)?;
+                    hub.remove_predecessor(&permit, queue.id).await?;
                 }
                 Some(queue) => {
                     self.check_owner(&queue, wanted.exclusive)?;
@@ -227,16 +230,15 @@ impl Channel {
                     ensure!(!(is_native && wanted.exclusive), ResourceLocked, "{wanted} is not exclusive");
                     wanted.creates_topic = !wanted.exclusive && !is_native && !hub.has_topic(&native);
                     wanted.is_adopted = is_native && !wanted.auto_delete && options == Options::default();
-                    self.may_create(access, wanted, &options)
+                    let permit = self
+                        .may_create(access, wanted, &options)
                         .map_err(|fault| self.with_leftover(access, wanted, fault))?;
                     is_permitted = true;
                     if let Some(predecessor) = predecessor {
-                        hub.remove(vec![predecessor]).await?;
+                        hub.remove_predecessor(&permit, predecessor).await?;
                         tracing::warn!(queue = %native, "a new AMQP queue inherits the dead letters of a deleted one");
                     }
-                    let in_memory = wanted.exclusive.then(|| hub.open_exclusive(&self.session, wanted.clone()));
-                    let id = in_memory.map_or_else(new_id, |queue| queue.declared.id);
-                    hub.claim(id, wanted.clone(), None).await.inspect_err(|_| hub.close_exclusive(id))?;
+                    hub.declare_queue(&permit, &self.session, wanted.clone()).await?;
                 }
             }
         }
@@ -300,7 +302,7 @@ impl Channel {
         Ok(())
     }
 
-    fn may_create(&self, caller: &Access, wanted: &Entry, options: &Options) -> Result<()> {
+    fn may_create(&self, caller: &Access, wanted: &Entry, options: &Options) -> Result<MayCreate> {
         let native = wanted.native();
         let ends_by_itself = wanted.auto_delete || options.expires_ms.is_some();
         let is_native = self.hub.native_queue(&native).is_some();
@@ -340,18 +342,18 @@ impl Channel {
         } else if is_native && ends_by_itself {
             self.session.rights.on_queue::<DeleteGroup>(access, wanted)?;
         }
-        self.may_pass_on(caller, wanted, options)
+        self.may_pass_on(caller, wanted, options).map(MayCreate)
     }
 
     async fn delete_queue(&mut self, access: &Access, name: String, if_unused: bool, if_empty: bool) -> Result<u64> {
         self.barrier().await?;
         let queue = self.queue(access, name).await?;
         let access = &access_to(access, &queue);
-        self.session.rights.on_queue::<DeleteGroup>(access, &queue)?;
+        let permit = self.session.rights.on_queue::<DeleteGroup>(access, &queue)?;
         if queue.storage.get().is_some_and(|storage| storage.is_own) {
             self.session.rights.on_topic::<DeleteTopic>(access, &queue, queue.topic())?;
         }
-        self.hub.delete_checked(&queue, if_unused, if_empty).await
+        self.hub.delete_checked(&permit, &queue, if_unused, if_empty).await
     }
 
     async fn change_binding(&mut self, access: &Access, binding: Binding, is_added: bool) -> Result<()> {
@@ -372,17 +374,17 @@ impl Channel {
             return Ok(());
         }
         let to_target = &access_to(access, &target);
-        match kind {
-            Kind::Queue => drop(self.session.rights.on_queue::<AlterGroup>(to_target, &target)?),
-            _ => drop(on_topic::<AlterTopic>(to_target, &target.native)?),
-        }
+        let may_alter = match kind {
+            Kind::Queue => MayAlter::from(self.session.rights.on_queue::<AlterGroup>(to_target, &target)?),
+            _ => MayAlter::from(on_topic::<AlterTopic>(to_target, &target.native)?),
+        };
         if !is_added {
             self.await_letters(&source).await?;
-            return self.hub.remove(vec![entry.binding_id()]).await;
+            return self.hub.unbind(may_alter, &entry).await;
         }
-        on_topic::<ReadTopic>(&self.in_host(access), &source.native)?;
-        self.session.rights.on_topic::<WriteTopic>(to_target, &target, target.topic())?;
-        self.hub.bind(source, target, entry).await
+        let may_read = on_topic::<ReadTopic>(&self.in_host(access), &source.native)?;
+        let may_write = self.session.rights.on_topic::<WriteTopic>(to_target, &target, target.topic())?;
+        self.hub.bind((may_alter, may_read, may_write), source, target, entry).await
     }
 
     /// Lets the messages that were rejected so far take the present routes of an exchange.

@@ -6,6 +6,8 @@
 
 use std::time::Duration;
 
+use tidelog_broker::access::permission::DeleteGroup;
+use tidelog_broker::access::permit::Permit;
 use tidelog_broker::removal::Removal;
 use tokio::time::timeout;
 
@@ -21,7 +23,13 @@ const CLIENT_WAIT: Duration = Duration::from_secs(5);
 
 impl Hub {
     /// Deletes a queue for a client, and returns the number of its ready and delayed messages.
-    pub(crate) async fn delete_checked(&self, queue: &Declared, if_unused: bool, if_empty: bool) -> Result<u64> {
+    pub(crate) async fn delete_checked(
+        &self,
+        _: &Permit<DeleteGroup>,
+        queue: &Declared,
+        if_unused: bool,
+        if_empty: bool,
+    ) -> Result<u64> {
         let check = async || {
             let counts = self.all_counts(queue).await?;
             let messages = counts.ready + counts.delayed;

@@ -35,7 +35,7 @@ impl Hub {
     }
 
     /// Writes a new exchange or queue, perhaps with a mark. Removes it again if another has taken its name first.
-    pub(crate) async fn claim(&self, id: Id, entry: Entry, mark: Option<Change>) -> Result<()> {
+    pub(super) async fn claim(&self, id: Id, entry: Entry, mark: Option<Change>) -> Result<()> {
         if entry.kind() == Kind::Exchange
             && self.holder(Kind::Exchange, entry.native().as_str()).is_some_and(|it| !it.is_named_like(&entry))
         {
@@ -56,7 +56,12 @@ impl Hub {
         topology.get(id).is_none_or(|entry| !entry.has_ended() && !is_first(entry))
     }
 
-    pub(crate) async fn bind(&self, source: Arc<Declared>, target: Arc<Declared>, binding: Entry) -> Result<()> {
+    pub(super) async fn write_binding(
+        &self,
+        source: Arc<Declared>,
+        target: Arc<Declared>,
+        binding: Entry,
+    ) -> Result<()> {
         let mut ends = [source, target];
         for end in ends.iter_mut().filter(|end| end.id == UNWRITTEN) {
             self.claim(new_id(), Entry::clone(end), None).await?;
@@ -69,7 +74,7 @@ impl Hub {
     }
 
     /// Removes entries, and the `auto-delete` exchanges that lose their last binding with them.
-    pub(crate) async fn remove(&self, ids: Vec<Id>) -> Result<()> {
+    pub(super) async fn remove(&self, ids: Vec<Id>) -> Result<()> {
         ids.iter().for_each(|id| self.close_exclusive(*id));
         let (mut tombstones, mut sources) = (Vec::new(), Vec::new());
         for id in ids {
