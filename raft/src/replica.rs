@@ -6,6 +6,7 @@ pub(crate) mod leadership_transfer;
 pub(crate) mod reconfiguration;
 mod release;
 pub(crate) mod repair;
+mod tail;
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -54,6 +54,10 @@ impl History {
         known.committed = known.committed.max(committed);
     }
 
+    pub(crate) fn committed(&self) -> Option<LogId> {
+        self.known.lock().committed
+    }
+
     /// Notes the start of a term, if `entry` directly follows one of another term.
     pub(crate) fn note_entry(&self, previous: Option<LogId>, entry: &LogEntry) {
         let is_start =

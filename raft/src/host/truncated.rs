@@ -42,11 +42,11 @@ impl Host {
         .await
     }
 
-    /// Deletes the detached records that were saved over a week ago.
+    /// Deletes the detached records that were saved over a week ago, and returns the number of their files.
     ///
     /// # Errors
     /// Fails on an I/O error.
-    pub async fn expire_truncated_records(&self, now: ConfirmedTime) -> Result<(), HostError> {
+    pub async fn expire_truncated_records(&self, now: ConfirmedTime) -> Result<u64, HostError> {
         self.remove_detached(move |name| {
             name.rsplit_once('_').is_some_and(|(_, name)| truncated::is_old(name, now.ms()))
         })
@@ -54,13 +54,15 @@ impl Host {
     }
 
     pub(super) async fn remove_truncated_records(&self, topic_id: TopicId) -> Result<(), HostError> {
-        self.remove_detached(move |name| name.starts_with(&topic_id.to_string())).await
+        self.remove_detached(move |name| name.starts_with(&topic_id.to_string())).await.map(drop)
     }
 
-    async fn remove_detached(&self, is_due: impl Fn(&str) -> bool + Send + 'static) -> Result<(), HostError> {
+    async fn remove_detached(&self, is_due: impl Fn(&str) -> bool + Send + 'static) -> Result<u64, HostError> {
         self.in_dir(self.path().join(DIR), move |environment, dir| {
-            let names = or_none(truncated::list(environment, dir))?;
-            names.iter().filter(|name| is_due(name)).try_for_each(|name| environment.remove_file(&dir.join(name)))
+            let mut names = or_none(truncated::list(environment, dir))?;
+            names.retain(|name| is_due(name));
+            names.iter().try_for_each(|name| environment.remove_file(&dir.join(name)))?;
+            Ok(names.len() as u64)
         })
         .await
     }

@@ -238,6 +238,15 @@ impl Group {
         self.replica.peers.have_committed(replicas, &self.replica.log, last).await
     }
 
+    /// Saves the records that `replicas` lack, as a truncation does. Returns `false` if they may lack one that this
+    /// closed replica knows to be committed.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub async fn save_uncommitted_tail(&self, replicas: &[ReplicaId]) -> io::Result<bool> {
+        self.replica.save_uncommitted_tail(replicas).await
+    }
+
     /// Returns by how many entries each other replica lags, counting entries in flight as missing. Empty if this
     /// replica is not the leader.
     #[must_use]

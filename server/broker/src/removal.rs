@@ -44,6 +44,7 @@ removals! {
     ReplicaSetAside = "replica", "set-aside", "Damaged, in conflict, or not chosen by a recovery; its files are kept";
     ReplicaRebuilt = "replica", "rebuilt", "The old files of a replica whose successor has caught up";
     ReplicaOutdated = "replica", "outdated", "Ended before its leader's log began, and was copied again";
+    TruncatedFileExpired = "truncated-file", "expired", "Has the truncated records of a moved or rebuilt replica, and is a week old";
 
     // Queues
     JobExpired = "job", "expired", "Past its deadline or time to live; dropped, or a dead letter";

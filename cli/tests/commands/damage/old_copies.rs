@@ -2,9 +2,10 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use rustix::process::Signal;
-use tidelog_testkit::{Process, poll};
+use tidelog_testkit::{Process, poll, within};
 
 use super::{address_of, copy_dir, dir_of, eventually, log_of, start, wait_for_alert};
 use crate::dev_cluster::DevCluster;
@@ -119,11 +120,17 @@ fn kept_records(dir: &Path, broker: &mut Process) -> String {
     poll("the broker has dealt with the replica", || {
         (!dir.exists() || broker.0.try_wait().unwrap().is_some()).then_some(())
     });
-    let kept = if dir.exists() { dir.to_owned() } else { dir.with_extension("damaged") };
+    stored_records(dir)
+}
+
+/// Returns the records of the replica in `dir`, with those that its broker has set aside or truncated.
+fn stored_records(dir: &Path) -> String {
     let data_dir = dir.ancestors().find(|dir| dir.join("brokers").exists()).unwrap();
-    let dirs = [kept.join("state"), kept, data_dir.join("truncated")].into_iter().filter(|dir| dir.exists());
+    let aside = dir.with_extension("damaged");
+    let dirs = [dir.to_owned(), dir.join("state"), aside.join("state"), aside, data_dir.join("truncated")];
+    let dirs = dirs.into_iter().filter(|dir| dir.exists());
     let kept = dirs.flat_map(|dir| [files(&dir, "log"), files(&dir, "truncated")].concat());
-    let bytes: Vec<u8> = kept.flat_map(|file| fs::read(file).unwrap()).collect();
+    let bytes: Vec<u8> = kept.flat_map(|file| fs::read(file).unwrap_or_default()).collect();
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
@@ -158,13 +165,10 @@ fn ordinary_moves_beside_a_stopped_broker_keep_no_replica() {
     }
 }
 
-/// Regression: a broker that learned of the move long after its return deleted the replica without a comparison.
-#[test]
-#[ignore = "slow; `just slow` runs it"]
-fn a_moved_replica_with_records_that_the_others_lack_is_kept() {
-    let (cluster, [mut second, third]) = three_brokers();
+/// Pauses broker 2 with the only copy of a record, and moves its replica away. Returns the brokers in order.
+fn move_the_last_copy_away() -> (DevCluster, [Process; 3]) {
+    let (cluster, [second, third]) = three_brokers();
     eventually(&cluster, "cluster transfer-leader t/0 3");
-    let dir = cluster.log_dir(2, 0);
     cluster.done("dev kill 1");
     let third_shell = Shell::at(&address_of(&cluster, 3));
     // A broker's first producer changes the metadata. After the copy, that would only fence broker 2.
@@ -179,11 +183,104 @@ fn a_moved_replica_with_records_that_the_others_lack_is_kept() {
     fs::remove_dir_all(dir_of(&cluster, 3)).unwrap();
     fs::rename(copy, dir_of(&cluster, 3)).unwrap();
 
-    let _majority = [start(&cluster, 1), start(&cluster, 3)];
+    let brokers = [start(&cluster, 1), second, start(&cluster, 3)];
     eventually(&third_shell, "cluster transfer-leader t/0 3");
     eventually(&third_shell, "cluster reassign t/0 3,1");
+    (cluster, brokers)
+}
+
+/// Regression: a broker that learned of the move long after its return deleted the replica without a comparison.
+#[test]
+#[ignore = "slow; `just slow` runs it"]
+fn a_moved_replica_with_records_that_the_others_lack_is_kept() {
+    let (cluster, [_first, mut second, _third]) = move_the_last_copy_away();
+    let dir = cluster.log_dir(2, 0);
     second.signal(Signal::CONT);
     assert!(kept_records(&dir, &mut second).contains("acknowledged"));
+}
+
+/// Regression: the old files were deleted as soon as the new replica had caught up.
+#[test]
+#[ignore = "slow; `just slow` runs it"]
+fn a_replica_that_is_moved_away_and_back_keeps_records_that_the_others_lack() {
+    let (cluster, [_first, mut second, _third]) = move_the_last_copy_away();
+    let dir = cluster.log_dir(2, 0);
+    let third = Shell::at(&address_of(&cluster, 3));
+    let _moving = third.spawn("cluster reassign t/0 3,1,2");
+    poll("the move has begun", || third.run("topic describe t").stdout.contains("MOVING").then_some(()));
+    second.signal(Signal::CONT);
+    poll("the broker has kept the old files for good, or has deleted them", || {
+        let log = log_of(&cluster, 2);
+        let is_fenced = second.0.try_wait().unwrap().is_some();
+        (is_fenced || log.contains("may have the last copy") || log.contains("old files deleted")).then_some(())
+    });
+    assert!(stored_records(&dir).contains("acknowledged"));
+}
+
+/// Cancels a move to broker 3 while that is down. Returns what it keeps when it starts while the only holder is down.
+fn kept_by_a_learner(megabytes: usize) -> String {
+    let cluster = DevCluster::up_with(5, "reassignment_rate_bytes=1048576");
+    cluster.done("topic create t -p 1 -r 3");
+    cluster.done("cluster reassign t/0 4");
+    cluster.done("produce t -z none --value acknowledged");
+    cluster.produce("t -z none", format!("{:0>9999}\n", 0).repeat(100 * megabytes + 1));
+    let dir = dir_of(&cluster, 3).join(cluster.log_dir(4, 0).strip_prefix(dir_of(&cluster, 4)).unwrap());
+    poll("the first replica of broker 3 is gone", || (!dir.exists()).then_some(()));
+    // The move waits for broker 5, so broker 3 stays a learner.
+    cluster.done("dev kill 5");
+    let moving = cluster.spawn("cluster reassign t/0 4,3,5");
+    poll("the learner has a record", || stored_records(&dir).contains("acknowledged").then_some(()));
+    cluster.done("dev kill 3");
+    drop(moving);
+    eventually(&cluster, "cluster reassign t/0 4");
+    cluster.done("dev kill 4");
+    kept_records(&dir, &mut start(&cluster, 3))
+}
+
+/// Regression: a learner was deleted without a comparison, although it can have the last copy after a forced recovery.
+#[test]
+#[ignore = "slow; `just slow` runs it"]
+fn a_complete_learner_that_no_replica_confirms_is_kept() {
+    assert!(kept_by_a_learner(0).contains("acknowledged"));
+}
+
+/// Regression: a log that ended before the entry that adds its learner counted as empty.
+#[test]
+#[ignore = "slow; `just slow` runs it"]
+fn a_partly_copied_learner_that_no_replica_confirms_is_kept() {
+    assert!(kept_by_a_learner(15).contains("acknowledged"));
+}
+
+/// Regression: the broker kept the whole replica, and raised an alert until an operator deleted it.
+#[test]
+#[ignore = "slow; `just slow` runs it"]
+fn a_failed_leader_that_was_moved_away_keeps_only_its_unacknowledged_records() {
+    let cluster = DevCluster::up(3);
+    cluster.done("topic create t -p 1 -r 3");
+    cluster.done("produce t -z none --value committed");
+    let dir = cluster.log_dir(1, 0);
+    let first = Shell::at(&address_of(&cluster, 1));
+    let followers = poll("only the leader has a record", || {
+        let followers = [2, 3].map(|broker| {
+            cluster.run(&format!("dev kill {broker}"));
+            start(&cluster, broker)
+        });
+        cluster.wait_until_healthy();
+        eventually(&first, "cluster transfer-leader t/0 1");
+        first.done("produce t -z none --value committed");
+        followers.iter().for_each(|follower| follower.signal(Signal::STOP));
+        let _producer = first.spawn("produce t -z none --value unanswered");
+        // The leader rejects the record if it has noticed the pause by then.
+        within(Duration::from_secs(5), || stored_records(&dir).contains("unanswered").then_some(()))?;
+        Some(followers)
+    });
+    cluster.done("dev kill 1");
+    drop(followers);
+    let _majority = [start(&cluster, 2), start(&cluster, 3)];
+    eventually(&Shell::at(&address_of(&cluster, 2)), "cluster reassign t/0 2,3");
+
+    let kept = kept_records(&dir, &mut start(&cluster, 1));
+    assert!(kept.contains("unanswered") && !kept.contains("committed"));
 }
 
 /// Regression: the lost brokers formed a second cluster under the same id, and took writes.

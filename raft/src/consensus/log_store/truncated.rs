@@ -36,7 +36,7 @@ pub(crate) struct TruncatedRecords {
 
 impl TruncatedRecords {
     /// Copies the batches from entry `from` on to a new file, durably. Blocks on the disk.
-    pub(super) fn save(&self, reader: &LogReader, from: &Frame) -> io::Result<()> {
+    pub(crate) fn save(&self, reader: &LogReader, from: &Frame) -> io::Result<()> {
         let records = reader.log_end_offset().get().saturating_sub(from.base_offset().get());
         if records == 0 {
             return Ok(());
@@ -96,6 +96,7 @@ mod tests {
     use std::fs;
 
     use super::{KEPT_MS, Offset, is_due};
+    use crate::ConfirmedTime;
     use crate::cluster_tests::machines::{
         GROUP, append_somewhere, isolate_first, reaches, reconnect, sequenced, three_replicas, until,
     };
@@ -146,7 +147,13 @@ mod tests {
         host.remove_group(GROUP).await.unwrap();
         let detached = || fs::read_dir(host.path().join("truncated")).unwrap().count();
         assert_eq!(detached(), saved.len(), "the records outlast their replica");
+        let saved_ms = host.environment().now_ms();
+        let expire = |age_ms: i64| host.expire_truncated_records(ConfirmedTime::assumed(saved_ms + age_ms));
+        fs::write(host.path().join("truncated").join(format!("t_0_0-1-{}.truncated", saved_ms - KEPT_MS)), "").unwrap();
+        assert_eq!(expire(0).await.unwrap(), 0);
+        assert_eq!(expire(1).await.unwrap(), 1);
+        assert_eq!(detached(), saved.len(), "only the file from a week ago has expired");
         host.remove_topic(GROUP.topic_id).await.unwrap();
-        assert_eq!(detached(), 0, "but not their topic");
+        assert_eq!(detached(), 0, "no file outlasts its topic");
     }
 }

@@ -1,4 +1,7 @@
 //! Appends records that the broker writes itself: dead letters, and the audit log.
+//!
+//! These go to another leader as batches, whose sequences make a retry safe. A client's plain records have no sequences,
+//! and `produce::plain_records` forwards them as they are, so that only the leader encodes and stamps them.
 
 use std::fmt;
 

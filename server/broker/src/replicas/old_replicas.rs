@@ -73,8 +73,9 @@ pub(super) async fn run(node: &Node) {
         ticks.tick().await;
         if let Some(now) = node.clock().confirmed().filter(|_| next_expiry <= Instant::now()) {
             next_expiry = Instant::now() + EXPIRY_INTERVAL;
-            if let Err(error) = node.host.expire_truncated_records(now).await {
-                tracing::warn!(%error, "failed to delete old truncated records, will retry");
+            match node.host.expire_truncated_records(now).await {
+                Ok(files) => node.plane.metrics.removed(Removal::TruncatedFileExpired, files),
+                Err(error) => tracing::warn!(%error, "failed to delete old truncated records, will retry"),
             }
         }
         let partitions = Vec::from_iter(mem::take(&mut node.old_replicas.lock().to_visit));

@@ -109,10 +109,18 @@ impl Removed<'_> {
             return false;
         }
         if let Some(is_contained) = closed.is_contained_in(&self.partition.replicas).await {
-            return is_contained;
+            return is_contained || self.save_uncommitted_tail(closed).await;
         }
         // Brokers of 0.3.0 cannot answer. But the leader has compared a log that has the entry of its own move.
         closed.is_leaving() || closed.reader().end_index().get() == 0 || closed.is_lost() && self.successor().is_some()
+    }
+
+    /// Treats the last entries of a failed leader as if it had returned before the move. Returns whether they are saved.
+    async fn save_uncommitted_tail(&self, closed: &Group) -> bool {
+        closed.save_uncommitted_tail(&self.partition.replicas).await.unwrap_or_else(|error| {
+            tracing::warn!(partition = %self.identity, %error, "failed to save the uncommitted records of a removed replica");
+            false
+        })
     }
 
     async fn delete(&self, is_redundant: bool) -> Result<(), HostError> {
