@@ -39,7 +39,7 @@ impl Drop for DevCluster {
         if std::thread::panicking() {
             // Print the brokers' state and logs for debugging now, before they are deleted with the cluster.
             for (place, address) in self.bootstrap().split(',').enumerate() {
-                eprintln!("broker {} reports: {:?}", place + 1, Shell::at(address).run("topic describe load"));
+                eprintln!("broker {} reports: {:?}", place + 1, Shell::at(address).run("topic describe t"));
             }
             for id in 1..=4 {
                 let text = fs::read_to_string(self.data_dir().join(format!("broker-{id}.log"))).unwrap_or_default();

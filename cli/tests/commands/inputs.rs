@@ -11,6 +11,7 @@ use serde_json::Value;
 use tidelog_testkit::{pass, poll};
 
 use crate::broker::Broker;
+use crate::shell::Run;
 
 fn utf16(text: &str) -> Vec<u8> {
     "\u{feff}".encode_utf16().chain(text.encode_utf16()).flat_map(u16::to_le_bytes).collect()
@@ -241,4 +242,20 @@ fn an_interrupted_command_fails_and_names_where_to_resume() {
     consumer.signal(Signal::TERM);
     assert_ne!(consumer.wait(), 0, "the command ended before it read one record");
     assert!(started.elapsed() < Duration::from_secs(30));
+}
+
+/// Regression: these zones silently became UTC.
+#[test]
+fn local_times_follow_the_zone_of_the_environment() {
+    let broker = Broker::start();
+    broker.done("topic create t -p 1");
+    broker.done("queue create jobs --topic t");
+    let mut cases = vec![("JST-9", "21:00:00 +09:00"), ("Asia/Atlantis", "names no time zone")];
+    if std::path::Path::new("/usr/share/zoneinfo/Asia/Tokyo").exists() {
+        cases.push(("posix/Asia/Tokyo", "21:00:00 +09:00"));
+    }
+    for (zone, expected) in cases {
+        let run = Run::of(broker.command("queue submit jobs -v job --at 2020-01-01T12:00:00Z").env("TZ", zone));
+        assert!(run.stderr.contains(expected), "{zone}: {run:?}");
+    }
 }

@@ -186,6 +186,14 @@ fn config_check_reads_the_files_that_a_start_reads() {
     let dir = TempDir::new().unwrap();
     issue(dir.path(), ("ca", "good"), EC, "IP:127.0.0.1");
     issue(dir.path(), ("ca", "large"), &EC.replace("256", "521"), "IP:127.0.0.1");
+    // OpenSSL has `-x509v1` since 3.2. Before that, a certificate without extensions has version 1.
+    let request = "openssl req -new -key good.key -subj /CN=old";
+    sh(
+        dir.path(),
+        &format!(
+            "{request} -x509v1 -config /dev/null -out v1.pem || {request} | openssl x509 -req -key good.key -out v1.pem"
+        ),
+    );
     let check = |configs: &str| {
         let configs = format!("data_dir=DIR/data tls=required {configs}").replace("DIR", dir.path().to_str().unwrap());
         Shell::with(&configs).run("config check")
@@ -194,6 +202,7 @@ fn config_check_reads_the_files_that_a_start_reads() {
     for (configs, message) in [
         ("tls_cert_file=DIR/good.pem tls_key_file=DIR/ca.key", "not the key of the first certificate"),
         ("tls_cert_file=DIR/large.pem tls_key_file=DIR/large.key", "the key must be ECDSA with P-256"),
+        ("tls_cert_file=DIR/v1.pem tls_key_file=DIR/good.key", "is not X.509 version 3"),
         ("tls_client_ca_file=DIR/names", "no certificate found"),
         ("jwt_issuer=me jwt_audience=a jwt_keys=DIR/names", "jwt_keys: not JSON"),
         ("cluster_secret_file=DIR/names", "at least 32 characters"),
@@ -253,6 +262,30 @@ fn jwts_are_checked_with_keys_from_an_https_address() {
         let forged = format!("{}.{}", admin.rsplit_once('.').unwrap().0, valid.rsplit_once('.').unwrap().1);
         whoami(&forged).is_refused("invalid");
         whoami(&jwt(path, key, &claims("offline_access"))).is_refused("gives no access");
+    }
+}
+
+#[test]
+fn keys_are_fetched_through_the_proxy_that_the_environment_names() {
+    // The first byte is that of `CONNECT`, of SOCKS 5, or of a TLS handshake without a proxy.
+    for (scheme, exempt, first_byte) in [("http", "", b'C'), ("socks5", "", 5), ("http", "*", 22)] {
+        // One listener stands for the proxy and the issuer. Requests to 127.0.0.1 never take a proxy.
+        let listener = std::net::TcpListener::bind("127.0.0.2:0").unwrap();
+        listener.set_nonblocking(true).unwrap();
+        let address = listener.local_addr().unwrap();
+        let dir = TempDir::new().unwrap();
+        issue(dir.path(), ("ca", "ec"), EC, "IP:127.0.0.2");
+        let password = private(dir.path(), "password", super::PASSWORD);
+        let configs =
+            format!("jwt_issuer=me jwt_audience=tidelog jwt_keys=https://{address}/keys jwt_roles_claim=roles");
+        let mut command = serve(&dir.path().join("data"), &format!("admin_password_file={password} {configs}"));
+        command.env("HTTPS_PROXY", format!("{scheme}://{address}")).env("NO_PROXY", exempt).env_remove("no_proxy");
+        let _broker = Process::spawn(command.env("SSL_CERT_FILE", dir.path().join("ca.pem")).stdout(Stdio::null()));
+
+        let (mut stream, _) = poll("the broker connects", || listener.accept().ok());
+        let mut received = [0];
+        stream.read_exact(&mut received).unwrap();
+        assert_eq!(received, [first_byte], "{scheme} {exempt}");
     }
 }
 
