@@ -159,7 +159,21 @@ impl TopicConfigKey {
     pub const fn cluster_version(self) -> ClusterVersion {
         match self {
             Self::MaxCompactionLagMs | Self::QueueHoldMaxMs => ClusterVersion::THIRD,
-            _ => ClusterVersion::FIRST,
+            Self::BatchBytesMax
+            | Self::CleanupPolicy
+            | Self::DecompressedBatchBytesMax
+            | Self::DeleteRetentionMs
+            | Self::FlushMode
+            | Self::HeadersMax
+            | Self::IndexIntervalBytes
+            | Self::MinCleanableDirtyRatio
+            | Self::MinCompactionLagMs
+            | Self::RetentionBytes
+            | Self::RetentionMs
+            | Self::SegmentBytes
+            | Self::SegmentMs
+            | Self::TimestampAheadMaxMs
+            | Self::TimestampType => ClusterVersion::FIRST,
         }
     }
 
