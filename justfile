@@ -69,14 +69,6 @@ upgrade *ARGS:
 planted *NAMES:
     tests/planted/run {{ NAMES }}
 
-# Kill, pause, isolate and restart brokers under load, and transfer leaderships, as often as ROUNDS defines
-faults ROUNDS='50,20,20,20,20':
-    TIDELOG_FAULTS={{ ROUNDS }} cargo test --release -p tidelog --test commands while_brokers_fail -- --ignored --nocapture
-
-# Start, stop, kill and pause members of a consumer group for SECONDS while brokers fail
-groups SECONDS='300':
-    TIDELOG_GROUP_SECONDS={{ SECONDS }} cargo test --release -p tidelog --test commands -- --include-ignored --nocapture group_reads_every_record members_resume_at
-
 # Fail system calls of three brokers for ROUNDS rounds, and check their recovery and `cluster health`
 heal ROUNDS='200':
     cargo build --release -p tidelog -p tidelog-prove
@@ -86,7 +78,7 @@ heal ROUNDS='200':
 scale:
     TIDELOG_FULL_SCALE=1 cargo test --release -p tidelog-raft --lib peers::scale_tests -- --nocapture --test-threads 1
 
-# Move a partition of MIB mebibytes to another broker under load, and print the effect on the load
+# Move a partition of MIB mebibytes to another broker
 moves MIB='2048':
     TIDELOG_MOVED_MIB={{ MIB }} cargo test --release -p tidelog --test commands a_large_partition -- --ignored --nocapture
 

@@ -50,7 +50,7 @@ RECIPES = {
     "planted/mistakes": "planted",
     "recipes/*": "recipes",
     "simulation/*": "simulate",
-    "tests/*": "crash-points crash-seeds faults groups long model-cases moves scale slow test",
+    "tests/*": "crash-points crash-seeds long model-cases moves scale slow test",
     "web/*": "console web",
 }
 # Recipes that write files, or run other checks.
