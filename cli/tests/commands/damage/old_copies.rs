@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rustix::process::Signal;
+use tidelog_client::{BrokerId, Client};
 use tidelog_testkit::{Process, poll, within};
 
 use super::{address_of, copy_dir, dir_of, eventually, log_of, start, wait_for_alert};
@@ -165,6 +166,15 @@ fn ordinary_moves_beside_a_stopped_broker_keep_no_replica() {
     }
 }
 
+/// Begins a move through the first of `brokers`. Unlike the command, the call accepts a broker that is down.
+fn begin_move(cluster: &DevCluster, brokers: [u32; 3]) {
+    let address = address_of(cluster, brokers[0]);
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let admin = Client::connect(address.as_str()).await.unwrap().admin();
+        admin.assign_replicas("t", 0, &brokers.map(BrokerId::new)).await.unwrap();
+    });
+}
+
 /// Pauses broker 2 with the only copy of a record, and moves its replica away. Returns the brokers in order.
 fn move_the_last_copy_away() -> (DevCluster, [Process; 3]) {
     let (cluster, [second, third]) = three_brokers();
@@ -205,9 +215,7 @@ fn a_moved_replica_with_records_that_the_others_lack_is_kept() {
 fn a_replica_that_is_moved_away_and_back_keeps_records_that_the_others_lack() {
     let (cluster, [_first, mut second, _third]) = move_the_last_copy_away();
     let dir = cluster.log_dir(2, 0);
-    let third = Shell::at(&address_of(&cluster, 3));
-    let _moving = third.spawn("cluster reassign t/0 3,1,2");
-    poll("the move has begun", || third.run("topic describe t").stdout.contains("MOVING").then_some(()));
+    begin_move(&cluster, [3, 1, 2]);
     second.signal(Signal::CONT);
     poll("the broker has kept the old files for good, or has deleted them", || {
         let log = log_of(&cluster, 2);
@@ -223,15 +231,14 @@ fn kept_by_a_learner(megabytes: usize) -> String {
     cluster.done("topic create t -p 1 -r 3");
     cluster.done("cluster reassign t/0 4");
     cluster.done("produce t -z none --value acknowledged");
-    cluster.produce("t -z none", format!("{:0>9999}\n", 0).repeat(100 * megabytes + 1));
+    cluster.produce("t -z none --batch-bytes 16KiB", format!("{:0>9999}\n", 0).repeat(100 * megabytes + 1));
     let dir = dir_of(&cluster, 3).join(cluster.log_dir(4, 0).strip_prefix(dir_of(&cluster, 4)).unwrap());
     poll("the first replica of broker 3 is gone", || (!dir.exists()).then_some(()));
     // The move waits for broker 5, so broker 3 stays a learner.
     cluster.done("dev kill 5");
-    let moving = cluster.spawn("cluster reassign t/0 4,3,5");
+    begin_move(&cluster, [4, 3, 5]);
     poll("the learner has a record", || stored_records(&dir).contains("acknowledged").then_some(()));
     cluster.done("dev kill 3");
-    drop(moving);
     eventually(&cluster, "cluster reassign t/0 4");
     cluster.done("dev kill 4");
     kept_records(&dir, &mut start(&cluster, 3))
