@@ -7,7 +7,7 @@
 
 mod confirms;
 mod consume;
-pub(crate) mod declare;
+mod declare;
 mod publish;
 mod settle;
 mod source;

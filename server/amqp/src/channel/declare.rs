@@ -12,7 +12,7 @@ use tidelog_proto::security::{Operation, Resource};
 
 use super::{Channel, unexpected};
 use crate::errors::{Retries, unavailable};
-use crate::hub::permitted::MayAlter;
+use crate::hub::permitted::{MayAlter, MayCreate};
 use crate::hub::send::reply_queue;
 use crate::session::rights::{access_to, on_queue, on_topic};
 use crate::topology::arguments::{Matching, Options};
@@ -31,9 +31,6 @@ struct Binding {
     key: Short,
     arguments: Table,
 }
-
-/// Proves that the caller has all permissions that the declaration of a queue needs.
-pub(crate) struct MayCreate(());
 
 impl Channel {
     /// Returns the answer, and whether the client does not wait for it.
@@ -342,7 +339,7 @@ impl Channel {
         } else if is_native && ends_by_itself {
             self.session.rights.on_queue::<DeleteGroup>(access, wanted)?;
         }
-        self.may_pass_on(caller, wanted, options).map(MayCreate)
+        self.may_pass_on(caller, wanted, options).map(|()| MayCreate)
     }
 
     async fn delete_queue(&mut self, access: &Access, name: String, if_unused: bool, if_empty: bool) -> Result<u64> {
