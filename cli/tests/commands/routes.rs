@@ -4,9 +4,10 @@ mod targets;
 
 use std::io::Write as _;
 use std::process::Stdio;
+use std::time::Duration;
 
 use rustix::process::Signal;
-use tidelog_testkit::{Process, poll};
+use tidelog_testkit::{Process, pass, poll};
 
 use crate::broker::Broker;
 
@@ -87,11 +88,36 @@ fn a_named_instance_replaces_its_predecessor_and_repeats_nothing() {
     routed_up_to(&broker, "one");
     let second = broker.spawn(route);
     assert_eq!(first.wait(), 1);
-    assert!(first.errors().contains("has taken over --instance a"));
+    let errors = first.errors();
+    assert!(errors.contains("has taken over --instance a"), "{errors}");
     broker.produce("in", "two\n");
     drop(second);
     assert_eq!(broker.run(&format!("{route} --exit-at-end")).code, 0);
     assert_eq!(routed_up_to(&broker, "two"), "one\ntwo\n");
+}
+
+/// Regression: if the round ended just then, the error was "the client is closed".
+#[test]
+fn a_paused_instance_learns_that_it_was_replaced() {
+    let broker = with_topics(&["in", "out"]);
+    let start = |value: &str| {
+        broker.produce("in", format!("{value}\n"));
+        let route = broker.spawn("route r --from in --into out --instance a");
+        routed_up_to(&broker, value);
+        route
+    };
+    let mut running = start("first");
+    for value in ["second", "third", "fourth", "fifth"] {
+        running.signal(Signal::STOP);
+        let successor = start(value);
+        // An idle round lasts half a second.
+        pass(Duration::from_millis(500));
+        running.signal(Signal::CONT);
+        assert_eq!(running.wait(), 1);
+        let errors = running.errors();
+        assert!(errors.contains("has taken over --instance a"), "{errors}");
+        running = successor;
+    }
 }
 
 #[test]

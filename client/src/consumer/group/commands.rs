@@ -1,6 +1,6 @@
 //! Commands from the consumer to its membership task, the background task that keeps it in its group.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
@@ -30,6 +30,8 @@ pub(crate) struct Commits {
     pub(crate) request_timeout: Duration,
     /// The bootstrap addresses, for error messages.
     pub(crate) addresses: Arc<str>,
+    /// The permanent error that has ended the task.
+    pub(crate) failure: Arc<OnceLock<CallError>>,
 }
 
 impl Commits {
@@ -46,7 +48,10 @@ impl Commits {
     /// Sends a command, and waits for its reply for at most the request timeout.
     pub(crate) async fn ask<T>(&self, command: impl FnOnce(oneshot::Sender<T>) -> Command) -> Result<T, CommitError> {
         let (reply, outcome) = oneshot::channel();
-        let closed = || CommitError::Call(CallError::Closed);
+        let closed = || match self.failure.get().cloned().unwrap_or(CallError::Closed) {
+            CallError::Refused { error, .. } => CommitError::Refused(error),
+            error => CommitError::Call(error),
+        };
         let answered = async {
             let commands = self.commands.upgrade().ok_or_else(closed)?;
             commands.send(command(reply)).await.map_err(|_| closed())?;

@@ -56,7 +56,7 @@ impl MemberHandle {
         let (commands, receiver) = mpsc::channel(COMMANDS_MAX);
         let (auto_commit, request_timeout) = (settings.auto_commit, cluster.request_timeout);
         let addresses = cluster.bootstrap_text().into();
-        let commits = Commits { commands: commands.downgrade(), request_timeout, addresses };
+        let commits = Commits { commands: commands.downgrade(), request_timeout, addresses, failure: Arc::default() };
         if events::has_warnings() && !settings.subscription.topics.is_empty() {
             tokio::spawn(check_subscribed(Arc::clone(&cluster), settings.subscription.clone()));
         }
@@ -150,6 +150,7 @@ impl MemberTask {
             } else if !error.is_retriable() {
                 // The error is permanent: another consumer has taken over the instance id, or the group will never
                 // accept this consumer.
+                self.member.commits.failure.get_or_init(|| error.clone());
                 self.member.lose();
                 return self.member.fetching.fail(match error {
                     CallError::WrongCluster { .. } => ConsumeError::Cluster(error),
