@@ -100,18 +100,15 @@ fn a_named_instance_replaces_its_predecessor_and_repeats_nothing() {
 #[test]
 fn a_paused_instance_learns_that_it_was_replaced() {
     let broker = with_topics(&["in", "out"]);
-    let start = |value: &str| {
+    let route = "route r --from in --into out --instance a";
+    let mut running = broker.spawn(route);
+    for value in ["first", "second", "third", "fourth"] {
         broker.produce("in", format!("{value}\n"));
-        let route = broker.spawn("route r --from in --into out --instance a");
         routed_up_to(&broker, value);
-        route
-    };
-    let mut running = start("first");
-    for value in ["second", "third", "fourth", "fifth"] {
         running.signal(Signal::STOP);
-        let successor = start(value);
-        // An idle round lasts half a second.
-        pass(Duration::from_millis(500));
+        let successor = broker.spawn(route);
+        // The pause outlasts an idle round, but not the session, after which a route may join as a new member.
+        pass(Duration::from_secs(1));
         running.signal(Signal::CONT);
         assert_eq!(running.wait(), 1);
         let errors = running.errors();
