@@ -76,9 +76,8 @@ impl Member {
     }
 }
 
-/// A known defect sometimes fails this test: `consume` repeats unflushed records of a partition that is revoked.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "takes long; `just long` runs it"]
+#[ignore = "slow; `just slow` runs it"]
 async fn members_that_join_and_leave_print_and_commit_every_record_once() {
     let broker = Broker::start();
     let client = Client::connect(broker.address.as_str()).await.unwrap();

@@ -89,6 +89,8 @@ impl Consumer {
 
     /// Marks a record, and all earlier records of its partition, as processed. The next commit includes them, and
     /// starts within one auto-commit interval. Does nothing without a group or with [`AutoCommit::Off`].
+    ///
+    /// To mark records of a revoked partition, keep its [`Revocation`](crate::Revocation) until then.
     pub fn mark_processed(&self, record: &ConsumedRecord) {
         let next = record.offset.next();
         let mark = |progress: &CommitPosition| match &self.member {
@@ -103,9 +105,7 @@ impl Consumer {
             current.hold.iter().for_each(|hold| mark(&hold.progress));
         } else if self.member.is_some() {
             let state = self.fetching.state.lock();
-            let slot = state.fetcher.slot(record.topic.as_str(), record.partition.get());
-            let progress = slot.and_then(|slot| state.fetcher.assignment(slot).progress.as_ref());
-            progress.into_iter().for_each(|progress| mark(progress));
+            state.fetcher.progress(&record.topic, record.partition).into_iter().for_each(mark);
         }
     }
 }

@@ -5,7 +5,7 @@ mod last;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use futures_util::FutureExt;
+use futures_util::{FutureExt, StreamExt as _, stream};
 use tidelog_client::{ConsumedRecord, Consumer, PartitionId, TopicName};
 
 pub(super) use self::last::Last;
@@ -54,6 +54,8 @@ impl Copying {
     /// Writes records, and marks them for the next commit. Stops after --count records, or when the output is closed.
     async fn copy_as_member(&mut self, consumer: &mut Consumer) -> Result<End, RunError> {
         let mut unwritten = Unwritten::default();
+        // An unread event holds its revoked partitions, so events are read only while all records are marked.
+        let mut rebalances = stream::iter(consumer.rebalances().await).flatten();
         while self.count.is_none_or(|count| self.written < count) && !self.output.is_closed() {
             let next = match consumer.next().now_or_never() {
                 _ if self.interrupt.is_asked() => {
@@ -65,6 +67,7 @@ impl Copying {
                     unwritten.finish(consumer, &mut self.output)?;
                     tokio::select! {
                         () = self.interrupt.asked() => return Ok(End::Interrupted),
+                        Some(_) = rebalances.next() => continue,
                         next = consumer.next() => next,
                     }
                 }
@@ -76,6 +79,7 @@ impl Copying {
             self.written += 1;
             if self.written.is_multiple_of(WRITTEN_TOGETHER) {
                 unwritten.finish(consumer, &mut self.output)?;
+                while let Some(Some(_)) = rebalances.next().now_or_never() {}
             }
         }
         unwritten.finish(consumer, &mut self.output)?;

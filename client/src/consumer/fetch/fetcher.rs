@@ -9,13 +9,14 @@ use tidelog_proto::api::{IsolationLevel, Position};
 use tidelog_proto::batch::{BatchError, DecodeLimits, RecordBatch};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::filter::Filter;
-use tidelog_proto::ids::{Offset, TopicName};
+use tidelog_proto::ids::{Offset, PartitionId, TopicName};
 
 use super::credit::{Credit, StreamId};
 use super::partition::{Assignment, Phase, Ready, Slot, offset_of};
 use super::step::{CloseReason, FetchEvent, FetchStep, FetchStreams, Stale};
 use crate::connection::backoff::{Backoff, Moment};
 use crate::connection::former_leader::Unanswered;
+use crate::consumer::commit_position::CommitPosition;
 use crate::metadata::Route;
 use crate::{ConsumeError, ConsumedBatch, OutOfRange};
 
@@ -95,6 +96,11 @@ impl Fetcher {
             it.topic.as_str() == topic && it.partition.get() == partition && it.phase != Phase::Revoked
         };
         self.assignments.iter().position(is_it).map(Slot)
+    }
+
+    /// Returns the progress of a group member in a partition, also if that is revoked.
+    pub(crate) fn progress(&self, topic: &TopicName, partition: PartitionId) -> Option<&CommitPosition> {
+        self.assignments.iter().find(|it| *it.topic == *topic && it.partition == partition)?.progress.as_deref()
     }
 
     pub(crate) fn assignment(&self, slot: Slot) -> &Assignment {
