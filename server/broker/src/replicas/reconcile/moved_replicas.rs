@@ -10,13 +10,16 @@ use futures_util::{StreamExt as _, stream};
 use tidelog_log::storage::Durability;
 use tidelog_log::{LogConfig, LogIdentity};
 use tidelog_proto::ids::TopicId;
-use tidelog_raft::metadata::{MetadataCommand, MetadataState, Partition, Topic};
+use tidelog_raft::metadata::{ClusterVersion, MetadataCommand, MetadataState, Partition, Topic};
 use tidelog_raft::{Bootstrap, Group, HostError, ReplicaId, ReplicatedLog as _};
 
 use super::{AT_ONCE, Topics, kind_of};
 use crate::removal::Removal;
 use crate::replicas::open_partition::OpenPartition;
 use crate::replicas::{Node, old_replicas};
+
+/// How often a broker asks the remaining replicas, because a busy one may answer too late.
+const COMPARISONS_MAX: usize = 2;
 
 /// The files of a partition on this broker, whose replica has left its group.
 struct Removed<'a> {
@@ -108,11 +111,17 @@ impl Removed<'_> {
         if closed.has_conflict() {
             return false;
         }
-        if let Some(is_contained) = closed.is_contained_in(&self.partition.replicas).await {
-            return is_contained || self.save_uncommitted_tail(closed).await;
+        for _ in 0..COMPARISONS_MAX {
+            if let Some(is_contained) = closed.is_contained_in(&self.partition.replicas).await {
+                return is_contained || self.save_uncommitted_tail(closed).await;
+            }
         }
         // Brokers of 0.3.0 cannot answer. But the leader has compared a log that has the entry of its own move.
-        closed.is_leaving() || closed.reader().end_index().get() == 0 || closed.is_lost() && self.successor().is_some()
+        let cluster_version = self.node.metadata.state().borrow().cluster_version();
+        if cluster_version < Some(ClusterVersion::FOURTH) && closed.is_leaving() {
+            return true;
+        }
+        closed.reader().end_index().get() == 0 || closed.is_lost() && self.successor().is_some()
     }
 
     /// Treats the last entries of a failed leader as if it had returned before the move. Returns whether they are saved.
