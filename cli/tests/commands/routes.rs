@@ -107,7 +107,7 @@ fn a_paused_instance_learns_that_it_was_replaced() {
         routed_up_to(&broker, value);
         running.signal(Signal::STOP);
         let successor = broker.spawn(route);
-        // The pause outlasts an idle round, but not the session, after which a route may join as a new member.
+        // The pause outlasts an idle round.
         pass(Duration::from_secs(1));
         running.signal(Signal::CONT);
         assert_eq!(running.wait(), 1);
@@ -115,6 +115,27 @@ fn a_paused_instance_learns_that_it_was_replaced() {
         assert!(errors.contains("has taken over --instance a"), "{errors}");
         running = successor;
     }
+}
+
+#[test]
+#[ignore = "slow; `just slow` runs it"]
+fn an_instance_whose_session_has_expired_does_not_replace_its_successor() {
+    let broker = with_topics(&["in", "out"]);
+    let route = "route r --from in --into out --instance a";
+    broker.produce("in", "one\n");
+    let mut first = broker.spawn(route);
+    routed_up_to(&broker, "one");
+    first.signal(Signal::STOP);
+    poll("the session expires", || (!broker.done("group describe r").contains("route-r@a")).then_some(()));
+    broker.produce("in", "two\n");
+    let _successor = broker.spawn(route);
+    routed_up_to(&broker, "two");
+    first.signal(Signal::CONT);
+    assert_eq!(first.wait(), 1);
+    let errors = first.errors();
+    assert!(errors.contains("has taken over --instance a"), "{errors}");
+    broker.produce("in", "three\n");
+    assert_eq!(routed_up_to(&broker, "three"), "one\ntwo\nthree\n");
 }
 
 #[test]

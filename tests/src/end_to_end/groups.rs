@@ -276,6 +276,64 @@ async fn a_member_that_was_silent_for_too_long_returns_no_buffered_records() {
     running.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_static_member_whose_session_has_expired_does_not_replace_its_successor() {
+    let (running, client) = Running::with_topic("orders", 1).await;
+    produce_to(&client, "orders", 0, 0..1).await;
+    let address = running.broker.address().to_string();
+    let (read, one_is_read) = oneshot::channel();
+    let (replace, is_replaced) = std::sync::mpsc::sync_channel(0);
+    let silent = std::thread::spawn(move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(async {
+            let client = Client::connect(&address).await.unwrap();
+            let member = member(&client, "static").instance_id("a").session_timeout(Duration::from_secs(1));
+            let mut consumer = member.auto_commit(AutoCommit::Off, PATIENCE).build().await.unwrap();
+            let mut producer = client.producer().transactional("a").build().await.unwrap();
+            next(&mut consumer).await;
+            // Offsets that may be in flight make the member take a new id.
+            let mut transaction = producer.begin().await.unwrap();
+            transaction.send_offsets(&consumer).await.unwrap();
+            transaction.abort().await.unwrap();
+            read.send(()).unwrap();
+            is_replaced.recv().unwrap();
+            timeout(PATIENCE, consumer.next()).await.unwrap().unwrap().map(|record| record.offset)
+        })
+    });
+    one_is_read.await.unwrap();
+    let is_empty = async || client.admin().describe_group("static").await.ok()?.members.is_empty().then_some(());
+    until("the session expires", is_empty).await;
+    let mut successor = member(&client, "static").instance_id("a").build().await.unwrap();
+    next(&mut successor).await;
+    replace.send(()).unwrap();
+    let error = tokio::task::spawn_blocking(|| silent.join().unwrap()).await.unwrap().unwrap_err();
+    assert!(error.to_string().contains("the same instance id"), "{error}");
+    successor.close().await.unwrap();
+    running.stop().await;
+}
+
+#[tokio::test]
+async fn records_that_are_marked_during_a_revocation_are_committed() {
+    let (running, client) = Running::with_topic("orders", 2).await;
+    produce_to(&client, "orders", 0, 0..1).await;
+    produce_to(&client, "orders", 1, 0..1).await;
+    let mut first = member(&client, "marking").auto_commit(AutoCommit::Marked, PATIENCE).build().await.unwrap();
+    let records = [next(&mut first).await, next(&mut first).await];
+    assert!(timeout(Duration::ZERO, first.next()).await.is_err());
+    let mut rebalances = first.rebalances().await.unwrap();
+    assert!(matches!(rebalances.next().await, Some(Rebalance::Assigned { .. })));
+    let mut second = member(&client, "marking").build().await.unwrap();
+    let Some(Rebalance::Revoked(revocation)) = rebalances.next().await else { panic!("nothing is revoked") };
+    produce_to(&client, "orders", revocation.partitions()[0].partition.get(), 1..2).await;
+    for record in &records {
+        first.mark_processed(record);
+    }
+    drop(revocation);
+    assert_eq!(next(&mut second).await.offset, Offset::new(1));
+    drop((first, second));
+    running.stop().await;
+}
+
 async fn drain(mut consumer: Consumer) {
     while consumer.next().await.is_some() {}
 }

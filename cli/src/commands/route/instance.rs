@@ -45,8 +45,12 @@ pub(super) struct Instance<'a> {
     pub(super) mirror: Option<Client>,
     /// The transactional id.
     id: String,
-    /// A checksum of the target and the filter. The client id in the group is `id`, followed by this.
+    /// A checksum of the target and the filter.
     signature: String,
+    /// The client id in the group: `id`, a random number that tells the processes of an instance apart, and `signature`.
+    client_id: String,
+    /// Whether this process has been a member of the group.
+    has_joined: Cell<bool>,
     /// LZ4, until a record is too large with it.
     compression: Cell<Compression>,
     /// What the committed offsets belong to.
@@ -86,6 +90,8 @@ impl<'a> Instance<'a> {
             route,
             source,
             mirror,
+            client_id: format!("{id}/{:08x}{signature}", fastrand::u32(..)),
+            has_joined: Cell::new(false),
             id,
             signature,
             compression: Cell::new(Compression::Lz4),
@@ -126,8 +132,9 @@ impl<'a> Instance<'a> {
         for wait_ms in JOIN_WAITS_MS {
             tokio::time::sleep(Duration::from_millis(wait_ms)).await;
             if let Ok(group) = self.source.admin().describe_group(&self.route.name).await
-                && group.members.iter().any(|it| it.client_id == self.client_id())
+                && group.members.iter().any(|it| it.client_id == self.client_id)
             {
+                self.has_joined.set(true);
                 return self.check_members(&group);
             }
         }
@@ -186,14 +193,25 @@ impl<'a> Instance<'a> {
         }
     }
 
-    fn client_id(&self) -> String {
-        format!("{}{}", self.id, self.signature)
+    /// Fails if another process has taken over the instance from this one. Joining again would fence that successor.
+    async fn check_not_replaced(&self) -> Result<(), Failure> {
+        let Some(instance) = self.route.instance.as_ref().filter(|_| self.has_joined.get()) else { return Ok(()) };
+        let members = match self.source.admin().describe_group(&self.route.name).await {
+            Ok(group) => group.members,
+            Err(AdminError::Refused { error, .. }) if error.code == Some(ErrorCode::GroupIdNotFound) => Vec::new(),
+            Err(error) => return Err(Failure::new(error.is_retriable(), error)),
+        };
+        if members.iter().any(|it| it.instance_id.as_ref() == Some(instance) && it.client_id != self.client_id) {
+            return Err(Failure::new(false, RouteError::TakenOver(instance.clone())));
+        }
+        Ok(())
     }
 
     /// Starts a producer, which ends any earlier transaction of this id, and a consumer at the committed offsets.
     pub(super) async fn join(&self) -> Result<(Router, Sink), Failure> {
         let client = self.target_client();
         let target = self.check_target().await?;
+        self.check_not_replaced().await?;
         let timeout = self.transaction_timeout.get();
         let producer = client.producer().compression(self.compression.get()).delivery_timeout(3 * timeout);
         let producer = producer.batch_bytes(batch_bytes(&target)).batch_bytes_max(BATCH_BYTES_MAX);
@@ -215,7 +233,7 @@ impl<'a> Instance<'a> {
 
     async fn consumer(&self) -> Result<Consumer, Failure> {
         let Route { name, from, from_pattern, filter, instance, skip_existing, .. } = self.route;
-        let builder = self.source.consumer().group(name).client_id(self.client_id()).subscribe(from);
+        let builder = self.source.consumer().group(name).client_id(&self.client_id).subscribe(from);
         let builder = builder.session_timeout(TIMEOUT).auto_commit(AutoCommit::Off, TIMEOUT);
         let builder = builder.offset_metadata(self.mark.to_string());
         let builder = builder.start(if *skip_existing { Position::End } else { Position::Start });
@@ -227,6 +245,7 @@ impl<'a> Instance<'a> {
 
     /// Notes a successful round. After a quick one, the next producer gets the usual timeout again.
     pub(super) fn note_round(&self, took: Duration) {
+        self.has_joined.set(true);
         if took < TIMEOUT / 4 {
             self.transaction_timeout.set(TIMEOUT);
         }

@@ -29,6 +29,8 @@ pub(crate) struct Member {
     pub(crate) membership: Membership,
     /// The member's id. A new one is chosen after the group has removed the member, and in [`Member::lose`].
     pub(crate) id: String,
+    /// The id before `id`, if the member has had one.
+    pub(crate) former_id: Option<String>,
     /// Whether the member has joined the group.
     pub(crate) is_member: bool,
     /// Whether the application commits offsets in transactions.
@@ -187,7 +189,7 @@ impl Member {
         // Offsets of a transaction may be in flight. Under the same id, the group would still take them after it has
         // assigned their partitions again, at the old offsets.
         if self.has_staged && !uncommitted.is_empty() {
-            (self.is_member, self.id) = (false, new_member_id());
+            self.change_id();
         }
         // Store these only now: while the session seems alive, the consumer would clear them.
         if !self.has_committed_last {
@@ -204,6 +206,12 @@ impl Member {
         for waiting in self.waiting.drain(..) {
             waiting.answer(Err(CommitError::Fenced));
         }
+    }
+
+    /// Makes the next session join the group as a new member.
+    pub(crate) fn change_id(&mut self) {
+        self.is_member = false;
+        self.former_id = Some(std::mem::replace(&mut self.id, new_member_id()));
     }
 
     /// Returns the result of closing the consumer: an error if progress that should be committed automatically is not.

@@ -23,7 +23,7 @@ use crate::cluster::{Cluster, coordinator_topic};
 use crate::connection::channel::MESSAGE_BYTES_MAX;
 use crate::consumer::shared::ConsumerShared;
 use crate::events;
-use crate::{Admin, CallError, ConsumeError};
+use crate::{Admin, BrokerError, CallError, ConsumeError};
 
 /// How many commands can be queued. While the queue is full, senders wait.
 const COMMANDS_MAX: usize = 64;
@@ -69,6 +69,7 @@ impl MemberHandle {
                 commands: receiver,
                 membership: Membership::default(),
                 id: new_member_id(),
+                former_id: None,
                 is_member: false,
                 has_staged: false,
                 alive_until: None,
@@ -142,8 +143,11 @@ impl MemberTask {
                 _ => None,
             };
             if code == Some(ErrorCode::UnknownMemberId) {
+                let refused_id = self.member.id.clone();
                 self.member.lose();
-                (self.member.is_member, self.member.id) = (false, new_member_id());
+                if self.member.id == refused_id {
+                    self.member.change_id();
+                }
                 if self.member.leave_until.is_some() {
                     return;
                 }
@@ -194,6 +198,7 @@ impl MemberTask {
         mut receiver: mpsc::Receiver<v1::JoinRequest>,
     ) -> Result<(String, Streaming<v1::JoinResponse>), CallError> {
         let address = self.coordinator().await?;
+        self.check_not_replaced(&address).await?;
         let channel = self.cluster.connections.channel(&address)?;
         let subscription = v1::MemberSubscription {
             member_id: self.member.id.clone(),
@@ -208,6 +213,31 @@ impl MemberTask {
             Ok(responses) => Ok((address, responses.into_inner())),
             Err(status) => Err(CallError::from_status(&address, &status)),
         }
+    }
+
+    /// Fails if another consumer has taken over the instance id of a member that has lost its session. The coordinator
+    /// would take the member's new id for a restart, and fence that successor.
+    async fn check_not_replaced(&self, address: &str) -> Result<(), CallError> {
+        let Member { id, former_id: Some(former_id), is_member: false, settings, .. } = &self.member else {
+            return Ok(());
+        };
+        let Some(instance_id) = &settings.subscription.instance_id else { return Ok(()) };
+        let channel = self.cluster.connections.channel(address)?;
+        let mut stub = GroupsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let described = stub.describe_group(v1::DescribeGroupRequest { group_id: settings.group_id.to_string() }).await;
+        let members = match described.map_err(|status| CallError::from_status(address, &status)) {
+            Ok(group) => group.into_inner().members,
+            Err(error) if error.is_retriable() => return Err(error),
+            // The group is gone, or a rule hides it.
+            Err(_) => return Ok(()),
+        };
+        let holder = members.iter().find(|member| member.instance_id.as_ref() == Some(instance_id));
+        let Some(successor) = holder.map(|holder| &holder.member_id).filter(|it| *it != id && *it != former_id) else {
+            return Ok(());
+        };
+        let message = format!("member {successor} joined with the same instance id and replaced {former_id}");
+        let error = BrokerError::of_code(ErrorCode::FencedInstanceId, message);
+        Err(CallError::Refused { address: address.to_owned(), error })
     }
 
     /// Returns the address of the group's coordinator.

@@ -363,7 +363,7 @@ impl Groups {
         }
         let successor = self.coordinator.look(|groups| {
             let instance_id = member.instance_id.as_ref()?;
-            groups.group(group_id)?.instance(instance_id).cloned()
+            groups.group(group_id)?.instance(instance_id).filter(|holder| *holder != member_id).cloned()
         });
         match successor {
             Some(successor) => v1::Error::new(
