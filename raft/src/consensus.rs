@@ -14,6 +14,7 @@ pub(crate) mod progress;
 pub(crate) mod repair_state;
 pub(crate) mod replica_log;
 pub(crate) mod responder;
+mod runtime;
 pub(crate) mod storage_requests;
 pub(crate) mod term_starts;
 pub(crate) mod type_config;

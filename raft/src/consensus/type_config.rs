@@ -1,12 +1,13 @@
 //! The type parameters of openraft.
 
 use openraft::RaftTypeConfig;
-use openraft::impls::{BoxedErrorSource, InlineBatch, TokioRuntime, leader_id_std};
+use openraft::impls::{BoxedErrorSource, InlineBatch, leader_id_std};
 use tidelog_state::ReplicaId;
 
 use crate::consensus::apply_result::Applied;
 use crate::consensus::entry::{LogEntry, Payload, Proposal};
 use crate::consensus::responder::WriteResponder;
+use crate::consensus::runtime::Runtime;
 
 /// The openraft type parameters. All kinds of groups use the same ones, so that one transport and one log store serve them.
 ///
@@ -26,7 +27,7 @@ impl RaftTypeConfig for TypeConfig {
     type MembershipEdit = openraft::impls::ChangeMembers<ReplicaId, ()>;
     type Payload = Payload;
     type Entry = LogEntry;
-    type AsyncRuntime = TokioRuntime;
+    type AsyncRuntime = Runtime;
     type Responder<T>
         = WriteResponder<T>
     where
