@@ -98,7 +98,7 @@ impl LogReader {
     /// Returns the first index that may be uncommitted.
     #[must_use]
     pub fn committed_end(&self) -> RaftIndex {
-        self.shared.stable.load().index
+        self.shared.stable().index
     }
 
     /// Lists the segments, oldest first. The last one is active.
@@ -148,7 +148,7 @@ impl LogReader {
         let _moving = self.shared.moving.lock();
         let view = self.shared.view.load_full();
         let end = end.min(view.end.index);
-        if end <= self.shared.stable.load().index {
+        if end <= self.shared.stable().index {
             return Ok(());
         }
         let known = self.shared.frame_ends.lock().take(end);
@@ -162,7 +162,7 @@ impl LogReader {
         } else {
             known.map_or_else(|| self.stable_end_before(&view, end), Ok)?
         };
-        self.shared.stable.store(Arc::new(stable));
+        *self.shared.stable.lock() = stable;
         Ok(())
     }
 
@@ -236,7 +236,7 @@ impl LogReader {
     /// the disk.
     #[must_use]
     pub fn has_in_memory(&self, place: &ReadPlace, max_bytes: u64) -> bool {
-        let stable = **self.shared.stable.load();
+        let stable = self.shared.stable();
         place.is_in_memory(&self.shared.view.load(), stable, max_bytes)
     }
 
@@ -351,7 +351,7 @@ impl LogReader {
         loop {
             // Load the committed end before the view. Committed entries are never truncated, so an older committed end
             // is still valid for a newer view.
-            let stable = **self.shared.stable.load();
+            let stable = self.shared.stable();
             let view = self.shared.view.load_full();
             let outcome = read(&view, stable);
             let now = self.shared.view.load();
@@ -373,7 +373,7 @@ impl LogReader {
 
     fn stable_end_before(&self, view: &LogView, end: RaftIndex) -> Result<CommittedEnd, ReadError> {
         let number = view.segment_of_index(RaftIndex::new(end.get().saturating_sub(1)));
-        let stable = **self.shared.stable.load();
+        let stable = self.shared.stable();
         let position_bytes = position_of_index(view, stable, number, end)?;
         Ok(CommittedEnd { index: end, segment_base_index: view.segments[number].base_index(), position_bytes })
     }

@@ -64,7 +64,7 @@ impl LogWriter {
         if summary.is_compacted {
             return Err(RepairError::Compacted);
         }
-        if !self.shared.stable.load().covers(&damaged, summary.log_bytes) {
+        if !self.shared.stable().covers(&damaged, summary.log_bytes) {
             return Err(RepairError::NotCommitted);
         }
         let writing = NewSegment::create(&self.context, damaged.name, Density::Dense)?;

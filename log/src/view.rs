@@ -75,7 +75,7 @@ pub(crate) struct SharedLog {
     /// The current snapshot of the log. Only the writer replaces it.
     pub(crate) view: ArcSwap<LogView>,
     /// The committed end, which never decreases. Written by `LogReader::advance_committed`.
-    pub(crate) stable: ArcSwap<CommittedEnd>,
+    pub(crate) stable: Mutex<CommittedEnd>,
     /// Keeps a truncation from running while the committed end advances, so that committed entries are never truncated.
     pub(crate) moving: Mutex<()>,
     pub(crate) frame_ends: Mutex<FrameEnds>,
@@ -87,6 +87,13 @@ pub(crate) struct SharedLog {
     pub(crate) poison_listener: OnceLock<PoisonListener>,
     /// The segments and bytes that the writer has freed since `LogReader::take_freed`.
     pub(crate) freed: Mutex<(u64, u64)>,
+}
+
+impl SharedLog {
+    /// Returns the committed end.
+    pub(crate) fn stable(&self) -> CommittedEnd {
+        *self.stable.lock()
+    }
 }
 
 /// A callback that is invoked whenever a reader finds damage in a log.

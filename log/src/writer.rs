@@ -115,7 +115,7 @@ impl LogWriter {
         let shared = Arc::new(SharedLog {
             context: Arc::clone(&context),
             view: ArcSwap::from_pointee(view),
-            stable: ArcSwap::from_pointee(stable),
+            stable: Mutex::new(stable),
             moving: Mutex::new(()),
             frame_ends: Mutex::default(),
             expects_reads: true.into(),

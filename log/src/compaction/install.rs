@@ -123,7 +123,7 @@ impl LogWriter {
     /// Returns the segments that may be compacted. Such a segment is sealed, committed and below the Raft start index,
     /// and its last entry is at least `lag_ms` old at `now_ms`.
     pub(super) fn segments_below_start(&self, now_ms: i64, lag_ms: i64) -> Vec<Arc<Segment>> {
-        let limit: RaftIndex = self.checkpoint.raft_start.min(self.shared.stable.load().index);
+        let limit: RaftIndex = self.checkpoint.raft_start.min(self.shared.stable().index);
         let newest_ms = now_ms.saturating_sub(lag_ms);
         let lies_below = |info: &SegmentInfo| {
             info.summary.is_some_and(|summary| summary.end_index <= limit && summary.last_append_time_ms <= newest_ms)

@@ -72,7 +72,7 @@ fn truncated(machine: &SimulatedEnvironment) -> (Log, Arc<LogView>) {
 fn readers_keep_the_index_of_a_truncated_sealed_segment() {
     let machine = SimulatedEnvironment::new(3);
     let (log, old) = truncated(&machine);
-    let stable = **log.reader.shared.stable.load();
+    let stable = log.reader.shared.stable();
     log.writer.close().unwrap();
     // Truncated entries read as zeros.
     assert!(cursor_at_index(&old, stable, 0, RaftIndex::new(700)).is_err());

@@ -47,7 +47,7 @@ impl LogReader {
     pub fn source(&self, wanted: Range<RaftIndex>) -> LogSource {
         // Load the committed end before the view. Committed entries are never truncated, so an older committed end is
         // still valid for a newer view.
-        let stable = **self.shared.stable.load();
+        let stable = self.shared.stable();
         let view = self.shared.view.load_full();
         let number = view.segment_of_index(wanted.start);
         LogSource {

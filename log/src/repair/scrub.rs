@@ -134,7 +134,7 @@ impl Scrubber {
     fn next_segment(&mut self) -> Option<Current> {
         // Load the committed end before the view. Committed entries are never truncated, so an older committed end is
         // still valid for a newer view.
-        let stable = **self.shared.stable.load();
+        let stable = self.shared.stable();
         let view = self.shared.view.load();
         let segment = view.segments.get(view.segments.partition_point(|done| done.base_index() < self.next_index))?;
         let summary = segment.summary.filter(|summary| stable.covers(segment, summary.log_bytes))?;

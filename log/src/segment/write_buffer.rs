@@ -44,8 +44,7 @@ impl Staging {
         position_bytes: u64,
         pieces: impl Iterator<Item = &'a [u8]>,
     ) -> io::Result<u64> {
-        self.buffer.clear();
-        self.buffer.reserve(WRITE_BYTES_MAX + 2 * PAGE_BYTES);
+        self.buffer.reserve((WRITE_BYTES_MAX + 2 * PAGE_BYTES).saturating_sub(self.buffer.len()));
         let mut position = position_bytes;
         let mut start = self.align(position);
         for mut piece in pieces {
@@ -77,13 +76,13 @@ impl Staging {
         self.buffer = Vec::new();
     }
 
-    /// Clears the buffer and pads it, so that the next byte has the same offset within its memory page as
+    /// Leaves only padding in the buffer, so that the next byte has the same offset within its memory page as
     /// `position_bytes` has within its file page. Returns the length of the padding.
     fn align(&mut self, position_bytes: u64) -> usize {
         let within_page = usize::try_from(position_bytes % PAGE_BYTES as u64).unwrap_or(0);
         let to_page = self.buffer.as_ptr().align_offset(PAGE_BYTES).min(PAGE_BYTES);
         let start = (to_page + within_page) % PAGE_BYTES;
-        self.buffer.clear();
+        // The padding is never written, so it may keep old bytes.
         self.buffer.resize(start, 0);
         start
     }

@@ -33,7 +33,7 @@ impl LogWriter {
                 log_start_offset: start.base_offset,
                 raft_start: start.base_index,
                 end_offset: self.end_offset(),
-                committed_end: shared.stable.load().index,
+                committed_end: shared.stable().index,
             });
         }
         let empty = Checkpoint::new(self.context.identity, start);
@@ -86,11 +86,11 @@ impl LogWriter {
         self.truncations += 1;
         self.publish();
         // Treat everything before the new log start as committed, because it can never change.
-        self.shared.stable.store(Arc::new(CommittedEnd {
+        *self.shared.stable.lock() = CommittedEnd {
             index: start.base_index,
             segment_base_index: start.base_index,
             position_bytes: SEGMENT_HEADER_BYTES as u64,
-        }));
+        };
         for segment in &dropped {
             segment.retire();
             remove_files(self.context.environment.as_ref(), &self.context.dir, segment.name)?;

@@ -21,7 +21,7 @@ impl LogWriter {
     /// then unchanged. After a full disk or a shortage, the call can be repeated. A failed write poisons the log.
     pub fn advance_start(&mut self, log_start_offset: Offset, raft_start: RaftIndex) -> Result<(), WriteError> {
         self.usable()?;
-        let committed_end = self.shared.stable.load().index;
+        let committed_end = self.shared.stable().index;
         let committed_offset = self.committed_offset_at_most()?;
         if log_start_offset > committed_offset || raft_start > committed_end {
             return Err(WriteError::StartOutOfRange {
@@ -79,7 +79,7 @@ impl LogWriter {
     /// Returns an offset below which all records are committed: the log end offset if everything is committed,
     /// otherwise the offset at the first uncommitted entry.
     fn committed_offset_at_most(&self) -> Result<Offset, ScanError> {
-        let stable = **self.shared.stable.load();
+        let stable = self.shared.stable();
         if stable.index >= self.end_index() {
             return Ok(self.end_offset());
         }

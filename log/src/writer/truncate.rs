@@ -34,7 +34,7 @@ impl LogWriter {
         self.usable()?;
         let shared = Arc::clone(&self.shared);
         let moving = shared.moving.lock();
-        let committed_end = self.shared.stable.load().index;
+        let committed_end = self.shared.stable().index;
         if from < committed_end {
             return Err(WriteError::Committed { from, committed_end });
         }
@@ -163,7 +163,7 @@ impl LogWriter {
     }
 
     fn add_frame_at(&self, segment: &Segment, tail: &mut SegmentTail, end_bytes: u64) -> Result<(), ScanError> {
-        let (stable, position) = (**self.shared.stable.load(), tail.position_bytes);
+        let (stable, position) = (self.shared.stable(), tail.position_bytes);
         let mut cursor = FrameCursor::new(segment, stable, end_bytes, (position, tail.chain), 1);
         let meta =
             cursor.peek()?.ok_or_else(|| ScanError::io(segment.log_path(), io::ErrorKind::UnexpectedEof.into()))?;

@@ -133,7 +133,9 @@ impl Peer for PeerService {
                 () = peers.cuts().reset(caller) => {}
             }
         };
-        Ok(Response::new(answers.take_until(Box::pin(broken)).boxed()))
+        // The set polls `broken` only after a wake-up, instead of with every message.
+        let broken = FuturesUnordered::from_iter([broken]).into_future();
+        Ok(Response::new(answers.take_until(broken).boxed()))
     }
 
     async fn install_state(

@@ -292,7 +292,7 @@ async fn a_static_member_whose_session_has_expired_does_not_replace_its_successo
             let mut producer = client.producer().transactional("a").build().await.unwrap();
             next(&mut consumer).await;
             // Offsets that may be in flight make the member take a new id.
-            let mut transaction = producer.begin().await.unwrap();
+            let transaction = producer.begin().await.unwrap();
             transaction.send_offsets(&consumer).await.unwrap();
             transaction.abort().await.unwrap();
             read.send(()).unwrap();

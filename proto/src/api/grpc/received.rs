@@ -93,6 +93,10 @@ impl Buf for Received {
 
     fn advance(&mut self, mut count: usize) {
         self.len -= count;
+        // The decoder advances for each tag and number, mostly within one piece.
+        if let Some(first) = self.complete.front_mut().filter(|first| count < first.bytes.len()) {
+            return first.bytes.advance(count);
+        }
         while let Some(first) = self.complete.front_mut() {
             let taken = count.min(first.bytes.len());
             first.bytes.advance(taken);

@@ -10,6 +10,9 @@ use crate::request_limits::schema::{Field, MessageShapes, ShapeId};
 /// Size of the prefix of each gRPC message: a compression flag and the length.
 const PREFIX_BYTES: usize = 5;
 
+/// The size of an empty element: its tag and its length.
+const ELEMENT_BYTES_MIN: usize = 2;
+
 /// Maximum nesting of messages; more than any request has.
 const DEPTH_MAX: usize = 16;
 
@@ -23,6 +26,8 @@ pub(crate) struct MessageScan {
     shapes: Arc<MessageShapes>,
     request: ShapeId,
     limits: MessageLimits,
+    /// A message of up to this size is skipped, because it cannot have too many elements.
+    skipped_bytes_max: usize,
     at: At,
     /// How many bytes of the current gRPC message are still to be scanned.
     message_left: usize,
@@ -80,7 +85,18 @@ pub(crate) enum TooMuch {
 impl MessageScan {
     pub(crate) fn new(shapes: Arc<MessageShapes>, request: ShapeId, limits: MessageLimits) -> Self {
         let at = At::Prefix { bytes: [0; PREFIX_BYTES], count: 0 };
-        Self { shapes, request, limits, at, message_left: 0, open: Vec::new(), elements: 0, begun: None }
+        let skipped_bytes_max = limits.elements_max * ELEMENT_BYTES_MIN;
+        Self {
+            shapes,
+            request,
+            limits,
+            skipped_bytes_max,
+            at,
+            message_left: 0,
+            open: Vec::new(),
+            elements: 0,
+            begun: None,
+        }
     }
 
     /// If a message has started since this method was last called, returns its length.
@@ -143,7 +159,7 @@ impl MessageScan {
         self.elements = 0;
         self.open.clear();
         self.open.push((self.request, length));
-        self.at = At::Tag(Varint::default());
+        self.at = if length > self.skipped_bytes_max { At::Tag(Varint::default()) } else { At::Skip { left: length } };
         self.end_message();
         Ok(())
     }
@@ -263,7 +279,19 @@ mod tests {
     fn scan(call: &str) -> MessageScan {
         let shapes = Arc::new(MessageShapes::new(&[FILE_DESCRIPTOR_SET]));
         let request = shapes.request(&format!("/tidelog.v1.Broker/{call}")).unwrap();
-        MessageScan::new(shapes, request, LIMITS)
+        MessageScan { skipped_bytes_max: 0, ..MessageScan::new(shapes, request, LIMITS) }
+    }
+
+    #[test]
+    fn the_shortest_message_with_too_many_elements_is_not_skipped() {
+        let MessageScan { shapes, request, .. } = scan("ProduceRecords");
+        let mut scan = MessageScan::new(shapes, request, LIMITS);
+        for (count, expected) in [(ELEMENTS_MAX, Ok(())), (ELEMENTS_MAX + 1, Err(TOO_MANY))] {
+            let records = vec![v1::NewRecord::default(); count];
+            let bytes = on_the_wire(&v1::ProduceRecordsRequest { records, ..Default::default() });
+            assert_eq!(bytes.len(), PREFIX_BYTES + count * ELEMENT_BYTES_MIN);
+            assert_eq!(scan.feed(&bytes).map(drop), expected);
+        }
     }
 
     fn on_the_wire(message: &impl Message) -> Vec<u8> {
