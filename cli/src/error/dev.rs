@@ -1,5 +1,6 @@
 //! Errors of `tidelog dev`.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use crate::views::text::Counted;
@@ -29,4 +30,6 @@ pub(crate) enum DevError {
     NotUp { id: u32, log: PathBuf },
     #[error("there is no free port from {first} to {}", .first + 999)]
     NoPort { first: u16 },
+    #[error("another process listens on {address}; to start broker {id} on a free port, run: tidelog dev up")]
+    PortTaken { id: u32, address: SocketAddr },
 }

@@ -1,5 +1,6 @@
-//! The files of replicas after the faults of `tidelog dev`. `prove` injects such faults under load.
+//! The faults of `tidelog dev`, and the files of replicas after them. `prove` injects such faults under load.
 
+use crate::broker::Broker;
 use crate::dev_cluster::DevCluster;
 
 const BROKERS: u32 = 3;
@@ -21,6 +22,18 @@ fn replicas_that_have_caught_up_export_the_same_bytes() {
     }
     cluster.done("dev down");
     check_replicas(&cluster);
+}
+
+#[test]
+#[ignore = "slow; `just slow` runs it"]
+fn a_restart_fails_if_another_broker_has_taken_the_port() {
+    let cluster = DevCluster::up(1);
+    let address = cluster.bootstrap();
+    cluster.done("dev down");
+    let _other = Broker::with(&format!("listen={address}"));
+    cluster.refuses("dev restart 1", &format!("another process listens on {address}"));
+    cluster.done("dev up");
+    assert_ne!(cluster.bootstrap(), address);
 }
 
 /// Checks that the replicas of every partition are byte-for-byte identical, up to the end of the shorter log.

@@ -27,6 +27,9 @@ const DOWN_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long to wait for the status of a broker.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How long an exiting broker may keep its port.
+const PORT_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Interval between two checks of a broker's state.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -172,7 +175,16 @@ impl DevCluster {
     /// Restarts a broker with a clean shutdown, or starts it if it is down.
     pub(crate) async fn restart(&mut self, id: u32) -> Result<(), CommandError> {
         let node = self.find(id)?.clone();
+        let address = node.address;
         end(&[node]).await;
+        // The answer of another cluster's broker on this port would pass for a successful start.
+        let deadline = Instant::now() + PORT_TIMEOUT;
+        while !is_free(address) {
+            if Instant::now() >= deadline {
+                return Err(DevError::PortTaken { id, address }.into());
+            }
+            sleep(POLL_INTERVAL).await;
+        }
         let place = self.state.nodes.iter().position(|node| node.id == id).unwrap_or_default();
         let mut child = self.start(place)?;
         let served = self.wait_until_served(id, &mut child).await;
