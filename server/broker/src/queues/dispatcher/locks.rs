@@ -140,8 +140,12 @@ impl Dispatcher {
         let is_accept = matches!(outcome, Outcome::Accept { .. });
         let Some(record) = self.records.get(&offset) else {
             let was_issued = (*self.earlier_locks.start()..=self.last_lock).contains(&lock_id);
+            // The confirmation of a reject promises a dead letter, which an accepted record does not have.
+            let is_reject = matches!(outcome, Outcome::Reject { .. });
             let is_settled = match self.committed.ending(offset) {
-                Some(ending) => ending == Ending::Accepted || !is_accept,
+                Some(Ending::Accepted) => !is_reject,
+                Some(_) => !is_accept,
+                None if is_reject && offset >= self.committed.known_from => false,
                 None => offset < self.position && !self.is_parked(offset),
             };
             let is_repeated = was_issued && is_settled && !self.superseded.contains(&lock_id);

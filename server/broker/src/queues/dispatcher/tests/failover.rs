@@ -5,7 +5,7 @@ use std::time::Duration;
 use tidelog_proto::api::v1::RecordState;
 
 use super::leader::{ACCEPT, Leader};
-use crate::queues::dispatcher::{LOCK_BLOCK, Outcome};
+use crate::queues::dispatcher::{LOCK_BLOCK, Outcome, Settled};
 
 #[test]
 fn after_a_refused_proposal_members_repeat_their_outcomes() {
@@ -48,6 +48,28 @@ fn a_lock_that_no_member_reports_ends_without_an_attempt() {
     assert_eq!(leader.deliver(1), None);
     leader.pass(1);
     assert_eq!(leader.deliver(1).unwrap().attempt, 1);
+}
+
+/// Regression: the reject was confirmed, although the record had no dead letter.
+#[test]
+fn a_reject_with_an_uncommitted_lock_is_refused_once_another_member_has_accepted() {
+    let mut leader = Leader::new("", &[""]);
+    let stale = leader.deliver(0).unwrap();
+    leader.fail_over();
+    leader.pass(250);
+    let valid = leader.deliver(1).unwrap();
+    leader.finish(valid, ACCEPT);
+    assert_eq!(leader.settle(stale, Outcome::Reject { reason: None }), Settled::Refused);
+}
+
+#[test]
+fn a_repeated_reject_is_confirmed_by_the_next_leader() {
+    let mut leader = Leader::new("", &[""]);
+    let delivery = leader.process(Outcome::Reject { reason: None });
+    leader.copy_dead();
+    leader.run();
+    leader.fail_over();
+    assert_eq!(leader.settle(delivery, Outcome::Reject { reason: None }), Settled::Already);
 }
 
 #[test]

@@ -70,7 +70,7 @@ impl Model {
             Settled::Refused if is_accept && is_latest && entry.fate == Fate::Open => {
                 dispatcher.is_parked(at(entry.offset)) || dispatcher.room() == 0
             }
-            Settled::Refused => !is_latest || entry.fate != Fate::Accepted,
+            Settled::Refused => !is_latest || entry.fate != Fate::Accepted || matches!(outcome, Outcome::Reject { .. }),
         };
         assert!(is_right, "Q2: {settled:?} for {outcome:?} of {delivery:?}: {entry:?}");
     }
