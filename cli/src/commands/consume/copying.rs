@@ -6,12 +6,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use futures_util::{FutureExt, StreamExt as _, stream};
-use tidelog_client::{ConsumedRecord, Consumer, PartitionId, TopicName};
+use tidelog_client::{ConsumedRecord, Consumer, PartitionId, Rebalance, TopicName};
 
 pub(super) use self::last::Last;
 use crate::records::RunError;
 use crate::records::output::{RecordOutput, closed};
 use crate::records::runtime::Interrupt;
+use crate::terminal::note;
 
 /// The maximum number of records that a group member prints before it flushes standard output.
 const WRITTEN_TOGETHER: u64 = 10_000;
@@ -55,7 +56,7 @@ impl Copying {
     async fn copy_as_member(&mut self, consumer: &mut Consumer) -> Result<End, RunError> {
         let mut unwritten = Unwritten::default();
         // An unread event holds its revoked partitions, so events are read only while all records are marked.
-        let mut rebalances = stream::iter(consumer.rebalances().await).flatten();
+        let mut rebalances = stream::iter(consumer.rebalances().await).flatten().inspect(note_loss);
         while self.count.is_none_or(|count| self.written < count) && !self.output.is_closed() {
             let next = match consumer.next().now_or_never() {
                 _ if self.interrupt.is_asked() => {
@@ -110,6 +111,15 @@ impl Copying {
             }
         }
         Ok(End::Complete)
+    }
+}
+
+fn note_loss(rebalance: &Rebalance) {
+    if matches!(rebalance, Rebalance::Lost(_)) {
+        note(format_args!(
+            "this member has lost its partitions, so its last records may be printed again; it could not reach the \
+             group, or the reader of its output delayed a rebalance for a minute"
+        ));
     }
 }
 
