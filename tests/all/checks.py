@@ -74,6 +74,7 @@ CHECKS = [
     Check("compat/features", 10, 'tests/compat/features check --tidelog "$TIDELOG"'),
     Check("compat/protocols", 15, 'tests/compat/protocols check --tidelog "$TIDELOG"'),
     Check("compat/upgrade", 30, 'tests/compat/upgrade "$RELEASED" "$TIDELOG"', f"{ACCOUNTS} PROVE"),
+    Check("compat/moves", 10, 'tests/compat/moves "$RELEASED" "$TIDELOG"'),
     Check("compat/embed", 45, "tests/compat/embed", "compiler"),
 
     Check("faults/slice", 30, 'tests/prove/slice "$TIDELOG"', "strace PROVE"),

@@ -442,6 +442,10 @@ pub struct LogEnd {
     /// The first entries of the latest terms.
     #[prost(message, repeated, tag = "2")]
     pub term_starts: ::prost::alloc::vec::Vec<TermStart>,
+    /// When the leader appended the last entry. It tells two leaderships of a term apart if the start of that term is
+    /// unknown. Absent: the entry cannot be read.
+    #[prost(int64, optional, tag = "3")]
+    pub append_time_ms: ::core::option::Option<i64>,
 }
 /// Identifies an entry of a Raft log.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

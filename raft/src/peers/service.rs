@@ -339,8 +339,7 @@ async fn reply(peers: &Peers, caller: BrokerId, group: LogIdentity, request: pee
         }
         Message::Compare(end) => {
             let (_, log) = peers.groups().find(group, replica)?;
-            let last = wire::read_entry_id(end.last?)?;
-            log.history.has_committed(&wire::read_terms(&end.term_starts), last).map(Reply::HasLog)
+            super::comparison::answer(&log, &end).await.map(Reply::HasLog)
         }
         // These are not addressed to a replica, so they are not handled here.
         Message::Heartbeat(_) | Message::Mark(_) => None,

@@ -78,8 +78,9 @@ fn term_start(TermStart { term, index, append_time_ms }: TermStart) -> peer::Ter
     peer::TermStart { term, index, append_time_ms }
 }
 
-pub(super) fn log_end(last: LogId, history: &History) -> peer::LogEnd {
+pub(super) fn log_end(last: LogId, append_time_ms: Option<i64>, history: &History) -> peer::LogEnd {
     peer::LogEnd {
+        append_time_ms,
         last: Some(entry_id(&last)),
         term_starts: history.terms_up_to(Some(last)).iter().map(term_start).collect(),
     }
