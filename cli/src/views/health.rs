@@ -21,6 +21,9 @@ use crate::records::clock::now_ms;
 /// How long the reset of a password is shown: a week.
 const RECOVERY_SHOWN_MS: i64 = 7 * 24 * 60 * 60 * 1000;
 
+/// The smallest number of voters that survives the loss of one.
+const REDUNDANT_VOTERS: usize = 3;
+
 /// The problems that a health check has found.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Findings {
@@ -64,6 +67,15 @@ impl Findings {
             let object =
                 json!({ "type": "upgrade", "cluster_version": current, "cluster_version_supported": supported });
             self.hint = Some((text, object));
+        }
+    }
+
+    /// Reports a metadata group that depends on a single broker, although the cluster has enough of them.
+    fn metadata_voters(&mut self, cluster: &ClusterDescription) {
+        if cluster.brokers.len() >= REDUNDANT_VOTERS && (1..REDUNDANT_VOTERS).contains(&cluster.voters.len()) {
+            let voters = listed(cluster.voters.iter().copied());
+            let remedy = "the other brokers become voters once they are up and have caught up";
+            self.problem("cluster", format!("the cluster's metadata has too few voters ({voters}): {remedy}"));
         }
     }
 
@@ -134,6 +146,7 @@ pub(crate) async fn survey(admin: &Admin, findings: &mut Findings) -> Option<Rep
     if cluster.controller.is_none() {
         findings.problem("cluster", "the metadata group has no leader".to_owned());
     }
+    findings.metadata_voters(&cluster);
     // Such a broker cannot be asked, and must not count as down.
     if let Some(broker) = cluster.brokers.iter().find(|broker| broker.address.is_empty()) {
         let remedy = "connect to the main port of a broker, or set extra_listen there";

@@ -122,6 +122,25 @@ fn a_broker_may_restart_at_another_address() {
     });
 }
 
+/// Regression: a new cluster was healthy while its first broker was the only voter, and stopped when that broker hung.
+#[test]
+fn a_cluster_is_healthy_only_when_its_metadata_survives_the_loss_of_a_broker() {
+    let founder = Broker::start();
+    let joining = |id: u32| Broker::with(&format!("node_id={id} join={}", founder.address));
+    // With the second broker down, the third cannot become a voter.
+    let (_, dir) = joining(2).end(Signal::TERM);
+    let _third = joining(3);
+    poll("the check names the only voter", || {
+        founder.run("cluster health").stdout.contains("the cluster's metadata has too few voters (1)").then_some(())
+    });
+
+    let restart = serve(&dir.path().join("data"), &format!("node_id=2 join={}", founder.address));
+    let _second = Broker::start_by(restart, dir);
+    founder.done("cluster health --exit-when-healthy --timeout 60");
+    let members = founder.json("cluster members", "member");
+    assert!(members.iter().all(|member| member["metadata"] != "follows"), "{members:?}");
+}
+
 /// Starts a consumer and pauses it. Its stream holds up a clean shutdown of the broker.
 fn paused_consumer(broker: &Broker) -> (Process, Lines) {
     broker.done("topic create t");
