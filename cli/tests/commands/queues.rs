@@ -5,6 +5,7 @@ mod console;
 mod counts;
 mod dead_letters;
 mod definitions;
+mod expiry;
 mod tasks;
 mod topics;
 pub(crate) mod workers;

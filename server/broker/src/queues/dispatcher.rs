@@ -252,7 +252,8 @@ impl Dispatcher {
         let timer = self.timers.first().map(|(due, _)| *due);
         let volatile = self.volatile.front().map(|(since, ..)| *since + LOCK_VOLATILE_FOR);
         let delayed = self.next_delayed_ms.filter(|ms| *ms > now.ms).map(|ms| now.wake_at(ms));
-        [timer, volatile, self.paused_until, delayed, self.next_expiry(now)].into_iter().flatten().min()
+        let commit = self.commit_due().filter(|due| *due > now.instant);
+        [timer, volatile, self.paused_until, delayed, commit, self.next_expiry(now)].into_iter().flatten().min()
     }
 
     /// Starts to track a record. The caller must then call [`Dispatcher::enter`] or [`Dispatcher::decide`].

@@ -115,6 +115,8 @@ struct QueueTask {
     handed_over: BTreeMap<PartitionId, (LeaderEpoch, Instant)>,
     /// The time that each partition has lost, while it has a replica here but no dispatcher.
     lost: BTreeMap<PartitionId, LostTime>,
+    /// Up to this time, the broker's standstills are part of the lost time.
+    standstills_seen: Instant,
     /// The partition at which the next round-robin pass of deliveries starts.
     turn: PartitionId,
     rate: RateLimit,
@@ -143,6 +145,7 @@ impl QueueTask {
             last_locks: BTreeMap::new(),
             handed_over: BTreeMap::new(),
             lost: BTreeMap::new(),
+            standstills_seen: Instant::now(),
             turn: PartitionId::new(0),
             rate: RateLimit::new(Instant::now()),
             counters: Counters::default(),
@@ -260,6 +263,7 @@ impl QueueTask {
 
     /// Does all work that is possible without waiting. Returns the time at which the task must run again.
     fn step(&mut self, now: Now) -> Option<Instant> {
+        self.note_standstills(now);
         if !self.members.is_empty() {
             self.last_member = now.instant;
         }

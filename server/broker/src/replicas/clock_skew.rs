@@ -35,6 +35,7 @@ pub(crate) async fn start(node: &Arc<Node>) {
 }
 
 fn compare(node: &Node) {
+    node.standstills.note_running(Instant::now());
     let metadata = node.metadata.state().borrow().clone();
     node.peers().compare_clocks(&metadata);
 }

@@ -24,6 +24,7 @@ use super::old_replicas::OldReplicas;
 use super::open_partition::OpenPartition;
 use super::reach::Reach;
 use super::routing::{self, Routing};
+use super::standstills::Standstills;
 use super::status::Statuses;
 use crate::access::Access;
 use crate::alert_book::{AlertBook, OnDemand};
@@ -67,6 +68,7 @@ pub struct Node {
     pub(super) reports: watch::Sender<Reports>,
     pub(super) routing: Routing,
     pub(super) statuses: Statuses,
+    pub(crate) standstills: Standstills,
     /// Held while the disk is checked.
     pub(super) disk_check_turn: Arc<tokio::sync::Mutex<()>>,
     /// The reconciling task has finished opening and closing replicas up to this metadata version.
@@ -130,6 +132,7 @@ impl Node {
             offline: Mutex::default(),
             routing: Routing::default(),
             statuses: Statuses::default(),
+            standstills: Standstills::default(),
             disk_check_turn: Arc::default(),
             reconciled: watch::Sender::new(RaftIndex::ZERO),
             lacks_descriptors: AtomicBool::new(false),

@@ -158,6 +158,7 @@ impl Dispatcher {
 
     /// Frees large content while the queue has no members, and has it reloaded for the first. Call it before deliveries.
     pub(crate) fn attend(&mut self, has_members: bool) {
+        self.waits.has_members = has_members;
         if !has_members {
             self.loaded.hollow();
         } else if self.loaded.is_hollow {

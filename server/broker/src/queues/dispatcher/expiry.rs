@@ -40,6 +40,8 @@ pub(super) const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Debug, Default)]
 pub(super) struct Waits {
     pub(super) lost: LostTime,
+    /// Whether the queue has members on this broker.
+    pub(super) has_members: bool,
     /// Since when some member has had room for a record, without a break.
     pub(super) wanted_since: Option<Instant>,
     /// The end of [`CATCH_UP`]. It stays until the queue is within its length again, so it is granted only once.
@@ -63,6 +65,11 @@ impl Dispatcher {
     /// Continues with the time that the partition has lost before this dispatcher.
     pub(crate) fn inherit(&mut self, lost: LostTime) {
         self.waits.lost = lost;
+    }
+
+    /// Adds a period in which this broker did not run.
+    pub(crate) fn note_standstill(&mut self, period: Range<Instant>) {
+        self.waits.lost.add(period);
     }
 
     /// Returns the lost time for the next dispatcher.
@@ -100,7 +107,9 @@ impl Dispatcher {
     /// Notes whether a member has room for a record. Call it before and after deliveries.
     pub(crate) fn note_demand(&mut self, is_wanted: bool, now: Now) {
         let is_wanted = is_wanted && !self.policy.is_paused;
-        let is_interrupted = self.paused_until.is_some() || is_wanted && self.is_interrupted(now);
+        // A member without room may only be waiting for the commit of its settlements.
+        let is_attended = is_wanted || self.waits.has_members && !self.policy.is_paused;
+        let is_interrupted = self.paused_until.is_some() || is_attended && self.is_interrupted(now);
         let waits = &mut self.waits;
         waits.wanted_since = is_wanted.then(|| waits.wanted_since.unwrap_or(now.instant));
         waits.members_awaited_until.take_if(|until| is_wanted || *until <= now.instant);

@@ -271,8 +271,13 @@ impl Dispatcher {
 
     /// Checks whether deliveries pause for a moment, for a change of leader or for a commit.
     pub(crate) fn is_interrupted(&self, now: Now) -> bool {
-        let is_overdue = self.in_flight.is_some_and(|(_, since)| since + COMMIT_OVERDUE <= now.instant);
+        let is_overdue = self.commit_due().is_some_and(|due| due <= now.instant);
         self.paused_until.is_some() || self.seek.is_some() || is_overdue
+    }
+
+    /// Returns when the commit in flight interrupts deliveries.
+    pub(super) fn commit_due(&self) -> Option<Instant> {
+        self.in_flight.map(|(_, since)| since + COMMIT_OVERDUE)
     }
 
     fn is_paused(&self, now: Now) -> bool {

@@ -39,10 +39,29 @@ impl LostTime {
         if is_lost {
             self.since.get_or_insert(now);
         } else if let Some(since) = self.since.take() {
-            self.periods.push(since..now);
-            if self.periods.len() > PERIODS_MAX {
-                self.merge_nearest();
+            self.insert(since..now);
+        }
+    }
+
+    /// Adds a period that is noticed only afterwards. It may overlap known ones.
+    pub(crate) fn add(&mut self, mut period: Range<Instant>) {
+        self.periods.retain(|known| {
+            let overlaps = known.start <= period.end && period.start <= known.end;
+            if overlaps {
+                period = period.start.min(known.start)..period.end.max(known.end);
             }
+            !overlaps
+        });
+        match self.since.filter(|since| *since <= period.end) {
+            Some(since) => self.since = Some(since.min(period.start)),
+            None => self.insert(period),
+        }
+    }
+
+    fn insert(&mut self, period: Range<Instant>) {
+        self.periods.insert(self.periods.partition_point(|known| known.start <= period.start), period);
+        if self.periods.len() > PERIODS_MAX {
+            self.merge_nearest();
         }
     }
 

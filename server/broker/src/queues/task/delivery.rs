@@ -88,6 +88,16 @@ impl QueueTask {
         }
     }
 
+    /// Counts the broker's new standstills as lost time. Call it before anything can expire at `now`.
+    pub(super) fn note_standstills(&mut self, now: Now) {
+        self.node.standstills.note_running(now.instant);
+        for period in self.node.standstills.after(self.standstills_seen) {
+            self.standstills_seen = period.end;
+            self.led.values_mut().for_each(|led| led.dispatcher.note_standstill(period.clone()));
+            self.lost.values_mut().for_each(|lost| lost.add(period.clone()));
+        }
+    }
+
     /// Passes the revocations and cancellations of a partition to the members.
     pub(super) fn send_notices(&mut self, number: PartitionId) {
         let Some(led) = self.led.get_mut(&number) else { return };

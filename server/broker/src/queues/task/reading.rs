@@ -70,6 +70,8 @@ impl QueueTask {
 
     /// Passes new records to the dispatcher.
     pub(super) fn admit(&mut self, number: PartitionId, (mut records, place): NewRecords) {
+        let now = now(self.node.clock());
+        self.note_standstills(now);
         // Retention limits delays, and its default can change without a change of the topic.
         let retention = records.iter().any(|record| record.terms.deliver_ms.is_some()).then(|| self.retention());
         let Some(led) = self.led.get_mut(&number) else { return };
@@ -82,8 +84,7 @@ impl QueueTask {
         let free = led.share.records_free();
         led.place = records.get(free).map_or(place, |excess| ReadPlace::at(Offset::new(excess.content.offset)));
         records.truncate(free);
-        *self.counters.settled.entry("skipped").or_default() +=
-            led.dispatcher.admit(records, led.place.offset(), now(self.node.clock()));
+        *self.counters.settled.entry("skipped").or_default() += led.dispatcher.admit(records, led.place.offset(), now);
         if self.members.is_empty() {
             led.dispatcher.unload();
         }

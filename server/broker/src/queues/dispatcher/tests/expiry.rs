@@ -142,6 +142,42 @@ fn a_commit_that_holds_up_deliveries_counts_against_no_record() {
     assert_expires_in(&mut leader, 9000);
 }
 
+/// Regression: a member with a prefetch of 1 had no room while its accept could not commit, so the outage counted.
+#[test]
+fn a_commit_that_holds_up_a_member_without_room_counts_against_no_record() {
+    let mut leader = Leader::new(DROPPING, &[""; 2]);
+    leader.dispatcher.attend(true);
+    let delivery = leader.deliver(0).unwrap();
+    leader.settle(delivery, ACCEPT);
+    leader.propose();
+    leader.advance(100);
+    leader.step();
+    let due = leader.dispatcher.next_due(leader.now).unwrap();
+    assert_eq!((due - leader.now.instant).as_millis(), 400);
+    leader.advance(400);
+    leader.dispatcher.note_demand(false, leader.now);
+    leader.pass(60_000);
+    leader.dispatcher.note_demand(false, leader.now);
+    assert_expires_in(&mut leader, 9500);
+}
+
+#[test]
+fn a_standstill_counts_once_however_it_overlaps_other_lost_time() {
+    for lost_ms in [0..0, 500..1000, 500..2000, 2000..3000, 60_000..62_000, 61_500..62_000] {
+        let mut leader = Leader::new(DROPPING, &[""]);
+        let start = leader.now.instant;
+        let at = |ms| start + std::time::Duration::from_millis(ms);
+        let mut lost = LostTime::default();
+        lost.note(true, at(lost_ms.start));
+        lost.note(false, at(lost_ms.end));
+        leader.dispatcher.inherit(lost);
+        leader.advance(62_000);
+        leader.dispatcher.note_standstill(at(1000)..at(61_000));
+        let outside_ms = lost_ms.filter(|ms| !(1000..61_000).contains(ms)).count() as u64;
+        assert_expires_in(&mut leader, 8000 + outside_ms);
+    }
+}
+
 #[test]
 fn no_record_is_dropped_for_the_time_that_the_cluster_was_down() {
     let mut leader = Leader::new(DROPPING, &[""]);
