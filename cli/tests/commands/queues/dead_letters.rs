@@ -49,3 +49,32 @@ fn an_edited_dead_letter_is_delivered_by_its_queue_only() {
     assert_eq!(broker.done(&format!("queue records emails -f {format}")), "a:fixed:eu::,z:two::gold:,");
     assert_eq!(broker.done("queue records audit -f %k") + &broker.done("queue dlq emails -f %k"), "");
 }
+
+/// Regression: the queue's own headers took a record past `headers_max`, so its dead letter had no content.
+#[test]
+fn a_dead_letter_keeps_a_record_with_as_many_headers_as_its_topic_allows() {
+    let broker = Broker::with_queue("", "");
+    let reject = |headers: usize| {
+        let flags: Vec<String> = (1..=headers).map(|number| format!("-H h{number}=v")).collect();
+        broker.done(&format!("produce orders --value {headers} {}", flags.join(" ")));
+        assert_eq!(broker.run("queue consume emails -n 1 --exec 'exit 65'").code, 0);
+    };
+    broker.done("topic alter orders -c headers_max=500");
+    reject(500);
+    assert_eq!(broker.done("consume emails.dlq -o 0 -n 1 -f %v:%h{h500}"), "500:v");
+    // Earlier releases have created their dead-letter topics with the default.
+    broker.done("topic alter emails.dlq -c headers_max=64");
+    reject(64);
+    assert_eq!(broker.done("consume emails.dlq -o 1 -n 1 -f %v:%h{h64}"), "64:v");
+}
+
+#[test]
+fn a_default_size_limit_does_not_apply_to_dead_letters() {
+    let broker = Broker::with_queue("", "");
+    assert_eq!(broker.run("cluster config set retention_bytes=2048").code, 0);
+    let limit = |topic: &str| {
+        let configs = broker.json(&format!("topic describe {topic}"), "config");
+        configs.into_iter().find(|config| config["key"] == "retention_bytes").unwrap()["value"].clone()
+    };
+    assert_eq!([limit("orders"), limit("emails.dlq")], ["2048", "none"]);
+}

@@ -29,6 +29,9 @@ const CHECKED_INLINE_BYTES_MAX: usize = 512 * 1024;
 /// How long a producer waits before it repeats a batch that a full queue has refused.
 const QUEUE_FULL_RETRY_MS: u32 = 100;
 
+/// The most headers that a queue adds to a dead letter.
+const DEAD_LETTER_HEADERS: u32 = 8;
+
 /// The program that encoded a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encoder {
@@ -227,11 +230,24 @@ async fn check(pool: &BlockingPool, batch: RecordBatch, limits: ProduceLimits) -
     let is_compressed = batch.header().compression() != Compression::None;
     let is_long = batch.bytes().len() > CHECKED_INLINE_BYTES_MAX;
     let checked = if is_long || (is_compressed && (limits.walk_compressed || limits.compare_compressed_times)) {
-        pool.run(move || validate_produced(batch, &limits)).await.ok_or(Refusal::NotChecked)?
+        pool.run(move || validate(batch, limits)).await.ok_or(Refusal::NotChecked)?
     } else {
-        validate_produced(batch, &limits)
+        validate(batch, limits)
     };
     checked.map_err(Refusal::Batch)
+}
+
+/// Validates a batch. A dead letter, which is alone in its batch, gets room for the headers that its queue has added.
+fn validate(batch: RecordBatch, limits: ProduceLimits) -> Result<RecordBatch, batch::ProduceError> {
+    let single = (batch.header().record_count() == 1).then(|| batch.clone());
+    let checked = validate_produced(batch, &limits);
+    if matches!(checked, Err(batch::ProduceError::TooManyHeaders { .. }))
+        && let Some(letter) = single.filter(|batch| reserve::is_dead_letter(batch, limits.decode))
+    {
+        let headers_max = limits.headers_max.saturating_add(DEAD_LETTER_HEADERS);
+        return validate_produced(letter, &ProduceLimits { headers_max, ..limits });
+    }
+    checked
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::TopicSelector;
-use tidelog_proto::batch::{Compression, RecordBatch};
+use tidelog_proto::batch::{Compression, DecodeLimits, RecordBatch};
 use tidelog_proto::ids::{Offset, PartitionId, TopicName};
 use tidelog_proto::queue::DLQ_SOURCE;
 use tidelog_proto::security::AMQP_TOPIC;
@@ -67,7 +67,7 @@ pub(super) fn check_space(
     let needs_loan = full_voters.is_some();
     let refusal = shortage.map(Refusal::DiskFull).or(full_voters.map(Refusal::FollowersFull));
     let Some(refusal) = refusal.filter(|_| !is_topology(plane, partition)) else { return Ok(()) };
-    let Some(stage) = stage_of(partition, batch) else { return Err(refusal) };
+    let Some(stage) = stage_of(batch, partition.decode_limits()) else { return Err(refusal) };
     let bytes = batch.bytes().len() as u64;
     let mut reserve = plane.extensions.get_or_init(Mutex::<Reserve>::default).lock();
     let may_borrow = !needs_loan || reserve.lent_bytes(stage) < plane.config.disk_reserve_bytes / FOLLOWER_SHARE;
@@ -115,12 +115,17 @@ impl Reserve {
     }
 }
 
+/// Checks whether a batch starts with a copy for a dead-letter topic.
+pub(super) fn is_dead_letter(batch: &RecordBatch, limits: DecodeLimits) -> bool {
+    stage_of(batch, limits) == Some(Stage::Copy)
+}
+
 /// Returns the stage of a batch that starts with a dead letter. Brokers do not compress those.
-fn stage_of(partition: &HostedPartition, batch: &RecordBatch) -> Option<Stage> {
+fn stage_of(batch: &RecordBatch, limits: DecodeLimits) -> Option<Stage> {
     if batch.header().compression() != Compression::None {
         return None;
     }
-    let records = batch.records(partition.decode_limits()).ok()?;
+    let records = batch.records(limits).ok()?;
     let first = records.views().next()?.ok()?;
     let has = |key: &str| first.headers.clone().any(|header| header.key == key);
     if has(DLQ_SOURCE) { Some(Stage::Copy) } else { has(AMQP_DEATHS).then_some(Stage::Forward) }

@@ -316,11 +316,12 @@ async fn dead_letter_topic(node: &Node, access: &Access, name: &str, source: &To
         }
         return Ok(topic_id);
     }
-    // Allow the largest batches: a dead letter is stored uncompressed, so it can be larger than the batch that it came
-    // from.
+    // No default may refuse or remove a dead letter. It is stored uncompressed, so it can be larger than its batch was.
     let configs = [
         ("retention_ms", DEAD_LETTER_RETENTION_MS),
+        ("retention_bytes", "none"),
         ("batch_bytes_max", DEAD_LETTER_BYTES_MAX),
+        ("headers_max", "4096"),
         ("timestamp_ahead_max_ms", "none"),
         ("cleanup_policy", "delete"),
     ];
