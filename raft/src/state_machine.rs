@@ -138,6 +138,11 @@ impl GroupState {
             }
             FrameType::Membership => {
                 let membership = entry.get_membership().ok_or(io::ErrorKind::InvalidData)?;
+                // Only a forced recovery replaces all voters in one step.
+                let is_recovery = self.membership.voter_ids().all(|id| membership.voter_ids().all(|new| new != id));
+                if is_recovery && let Machine::Data(machine) = &self.machine {
+                    machine.partition().queues().forget_dead_letter_writers();
+                }
                 self.membership = StoredMembership::new(Some(entry.log_id()), membership);
             }
             FrameType::LogStart => {

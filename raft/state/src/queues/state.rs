@@ -104,6 +104,14 @@ impl PartitionQueues {
         }
         is_current
     }
+
+    /// Makes each queue choose a new producer for its dead letters. After a forced recovery, it repeats the numbers of
+    /// lost dead letters, which their topic would take for duplicates.
+    pub fn forget_dead_letter_writers(&mut self) {
+        for state in self.queues.values_mut() {
+            Arc::make_mut(state).summary.dead_letter_writer = None;
+        }
+    }
 }
 
 impl QueueState {

@@ -2,7 +2,8 @@
 //!
 //! Each partition of a queue writes its dead letters as an idempotent producer, with one dead letter per batch. The
 //! sequence number is the record's dead-letter number, which is committed before the copy. A new leader that repeats
-//! the copy uses the same number, so the dead-letter topic detects the duplicate.
+//! the copy uses the same number, so the dead-letter topic detects the duplicate. A forced recovery of the partition
+//! can issue a number twice, so it ends the producer.
 
 use std::time::Duration;
 
