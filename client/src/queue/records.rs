@@ -3,5 +3,6 @@
 pub(super) mod change;
 pub(super) mod dead_letter;
 pub(super) mod list;
+mod originals;
 pub(super) mod pace;
 pub(super) mod redrive;

@@ -11,11 +11,12 @@ use tokio::time::sleep;
 use super::change::{ChangeSummary, RecordAction, Steps};
 use super::dead_letter::{DeadLetter, is_redriven};
 use super::list::RecordSelection;
+use super::originals::{self, Place};
 use super::pace::Pace;
 use crate::queue::definition::{Queue, list_queues};
 use crate::queue::error::QueueError;
 use crate::queue::status::{RecordState, TaskId};
-use crate::{PartitionId, Position, Record};
+use crate::{PartitionId, Record};
 
 /// How many times a redrive tries to make a dead record deliverable again. A try has no effect until the record's
 /// move to the dead-letter topic is committed.
@@ -112,27 +113,25 @@ impl DeadLetters {
     /// Delivers the original records of the selected dead letters again, and resets their failed attempts to 0.
     ///
     /// Normally only the delivery state of the original record is reset, so other readers of the topic see no new
-    /// record. If the original was deleted, a copy of the dead letter is appended. Other queues skip that copy. If the
+    /// record. If the original was deleted or lost, a copy of the dead letter is appended. Other queues skip that copy. If the
     /// dead letter also lacks the original value, it cannot be redriven and remains a dead letter.
     ///
     /// # Errors
     /// If the selection or the rate is invalid, or a call fails. A second redrive continues with the rest.
     pub async fn redrive(&self, selection: RecordSelection, pace: Pace) -> Result<ChangeSummary, QueueError> {
         let (mut steps, mut summary) = (Steps::new(&self.letters, selection, pace)?, ChangeSummary::default());
-        let starts = if pace.dry_run { self.source.offsets_at(Position::Start).await? } else { Vec::new() };
         while let Some((partition, records)) = steps.next().await? {
             summary.selected += records.len() as u64;
             let letters: Vec<DeadLetter> = records.into_iter().map(DeadLetter::from).collect();
+            let places = originals::find(&self.source, &self.topic_id, &letters).await?;
             if pace.dry_run {
-                let is_copied = |letter: &&DeadLetter| {
-                    let source = letter.source_in(&self.topic_id);
-                    let is_deleted = source.is_none_or(|it| Some(&it.offset) < starts.get(it.partition as usize));
-                    is_deleted && letter.incomplete.is_none()
-                };
-                summary.copied += letters.iter().filter(is_copied).count() as u64;
+                let is_complete = |letter: &DeadLetter| letter.incomplete.is_none();
+                let complete = letters.iter().filter(|letter| is_complete(letter)).count();
+                let found = places.iter().filter(|place| is_complete(&letters[place.letter])).count();
+                summary.copied += (complete - found) as u64;
                 continue;
             }
-            let originals = self.reset_originals(&letters).await?;
+            let originals = self.reset_originals(&places, letters.len()).await?;
             let (mut offsets, mut copies) = (Vec::new(), Vec::new());
             for (letter, original) in letters.iter().zip(originals) {
                 match original {
@@ -177,15 +176,13 @@ impl DeadLetters {
         record.header(ONLY_FOR_QUEUE, self.source.name().to_owned())
     }
 
-    /// Makes the original records of dead letters deliverable again. Returns one result for each dead letter.
-    async fn reset_originals(&self, letters: &[DeadLetter]) -> Result<Vec<Original>, QueueError> {
+    /// Makes the original records at `places` deliverable again. Returns a result for each of `count` dead letters.
+    async fn reset_originals(&self, places: &[Place], count: usize) -> Result<Vec<Original>, QueueError> {
         let mut by_partition = BTreeMap::<u32, Vec<(usize, u64)>>::new();
-        for (index, letter) in letters.iter().enumerate() {
-            if let Some(source) = letter.source_in(&self.topic_id) {
-                by_partition.entry(source.partition).or_default().push((index, source.offset));
-            }
+        for place in places {
+            by_partition.entry(place.partition).or_default().push((place.letter, place.offset));
         }
-        let mut originals = vec![Original::Missing; letters.len()];
+        let mut originals = vec![Original::Missing; count];
         for (partition, mut left) in by_partition {
             for tries in 1..=RESETS_MAX {
                 let offsets: Vec<u64> = left.iter().map(|(_, offset)| *offset).collect();
