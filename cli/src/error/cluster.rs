@@ -33,6 +33,11 @@ pub(crate) enum ClusterError {
         Counted(*.failed, "was", "were")
     )]
     PartlyRecovered { recovered: u64, failed: u64 },
+    #[error(
+        "the partitions are recovered, but {} would skip new records; stop the members, and run the commands above",
+        Counted(*.groups, "consumer group", "consumer groups")
+    )]
+    GroupsBeyondEnd { groups: u64 },
     #[error("broker {broker} has no open replica of {partition}")]
     NoSuchSource { partition: String, broker: BrokerId },
     #[error(

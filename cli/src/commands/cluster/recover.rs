@@ -1,5 +1,6 @@
 //! `tidelog cluster recover`: recovers after a majority of the replicas is permanently lost.
 
+mod groups;
 mod metadata_end;
 mod plan;
 
@@ -11,9 +12,11 @@ use clap::Args;
 use futures_util::{StreamExt as _, stream};
 use serde_json::json;
 use tidelog_client::{Admin, BrokerId, Offset};
+use tidelog_proto::group::COORDINATOR_TOPIC;
 use tidelog_server::recover_metadata;
 use tokio::time::{Instant, sleep};
 
+use self::groups::{Committed, Ends};
 use self::plan::Plan;
 use super::targets::{describe, named_partition};
 use crate::error::{ClusterError, CommandError};
@@ -80,7 +83,13 @@ impl Recover {
             self.show(&plan, &mut output)?;
             plan.source()?;
             if !self.dry_run {
-                report(&mut output, topic, number, recover(&admin, &plan).await?)?;
+                let committed = Committed::read(&admin, &[&plan]).await;
+                let (broker, end) = recover(&admin, &plan).await?;
+                report(&mut output, topic, number, (broker, end))?;
+                let ends = Ends::from([((topic.to_owned(), number), end)]);
+                let rewound = committed.rewind(&admin, &ends, &mut output).await;
+                output.flush()?;
+                rewound?;
             }
         } else {
             self.recover_all(&self.started().await?, &mut output).await?;
@@ -125,30 +134,16 @@ impl Recover {
         if plans.is_empty() && failed == 0 {
             return output.heading("every partition has a leader: there is nothing to recover");
         }
-        let recoveries = plans.iter().filter(|_| !self.dry_run).map(async |plan| (plan, recover(admin, plan).await));
-        let mut recoveries = stream::iter(recoveries).buffer_unordered(AT_ONCE);
-        let mut recovered = 0;
-        let mut without_replica = BTreeSet::new();
-        while let Some((plan, outcome)) = recoveries.next().await {
-            match outcome {
-                Ok(done) => {
-                    recovered += 1;
-                    report(output, &plan.topic, plan.number, done)?;
-                }
-                Err(CommandError::NoReplicaAnswers { .. }) => {
-                    without_replica.insert(Group::Partition(plan.topic.clone(), plan.number));
-                }
-                Err(error) => {
-                    failed += 1;
-                    note(error);
-                }
-            }
-        }
-        match without_replica.len() as u64 {
-            lost if failed > 0 => Err(ClusterError::PartlyRecovered { recovered, failed: failed + lost }.into()),
-            0 => Ok(()),
-            _ => Err(ClusterError::NoReplicaLeft { partitions: some_of(&without_replica) }.into()),
-        }
+        let mut tally = Tally { failed, ..Tally::default() };
+        // The offsets of groups can be read once their partitions are recovered.
+        let (coordinators, others): (Vec<&Plan>, Vec<&Plan>) =
+            plans.iter().filter(|_| !self.dry_run).partition(|plan| plan.topic == COORDINATOR_TOPIC);
+        tally.recover(admin, &coordinators, output).await?;
+        let committed = Committed::read(admin, &others).await;
+        tally.recover(admin, &others, output).await?;
+        let rewound = committed.rewind(admin, &tally.ends, output).await;
+        output.flush()?;
+        tally.result().and(rewound)
     }
 
     /// Connects, and waits until a broker answers requests. The previous step of a recovery has just started it.
@@ -173,6 +168,49 @@ impl Recover {
                 note(format_args!("no broker answers yet; waiting up to {seconds} s for one that is starting"));
             }
             sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// The outcomes of the recoveries of several partitions.
+#[derive(Default)]
+struct Tally {
+    ends: Ends,
+    failed: u64,
+    without_replica: BTreeSet<Group>,
+}
+
+impl Tally {
+    /// Recovers partitions, and reports each outcome.
+    async fn recover(&mut self, admin: &Admin, plans: &[&Plan], output: &mut Output) -> Result<(), CommandError> {
+        let recoveries = plans.iter().map(async |plan| (plan, recover(admin, plan).await));
+        let mut recoveries = stream::iter(recoveries).buffer_unordered(AT_ONCE);
+        while let Some((plan, outcome)) = recoveries.next().await {
+            match outcome {
+                Ok((broker, end)) => {
+                    self.ends.insert((plan.topic.clone(), plan.number), end);
+                    report(output, &plan.topic, plan.number, (broker, end))?;
+                }
+                Err(CommandError::NoReplicaAnswers { .. }) => {
+                    self.without_replica.insert(Group::Partition(plan.topic.clone(), plan.number));
+                }
+                Err(error) => {
+                    self.failed += 1;
+                    note(error);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn result(&self) -> Result<(), CommandError> {
+        let recovered = self.ends.len() as u64;
+        match self.without_replica.len() as u64 {
+            lost if self.failed > 0 => {
+                Err(ClusterError::PartlyRecovered { recovered, failed: self.failed + lost }.into())
+            }
+            0 => Ok(()),
+            _ => Err(ClusterError::NoReplicaLeft { partitions: some_of(&self.without_replica) }.into()),
         }
     }
 }

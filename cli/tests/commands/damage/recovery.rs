@@ -1,5 +1,6 @@
 //! Moves whose partition loses its majority.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 
 use tidelog_testkit::{Process, poll};
@@ -52,4 +53,44 @@ fn commands_name_the_partitions_that_a_lost_broker_blocks() {
     poll("the command names the obstacle", is_noted);
     cluster.recover("--all");
     assert_eq!(removal.wait(), 0);
+}
+
+/// Regression: the recovered partition issued offsets and dead-letter numbers again. A group skipped the new records,
+/// their dead letters passed for duplicates, and a redrive took them for the originals of the old letters.
+#[test]
+#[ignore = "slow; `just slow` runs it"]
+fn records_that_follow_a_recovery_are_not_taken_for_the_lost_ones() {
+    let cluster = DevCluster::up(5);
+    cluster.done("topic create t -p 1 -r 3");
+    cluster.done("queue create q --topic t");
+    cluster.done("group seek g --topics t --to start");
+    let coordinators = cluster.json("topic describe __coordinator", "partition").len();
+    let spared = (0..coordinators).map(|number| format!("__coordinator/{number}")).chain(["q.dlq/0".to_owned()]);
+    for partition in spared {
+        eventually(&cluster, &format!("cluster reassign {partition} 1,2,3"));
+    }
+    eventually(&cluster, "cluster reassign t/0 3,4,5");
+    let reject = |value: &str| {
+        eventually(&cluster, &format!("produce t --value {value}"));
+        assert_eq!(cluster.run("queue consume q -n 1 --exec 'exit 65'").code, 0);
+        let is_dead = || cluster.run("queue dlq q -f %v").stdout.contains(value).then_some(());
+        poll("the dead letter is written", is_dead);
+    };
+    reject("kept");
+    // The leader has the state of the queue, with its producer of dead letters.
+    eventually(&cluster, "cluster transfer-leader t/0 3");
+    cluster.done("dev kill 3");
+    reject("lost");
+    eventually(&cluster, "group seek g --topics t --to end");
+    cluster.done("dev kill 4");
+    cluster.done("dev kill 5");
+    cluster.done("dev restart 3");
+
+    let recovered = eventually(&cluster, "cluster recover --all --accept-loss");
+    assert!(recovered.contains("group g has read lost records, and resumes t/0 at offset 1"), "{recovered}");
+    reject("new");
+    assert_eq!(cluster.done("consume t --group g -n 1"), "new\n");
+    assert_eq!(cluster.run("queue dlq q redrive").code, 0);
+    let redriven = cluster.done("queue consume q --idle-timeout 30 -n 3");
+    assert_eq!(redriven.lines().collect::<BTreeSet<_>>(), BTreeSet::from(["kept", "lost", "new"]));
 }
