@@ -175,11 +175,11 @@ impl DevCluster {
     /// Restarts a broker with a clean shutdown, or starts it if it is down.
     pub(crate) async fn restart(&mut self, id: u32) -> Result<(), CommandError> {
         let node = self.find(id)?.clone();
-        let address = node.address;
+        let addresses = [node.address, node.http_address];
         end(&[node]).await;
         // The answer of another cluster's broker on this port would pass for a successful start.
         let deadline = Instant::now() + PORT_TIMEOUT;
-        while !is_free(address) {
+        while let Some(address) = addresses.into_iter().find(|address| !is_free(*address)) {
             if Instant::now() >= deadline {
                 return Err(DevError::PortTaken { id, address }.into());
             }
