@@ -12,7 +12,7 @@
 //! - `maintenance`: checkpoints, and detection of stalled disks
 //! - `clean_up`: retention, compaction, and the limit on the state of idempotent producers
 //! - `clock_skew`, `defaults`: the time and the configs by which the cluster deletes
-//! - `standstills`: the periods in which this broker did not run
+//! - `standstills`: the periods in which this broker or another did not run
 //! - `scrub`: verifies sealed segments
 //! - `disk_check`: checks on request that the disk works
 //! - `disks`, `reach`: whether a partition has room, and whether this broker can reach it

@@ -6,6 +6,7 @@ use rustix::process::Signal;
 use tidelog_testkit::{pass, poll};
 
 use crate::broker::Broker;
+use crate::dev_cluster::DevCluster;
 
 /// Regression: the monotonic clock runs on in a paused process, so the record expired as soon as the broker resumed.
 #[test]
@@ -20,4 +21,24 @@ fn a_pause_of_the_broker_uses_up_no_time_to_live() {
     broker.signal(Signal::CONT);
     assert_eq!(broker.take("emails", 1), ["taken"]);
     poll("the other record expires", || (broker.task("emails/0/1")["state"] == "dropped").then_some(()));
+}
+
+/// Regression: without a majority, the follower kept naming its dead leader, so it knew of no outage when it took over.
+#[test]
+#[ignore = "slow; `just slow` runs it"]
+fn the_only_survivor_counts_the_outage_of_its_leader_as_lost_time() {
+    let cluster = DevCluster::up(3);
+    let eventually = |line: &str| poll(line, || (cluster.run(line).code == 0).then_some(()));
+    cluster.done("topic create t -p 1");
+    cluster.done("queue create q --topic t --ttl 20s");
+    eventually("cluster reassign t/0 2,1,3");
+    eventually("cluster transfer-leader t/0 2");
+    // Without the record, this broker cannot win the election.
+    cluster.done("dev kill 3");
+    eventually("produce t --value waiting");
+    cluster.done("dev kill 2");
+    // The length of the outage is the fault. A new leader forgives 3 s by itself.
+    pass(Duration::from_secs(25));
+    cluster.done("dev restart 3");
+    assert_eq!(cluster.done("queue consume q -n 1 --idle-timeout 30"), "waiting\n");
 }

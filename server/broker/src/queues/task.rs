@@ -11,7 +11,7 @@ use futures_util::future::{BoxFuture, FutureExt as _};
 use futures_util::stream::FuturesUnordered;
 use tidelog_log::ReadError;
 use tidelog_proto::api::v1;
-use tidelog_proto::ids::{LeaderEpoch, PartitionId, RaftIndex};
+use tidelog_proto::ids::{BrokerId, LeaderEpoch, PartitionId, RaftIndex};
 use tidelog_raft::metadata::{MetadataState, Queue, QueuePolicy};
 use tidelog_raft::queues::QueueChange;
 use tidelog_raft::{ProduceError, TransferDelay};
@@ -115,6 +115,8 @@ struct QueueTask {
     handed_over: BTreeMap<PartitionId, (LeaderEpoch, Instant)>,
     /// The time that each partition has lost, while it has a replica here but no dispatcher.
     lost: BTreeMap<PartitionId, LostTime>,
+    /// For each partition that another broker leads: that broker, and since when this task knows it.
+    followed: BTreeMap<PartitionId, (BrokerId, Instant)>,
     /// Up to this time, the broker's standstills are part of the lost time.
     standstills_seen: Instant,
     /// The partition at which the next round-robin pass of deliveries starts.
@@ -145,6 +147,7 @@ impl QueueTask {
             last_locks: BTreeMap::new(),
             handed_over: BTreeMap::new(),
             lost: BTreeMap::new(),
+            followed: BTreeMap::new(),
             standstills_seen: Instant::now(),
             turn: PartitionId::new(0),
             rate: RateLimit::new(Instant::now()),

@@ -1,46 +1,83 @@
-//! Notices the periods in which the whole broker did not run, as when its process or its virtual machine was paused.
-//! The monotonic clock runs on meanwhile, so timers alone take such a period for ordinary waiting.
+//! Notices the periods in which a broker did not run. The monotonic clock runs on meanwhile, so timers alone take them
+//! for ordinary waiting.
+//!
+//! This broker stands still if its process or its virtual machine is paused. Another one does while it is down.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tidelog_proto::ids::BrokerId;
 use tokio::time::Instant;
 
 /// A longer gap between two signs of life is a standstill. The comparison of clocks gives four signs a second.
 const GAP_MAX: Duration = Duration::from_secs(1);
 
-/// The standstills that are remembered for tasks that wake up rarely.
+/// The standstills of each broker that are remembered for tasks that wake up rarely.
 const PERIODS_MAX: usize = 16;
 
-/// The latest standstills of this broker.
+/// The latest standstills that this broker has seen.
 #[derive(Debug, Default)]
 pub(crate) struct Standstills(Mutex<Known>);
 
 #[derive(Debug, Default)]
 struct Known {
     last_running: Option<Instant>,
-    /// Oldest first.
-    periods: VecDeque<Range<Instant>>,
+    own: Periods,
+    /// When the other brokers were last checked.
+    last_check: Option<Instant>,
+    others: BTreeMap<BrokerId, Periods>,
 }
 
+/// Oldest first.
+#[derive(Debug, Default)]
+struct Periods(VecDeque<Range<Instant>>);
+
 impl Standstills {
-    /// Notes that the broker runs at `now`. The first task to run after a standstill ends it.
+    /// Notes that this broker runs at `now`. The first task to run after a standstill ends it.
     pub(crate) fn note_running(&self, now: Instant) {
         let mut known = self.0.lock();
         if let Some(last) = known.last_running.filter(|last| now > *last + GAP_MAX) {
-            if known.periods.len() == PERIODS_MAX {
-                known.periods.pop_front();
-            }
-            known.periods.push_back(last..now);
+            known.own.push(last..now);
         }
         known.last_running = known.last_running.max(Some(now));
     }
 
-    /// Returns the standstills that have ended after `seen`, oldest first.
-    pub(crate) fn after(&self, seen: Instant) -> Vec<Range<Instant>> {
-        self.0.lock().periods.iter().filter(|period| period.end > seen).cloned().collect()
+    /// Notes which other brokers are down. Each counts as down since the previous call.
+    pub(crate) fn note_down(&self, brokers: impl IntoIterator<Item = BrokerId>, now: Instant) {
+        let mut known = self.0.lock();
+        let Some(last) = known.last_check.replace(now) else { return };
+        for broker in brokers {
+            known.others.entry(broker).or_default().push(last..now);
+        }
+    }
+
+    /// Returns the standstills of this broker after `since`, oldest first.
+    pub(crate) fn own(&self, since: Instant) -> Vec<Range<Instant>> {
+        self.0.lock().own.after(since)
+    }
+
+    /// Returns the standstills of another broker after `since`, oldest first.
+    pub(crate) fn of(&self, broker: BrokerId, since: Instant) -> Vec<Range<Instant>> {
+        self.0.lock().others.get(&broker).map(|periods| periods.after(since)).unwrap_or_default()
+    }
+}
+
+impl Periods {
+    fn push(&mut self, period: Range<Instant>) {
+        if let Some(last) = self.0.back_mut().filter(|last| last.end == period.start) {
+            last.end = period.end;
+            return;
+        }
+        if self.0.len() == PERIODS_MAX {
+            self.0.pop_front();
+        }
+        self.0.push_back(period);
+    }
+
+    fn after(&self, since: Instant) -> Vec<Range<Instant>> {
+        self.0.iter().filter(|period| period.end > since).map(|period| period.start.max(since)..period.end).collect()
     }
 }
 
@@ -56,7 +93,20 @@ mod tests {
         for ms in [0, 1000, 500, 2000, 9000, 9250] {
             standstills.note_running(at(ms));
         }
-        assert_eq!(standstills.after(start), [Range { start: at(2000), end: at(9000) }]);
-        assert_eq!(standstills.after(at(9000)), []);
+        assert_eq!(standstills.own(start), [Range { start: at(2000), end: at(9000) }]);
+        assert_eq!(standstills.own(at(9000)), []);
+    }
+
+    #[test]
+    fn another_broker_stands_still_from_the_check_before_it_was_down() {
+        let standstills = Standstills::default();
+        let start = Instant::now();
+        let at = |ms| start + Duration::from_millis(ms);
+        let broker = BrokerId::new(2);
+        for (ms, is_down) in [(0, false), (250, true), (500, true), (750, false), (1000, true)] {
+            standstills.note_down(is_down.then_some(broker), at(ms));
+        }
+        assert_eq!(standstills.of(broker, at(100)), [at(100)..at(500), at(750)..at(1000)]);
+        assert_eq!(standstills.of(BrokerId::new(3), start), []);
     }
 }

@@ -91,7 +91,7 @@ impl QueueTask {
     /// Counts the broker's new standstills as lost time. Call it before anything can expire at `now`.
     pub(super) fn note_standstills(&mut self, now: Now) {
         self.node.standstills.note_running(now.instant);
-        for period in self.node.standstills.after(self.standstills_seen) {
+        for period in self.node.standstills.own(self.standstills_seen) {
             self.standstills_seen = period.end;
             self.led.values_mut().for_each(|led| led.dispatcher.note_standstill(period.clone()));
             self.lost.values_mut().for_each(|lost| lost.add(period.clone()));

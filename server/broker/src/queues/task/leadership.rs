@@ -92,9 +92,11 @@ impl QueueTask {
         let Some(open) = self.node.partitions().get(&self.identity(number)).cloned() else {
             self.give_up(number);
             self.lost.remove(&number);
+            self.followed.remove(&number);
             return None;
         };
         let now = *open.group.leadership().borrow();
+        self.note_leader(number, now);
         let is_same =
             |led: &LedPartition| now.is_serving && led.epoch == now.epoch && Arc::ptr_eq(&led.group, &open.group);
         if !self.led.get(&number).is_some_and(is_same) {
@@ -106,6 +108,19 @@ impl QueueTask {
             }
         }
         Some(now)
+    }
+
+    /// Counts the time in which the previous leader was down as lost. Without a majority for an election, a follower
+    /// keeps naming that leader.
+    fn note_leader(&mut self, number: PartitionId, leadership: Leadership) {
+        if let Some((leader, since)) = self.followed.remove(&number) {
+            for period in self.node.standstills.of(leader, since) {
+                self.lost.entry(number).or_default().add(period);
+            }
+        }
+        if let Some(leader) = leadership.leader.filter(|leader| *leader != self.node.config.node_id) {
+            self.followed.insert(number, (leader, Instant::now()));
+        }
     }
 
     fn take_over(&mut self, number: PartitionId, open: &OpenPartition, epoch: LeaderEpoch) {
