@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tidelog_proto::queue::DLQ_PREFIX;
 
-use super::dead_letter::DeadLetter;
+use super::dead_letter::{DeadLetter, DeadLetterSource};
 use super::list::RecordSelection;
 use crate::queue::definition::Queue;
 use crate::queue::error::QueueError;
@@ -44,6 +44,20 @@ pub(super) async fn find(queue: &Queue, topic_id: &str, letters: &[DeadLetter]) 
     let matching: Vec<Vec<Place>> = stream::iter(reads).buffer_unordered(READS_MAX).try_collect().await?;
     found.extend(matching.into_iter().flatten());
     Ok(found)
+}
+
+/// Checks whether another record has the offset of a dead letter's original.
+pub(super) async fn is_replaced(
+    queue: &Queue,
+    source: &DeadLetterSource,
+    letter: &DeadLetter,
+) -> Result<bool, QueueError> {
+    let selection = RecordSelection {
+        states: RecordState::ALL.to_vec(),
+        ..RecordSelection::record(source.partition, source.offset)
+    };
+    let listed = queue.records(selection).collect(1).await?;
+    Ok(letter.incomplete.is_none() && listed.iter().any(|listed| !is_original(&listed.record, letter)))
 }
 
 /// Returns those of the sorted `places` in one partition that hold the original of their dead letter.

@@ -16,7 +16,7 @@ use super::pace::Pace;
 use crate::queue::definition::{Queue, list_queues};
 use crate::queue::error::QueueError;
 use crate::queue::status::{RecordState, TaskId};
-use crate::{PartitionId, Record};
+use crate::{ErrorCode, PartitionId, Record};
 
 /// How many times a redrive tries to make a dead record deliverable again. A try has no effect until the record's
 /// move to the dead-letter topic is committed.
@@ -212,6 +212,7 @@ impl DeadLetters {
         if self.blocks_keys()
             && let Some(source) = letter.source_in(&self.topic_id)
             && self.is_dead(source.partition, source.offset).await?
+            && !originals::is_replaced(&self.source, source, letter).await?
         {
             self.source.change_records(source.partition, &[source.offset], RecordAction::Settle).await?;
         }
@@ -237,7 +238,12 @@ impl DeadLetters {
     }
 
     async fn is_dead(&self, partition: u32, offset: u64) -> Result<bool, QueueError> {
-        Ok(self.source.task_at(partition, offset).status().await?.status.state == RecordState::Dead)
+        match self.source.task_at(partition, offset).status().await {
+            Ok(task) => Ok(task.status.state == RecordState::Dead),
+            // A forced recovery has lost the record.
+            Err(error) if error.code() == Some(ErrorCode::OffsetOutOfRange) => Ok(false),
+            Err(error) => Err(error),
+        }
     }
 
     async fn settle(&self, partition: u32, offsets: &[u64]) -> Result<u64, QueueError> {
