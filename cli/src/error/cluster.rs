@@ -34,7 +34,7 @@ pub(crate) enum ClusterError {
     )]
     PartlyRecovered { recovered: u64, failed: u64 },
     #[error(
-        "the partitions are recovered, but {} would skip new records; stop the members, and run the commands above",
+        "{} would skip new records; stop the members, and run the commands above",
         Counted(*.groups, "consumer group", "consumer groups")
     )]
     GroupsBeyondEnd { groups: u64 },

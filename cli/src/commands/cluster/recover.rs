@@ -40,7 +40,8 @@ pub(crate) struct Recover {
     /// Partition to recover, as topic/number. It is recovered from the most complete of its surviving replicas.
     #[arg(value_name = "TOPIC/N", required_unless_present_any = ["data_dir", "all"], conflicts_with = "data_dir")]
     partition: Option<String>,
-    /// Recover every partition without a leader, including the internal partitions that store consumer groups.
+    /// Recover every partition without a leader, including the internal partitions that store consumer groups. Then
+    /// move back every group that is beyond the end of a partition.
     #[arg(long, conflicts_with_all = ["partition", "data_dir"])]
     all: bool,
     /// Recover the cluster's metadata from a stopped broker's data directory. That broker becomes the only voter of the
@@ -83,13 +84,11 @@ impl Recover {
             self.show(&plan, &mut output)?;
             plan.source()?;
             if !self.dry_run {
-                let committed = Committed::read(&admin, &[&plan]).await;
+                let committed =
+                    if topic == COORDINATOR_TOPIC { Committed::default() } else { Committed::read(&admin).await };
                 let (broker, end) = recover(&admin, &plan).await?;
                 report(&mut output, topic, number, (broker, end))?;
-                let ends = Ends::from([((topic.to_owned(), number), end)]);
-                let rewound = committed.rewind(&admin, &ends, &mut output).await;
-                output.flush()?;
-                rewound?;
+                committed.rewind(&admin, &Ends::from([((topic.to_owned(), number), end)]), &mut output).await?;
             }
         } else {
             self.recover_all(&self.started().await?, &mut output).await?;
@@ -132,18 +131,23 @@ impl Recover {
             }
         }
         if plans.is_empty() && failed == 0 {
-            return output.heading("every partition has a leader: there is nothing to recover");
+            output.heading("every partition has a leader: there is nothing to recover")?;
         }
         let mut tally = Tally { failed, ..Tally::default() };
+        if self.dry_run {
+            return tally.result();
+        }
         // The offsets of groups can be read once their partitions are recovered.
         let (coordinators, others): (Vec<&Plan>, Vec<&Plan>) =
-            plans.iter().filter(|_| !self.dry_run).partition(|plan| plan.topic == COORDINATOR_TOPIC);
+            plans.iter().partition(|plan| plan.topic == COORDINATOR_TOPIC);
         tally.recover(admin, &coordinators, output).await?;
-        let committed = Committed::read(admin, &others).await;
+        let committed = Committed::read(admin).await;
+        let offline = others.iter().map(|plan| (plan.topic.as_str(), plan.number)).collect();
+        let mut ends = committed.ends(admin, &offline).await;
         tally.recover(admin, &others, output).await?;
-        let rewound = committed.rewind(admin, &tally.ends, output).await;
-        output.flush()?;
-        tally.result().and(rewound)
+        ends.extend(tally.ends.clone());
+        committed.rewind(admin, &ends, output).await?;
+        tally.result()
     }
 
     /// Connects, and waits until a broker answers requests. The previous step of a recovery has just started it.

@@ -1,11 +1,14 @@
-//! Moves whose partition loses its majority.
+//! Forced recoveries of partitions that have lost their majority.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 
+use serde_json::json;
+use tidelog_client::{Client, Offset, OffsetCommit};
 use tidelog_testkit::{Process, poll};
 
 use super::{RECORDS, check, eventually};
+use crate::broker::Broker;
 use crate::dev_cluster::DevCluster;
 
 /// Regression: the recovery asked only the targets of the move, and chose one that had hardly begun to copy.
@@ -53,6 +56,33 @@ fn commands_name_the_partitions_that_a_lost_broker_blocks() {
     poll("the command names the obstacle", is_noted);
     cluster.recover("--all");
     assert_eq!(removal.wait(), 0);
+}
+
+/// Regression: only the run that recovered a partition checked its groups, so no repetition could move one.
+#[test]
+fn a_group_is_moved_back_although_its_partition_needs_no_recovery() {
+    let broker = Broker::start();
+    broker.done("topic create t -p 1");
+    broker.produce("t", "one\ntwo\n");
+    broker.done("group seek behind --topics t --to 1");
+    // Commands refuse an offset beyond the end, so the client stores what an earlier recovery would have left.
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let admin = Client::connect(broker.address.as_str()).await.unwrap().admin();
+        let valid = OffsetCommit { topic: "t".to_owned(), partition: 0, offset: Offset::ZERO, metadata: String::new() };
+        let mut offsets = admin.check_offsets(&[valid], &BTreeMap::new()).await.unwrap();
+        offsets[0].commit.offset = Offset::new(3);
+        admin.commit_checked_offsets("ahead", &offsets).await.unwrap();
+    });
+
+    assert_eq!(broker.json("cluster recover --all --dry-run", "group_rewound").len(), 0);
+    let moved = broker.json("cluster recover --all --accept-loss", "group_rewound");
+    assert_eq!(
+        moved,
+        [json!({ "type": "group_rewound", "group": "ahead", "topic": "t", "partition": 0, "offset": 2 })]
+    );
+    broker.produce("t", "three\n");
+    assert_eq!(broker.done("consume t --group ahead -n 1"), "three\n");
+    assert_eq!(broker.done("consume t --group behind -n 1"), "two\n");
 }
 
 /// Regression: the recovered partition issued offsets and dead-letter numbers again. A group skipped the new records,

@@ -6,20 +6,22 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::json;
-use tidelog_client::{Admin, AdminError, Offset, OffsetCommit};
-use tidelog_proto::group::COORDINATOR_TOPIC;
-use tokio::time::{sleep, timeout};
+use tidelog_client::{Admin, AdminError, ErrorCode, GroupListing, IsolationLevel, Offset, OffsetCommit, OffsetSpec};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::AT_ONCE;
-use super::plan::Plan;
 use crate::error::{ClusterError, CommandError};
 use crate::session::POLL_INTERVAL;
 use crate::terminal::{Output, note};
 
 /// How long a recovery waits for the coordinators.
-const LISTING_TIMEOUT: Duration = Duration::from_secs(15);
+const LISTING_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The log end offsets of recovered partitions, by topic and number.
+/// How long a recovery waits for members to leave. One that has stopped during the outage stays until its session ends,
+/// which takes 45 s for Kafka's clients.
+const MEMBERS_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The log end offsets of partitions, by topic and number.
 pub(super) type Ends = BTreeMap<(String, u32), Offset>;
 
 /// The offsets that groups had committed before a recovery. Later commits may refer to new records.
@@ -27,54 +29,58 @@ pub(super) type Ends = BTreeMap<(String, u32), Offset>;
 pub(super) struct Committed(BTreeMap<String, Vec<OffsetCommit>>);
 
 impl Committed {
-    /// Reads the offsets in the partitions of `plans`. A failure is only noted, because it must not prevent the recovery.
-    pub(super) async fn read(admin: &Admin, plans: &[&Plan]) -> Self {
-        if plans.iter().all(|plan| plan.topic == COORDINATOR_TOPIC) {
-            return Self::default();
-        }
-        let partitions = plans.iter().map(|plan| (plan.topic.as_str(), plan.number)).collect();
-        let read = async {
-            loop {
-                match Self::read_once(admin, &partitions).await {
-                    Err(error) if error.is_retriable() => sleep(POLL_INTERVAL).await,
-                    read => return read.map_err(|error| error.to_string()),
-                }
-            }
+    /// Reads the offsets of all groups. A failure is only noted, because it must not prevent the recovery.
+    pub(super) async fn read(admin: &Admin) -> Self {
+        let read = match timeout(LISTING_TIMEOUT, list(admin)).await {
+            Ok(Ok(groups)) => Self::describe(admin, groups).await.map_err(|error| error.to_string()),
+            Ok(Err(error)) => Err(error.to_string()),
+            Err(_) => Err("a coordinator is offline".to_owned()),
         };
-        let read = timeout(LISTING_TIMEOUT, read).await.unwrap_or_else(|_| Err("a coordinator is offline".to_owned()));
         read.unwrap_or_else(|cause| {
-            note(format_args!(
-                "consumer groups are not checked ({cause}); a group that is beyond the recovered offset skips new \
-                 records, until tidelog group seek moves it there"
-            ));
+            note_unchecked(&cause);
             Self::default()
         })
     }
 
-    async fn read_once(admin: &Admin, partitions: &BTreeSet<(&str, u32)>) -> Result<Self, AdminError> {
-        let groups = admin.list_groups().await?.into_iter().filter(|group| group.offset_count > 0);
-        let described = groups.map(async |group| {
+    async fn describe(admin: &Admin, groups: Vec<GroupListing>) -> Result<Self, AdminError> {
+        let described = groups.into_iter().filter(|group| group.offset_count > 0).map(async |group| {
             let described = admin.describe_group(&group.group_id).await?;
             let offsets = described.partitions.into_iter().filter_map(|partition| {
                 let committed = partition.committed?;
-                let offset = OffsetCommit {
+                Some(OffsetCommit {
                     topic: partition.topic?.to_string(),
                     partition: partition.partition.get(),
                     offset: committed.offset,
                     metadata: committed.metadata,
-                };
-                partitions.contains(&(offset.topic.as_str(), offset.partition)).then_some(offset)
+                })
             });
             Ok((group.group_id, offsets.collect::<Vec<_>>()))
         });
         stream::iter(described).buffer_unordered(AT_ONCE).try_collect().await.map(Self)
     }
 
-    /// Lowers each offset that is beyond the end of its recovered partition.
+    /// Asks for the ends of the groups' partitions, except the `offline` ones. An earlier run may have recovered them.
+    pub(super) async fn ends(&self, admin: &Admin, offline: &BTreeSet<(&str, u32)>) -> Ends {
+        let read: BTreeSet<_> = self.0.values().flatten().map(|it| (it.topic.as_str(), it.partition)).collect();
+        let asked: Vec<_> = read.difference(offline).copied().collect();
+        let latest = OffsetSpec::Latest(IsolationLevel::ReadUncommitted);
+        let listed = admin.list_offsets(asked.iter().map(|(topic, number)| (*topic, *number, latest))).await;
+        let mut ends = Ends::new();
+        for ((topic, number), listed) in asked.into_iter().zip(listed) {
+            match listed {
+                Ok(listed) => ends.extend(listed.offset.map(|end| ((topic.to_owned(), number), end))),
+                Err(error) => note_unchecked(&error.to_string()),
+            }
+        }
+        ends
+    }
+
+    /// Lowers each offset that is beyond the end of its partition.
     ///
     /// # Errors
     /// A group was not moved, for example because it has members. The notes then have the commands that move it.
     pub(super) async fn rewind(self, admin: &Admin, ends: &Ends, output: &mut Output) -> Result<(), CommandError> {
+        let deadline = Instant::now() + MEMBERS_TIMEOUT;
         let mut left = 0;
         for (group, offsets) in self.0 {
             let lowered = offsets.into_iter().filter_map(|commit| {
@@ -85,13 +91,14 @@ impl Committed {
             if lowered.is_empty() {
                 continue;
             }
-            match admin.commit_group_offsets(&group, &lowered).await {
+            output.flush()?;
+            match commit(admin, &group, &lowered, deadline).await {
                 Ok(()) => lowered.iter().try_for_each(|commit| report(output, &group, commit))?,
                 Err(error) => {
                     left += 1;
                     note(format_args!("group {group} has read lost records, and was not moved back: {error}"));
+                    let group = quoted(&group);
                     for OffsetCommit { topic, partition, offset, .. } in &lowered {
-                        let group = quoted(&group);
                         note(format_args!(
                             "  tidelog group seek --topics={topic} -p {partition} --to {offset} -- {group}"
                         ));
@@ -99,8 +106,42 @@ impl Committed {
                 }
             }
         }
+        output.flush()?;
         if left == 0 { Ok(()) } else { Err(ClusterError::GroupsBeyondEnd { groups: left }.into()) }
     }
+}
+
+/// Lists the groups. Coordinators that were just recovered may not be known yet.
+async fn list(admin: &Admin) -> Result<Vec<GroupListing>, AdminError> {
+    loop {
+        match admin.list_groups().await {
+            Err(error) if error.is_retriable() => sleep(POLL_INTERVAL).await,
+            listed => return listed,
+        }
+    }
+}
+
+/// Sets the offsets of a group, as soon as it has no members.
+async fn commit(admin: &Admin, group: &str, offsets: &[OffsetCommit], deadline: Instant) -> Result<(), AdminError> {
+    let mut has_noted = false;
+    loop {
+        match admin.commit_group_offsets(group, offsets).await {
+            Err(AdminError::Refused { error, .. })
+                if error.code == Some(ErrorCode::NonEmptyGroup) && Instant::now() < deadline => {}
+            committed => return committed,
+        }
+        if !std::mem::replace(&mut has_noted, true) {
+            note(format_args!("group {group} must go back; waiting up to a minute for its members to stop"));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn note_unchecked(cause: &str) {
+    note(format_args!(
+        "consumer groups are not checked ({cause}), and may skip new records; before clients start, run: tidelog \
+         cluster recover --all --accept-loss"
+    ));
 }
 
 fn report(output: &mut Output, group: &str, commit: &OffsetCommit) -> Result<(), CommandError> {
