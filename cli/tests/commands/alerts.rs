@@ -27,6 +27,17 @@ fn next_notification(webhook: &TcpListener) -> Value {
     }
 }
 
+/// Waits for a notification about a group's lag, and returns that alert and the text. On a busy machine, the new
+/// partitions of the coordinators are without a leader for long enough to raise an alert of their own.
+fn next_lag_notification(webhook: &TcpListener) -> (Value, String) {
+    loop {
+        let body = next_notification(webhook);
+        if let Some(alert) = body["alerts"].as_array().unwrap().iter().find(|alert| alert["rule"] == "group-lag") {
+            return (alert.clone(), body["text"].as_str().unwrap().to_owned());
+        }
+    }
+}
+
 #[test]
 fn a_lagging_group_is_an_alert_until_it_catches_up() {
     let webhook = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -42,10 +53,9 @@ fn a_lagging_group_is_an_alert_until_it_catches_up() {
     broker.done("produce orders --value read --value left");
     assert_eq!(broker.done("consume orders -g billing -o start -n 1"), "read\n");
 
-    let body = next_notification(&webhook);
-    let alert = &body["alerts"][0];
-    assert_eq!(json!([alert["state"], alert["rule"], alert["group"]]), json!(["firing", "group-lag", "billing"]));
-    assert!(body["text"].as_str().unwrap().starts_with("firing: broker 1: group billing lags by "), "{body}");
+    let (alert, text) = next_lag_notification(&webhook);
+    assert_eq!(json!([alert["state"], alert["group"]]), json!(["firing", "billing"]));
+    assert!(text.lines().any(|line| line.starts_with("firing: broker 1: group billing lags by ")), "{text}");
     let listed = broker.json("alert list", "alert");
     assert_eq!(json!([listed.len(), listed[0]["group"], listed[0]["broker"]]), json!([1, "billing", 1]));
     let overview = page("/");
@@ -60,7 +70,7 @@ fn a_lagging_group_is_an_alert_until_it_catches_up() {
     }
 
     assert_eq!(broker.done("consume orders -g billing -n 1"), "left\n");
-    let alert = &next_notification(&webhook)["alerts"][0];
+    let (alert, _) = next_lag_notification(&webhook);
     assert_eq!(json!([alert["state"], alert["group"]]), json!(["resolved", "billing"]));
     assert_eq!(broker.done("alert list"), "no alerts\n");
     assert!(page("/").contains("The cluster is healthy"));

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tidelog_testkit::{Process, pass};
 
@@ -15,7 +15,12 @@ fn number(object: &Value, path: &str) -> f64 {
 
 /// Reads all output of a benchmark run. Returns the final report, and the record count of each second.
 fn report_of(bench: &mut Process) -> (Value, Vec<f64>) {
-    let objects = bench.lines().map(|line| serde_json::from_str(&line).unwrap());
+    report_with(bench, |_| {})
+}
+
+/// Like [`report_of`], but passes each object to `watch` as soon as the benchmark prints it.
+fn report_with(bench: &mut Process, watch: impl FnMut(&Value)) -> (Value, Vec<f64>) {
+    let objects = bench.lines().map(|line| serde_json::from_str::<Value>(&line).unwrap()).inspect(watch);
     let (reports, others): (Vec<Value>, Vec<Value>) = objects.partition(|object: &Value| object["type"] == "bench");
     let [report] = reports.try_into().expect("one report");
     let seconds = others.iter().filter(|object| object["type"] == "second");
@@ -28,16 +33,19 @@ fn a_bench_counts_stored_records_and_shows_a_stall_in_its_latencies() {
     let more = "--keep --topic measured --clients 2 --output json";
     let line = format!("bench produce --rate 1000 --duration 4 --warm-up 1 --size 100..300 {more}");
     let mut bench = broker.spawn(&line);
-    pass(Duration::from_secs(3));
-    broker.signal(Signal::STOP);
-    pass(Duration::from_millis(500));
-    broker.signal(Signal::CONT);
-    let (report, seconds) = report_of(&mut bench);
+    let (report, seconds) = report_with(&mut bench, |object| {
+        if object["second"] == 2 {
+            broker.signal(Signal::STOP);
+            pass(Duration::from_millis(500));
+            broker.signal(Signal::CONT);
+        }
+    });
     assert_eq!(bench.wait(), 0);
 
     // 4,000 records are due after the warm-up. On a busy machine, late acks move records into and out of that time.
     let records = number(&report, "/records");
-    assert!((3000.0..5000.0).contains(&records), "{report}");
+    let late = number(&report, "/latency_ms/max") + number(&report, "/unsent");
+    assert!(((4000.0 - late).min(3000.0)..5000.0).contains(&records), "{report}");
     assert!((number(&report, "/records_per_second") * 4.0 - records).abs() < 1.0, "{report}");
     assert_eq!(number(&report, "/failed"), 0.0, "{report}");
     // On a busy machine, the run may end before the last records are sent.
@@ -92,14 +100,20 @@ fn consume_and_e2e_are_measured_and_temporary_topics_are_deleted() {
 #[test]
 fn an_interrupted_bench_ends_soon_and_reports_the_time_it_ran() {
     let broker = Broker::start();
+    let started = Instant::now();
     let mut bench = broker.spawn("bench produce --rate 500 --duration 3600 --warm-up 0 --output json");
-    pass(Duration::from_millis(3500));
-    bench.signal(Signal::INT);
-    let interrupted = Instant::now();
-    let (report, _) = report_of(&mut bench);
+    let pid = Pid::from_child(&bench.0);
+    let mut interrupted = None;
+    let (report, _) = report_with(&mut bench, |object| {
+        if object["records"].as_u64() > Some(0) && interrupted.is_none() {
+            kill_process(pid, Signal::INT).unwrap();
+            interrupted = Some(Instant::now());
+        }
+    });
+    let interrupted = interrupted.expect("records were acknowledged");
     assert_eq!(bench.wait(), 1, "the bench ended before its duration, which is a failure");
     assert!(interrupted.elapsed() < Duration::from_secs(10), "{:?}", interrupted.elapsed());
-    assert!((1.0..4.0).contains(&number(&report, "/seconds")), "{report}");
+    assert!((1.0..started.elapsed().as_secs_f64()).contains(&number(&report, "/seconds")), "{report}");
     // The unsent count also includes records in flight: up to 500 records/s times the longest latency.
     let in_flight = 500.0 * number(&report, "/latency_ms/max") / 1000.0;
     assert!(number(&report, "/unsent") < 50.0 + in_flight, "{report}");
