@@ -13,13 +13,9 @@ fn number(object: &Value, path: &str) -> f64 {
     object.pointer(path).and_then(Value::as_f64).unwrap_or_else(|| panic!("{path} in {object}"))
 }
 
-/// Reads all output of a benchmark run. Returns the final report, and the record count of each second.
-fn report_of(bench: &mut Process) -> (Value, Vec<f64>) {
-    report_with(bench, |_| {})
-}
-
-/// Like [`report_of`], but passes each object to `watch` as soon as the benchmark prints it.
-fn report_with(bench: &mut Process, watch: impl FnMut(&Value)) -> (Value, Vec<f64>) {
+/// Reads all output of a benchmark run, and passes each object to `watch` as soon as it is printed. Returns the final
+/// report, and the record count of each second.
+fn report_of(bench: &mut Process, watch: impl FnMut(&Value)) -> (Value, Vec<f64>) {
     let objects = bench.lines().map(|line| serde_json::from_str::<Value>(&line).unwrap()).inspect(watch);
     let (reports, others): (Vec<Value>, Vec<Value>) = objects.partition(|object: &Value| object["type"] == "bench");
     let [report] = reports.try_into().expect("one report");
@@ -33,7 +29,7 @@ fn a_bench_counts_stored_records_and_shows_a_stall_in_its_latencies() {
     let more = "--keep --topic measured --clients 2 --output json";
     let line = format!("bench produce --rate 1000 --duration 4 --warm-up 1 --size 100..300 {more}");
     let mut bench = broker.spawn(&line);
-    let (report, seconds) = report_with(&mut bench, |object| {
+    let (report, seconds) = report_of(&mut bench, |object| {
         if object["second"] == 2 {
             broker.signal(Signal::STOP);
             pass(Duration::from_millis(500));
@@ -104,7 +100,7 @@ fn an_interrupted_bench_ends_soon_and_reports_the_time_it_ran() {
     let mut bench = broker.spawn("bench produce --rate 500 --duration 3600 --warm-up 0 --output json");
     let pid = Pid::from_child(&bench.0);
     let mut interrupted = None;
-    let (report, _) = report_with(&mut bench, |object| {
+    let (report, _) = report_of(&mut bench, |object| {
         if object["records"].as_u64() > Some(0) && interrupted.is_none() {
             kill_process(pid, Signal::INT).unwrap();
             interrupted = Some(Instant::now());
