@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-use tidelog_testkit::{Process, pass};
+use tidelog_testkit::{Process, pass, poll};
 
 use crate::broker::Broker;
 use crate::http::get;
@@ -71,16 +71,19 @@ fn a_bench_counts_stored_records_and_shows_a_stall_in_its_latencies() {
 fn consume_and_e2e_are_measured_and_temporary_topics_are_deleted() {
     let broker = Broker::start();
     broker.refuses("bench consume --topic filled", "tidelog bench produce --topic filled --keep");
-    broker.done("bench produce --topic filled --keep --duration 1 --warm-up 0");
+    // On a busy machine, a run of a second can end before its first record.
+    let report = |line: &str| {
+        poll(line, || {
+            let [report] = broker.json(line, "bench").try_into().expect("one report");
+            (number(&report, "/records") > 0.0).then_some(report)
+        })
+    };
+    report("bench produce --topic filled --keep --duration 1 --warm-up 0");
     let chart = broker.path("chart.svg");
     let read = broker.done(&format!("bench consume --topic filled --duration 1 --chart {chart}"));
     assert!(read.contains("records/s"), "{read}");
     assert!(std::fs::read_to_string(chart).unwrap().ends_with("</svg>\n"));
 
-    let report = |line: &str| {
-        let [report] = broker.json(line, "bench").try_into().expect("one report");
-        report
-    };
     let read: Value = report("bench consume --topic filled --rate 50 --duration 2 --warm-up 0");
     assert!((1.0..=100.0).contains(&number(&read, "/records")), "{read}");
     assert!(number(&read, "/latency_ms/p50") > 0.0, "{read}");
