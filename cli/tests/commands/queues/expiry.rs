@@ -42,3 +42,22 @@ fn the_only_survivor_counts_the_outage_of_its_leader_as_lost_time() {
     cluster.done("dev restart 3");
     assert_eq!(cluster.done("queue consume q -n 1 --idle-timeout 30"), "waiting\n");
 }
+
+/// Regression: a leader noticed the loss of its majority only by a commit for a member, and an isolated one has none.
+#[test]
+#[ignore = "slow; `just slow` runs it"]
+fn a_leader_without_members_counts_the_outage_of_its_majority_as_lost_time() {
+    let cluster = DevCluster::up(3);
+    let eventually = |line: &str| poll(line, || (cluster.run(line).code == 0).then_some(()));
+    cluster.done("topic create t -p 1");
+    cluster.done("queue create q --topic t --ttl 20s");
+    eventually("cluster transfer-leader t/0 1");
+    // Without the record, this broker cannot win an election.
+    cluster.done("dev kill 3");
+    eventually("produce t --value waiting");
+    cluster.done("dev kill 2");
+    // The length of the outage is the fault.
+    pass(Duration::from_secs(25));
+    cluster.done("dev restart 3");
+    assert_eq!(cluster.done("queue consume q -n 1 --idle-timeout 30"), "waiting\n");
+}

@@ -119,6 +119,8 @@ struct QueueTask {
     followed: BTreeMap<PartitionId, (BrokerId, Instant)>,
     /// Up to this time, the broker's standstills are part of the lost time.
     standstills_seen: Instant,
+    /// Likewise for the periods in which a partition had no majority.
+    outages_seen: Instant,
     /// The partition at which the next round-robin pass of deliveries starts.
     turn: PartitionId,
     rate: RateLimit,
@@ -149,6 +151,7 @@ impl QueueTask {
             lost: BTreeMap::new(),
             followed: BTreeMap::new(),
             standstills_seen: Instant::now(),
+            outages_seen: Instant::now(),
             turn: PartitionId::new(0),
             rate: RateLimit::new(Instant::now()),
             counters: Counters::default(),

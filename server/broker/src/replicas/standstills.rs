@@ -3,7 +3,7 @@
 //!
 //! This broker stands still if its process or its virtual machine is paused. Another one does while it is down.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -62,6 +62,20 @@ impl Standstills {
     pub(crate) fn of(&self, broker: BrokerId, since: Instant) -> Vec<Range<Instant>> {
         self.0.lock().others.get(&broker).map(|periods| periods.after(since)).unwrap_or_default()
     }
+
+    /// Returns the end of the latest standstill of another broker.
+    pub(crate) fn last_down(&self) -> Option<Instant> {
+        self.0.lock().others.values().filter_map(|periods| Some(periods.0.back()?.end)).max()
+    }
+
+    /// Returns the periods after `since` in which no majority of `brokers` was up, oldest first.
+    pub(crate) fn without_majority(&self, brokers: &[BrokerId], since: Instant) -> Vec<Range<Instant>> {
+        let periods: Vec<_> = brokers.iter().flat_map(|broker| self.of(*broker, since)).collect();
+        let edges: BTreeSet<Instant> = periods.iter().flat_map(|period| [period.start, period.end]).collect();
+        let down_at = |time: &Instant| periods.iter().filter(|period| period.contains(time)).count();
+        let spans = edges.iter().zip(edges.iter().skip(1));
+        spans.filter(|(start, _)| 2 * down_at(start) >= brokers.len()).map(|(start, end)| *start..*end).collect()
+    }
 }
 
 impl Periods {
@@ -108,5 +122,22 @@ mod tests {
         }
         assert_eq!(standstills.of(broker, at(100)), [at(100)..at(500), at(750)..at(1000)]);
         assert_eq!(standstills.of(BrokerId::new(3), start), []);
+    }
+
+    #[test]
+    fn the_majority_is_lost_while_half_of_the_brokers_are_down() {
+        let standstills = Standstills::default();
+        let start = Instant::now();
+        let at = |ms| start + Duration::from_millis(ms);
+        for (ms, down) in [(0, &[][..]), (250, &[2]), (500, &[2, 3]), (750, &[3]), (1000, &[])] {
+            standstills.note_down(down.iter().copied().map(BrokerId::new), at(ms));
+        }
+        let brokers = [1, 2, 3, 4, 5].map(BrokerId::new);
+        let lost = |count| standstills.without_majority(&brokers[..count], start);
+        assert_eq!(lost(1), []);
+        assert_eq!(lost(2), [Range { start, end: at(500) }]);
+        assert_eq!(lost(3), [Range { start: at(250), end: at(500) }]);
+        assert_eq!(lost(5), []);
+        assert_eq!(standstills.last_down(), Some(at(750)));
     }
 }

@@ -67,7 +67,7 @@ impl Dispatcher {
         self.waits.lost = lost;
     }
 
-    /// Adds a period in which this broker did not run.
+    /// Adds a period in which this broker did not run, or the partition had no majority.
     pub(crate) fn note_standstill(&mut self, period: Range<Instant>) {
         self.waits.lost.add(period);
     }
