@@ -109,6 +109,12 @@ impl ClusterClock {
         self.read(self.estimate.read().map(|estimate| estimate.earliest))
     }
 
+    /// Returns what the time would be without the jump that is in doubt, if there is one.
+    pub(crate) fn without_jump_ms(&self) -> Option<i64> {
+        let jumped = self.estimate.read().filter(|estimate| matches!(estimate.doubt, Some(ClockDoubt::Jump { .. })))?;
+        Some(self.read(jumped.trusted))
+    }
+
     /// Returns the origin of a clock that reads `time_ms` now.
     pub(crate) fn origin_of(&self, time_ms: i64) -> i64 {
         time_ms.saturating_sub(i64::try_from(self.environment.monotonic().as_millis()).unwrap_or(i64::MAX))
@@ -119,11 +125,13 @@ impl ClusterClock {
     }
 
     /// Compares the clock with the local wall clock and the `origins` of other brokers, in a cluster of `broker_count`.
-    pub(crate) fn compare(&self, mut origins: Vec<i64>, broker_count: usize) {
+    /// `before_jump` is the earliest origin that another broker has trusted until a jump, which it still doubts.
+    pub(crate) fn compare(&self, mut origins: Vec<i64>, before_jump: Option<i64>, broker_count: usize) {
         origins.push(self.local_origin());
         origins.sort_unstable();
+        let (majority, now) = (broker_count / 2 + 1, self.environment.monotonic());
         let mut estimate = self.estimate.write();
-        *estimate = Some(Estimate::next(*estimate, &origins, broker_count / 2 + 1, self.environment.monotonic()));
+        *estimate = Some(Estimate::next(*estimate, &origins, before_jump, majority, now));
     }
 
     /// Reads the clock with this origin, or else the local wall clock.
@@ -156,7 +164,7 @@ impl Estimate {
     }
 
     /// Returns the estimate after a comparison. `origins` is sorted, and not empty.
-    fn next(last: Option<Self>, origins: &[i64], majority: usize, now: Duration) -> Self {
+    fn next(last: Option<Self>, origins: &[i64], before_jump: Option<i64>, majority: usize, now: Duration) -> Self {
         let Some(spare) = origins.len().checked_sub(majority) else {
             let confirmed = last.filter(|last| last.doubt != Some(ClockDoubt::NoMajority));
             return confirmed.unwrap_or(Self::untrusted(
@@ -168,7 +176,9 @@ impl Estimate {
         // A majority of the clocks reads at least `earliest`, and a majority at most `latest`.
         let earliest = origins[spare];
         let latest = origins[majority - 1].max(earliest);
-        let Some(trusted) = last.and_then(|last| last.trusted) else {
+        // A broker that starts after a jump ahead has not seen it, and so takes over the doubt of the others.
+        let inherited = before_jump.filter(|origin| *origin < earliest);
+        let Some(trusted) = last.and_then(|last| last.trusted).or(inherited) else {
             let by_ms = latest.abs_diff(earliest);
             if by_ms > STEP_MAX_MS {
                 return Self::untrusted(earliest, latest, ClockDoubt::Disagreement { by_ms });
@@ -241,7 +251,7 @@ mod tests {
 
         fn compare(&self, own_ms: i64, others_ms: &[i64]) -> (Option<i64>, i64) {
             self.machine.set_now_ms(self.true_ms() + own_ms);
-            self.clock.compare(others_ms.to_vec(), self.broker_count);
+            self.clock.compare(others_ms.to_vec(), None, self.broker_count);
             self.read()
         }
     }
@@ -297,6 +307,19 @@ mod tests {
         }
         broker.machine.advance(SETTLING);
         assert_eq!(broker.compare(0, &[0]), (Some(0), 0));
+    }
+
+    #[test]
+    fn starting_broker_takes_over_the_doubt_about_a_jump_ahead() {
+        for (jump_ms, expected) in [(DAY_MS, (Some(0), DAY_MS)), (-DAY_MS, (Some(-DAY_MS), -DAY_MS))] {
+            let broker = Broker::one_of(3);
+            broker.compare(jump_ms, &[]);
+            broker.clock.compare(vec![jump_ms], Some(0), 3);
+            assert_eq!(broker.read(), expected);
+            broker.machine.advance(DOUBT);
+            broker.clock.compare(vec![jump_ms], Some(0), 3);
+            assert_eq!(broker.read(), (Some(jump_ms), jump_ms), "it does so only once");
+        }
     }
 
     #[test]

@@ -324,9 +324,12 @@ impl Peers {
     /// Compares the guarded clock with the wall clocks of the brokers in `metadata`, which must be current. The clock
     /// confirms no time until then.
     pub fn compare_clocks(&self, metadata: &MetadataState) {
-        let mut origins = self.0.liveness.heard().clock_origins();
+        let (mut origins, before_jump) = {
+            let heard = self.0.liveness.heard();
+            (heard.clock_origins(), heard.origin_before_jump())
+        };
         origins.retain(|broker, _| metadata.broker(*broker).is_some());
-        self.clock().compare(origins.into_values().collect(), metadata.brokers().len());
+        self.clock().compare(origins.into_values().collect(), before_jump, metadata.brokers().len());
     }
 
     /// Removes and returns the followers that have lost acknowledged entries and must be replaced. Covers the

@@ -92,6 +92,28 @@ async fn a_clock_that_is_ahead_from_the_start_deletes_nothing() {
     stop(brokers).await;
 }
 
+/// Regression: restarted brokers knew nothing of the jump, and their retention deleted by the new time at once.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_broker_that_restarts_after_all_clocks_have_jumped_deletes_nothing() {
+    let machines = Machine::several(3);
+    let (mut brokers, client) = start(&machines, [&[]; 3]).await;
+    send(&client, [Record::to("kept").value("new")]).await;
+    for machine in &machines {
+        machine.set_clock(MONTH_MS);
+    }
+    for id in [1, 2, 3] {
+        let has_jumped = async || problem(&client, &[id], "clock-skew").await.filter(|text| text.contains("jumped"));
+        until("the jump is reported", has_jumped).await;
+    }
+    brokers.remove(2).stop().await.unwrap();
+    brokers.push(machines[2].start(&[]).await);
+    lead(&client, "kept", 3).await;
+    let reported = until("the new broker doubts too", async || problem(&client, &[3], "clock-skew").await).await;
+    assert!(reported.contains("jumped"), "{reported}");
+    assert_eq!(kept_by(&client, 3).await, ["new"]);
+    stop(brokers).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_clock_that_is_behind_from_the_start_does_not_age_new_records() {
     let machines = Machine::several(3);

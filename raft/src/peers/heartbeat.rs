@@ -71,6 +71,8 @@ struct Broker {
     leads: BTreeMap<LogIdentity, LeaderClaim>,
     /// Recent readings of the origin of this peer's clock, newest last.
     clock_origins: VecDeque<i64>,
+    /// The origin that this peer trusted before a jump, while it doubts that jump.
+    origin_before_jump: Option<i64>,
 }
 
 impl Broker {
@@ -150,6 +152,7 @@ impl Heartbeats {
             if let Some(time_ms) = heartbeat.time_ms {
                 broker.note_clock(self.clock.origin_of(time_ms));
             }
+            broker.origin_before_jump = heartbeat.time_without_jump_ms.map(|time_ms| self.clock.origin_of(time_ms));
             let changed = broker.update_claims(heartbeat);
             news.groups.extend(&changed);
             rerouted.extend(&changed);
@@ -196,8 +199,12 @@ impl Heartbeats {
 
     /// Creates a heartbeat that brings the receiver's copy of `led` up to date. `known` is its last answer.
     pub(super) fn message(&self, led: &LedGroups, known: peer::HeartbeatAnswer) -> peer::Heartbeat {
-        let is_full = self.is_full.load(Ordering::Relaxed);
-        peer::Heartbeat { time_ms: Some(self.environment.now_ms()), is_full, ..led.message(known) }
+        peer::Heartbeat {
+            time_ms: Some(self.environment.now_ms()),
+            time_without_jump_ms: self.clock.without_jump_ms(),
+            is_full: self.is_full.load(Ordering::Relaxed),
+            ..led.message(known)
+        }
     }
 
     /// Records that a broker refuses connections.
@@ -235,6 +242,11 @@ impl PeerHeartbeats {
     pub(super) fn clock_origins(&self) -> BTreeMap<BrokerId, i64> {
         let up = self.brokers.iter().filter(|(_, broker)| broker.is_up());
         up.filter_map(|(id, broker)| Some((*id, broker.clock_origin()?))).collect()
+    }
+
+    /// Returns the earliest origin that a live broker trusted before a jump, which it still doubts.
+    pub(super) fn origin_before_jump(&self) -> Option<i64> {
+        self.brokers.values().filter(|broker| broker.is_up()).filter_map(|broker| broker.origin_before_jump).min()
     }
 
     /// Checks whether a broker has fallen silent or refuses connections. One that has just joined is neither up nor down.
