@@ -1,6 +1,7 @@
 //! Commands for topics and records, on a topic that has queues.
 
 use serde_json::json;
+use tidelog_testkit::poll;
 
 use crate::broker::Broker;
 use crate::http::get;
@@ -125,4 +126,24 @@ fn a_restored_queue_has_its_configs_schedules_unsettled_records_and_dead_letters
     assert_eq!(state(&other), before);
     assert_eq!(other.run("queue dlq emails redrive").code, 0);
     assert_eq!(other.take("emails", 2), ["dead", "ready"]);
+}
+
+/// Regression: commands refuse to enable compaction for such a queue, but a config file enabled it.
+#[test]
+fn compaction_waits_for_the_unsettled_records_of_a_queue_that_holds_them() {
+    let broker = Broker::with("cleanup_interval_ms=100");
+    for topic in ["held", "free"] {
+        broker.done(&format!("topic create {topic} -p 1 -c cleanup_policy=compact -c max_compaction_lag_ms=100"));
+    }
+    broker.done("queue create q --topic held -c on_disk_low=hold");
+    let values = |topic: &str| broker.done(&format!("consume {topic} -o start:end -f %v"));
+    broker.produce("held -f %k:%v", "k:1\nk:2\nk:3\n");
+    // A whole run of compaction lies between these two.
+    for last in ["b", "c"] {
+        broker.produce("free -f %k:%v", format!("k:a\nk:{last}\n"));
+        poll("the other topic is compacted", || (values("free") == last).then_some(()));
+    }
+    assert_eq!(values("held"), "123");
+    assert_eq!(broker.take("q", 3), ["1", "2", "3"]);
+    poll("settled records are compacted", || (values("held") == "3").then_some(()));
 }

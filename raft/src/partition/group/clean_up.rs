@@ -97,6 +97,20 @@ impl Group {
         now_ms: i64,
         limits: DecodeLimits,
     ) -> BoxFuture<'_, Result<(), CleanUpError>> {
+        self.compact_below(None, config, now_ms, limits)
+    }
+
+    /// Like [`Group::compact`], but the round ends before the segment that has the offset `kept_from`.
+    ///
+    /// # Errors
+    /// The log has stopped or is damaged, or a file operation failed.
+    pub fn compact_below(
+        &self,
+        kept_from: Option<Offset>,
+        config: &LogConfig,
+        now_ms: i64,
+        limits: DecodeLimits,
+    ) -> BoxFuture<'_, Result<(), CleanUpError>> {
         let (reader, handle) = (&self.replica.log.reader, &self.replica.log.handle);
         let compacts = self.coordinator.is_none() && config.cleanup_policy.compacts();
         async move {
@@ -105,7 +119,8 @@ impl Group {
             }
             let start = reader.log_start_offset();
             let stable = *self.partition.last_stable_offset.borrow();
-            let plan = ask_writer(handle, move |writer| writer.plan_compaction_below(stable, now_ms, limits)).await;
+            let end = kept_from.map_or(stable, |offset| offset.min(stable));
+            let plan = ask_writer(handle, move |writer| writer.plan_compaction_below(end, now_ms, limits)).await;
             let Some(plan) = plan.map_err(CleanUpError::Io)? else { return Ok(()) };
             let aborted = self.partition.ledger().aborted.clone();
             let plan = plan.without(move |header| aborted.has_batch(header));

@@ -86,6 +86,14 @@ impl Feature for QueueHolds {
         Some(Box::pin(hold(node, group, config, now)))
     }
 
+    /// Only a queue with `on_disk_low=hold` holds records against compaction. A config file can enable that unchecked.
+    fn uncompacted_from(&self, node: &Node, group: &Group) -> Option<Offset> {
+        let (identity, metadata) = (group.identity(), node.metadata.state().borrow().clone());
+        let queues = node.queues().of_topic(&metadata, identity.topic_id);
+        let holding = queues.iter().filter(|queue| queue.configs.hold_on_low_disk());
+        holding.map(|queue| Needs::of_queue(group, queue).unsettled).min()
+    }
+
     fn maintain<'a>(&self, node: &'a Node) -> Option<BoxFuture<'a, ()>> {
         reserve::end_loans(&node.plane);
         Some(Box::pin(drop_spare_history(node)))
@@ -154,11 +162,7 @@ async fn ask_queues(
     let (partition, log, config) = (group.identity().partition, group.reader().clone(), config.clone());
     let is_disk_low = disks::is_low_for_majority(node, group.identity());
     let hold_max = holds::limit(node, node.metadata.state().borrow().topic(group.identity().topic_id)?);
-    let needs = |queue: &Queue| {
-        let kept = group.reader().log_start_offset()..*group.last_stable_offset().borrow();
-        let needs = group.look_at_queues(|queues| queues.get(queue.number).map(|state| Needs::of(state, &kept)));
-        needs.unwrap_or_else(|| Needs::of(&QueueState::new(queue.start(partition)), &kept))
-    };
+    let needs = |queue: &Queue| Needs::of_queue(group, queue);
     // Log entries applied after this read of the state may contain failures and results, so keep those entries too.
     let unseen = log.committed_end();
     let asked: Vec<_> = queues.iter().map(|queue| (Arc::clone(queue), needs(queue))).collect();
@@ -222,6 +226,12 @@ async fn remove_deleted(group: &Group, existing: &[Arc<Queue>], last: QueueNumbe
 }
 
 impl Needs {
+    fn of_queue(group: &Group, queue: &Queue) -> Self {
+        let kept = group.reader().log_start_offset()..*group.last_stable_offset().borrow();
+        let needs = group.look_at_queues(|queues| queues.get(queue.number).map(|state| Self::of(state, &kept)));
+        needs.unwrap_or_else(|| Self::of(&QueueState::new(queue.start(group.identity().partition)), &kept))
+    }
+
     /// `kept` are the offsets that a queue can read.
     fn of(state: &QueueState, kept: &Range<Offset>) -> Self {
         let summary = &state.summary;

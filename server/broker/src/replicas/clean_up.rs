@@ -127,7 +127,8 @@ async fn compact(node: &Node) {
             && let Some(Mandate { settings, now }) = Mandate::of(node, &partition)
         {
             let (config, limits) = (settings.log_config(&LogConfig::default()), settings.produce_limits(0).decode);
-            note_outcome(node, &partition, partition.group.compact(&config, now.ms(), limits).await);
+            let kept_from = node.features.iter().filter_map(|it| it.uncompacted_from(node, &partition.group)).min();
+            note_outcome(node, &partition, partition.group.compact_below(kept_from, &config, now.ms(), limits).await);
         }
         if number % YIELD_EVERY == 0 {
             yield_now().await;

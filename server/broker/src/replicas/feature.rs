@@ -5,6 +5,7 @@ use std::fmt;
 
 use futures_util::future::BoxFuture;
 use tidelog_log::LogConfig;
+use tidelog_proto::ids::Offset;
 use tidelog_raft::{ConfirmedTime, Group, Hold};
 
 use super::Node;
@@ -27,6 +28,11 @@ pub(crate) trait Feature: fmt::Debug + Sync {
         _: &'a LogConfig,
         _: Option<ConfirmedTime>,
     ) -> Option<BoxFuture<'a, Hold>> {
+        None
+    }
+
+    /// Returns the first offset of a replica that compaction must leave alone.
+    fn uncompacted_from(&self, _: &Node, _: &Group) -> Option<Offset> {
         None
     }
 
