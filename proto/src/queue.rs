@@ -41,6 +41,8 @@ pub const DLQ_HISTORY: &str = "tidelog-dlq-history";
 /// Header of a dead letter: why the original record's value and headers are missing, either `too_large` or `deleted`. A
 /// complete dead letter does not have this header.
 pub const DLQ_INCOMPLETE: &str = "tidelog-dlq-incomplete";
+/// Header of a dead letter that was too large: the original record's timestamp, in milliseconds since 1970.
+pub const DLQ_TIMESTAMP: &str = "tidelog-dlq-timestamp";
 
 /// Appended to a queue's name to get the name of its dead-letter queue and of its default dead-letter topic.
 pub const DLQ_SUFFIX: &str = ".dlq";

@@ -9,6 +9,8 @@ use crate::views::text::Counted;
 pub(crate) enum QueueCommandError {
     #[error("queue {queue} has no dead letter {record}; to list them, run: tidelog queue dlq {queue}")]
     NoDeadLetter { queue: String, record: String },
+    #[error("dead letters of different records have the ID {record}; name one by its position: {positions}")]
+    AmbiguousDeadLetter { record: String, positions: String },
     #[error(
         "{} not redriven; one that has neither a value nor an original record needs: tidelog queue dlq {queue} edit",
         Counted(*.count, "dead letter was", "dead letters were")

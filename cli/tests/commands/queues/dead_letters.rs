@@ -78,3 +78,42 @@ fn a_default_size_limit_does_not_apply_to_dead_letters() {
     };
     assert_eq!([limit("orders"), limit("emails.dlq")], ["2048", "none"]);
 }
+
+/// Writes the dead letter that an earlier record at `orders/0@0` leaves, if a forced recovery loses that record.
+fn add_letter_of_lost_record(broker: &Broker, flags: &str) {
+    let topic_id = broker.done("consume emails.dlq -o 0 -n 1 -f %h{tidelog-dlq-topic-id}");
+    let source = format!("-H tidelog-dlq-source=orders/0@0 -H tidelog-dlq-topic-id={topic_id}");
+    broker.done(&format!("produce emails.dlq {source} {flags}"));
+}
+
+/// Regression: the ID selected both dead letters, so `drop` also discarded the one that `show` did not show.
+#[test]
+fn an_id_of_two_different_records_drops_neither() {
+    let broker = Broker::with_queue("", "");
+    broker.add_dead_letters("a:new\n");
+    add_letter_of_lost_record(&broker, "--value lost");
+    broker.refuses("queue dlq emails drop orders/0@0", "by its position: emails.dlq/0@0, emails.dlq/0@1");
+    broker.done("queue dlq emails drop emails.dlq/0@1");
+    assert_eq!(broker.done("queue dlq emails -f %v"), "new");
+}
+
+/// Regression: a dead letter without content was taken for that of any record with its offset.
+#[test]
+fn an_incomplete_dead_letter_redrives_only_its_own_original() {
+    let broker = Broker::with_queue("", "");
+    let value = "x".repeat(8000);
+    broker.done("topic alter emails.dlq -c batch_bytes_max=4096");
+    broker.done(&format!("produce orders --value {value}"));
+    assert_eq!(broker.run("queue consume emails -n 1 --exec 'exit 65'").code, 0);
+    assert_eq!(broker.done("consume emails.dlq -o 0 -n 1 -f %h{tidelog-dlq-incomplete}"), "too_large");
+    add_letter_of_lost_record(&broker, "--value - -H tidelog-dlq-incomplete=too_large -H tidelog-dlq-timestamp=1");
+    add_letter_of_lost_record(&broker, "--value - -H tidelog-dlq-incomplete=deleted");
+
+    for position in ["emails.dlq/0@1", "emails.dlq/0@2"] {
+        let refused = broker.run(&format!("queue dlq emails redrive {position}"));
+        assert!(refused.code == 1 && refused.stderr.contains("not redriven"), "{refused:?}");
+    }
+    assert_eq!(broker.task("emails/0/0")["state"], "dead");
+    broker.done("queue dlq emails redrive emails.dlq/0@0");
+    assert_eq!(broker.take("emails", 1), [value]);
+}

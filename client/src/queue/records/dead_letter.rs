@@ -73,6 +73,11 @@ impl DeadLetter {
     pub(super) fn source_in(&self, topic_id: &str) -> Option<&DeadLetterSource> {
         self.source.as_ref().filter(|_| header(&self.record, names::DLQ_TOPIC_ID) == Some(topic_id))
     }
+
+    /// Returns the timestamp of the original record, if the dead letter was too large to have its content.
+    pub(super) fn original_timestamp_ms(&self) -> Option<i64> {
+        header(&self.record, names::DLQ_TIMESTAMP)?.parse().ok()
+    }
 }
 
 impl From<ConsumedRecord> for DeadLetter {

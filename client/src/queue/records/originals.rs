@@ -29,21 +29,18 @@ pub(super) struct Place {
     pub(super) letter: usize,
 }
 
-/// Returns the places of the originals that the topic of `queue` still has. The original of an incomplete dead letter
-/// cannot be compared, so its place is always returned.
+/// Returns the places of the originals that the topic of `queue` still has.
 pub(super) async fn find(queue: &Queue, topic_id: &str, letters: &[DeadLetter]) -> Result<Vec<Place>, QueueError> {
     let places = letters.iter().enumerate().filter_map(|(index, letter)| {
         let source = letter.source_in(topic_id)?;
         Some(Place { partition: source.partition, offset: source.offset, letter: index })
     });
-    let (mut found, mut compared): (Vec<Place>, Vec<Place>) =
-        places.partition(|place| letters[place.letter].incomplete.is_some());
-    compared.sort_unstable();
-    let runs = compared.chunk_by(|one, next| one.partition == next.partition && next.offset - one.offset <= GAP_MAX);
+    let mut places: Vec<Place> = places.collect();
+    places.sort_unstable();
+    let runs = places.chunk_by(|one, next| one.partition == next.partition && next.offset - one.offset <= GAP_MAX);
     let reads: Vec<_> = runs.map(|run| compare(queue, run, letters)).collect();
     let matching: Vec<Vec<Place>> = stream::iter(reads).buffer_unordered(READS_MAX).try_collect().await?;
-    found.extend(matching.into_iter().flatten());
-    Ok(found)
+    Ok(matching.concat())
 }
 
 /// Checks whether another record has the offset of a dead letter's original.
@@ -57,7 +54,7 @@ pub(super) async fn is_replaced(
         ..RecordSelection::record(source.partition, source.offset)
     };
     let listed = queue.records(selection).collect(1).await?;
-    Ok(letter.incomplete.is_none() && listed.iter().any(|listed| !is_original(&listed.record, letter)))
+    Ok(listed.iter().any(|listed| !is_original(&listed.record, letter)))
 }
 
 /// Returns those of the sorted `places` in one partition that hold the original of their dead letter.
@@ -81,6 +78,12 @@ async fn compare(queue: &Queue, places: &[Place], letters: &[DeadLetter]) -> Res
 }
 
 fn is_original(record: &ConsumedRecord, letter: &DeadLetter) -> bool {
+    match letter.incomplete.as_deref() {
+        Some("deleted") => return false,
+        // The dead letters of release 0.3.0 lack the timestamp.
+        Some(_) => return letter.original_timestamp_ms().is_none_or(|ms| ms == record.timestamp_ms),
+        None => {}
+    }
     let copy = &letter.record;
     // A dead-letter topic may replace the timestamp by the time of the copy.
     let may_be_restamped = letter.history.last().is_none_or(|failure| copy.timestamp_ms >= failure.time_ms);

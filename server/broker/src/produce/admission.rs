@@ -30,7 +30,7 @@ const CHECKED_INLINE_BYTES_MAX: usize = 512 * 1024;
 const QUEUE_FULL_RETRY_MS: u32 = 100;
 
 /// The most headers that a queue adds to a dead letter.
-const DEAD_LETTER_HEADERS: u32 = 8;
+const DEAD_LETTER_HEADERS: u32 = 9;
 
 /// The program that encoded a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -127,6 +127,9 @@ impl Discard {
         letters: &DeadLetters,
         output: &mut Output,
     ) -> Result<(), CommandError> {
+        for record in &self.selected.records {
+            record.check_unique(queue, letters).await?;
+        }
         let (selections, pace) = (self.selected.select(queue, letters, output).await?, self.selected.pacing.pace());
         let discard = |pace| change_each(&selections, pace, |selection, pace| letters.discard(selection, pace));
         if !pace.dry_run {

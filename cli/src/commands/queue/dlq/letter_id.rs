@@ -3,10 +3,14 @@
 use std::fmt;
 use std::str::FromStr;
 
-use tidelog_client::{DeadLetter, DeadLetters, Offset, Queue, RecordSelection, TopicName};
+use tidelog_client::{DeadLetter, DeadLetters, Offset, Queue, Record, RecordSelection, TopicName};
 use tidelog_proto::queue::DLQ_SOURCE;
 
 use crate::error::{CommandError, QueueCommandError};
+use crate::views::queues::letter_position;
+
+/// How many dead letters with one ID are compared. Each needs a replay or a forced recovery.
+const COMPARED_MAX: usize = 100;
 
 /// Identifies a dead letter on the command line, either by its task ID or as `TOPIC/PARTITION@OFFSET`. The second form
 /// may point to the original record or to its copy in the dead-letter topic.
@@ -35,6 +39,19 @@ impl LetterId {
     pub(super) async fn find(&self, queue: &Queue, letters: &DeadLetters) -> Result<DeadLetter, CommandError> {
         let missing = || QueueCommandError::NoDeadLetter { queue: queue.name().to_owned(), record: self.to_string() };
         Ok(letters.list(self.selection(queue, letters), 1).await?.pop().ok_or_else(missing)?)
+    }
+
+    /// Fails if the dead letters with this ID are copies of different records. A forced recovery issues offsets again.
+    pub(super) async fn check_unique(&self, queue: &Queue, letters: &DeadLetters) -> Result<(), CommandError> {
+        let found = letters.list(self.selection(queue, letters), COMPARED_MAX).await?;
+        let records: Vec<_> = found.iter().filter(|it| it.incomplete.is_none()).map(DeadLetter::to_record).collect();
+        let is_same =
+            |one: &Record, next: &Record| one.key == next.key && one.value == next.value && one.headers == next.headers;
+        if records.windows(2).all(|pair| is_same(&pair[0], &pair[1])) {
+            return Ok(());
+        }
+        let positions = found.iter().map(letter_position).collect::<Vec<_>>().join(", ");
+        Err(QueueCommandError::AmbiguousDeadLetter { record: self.to_string(), positions }.into())
     }
 }
 

@@ -85,7 +85,8 @@ pub async fn list(
     let explain_all = move |reader: &RecordReader| {
         let mut history = History::new(reader.hosted.log().reader());
         let records = selected.into_iter().take(count).map(|(offset, record, status, failure)| {
-            let empty = v1::Record { offset: offset.get(), ..v1::Record::default() };
+            let timestamp_ms = record.content.timestamp_ms;
+            let empty = v1::Record { offset: offset.get(), timestamp_ms, ..v1::Record::default() };
             let record = Some(if record.bytes > RECORD_BYTES_MAX { empty } else { record.content });
             Ok(v1::QueueRecord { record, status: Some(explain(status, offset, failure, &mut history)?) })
         });

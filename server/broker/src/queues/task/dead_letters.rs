@@ -57,6 +57,8 @@ impl Copied {
 struct Letter {
     number: u64,
     record: v1::Record,
+    /// The timestamp of the original, unless that is deleted.
+    original_ms: Option<i64>,
     added: Vec<(&'static str, String)>,
 }
 
@@ -119,7 +121,8 @@ fn letters(reader: &RecordReader, topic: &str, dead: &[DeadRecord]) -> Result<Ve
         ];
         let reason = failures.iter().find_map(|(_, failure)| failure.reason.as_deref());
         added.extend(reason.map(|reason| (queue::DLQ_REASON, reason.to_owned())));
-        let letter = Letter { number: dead.number, record: v1::Record::default(), added };
+        let original_ms = record.as_ref().map(|record| record.content.timestamp_ms);
+        let letter = Letter { number: dead.number, record: v1::Record::default(), original_ms, added };
         Ok(match record {
             Some(record) if record.bytes <= RECORD_BYTES_MAX => Letter { record: record.content, ..letter },
             Some(_) => letter.without_content("too_large", reader.clock.now_ms()),
@@ -169,11 +172,12 @@ impl Letter {
         let key =
             self.added.iter().find(|(name, _)| *name == queue::DLQ_SOURCE).map(|(_, source)| source.clone().into());
         self.added.push((queue::DLQ_INCOMPLETE, why.to_owned()));
+        self.added.extend(self.original_ms.map(|ms| (queue::DLQ_TIMESTAMP, ms.to_string())));
         Self { record: v1::Record { key, value: Some(Bytes::new()), timestamp_ms, ..v1::Record::default() }, ..self }
     }
 
     fn batch(&self, id: ProducerId) -> Result<RecordBatch, v1::Error> {
-        let Self { number, record, added } = self;
+        let Self { number, record, added, .. } = self;
         // If the record was dead-lettered before, drop its old dead-letter headers. The new ones replace them.
         let own = record.headers.iter().filter(|header| !header.key.starts_with(queue::DLQ_PREFIX));
         let own = own.map(|header| RecordHeader { key: &header.key, value: header.value.as_deref() });
