@@ -109,10 +109,10 @@ impl ClusterClock {
         self.read(self.estimate.read().map(|estimate| estimate.earliest))
     }
 
-    /// Returns what the time would be without the jump that is in doubt, if there is one.
-    pub(crate) fn without_jump_ms(&self) -> Option<i64> {
-        let jumped = self.estimate.read().filter(|estimate| matches!(estimate.doubt, Some(ClockDoubt::Jump { .. })))?;
-        Some(self.read(jumped.trusted))
+    /// Returns the time that a starting broker may take over. It excludes a jump that is in doubt.
+    pub(crate) fn trusted_ms(&self) -> Option<i64> {
+        let trusted = self.estimate.read().filter(|estimate| !estimate.is_local)?.trusted?;
+        Some(self.read(Some(trusted)))
     }
 
     /// Returns the origin of a clock that reads `time_ms` now.
@@ -125,13 +125,17 @@ impl ClusterClock {
     }
 
     /// Compares the clock with the local wall clock and the `origins` of other brokers, in a cluster of `broker_count`.
-    /// `before_jump` is the earliest origin that another broker has trusted until a jump, which it still doubts.
-    pub(crate) fn compare(&self, mut origins: Vec<i64>, before_jump: Option<i64>, broker_count: usize) {
+    /// `trusted` are the origins of their [`ClusterClock::trusted_ms`].
+    pub(crate) fn compare(&self, mut origins: Vec<i64>, trusted: &[i64], broker_count: usize) {
         origins.push(self.local_origin());
         origins.sort_unstable();
-        let (majority, now) = (broker_count / 2 + 1, self.environment.monotonic());
+        let majority = broker_count / 2 + 1;
         let mut estimate = self.estimate.write();
-        *estimate = Some(Estimate::next(*estimate, &origins, before_jump, majority, now));
+        let next = Estimate::next(*estimate, &origins, trusted, majority, self.environment.monotonic());
+        let agrees = |origin: &&i64| next.trusted.is_some_and(|trusted| trusted.abs_diff(**origin) <= STEP_MAX_MS);
+        let was_local = estimate.is_some_and(|last| last.is_local);
+        let is_local = majority == 1 || was_local && origins.iter().filter(agrees).count() < majority;
+        *estimate = Some(Estimate { is_local, ..next });
     }
 
     /// Reads the clock with this origin, or else the local wall clock.
@@ -149,6 +153,8 @@ struct Estimate {
     latest: i64,
     /// The origin that a majority last agreed on. It stays true while brokers are down, as the monotonic clock runs on.
     trusted: Option<i64>,
+    /// Whether `trusted` stems from a cluster of one broker, and no larger majority has agreed with it.
+    is_local: bool,
     doubt: Option<ClockDoubt>,
     /// The monotonic time of the jump that `doubt` describes, or that has ended the disagreement.
     jumped_at: Option<Duration>,
@@ -156,15 +162,15 @@ struct Estimate {
 
 impl Estimate {
     fn certain(origin: i64) -> Self {
-        Self { earliest: origin, latest: origin, trusted: Some(origin), doubt: None, jumped_at: None }
+        Self { earliest: origin, latest: origin, trusted: Some(origin), is_local: false, doubt: None, jumped_at: None }
     }
 
     fn untrusted(earliest: i64, latest: i64, doubt: ClockDoubt) -> Self {
-        Self { earliest, latest, trusted: None, doubt: Some(doubt), jumped_at: None }
+        Self { earliest, latest, trusted: None, is_local: false, doubt: Some(doubt), jumped_at: None }
     }
 
     /// Returns the estimate after a comparison. `origins` is sorted, and not empty.
-    fn next(last: Option<Self>, origins: &[i64], before_jump: Option<i64>, majority: usize, now: Duration) -> Self {
+    fn next(last: Option<Self>, origins: &[i64], trusted_by_others: &[i64], majority: usize, now: Duration) -> Self {
         let Some(spare) = origins.len().checked_sub(majority) else {
             let confirmed = last.filter(|last| last.doubt != Some(ClockDoubt::NoMajority));
             return confirmed.unwrap_or(Self::untrusted(
@@ -176,8 +182,9 @@ impl Estimate {
         // A majority of the clocks reads at least `earliest`, and a majority at most `latest`.
         let earliest = origins[spare];
         let latest = origins[majority - 1].max(earliest);
-        // A broker that starts after a jump ahead has not seen it, and so takes over the doubt of the others.
-        let inherited = before_jump.filter(|origin| *origin < earliest);
+        // A broker that starts after a jump has not seen it, and so takes over the time that the others still trust.
+        let is_contradicted = |origin: &i64| origin.abs_diff((*origin).clamp(earliest, latest)) > STEP_MAX_MS;
+        let inherited = trusted_by_others.iter().copied().filter(is_contradicted).min();
         let Some(trusted) = last.and_then(|last| last.trusted).or(inherited) else {
             let by_ms = latest.abs_diff(earliest);
             if by_ms > STEP_MAX_MS {
@@ -213,6 +220,7 @@ impl Estimate {
             earliest: trusted.min(claimed),
             latest: trusted.max(claimed),
             trusted: Some(trusted),
+            is_local: false,
             doubt: Some(ClockDoubt::Jump { by_ms }),
             jumped_at: Some(jumped_at),
         }
@@ -251,7 +259,7 @@ mod tests {
 
         fn compare(&self, own_ms: i64, others_ms: &[i64]) -> (Option<i64>, i64) {
             self.machine.set_now_ms(self.true_ms() + own_ms);
-            self.clock.compare(others_ms.to_vec(), None, self.broker_count);
+            self.clock.compare(others_ms.to_vec(), &[], self.broker_count);
             self.read()
         }
     }
@@ -310,15 +318,38 @@ mod tests {
     }
 
     #[test]
-    fn starting_broker_takes_over_the_doubt_about_a_jump_ahead() {
-        for (jump_ms, expected) in [(DAY_MS, (Some(0), DAY_MS)), (-DAY_MS, (Some(-DAY_MS), -DAY_MS))] {
+    fn starting_broker_doubts_a_jump_that_the_others_have_not_followed() {
+        for jump_ms in [DAY_MS, -DAY_MS] {
             let broker = Broker::one_of(3);
             broker.compare(jump_ms, &[]);
-            broker.clock.compare(vec![jump_ms], Some(0), 3);
-            assert_eq!(broker.read(), expected);
+            broker.clock.compare(vec![jump_ms, 0], &[0, 0], 3);
+            assert_eq!(broker.read(), (Some(jump_ms.min(0)), jump_ms.max(0)));
+            assert_eq!(broker.clock.trusted_ms(), Some(broker.true_ms()));
             broker.machine.advance(DOUBT);
-            broker.clock.compare(vec![jump_ms], Some(0), 3);
-            assert_eq!(broker.read(), (Some(jump_ms), jump_ms), "it does so only once");
+            for _ in 0..2 {
+                broker.clock.compare(vec![jump_ms, 0], &[0, 0], 3);
+                assert_eq!(broker.read(), (Some(jump_ms), jump_ms), "it does so only once");
+            }
+        }
+    }
+
+    #[test]
+    fn trusted_time_of_another_broker_ends_no_disagreement() {
+        let broker = Broker::one_of(3);
+        broker.compare(0, &[]);
+        broker.clock.compare(vec![DAY_MS], &[DAY_MS], 3);
+        assert_eq!(broker.read(), (Some(0), DAY_MS));
+    }
+
+    #[test]
+    fn first_broker_passes_on_its_time_only_after_a_majority_has_agreed() {
+        for own_ms in [0, DAY_MS] {
+            let mut broker = Broker::one_of(1);
+            broker.compare(own_ms, &[]);
+            assert_eq!(broker.clock.trusted_ms(), None);
+            broker.broker_count = 3;
+            broker.compare(own_ms, &[0, 0]);
+            assert_eq!(broker.clock.trusted_ms(), (own_ms == 0).then(|| broker.true_ms()));
         }
     }
 

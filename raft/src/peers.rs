@@ -324,12 +324,12 @@ impl Peers {
     /// Compares the guarded clock with the wall clocks of the brokers in `metadata`, which must be current. The clock
     /// confirms no time until then.
     pub fn compare_clocks(&self, metadata: &MetadataState) {
-        let (mut origins, before_jump) = {
-            let heard = self.0.liveness.heard();
-            (heard.clock_origins(), heard.origin_before_jump())
-        };
+        let heard = self.0.liveness.heard();
+        let mut origins = heard.clock_origins();
         origins.retain(|broker, _| metadata.broker(*broker).is_some());
-        self.clock().compare(origins.into_values().collect(), before_jump, metadata.brokers().len());
+        let trusted: Vec<i64> = origins.keys().filter_map(|broker| heard.trusted_origin(*broker)).collect();
+        drop(heard);
+        self.clock().compare(origins.into_values().collect(), &trusted, metadata.brokers().len());
     }
 
     /// Removes and returns the followers that have lost acknowledged entries and must be replaced. Covers the

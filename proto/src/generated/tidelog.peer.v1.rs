@@ -546,9 +546,9 @@ pub struct Heartbeat {
     /// Whether the caller rejects records for lack of disk space, and so should not lead.
     #[prost(bool, tag = "5")]
     pub is_full: bool,
-    /// What the cluster's time would be without its recent jump. Present only while the caller doubts that jump.
+    /// The time that the caller has counted on since a majority agreed with it. It excludes a jump that is in doubt.
     #[prost(int64, optional, tag = "6")]
-    pub time_without_jump_ms: ::core::option::Option<i64>,
+    pub trusted_time_ms: ::core::option::Option<i64>,
 }
 /// The difference between two versions of the groups that a broker leads.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -71,8 +71,8 @@ struct Broker {
     leads: BTreeMap<LogIdentity, LeaderClaim>,
     /// Recent readings of the origin of this peer's clock, newest last.
     clock_origins: VecDeque<i64>,
-    /// The origin that this peer trusted before a jump, while it doubts that jump.
-    origin_before_jump: Option<i64>,
+    /// How far the time that this peer trusts is ahead of its clock. A delayed heartbeat does not distort a difference.
+    trusted_ahead_ms: Option<i64>,
 }
 
 impl Broker {
@@ -151,8 +151,8 @@ impl Heartbeats {
             (broker.is_gone, broker.is_full) = (false, heartbeat.is_full);
             if let Some(time_ms) = heartbeat.time_ms {
                 broker.note_clock(self.clock.origin_of(time_ms));
+                broker.trusted_ahead_ms = heartbeat.trusted_time_ms.map(|ms| ms.saturating_sub(time_ms));
             }
-            broker.origin_before_jump = heartbeat.time_without_jump_ms.map(|time_ms| self.clock.origin_of(time_ms));
             let changed = broker.update_claims(heartbeat);
             news.groups.extend(&changed);
             rerouted.extend(&changed);
@@ -201,7 +201,7 @@ impl Heartbeats {
     pub(super) fn message(&self, led: &LedGroups, known: peer::HeartbeatAnswer) -> peer::Heartbeat {
         peer::Heartbeat {
             time_ms: Some(self.environment.now_ms()),
-            time_without_jump_ms: self.clock.without_jump_ms(),
+            trusted_time_ms: self.clock.trusted_ms(),
             is_full: self.is_full.load(Ordering::Relaxed),
             ..led.message(known)
         }
@@ -244,9 +244,10 @@ impl PeerHeartbeats {
         up.filter_map(|(id, broker)| Some((*id, broker.clock_origin()?))).collect()
     }
 
-    /// Returns the earliest origin that a live broker trusted before a jump, which it still doubts.
-    pub(super) fn origin_before_jump(&self) -> Option<i64> {
-        self.brokers.values().filter(|broker| broker.is_up()).filter_map(|broker| broker.origin_before_jump).min()
+    /// Returns the origin of the time that a broker trusts.
+    pub(super) fn trusted_origin(&self, broker: BrokerId) -> Option<i64> {
+        let broker = self.brokers.get(&broker)?;
+        Some(broker.clock_origin()?.saturating_add(broker.trusted_ahead_ms?))
     }
 
     /// Checks whether a broker has fallen silent or refuses connections. One that has just joined is neither up nor down.
