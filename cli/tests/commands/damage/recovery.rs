@@ -7,7 +7,7 @@ use serde_json::json;
 use tidelog_client::{Client, Offset, OffsetCommit};
 use tidelog_testkit::{Process, poll};
 
-use super::{RECORDS, check, eventually};
+use super::{RECORDS, check, dir_of, eventually};
 use crate::broker::Broker;
 use crate::dev_cluster::DevCluster;
 
@@ -123,4 +123,25 @@ fn records_that_follow_a_recovery_are_not_taken_for_the_lost_ones() {
     assert_eq!(cluster.run("queue dlq q redrive").code, 0);
     let redriven = cluster.done("queue consume q --idle-timeout 30 -n 3");
     assert_eq!(redriven.lines().collect::<BTreeSet<_>>(), BTreeSet::from(["kept", "lost", "new"]));
+}
+
+/// Regression: the queue's start lay beyond the new end, and each new leader began at the end that it found.
+#[test]
+#[ignore = "slow; `just slow` runs it"]
+fn an_unused_queue_skips_no_record_of_a_partition_that_starts_again() {
+    let cluster = DevCluster::up(3);
+    cluster.done("topic create t -p 1 -r 1");
+    cluster.done("cluster reassign t/0 3");
+    cluster.produce("t", "lost\n".repeat(10));
+    cluster.done("queue create q --topic t");
+    cluster.done("dev kill 3");
+    eventually(&cluster, "cluster replace 3");
+    fs::remove_dir_all(dir_of(&cluster, 3)).unwrap();
+    cluster.done("dev restart 3");
+    cluster.wait_until_healthy();
+    eventually(&cluster, "queue records q");
+
+    cluster.done("produce t --value new");
+    cluster.done("dev restart 3");
+    assert_eq!(cluster.done("queue consume q -n 1 --idle-timeout 30"), "new\n");
 }

@@ -61,3 +61,19 @@ fn a_leader_without_members_counts_the_outage_of_its_majority_as_lost_time() {
     cluster.done("dev restart 3");
     assert_eq!(cluster.done("queue consume q -n 1 --idle-timeout 30"), "waiting\n");
 }
+
+#[test]
+#[ignore = "slow; `just slow` runs it"]
+fn records_expire_after_a_forced_recovery_although_the_lost_broker_stays_down() {
+    let cluster = DevCluster::up(3);
+    let eventually = |line: &str| poll(line, || (cluster.run(line).code == 0).then_some(()));
+    cluster.done("topic create t -p 1 -r 2");
+    cluster.done("cluster reassign t/0 1,3");
+    cluster.done("queue create q --topic t --ttl 2s");
+    eventually("cluster reassign q.dlq/0 1,2");
+    cluster.done("dev kill 3");
+    eventually("topic alter t -c retention_ms=none");
+    cluster.recover("t/0");
+    cluster.done("produce t --value late");
+    poll("the record expires", || (cluster.run("queue dlq q -f %v").stdout == "late").then_some(()));
+}

@@ -63,6 +63,11 @@ impl Dispatcher {
         Some(change)
     }
 
+    /// Commits where a queue without state starts, so that the next leader does not choose a later offset.
+    pub(crate) fn commit_start(&mut self) {
+        self.pass(self.committed.frontier, 0);
+    }
+
     /// Checks whether the change in flight is a seek. After its commit, a new dispatcher must replace this one.
     pub(crate) fn is_seeking(&self) -> bool {
         matches!(self.in_flight, Some((0, _)))

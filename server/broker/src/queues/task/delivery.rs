@@ -101,13 +101,17 @@ impl QueueTask {
 
     /// Counts the new periods in which a partition had no majority as lost time. An isolated leader notices them in no
     /// other way, unless it has members.
-    fn note_outages(&mut self) {
+    pub(super) fn note_outages(&mut self) {
         let Some(until) = self.node.standstills.last_down().filter(|until| *until > self.outages_seen) else { return };
         let since = std::mem::replace(&mut self.outages_seen, until);
         let metadata = self.metadata.borrow().clone();
         let partitions = metadata.topic(self.queue.topic_id).into_iter().flat_map(|topic| topic.partitions());
         for (identity, partition) in partitions.filter(|(identity, _)| self.watched.contains(&identity.partition)) {
-            let brokers: Vec<_> = partition.replicas.iter().map(|replica| replica.broker()).collect();
+            // During a move and after a forced recovery, the voters are not the assigned replicas.
+            let brokers: Vec<_> = match self.led.get(&identity.partition) {
+                Some(led) => led.group.voters().iter().map(|voter| voter.broker()).collect(),
+                None => partition.replicas.iter().map(|replica| replica.broker()).collect(),
+            };
             for period in self.node.standstills.without_majority(&brokers, since) {
                 match self.led.get_mut(&identity.partition) {
                     Some(led) => led.dispatcher.note_standstill(period),

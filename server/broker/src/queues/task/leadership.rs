@@ -89,6 +89,7 @@ impl QueueTask {
     /// Starts or stops serving a partition, depending on its leader. Returns the leadership; `None` without a local
     /// replica.
     pub(super) fn update(&mut self, number: PartitionId) -> Option<Leadership> {
+        self.note_outages();
         let Some(open) = self.node.partitions().get(&self.identity(number)).cloned() else {
             self.give_up(number);
             self.lost.remove(&number);
@@ -129,12 +130,16 @@ impl QueueTask {
         let delivered_end = *last_stable_offset.borrow();
         // A queue without state begins at its configured start offset. Cap that at the end, because a
         // recovery that lost data can leave the log shorter.
+        let is_capped = state.is_none() && delivered_end < self.queue.start(number);
         let state = state.unwrap_or_else(|| Arc::new(QueueState::new(self.queue.start(number).min(delivered_end))));
         let last_lock = self.last_locks.get(&number).copied().unwrap_or(0);
         let takeover =
             Takeover { queue, epoch, last_lock, delivered_end, jitter_seed: self.node.host.environment().random_u64() };
         let mut dispatcher = Dispatcher::new(takeover, &state, Arc::clone(&self.policy), now(self.node.clock()));
         dispatcher.configure(Arc::clone(&self.policy), self.retention());
+        if is_capped {
+            dispatcher.commit_start();
+        }
         dispatcher.inherit(self.lost.remove(&number).unwrap_or_default());
         dispatcher.allow_for_downtime(self.node.queues().started(), self.dead_letter_topic().is_some());
         // The first leader has no predecessor, and a dispatcher that replaces one of the same epoch has its members.
