@@ -94,6 +94,9 @@ fn an_id_of_two_different_records_drops_neither() {
     add_letter_of_lost_record(&broker, "--value lost");
     broker.refuses("queue dlq emails drop orders/0@0", "by its position: emails.dlq/0@0, emails.dlq/0@1");
     broker.done("queue dlq emails drop emails.dlq/0@1");
+    add_letter_of_lost_record(&broker, "--value - -H tidelog-dlq-incomplete=too_large");
+    broker.refuses("queue dlq emails drop orders/0@0", "by its position: emails.dlq/0@0, emails.dlq/0@2");
+    broker.done("queue dlq emails drop emails.dlq/0@2");
     assert_eq!(broker.done("queue dlq emails -f %v"), "new");
 }
 
@@ -116,4 +119,15 @@ fn an_incomplete_dead_letter_redrives_only_its_own_original() {
     assert_eq!(broker.task("emails/0/0")["state"], "dead");
     broker.done("queue dlq emails redrive emails.dlq/0@0");
     assert_eq!(broker.take("emails", 1), [value]);
+}
+
+/// Regression: the redrive reset an original that compaction was free to remove, or had removed from other replicas.
+#[test]
+fn a_queue_that_holds_records_against_compaction_redrives_copies() {
+    let broker = Broker::start();
+    broker.done("topic create orders -p 1 -c cleanup_policy=compact");
+    broker.done("queue create emails --topic orders -c on_disk_low=hold");
+    broker.add_dead_letters("a:failed\n");
+    assert_eq!(broker.run("queue dlq emails redrive").code, 0);
+    assert_eq!(broker.done("queue records emails -f %o:%v"), "1:failed");
 }

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
-use tidelog_client::{DeadLetter, DeadLetters, Offset, Queue, Record, RecordSelection, TopicName};
-use tidelog_proto::queue::DLQ_SOURCE;
+use tidelog_client::{ConsumedRecord, DeadLetter, DeadLetters, Offset, Queue, RecordSelection, TopicName};
+use tidelog_proto::queue::{DLQ_PREFIX, DLQ_SOURCE, DLQ_TIMESTAMP};
 
 use crate::error::{CommandError, QueueCommandError};
 use crate::views::queues::letter_position;
@@ -44,15 +44,20 @@ impl LetterId {
     /// Fails if the dead letters with this ID are copies of different records. A forced recovery issues offsets again.
     pub(super) async fn check_unique(&self, queue: &Queue, letters: &DeadLetters) -> Result<(), CommandError> {
         let found = letters.list(self.selection(queue, letters), COMPARED_MAX).await?;
-        let records: Vec<_> = found.iter().filter(|it| it.incomplete.is_none()).map(DeadLetter::to_record).collect();
-        let is_same =
-            |one: &Record, next: &Record| one.key == next.key && one.value == next.value && one.headers == next.headers;
-        if records.windows(2).all(|pair| is_same(&pair[0], &pair[1])) {
+        if found.windows(2).all(|pair| have_same_original(&pair[0].record, &pair[1].record)) {
             return Ok(());
         }
         let positions = found.iter().map(letter_position).collect::<Vec<_>>().join(", ");
         Err(QueueCommandError::AmbiguousDeadLetter { record: self.to_string(), positions }.into())
     }
+}
+
+/// Compares what two dead letters know of their originals. An incomplete one knows at most the timestamp.
+fn have_same_original(one: &ConsumedRecord, other: &ConsumedRecord) -> bool {
+    let is_of_original = |key: &str| key == DLQ_TIMESTAMP || !key.starts_with(DLQ_PREFIX);
+    let [headers, other_headers] =
+        [one, other].map(|letter| letter.headers.iter().filter(|header| is_of_original(header.key)));
+    one.key == other.key && one.value == other.value && headers.eq(other_headers)
 }
 
 impl FromStr for LetterId {
