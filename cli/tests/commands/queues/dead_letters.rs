@@ -83,7 +83,7 @@ fn a_default_size_limit_does_not_apply_to_dead_letters() {
 fn add_letter_of_lost_record(broker: &Broker, flags: &str) {
     let topic_id = broker.done("consume emails.dlq -o 0 -n 1 -f %h{tidelog-dlq-topic-id}");
     let source = format!("-H tidelog-dlq-source=orders/0@0 -H tidelog-dlq-topic-id={topic_id}");
-    broker.done(&format!("produce emails.dlq {source} {flags}"));
+    broker.done(&format!("produce emails.dlq -H tidelog-dlq-queue=emails {source} {flags}"));
 }
 
 /// Regression: the ID selected both dead letters, so `drop` also discarded the one that `show` did not show.
