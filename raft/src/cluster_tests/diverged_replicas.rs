@@ -81,8 +81,7 @@ async fn third_returns(old_terms: usize, new_terms: usize, compacts: bool) {
     groups.truncate(1);
     brokers.truncate(1);
     let cluster_id = Some(brokers[0].host.me().identity.cluster_id);
-    fs::rename(machines.dir.path().join("2"), machines.dir.path().join("lost")).expect("it was there");
-    brokers.push(machines.start(2, cluster_id));
+    brokers.push(machines.start_empty(2, cluster_id));
     reconnect(&brokers);
     groups.push(brokers[1].open(&replicas(1..=3)).await);
     for term in 0..new_terms {

@@ -120,11 +120,9 @@ async fn rebuilt_replica_of_two_counts_only_after_it_has_caught_up() {
     assert!(std::ptr::eq(leader([&leading]).await, &leading));
     reaches(&other, 20).await;
     drop((other, second));
-    // Rename the directory instead of deleting it: threads of the stopped broker may still be using its files.
-    std::fs::rename(machines.dir.path().join("2"), machines.dir.path().join("lost")).expect("it was there");
     assert_ne!(leading.move_to(&members, &joining).await, Ok(Reconfiguration::Done), "the replica is offline");
 
-    let second = machines.start(2, cluster);
+    let second = machines.start_empty(2, cluster);
     let empty = second.open(&BTreeSet::new()).await;
     let is_there = async {
         while leading.move_to(&members, &joining).await != Ok(Reconfiguration::Done) {

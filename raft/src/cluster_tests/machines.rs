@@ -92,8 +92,18 @@ impl Machines {
     }
 
     pub(crate) fn start_with(&self, disk: Arc<dyn Environment>, id: u32, config: HostConfig) -> Broker {
+        self.start_in(&id.to_string(), disk, id, config)
+    }
+
+    /// Starts a broker that has lost its disk. It gets a new path, because its former threads may still write files.
+    pub(crate) fn start_empty(&self, id: u32, cluster_id: Option<ClusterId>) -> Broker {
+        let config = HostConfig { cluster_id, known_brokers: self.addresses.clone(), ..HostConfig::default() };
+        self.start_in(&format!("{id}-empty"), Arc::new(RealEnvironment::new()), id, config)
+    }
+
+    fn start_in(&self, folder: &str, disk: Arc<dyn Environment>, id: u32, config: HostConfig) -> Broker {
         let broker_id = BrokerId::new(id);
-        let dir = self.dir.path().join(id.to_string());
+        let dir = self.dir.path().join(folder);
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("threads");
         let _in_runtime = runtime.enter();
         let host = Host::open(disk, &dir, broker_id, config).expect("it opens");

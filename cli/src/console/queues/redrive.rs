@@ -96,8 +96,7 @@ pub(super) async fn dry_run(view: View<'_>, queue: &str, letters: &DeadLetters) 
             @if summary.copied > 0 {
                 p.problem {
                     (Counted(summary.copied, "original record is", "original records are"))
-                    " deleted, or subject to compaction. A redrive produces copies to the queue's topic, "
-                    "which its consumer groups read too."
+                    " deleted. A redrive produces copies to the queue's topic, which its consumer groups read too."
                 }
             }
             @if !view.may_change {

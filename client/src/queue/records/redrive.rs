@@ -30,9 +30,6 @@ pub struct DeadLetters {
     /// The ID of the topic that the `source` queue reads, in the text form that dead-letter headers use.
     topic_id: String,
     letters: Queue,
-    /// Whether the queue must lose no record to compaction. Each replica compacts on its own, so an original that the
-    /// leader still has may be gone from its successor.
-    prefers_copies: bool,
 }
 
 /// The result of trying to make a dead letter's original record deliverable again.
@@ -55,12 +52,8 @@ impl Queue {
         let letters = find(&format!("{name}{DLQ_SUFFIX}"));
         let letters = letters.filter(|letters| source.dead_letter_topic.as_ref() == Some(&letters.topic));
         let letters = letters.ok_or_else(|| QueueError::NoDeadLetters { name: name.to_owned() })?;
-        let topic = self.admin().describe_topic(&source.topic).await?;
-        let policy = topic.configs.iter().find(|config| config.key == "cleanup_policy");
-        let is_compacted = policy.and_then(|config| config.value.as_deref()).is_some_and(|it| it.contains("compact"));
         Ok(DeadLetters {
-            topic_id: topic.id.to_string(),
-            prefers_copies: is_compacted && source.config("on_disk_low") == Some("hold"),
+            topic_id: self.admin().describe_topic(&source.topic).await?.id.to_string(),
             source: Self::new(Arc::clone(&self.cluster), source).await?,
             letters: Self::new(Arc::clone(&self.cluster), letters).await?,
         })
@@ -121,8 +114,7 @@ impl DeadLetters {
     ///
     /// Normally only the delivery state of the original record is reset, so other readers of the topic see no new
     /// record. If the original was deleted or lost, a copy of the dead letter is appended. Other queues skip that copy. If the
-    /// dead letter also lacks the original value, it cannot be redriven and remains a dead letter. A queue with
-    /// `on_disk_low=hold` on a compacted topic gets a copy of each complete dead letter.
+    /// dead letter also lacks the original value, it cannot be redriven and remains a dead letter.
     ///
     /// # Errors
     /// If the selection or the rate is invalid, or a call fails. A second redrive continues with the rest.
@@ -131,8 +123,7 @@ impl DeadLetters {
         while let Some((partition, records)) = steps.next().await? {
             summary.selected += records.len() as u64;
             let letters: Vec<DeadLetter> = records.into_iter().map(DeadLetter::from).collect();
-            let mut places = originals::find(&self.source, &self.topic_id, &letters).await?;
-            places.retain(|place| !self.prefers_copies || letters[place.letter].incomplete.is_some());
+            let places = originals::find(&self.source, &self.topic_id, &letters).await?;
             if pace.dry_run {
                 let is_complete = |letter: &DeadLetter| letter.incomplete.is_none();
                 let complete = letters.iter().filter(|letter| is_complete(letter)).count();

@@ -54,8 +54,7 @@ impl Selected {
         let planned = redrive(Pace { dry_run: true, ..pace }).await?;
         if planned.copied > 0 {
             note(format_args!(
-                "{} deleted, or subject to compaction; a redrive produces copies to topic {}, which its consumer groups \
-                 read too",
+                "{} deleted; a redrive produces copies to topic {}, which its consumer groups read too",
                 Counted(planned.copied, "original record is", "original records are"),
                 queue.topic()
             ));
