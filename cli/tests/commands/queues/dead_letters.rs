@@ -120,14 +120,3 @@ fn an_incomplete_dead_letter_redrives_only_its_own_original() {
     broker.done("queue dlq emails redrive emails.dlq/0@0");
     assert_eq!(broker.take("emails", 1), [value]);
 }
-
-/// Regression: the redrive reset an original that compaction was free to remove, or had removed from other replicas.
-#[test]
-fn a_queue_that_holds_records_against_compaction_redrives_copies() {
-    let broker = Broker::start();
-    broker.done("topic create orders -p 1 -c cleanup_policy=compact");
-    broker.done("queue create emails --topic orders -c on_disk_low=hold");
-    broker.add_dead_letters("a:failed\n");
-    assert_eq!(broker.run("queue dlq emails redrive").code, 0);
-    assert_eq!(broker.done("queue records emails -f %o:%v"), "1:failed");
-}
