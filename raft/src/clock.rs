@@ -111,8 +111,11 @@ impl ClusterClock {
 
     /// Returns the time that a starting broker may take over. It excludes a jump that is in doubt.
     pub(crate) fn trusted_ms(&self) -> Option<i64> {
-        let trusted = self.estimate.read().filter(|estimate| !estimate.is_local)?.trusted?;
-        Some(self.read(Some(trusted)))
+        let estimate = (*self.estimate.read())?;
+        let trusted = estimate.trusted?;
+        // The clock of a single broker binds no other one, but a jump that this broker has seen does.
+        let has_jumped = trusted.abs_diff(self.local_origin()) > STEP_MAX_MS;
+        (!estimate.is_local || has_jumped).then(|| self.read(Some(trusted)))
     }
 
     /// Returns the origin of a clock that reads `time_ms` now.
@@ -351,6 +354,14 @@ mod tests {
             broker.compare(own_ms, &[0, 0]);
             assert_eq!(broker.clock.trusted_ms(), (own_ms == 0).then(|| broker.true_ms()));
         }
+    }
+
+    #[test]
+    fn single_broker_passes_on_the_time_before_its_jump() {
+        let broker = Broker::one_of(1);
+        broker.compare(0, &[]);
+        broker.compare(DAY_MS, &[]);
+        assert_eq!(broker.clock.trusted_ms(), Some(broker.true_ms()));
     }
 
     #[test]
