@@ -276,6 +276,13 @@ impl Peers {
         self.0.liveness.heard().is_down(broker)
     }
 
+    /// Checks whether another broker is down, or has not answered the last heartbeat. A link may fail in one direction.
+    #[must_use]
+    pub fn is_unreachable(&self, broker: BrokerId) -> bool {
+        let heard = self.0.liveness.heard();
+        heard.is_down(broker) || heard.is_unanswered(broker)
+    }
+
     /// Checks whether another broker rejects records for lack of disk space.
     #[must_use]
     pub fn is_full(&self, broker: BrokerId) -> bool {

@@ -65,6 +65,8 @@ struct Broker {
     up_until: Option<Instant>,
     /// Whether this peer refuses connections.
     is_gone: bool,
+    /// Whether the last heartbeat to this peer got no answer.
+    is_unanswered: bool,
     /// Whether this peer rejects records for lack of disk space.
     is_full: bool,
     version: u64,
@@ -207,6 +209,13 @@ impl Heartbeats {
         }
     }
 
+    /// Records whether a broker has answered a heartbeat.
+    pub(super) fn note_answer(&self, from: BrokerId, has_answered: bool) {
+        if let Some(broker) = self.heard().brokers.get_mut(&from) {
+            broker.is_unanswered = !has_answered;
+        }
+    }
+
     /// Records that a broker refuses connections.
     pub(crate) fn note_gone(&self, broker: BrokerId) {
         {
@@ -253,6 +262,11 @@ impl PeerHeartbeats {
     /// Checks whether a broker has fallen silent or refuses connections. One that has just joined is neither up nor down.
     pub(super) fn is_down(&self, broker: BrokerId) -> bool {
         self.brokers.get(&broker).is_some_and(|broker| !broker.is_up())
+    }
+
+    /// Checks whether the last heartbeat to a broker got no answer.
+    pub(super) fn is_unanswered(&self, broker: BrokerId) -> bool {
+        self.brokers.get(&broker).is_some_and(|broker| broker.is_unanswered)
     }
 
     /// Checks whether a broker rejects records for lack of disk space.

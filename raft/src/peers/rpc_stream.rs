@@ -91,7 +91,7 @@ impl Link {
     pub(super) fn new(peers: &Peers, to: BrokerId) -> Self {
         let lane = || Lane::new(peers.clone(), to);
         let urgent = Arc::new(lane());
-        let heartbeats = peers.supervisor().spawn(beat(peers.clone(), Arc::clone(&urgent))).abort_handle();
+        let heartbeats = peers.supervisor().spawn(beat(peers.clone(), to, Arc::clone(&urgent))).abort_handle();
         Self { bulk: lane(), urgent, heartbeats }
     }
 }
@@ -163,12 +163,13 @@ impl Slot<'_> {
 }
 
 /// Sends heartbeats to a broker until the task is aborted.
-async fn beat(peers: Peers, lane: Arc<Lane>) {
+async fn beat(peers: Peers, to: BrokerId, lane: Arc<Lane>) {
     let mut led = peers.led().subscribe();
     let mut known = peer::HeartbeatAnswer::default();
     loop {
         // The heartbeat carries the time, so it must not wait for the stream.
         if lane.open(SILENCE).await.is_none() {
+            peers.liveness().note_answer(to, false);
             sleep(BEAT_MIN).await;
             continue;
         }
@@ -176,6 +177,7 @@ async fn beat(peers: Peers, lane: Arc<Lane>) {
         let version = heartbeat.version;
         let request = peer::Request { message: Some(Message::Heartbeat(heartbeat)), ..peer::Request::default() };
         let answered = timeout(SILENCE, lane.ask(request, SILENCE)).await;
+        peers.liveness().note_answer(to, matches!(answered, Ok(Some(_))));
         sleep(BEAT_MIN).await;
         if let Ok(Some(Reply::Heartbeat(answer))) = answered {
             // A broker that has restarted, or whose last answer was lost, gets its claims without further delay.

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use rustix::process::Signal;
+use tidelog_client::{BrokerId, Client};
 use tidelog_testkit::{pass, poll};
+use tokio::runtime::Runtime;
 
 use crate::broker::Broker;
 use crate::dev_cluster::DevCluster;
@@ -76,4 +78,25 @@ fn records_expire_after_a_forced_recovery_although_the_lost_broker_stays_down() 
     cluster.recover("t/0");
     cluster.done("produce t --value late");
     poll("the record expires", || (cluster.run("queue dlq q -f %v").stdout == "late").then_some(()));
+}
+
+/// Regression: a follower counted as up while its heartbeats arrived, although the leader could not reach it.
+#[test]
+#[ignore = "slow; `just slow` runs it"]
+fn a_leader_that_cannot_send_to_its_majority_counts_that_as_lost_time() {
+    let cluster = DevCluster::up(3);
+    let eventually = |line: &str| poll(line, || (cluster.run(line).code == 0).then_some(()));
+    cluster.done("topic create t -p 1");
+    cluster.done("queue create q --topic t --ttl 20s");
+    eventually("cluster transfer-leader t/0 1");
+    let runtime = Runtime::new().unwrap();
+    let admin = runtime.block_on(Client::connect(cluster.bootstrap())).unwrap().admin();
+    let cut_off = |brokers: &[BrokerId]| runtime.block_on(admin.set_link_cuts(BrokerId::new(1), brokers)).unwrap();
+    cluster.done("dev kill 3");
+    eventually("produce t --value waiting");
+    cut_off(&[BrokerId::new(2)]);
+    // The length of the outage is the fault.
+    pass(Duration::from_secs(25));
+    cut_off(&[]);
+    assert_eq!(cluster.done("queue consume q -n 1 --idle-timeout 30"), "waiting\n");
 }

@@ -37,7 +37,7 @@ pub(crate) async fn start(node: &Arc<Node>) {
 fn compare(node: &Node) {
     let metadata = node.metadata.state().borrow().clone();
     let now = Instant::now();
-    let down = metadata.brokers().map(|(id, _)| id).filter(|id| node.peers().is_down(*id));
+    let down = metadata.brokers().map(|(id, _)| id).filter(|id| node.peers().is_unreachable(*id));
     node.standstills.note_running(now);
     node.standstills.note_down(down.collect::<Vec<_>>(), now);
     node.peers().compare_clocks(&metadata);

@@ -1,7 +1,8 @@
 //! Notices the periods in which a broker did not run. The monotonic clock runs on meanwhile, so timers alone take them
 //! for ordinary waiting.
 //!
-//! This broker stands still if its process or its virtual machine is paused. Another one does while it is down.
+//! This broker stands still if its process or its virtual machine is paused. Another one counts as down while it is
+//! unreachable in either direction.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
