@@ -9,6 +9,7 @@
 //! - `record`, `reader`, `sightings`, `history`: records, failures and results, as read from the log
 //! - `budget`, `retention`, `overdue`: the limits of memory, and of how long records are held
 //! - `owner`, `holds`: the permissions with which a queue writes dead letters and holds records
+//! - `starts`: where unused queues begin after a forced recovery
 //! - `transactions`: passes the end of a transaction to the queues whose records it has accepted
 //! - `monitor`: collects reports for metrics and alerts
 //! - `calls`: the calls of members and administrators
@@ -28,6 +29,7 @@ mod reader;
 mod record;
 pub mod retention;
 mod sightings;
+mod starts;
 mod task;
 mod transactions;
 

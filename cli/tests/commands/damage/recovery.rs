@@ -145,3 +145,34 @@ fn an_unused_queue_skips_no_record_of_a_partition_that_starts_again() {
     cluster.done("dev restart 3");
     assert_eq!(cluster.done("queue consume q -n 1 --idle-timeout 30"), "new\n");
 }
+
+/// Regression: the queue began at the end that its task found, up to a second after the partition had reopened.
+#[test]
+#[ignore = "slow; `just slow` runs it"]
+fn an_unused_queue_delivers_the_first_records_after_a_recovery() {
+    const PARTITIONS: usize = 6;
+    let cluster = DevCluster::up(5);
+    cluster.done(&format!("topic create t -p {PARTITIONS} -r 3"));
+    for partition in 0..PARTITIONS {
+        eventually(&cluster, &format!("cluster reassign t/{partition} 3,4,5"));
+    }
+    cluster.done("dev kill 3");
+    for partition in 0..PARTITIONS {
+        eventually(&cluster, &format!("produce t -p {partition} --value lost"));
+    }
+    eventually(&cluster, "queue create q --topic t --dead-letter-topic none");
+    cluster.done("dev kill 4");
+    cluster.done("dev kill 5");
+    cluster.done("dev restart 3");
+
+    let mut producers = Vec::new();
+    for partition in 0..PARTITIONS {
+        producers.push(cluster.spawn(&format!("produce t -p {partition} --value new")));
+    }
+    eventually(&cluster, "cluster recover --all --accept-loss");
+    for mut producer in producers {
+        assert_eq!(producer.wait(), 0);
+    }
+    let delivered = cluster.done(&format!("queue consume q -n {PARTITIONS} --idle-timeout 30"));
+    assert_eq!(delivered, "new\n".repeat(PARTITIONS));
+}

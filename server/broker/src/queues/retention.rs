@@ -25,6 +25,7 @@ use super::history::first_entry_since;
 use super::holds;
 use super::partition::{LedPartition, Waiter};
 use super::record::millis;
+use super::starts;
 use crate::produce::reserve;
 use crate::replicas::feature::Feature;
 use crate::replicas::{Node, disks};
@@ -71,11 +72,15 @@ struct Verdict {
     is_overdue: bool,
 }
 
-/// Holds what queues still need against retention.
+/// Holds what queues still need against retention and compaction, and rewinds them after a recovery.
 #[derive(Debug)]
 pub(crate) struct QueueHolds;
 
 impl Feature for QueueHolds {
+    fn recover<'a>(&self, node: &'a Node, group: &'a Group) -> Option<BoxFuture<'a, ()>> {
+        Some(Box::pin(starts::rewind(node, group)))
+    }
+
     fn hold<'a>(
         &self,
         node: &'a Node,

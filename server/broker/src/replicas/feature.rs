@@ -15,6 +15,11 @@ pub(crate) type Attachment = Box<dyn Any + Send + Sync>;
 
 /// A feature on top of replicas. Its state for the whole broker is among the extensions of the data plane.
 pub(crate) trait Feature: fmt::Debug + Sync {
+    /// Returns the work that a partition needs before it accepts records, if a forced recovery may have shortened it.
+    fn recover<'a>(&self, _: &'a Node, _: &'a Group) -> Option<BoxFuture<'a, ()>> {
+        None
+    }
+
     /// Returns the state for a replica that has just been opened, if it needs any.
     fn attach(&self, _: &Node, _: &Group) -> Option<Attachment> {
         None

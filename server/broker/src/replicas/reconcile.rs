@@ -64,6 +64,8 @@ struct WantedReplica {
     founding: Bootstrap,
     /// Whether the partition has other replicas.
     has_others: bool,
+    /// Whether the replica founds a partition of an existing topic alone, as it does after a forced recovery.
+    may_be_recovered: bool,
     kind: GroupKind,
     topic: TopicName,
     settings: Arc<TopicSettings>,
@@ -136,7 +138,7 @@ async fn reconcile(
         node.offline.lock().clear();
         return Topics::new();
     }
-    let wanted = wanted_here(node, state, topics);
+    let wanted = wanted_here(node, &reconciled.borrow(), state, topics);
     let unwanted = take_unwanted(node, topics, &wanted);
     close(node, state, unwanted.clone()).await;
     node.offline.lock().retain(|identity| !topics.contains(&identity.topic_id) || wanted.contains_key(identity));
@@ -169,8 +171,8 @@ fn is_member(node: &Node, state: &MetadataState) -> bool {
     true
 }
 
-/// Returns the replicas of `topics` that are assigned to this broker.
-fn wanted_here(node: &Node, state: &MetadataState, topics: &Topics) -> Wanted {
+/// Returns the replicas of `topics` that are assigned to this broker. `before` is the metadata of the last round.
+fn wanted_here(node: &Node, before: &MetadataState, state: &MetadataState, topics: &Topics) -> Wanted {
     let me = node.config.node_id;
     topics
         .iter()
@@ -178,6 +180,8 @@ fn wanted_here(node: &Node, state: &MetadataState, topics: &Topics) -> Wanted {
         .flat_map(|topic| {
             let settings = Arc::new(node.defaults().settings(&topic.configs));
             let kind = kind_of(topic);
+            // The first round knows no broker, and cannot tell which topics are new.
+            let is_new = before.broker(me).is_some() && before.topic(topic.id).is_none();
             let here = |(identity, partition): (LogIdentity, &metadata::Partition)| {
                 let (replica, settings) = (partition.replica_on(me)?, Arc::clone(&settings));
                 let topic = topic.name.clone();
@@ -197,7 +201,11 @@ fn wanted_here(node: &Node, state: &MetadataState, topics: &Topics) -> Wanted {
                     Bootstrap::Learner
                 };
                 let has_others = partition.replicas.len() > 1 || partition.is_moving;
-                Some((identity, WantedReplica { replica, founding, has_others, kind, topic, settings }))
+                let may_be_recovered = !is_new && partition.initial_voters == [replica];
+                Some((
+                    identity,
+                    WantedReplica { replica, founding, has_others, may_be_recovered, kind, topic, settings },
+                ))
             };
             topic.partitions().filter_map(here).collect::<Vec<_>>()
         })
@@ -280,11 +288,16 @@ async fn open_missing(node: &Arc<Node>, wanted: &Wanted) -> Topics {
 
 /// Opens a replica; returns its topic if that failed.
 async fn open_one(node: Arc<Node>, identity: LogIdentity, wanted: WantedReplica) -> Option<TopicId> {
-    let WantedReplica { replica, founding, has_others, kind, topic, settings } = wanted;
+    let WantedReplica { replica, founding, has_others, may_be_recovered, kind, topic, settings } = wanted;
     let durability = durability_of(&settings, has_others);
     let config = settings.log_config(&LogConfig::default());
     match node.host.open_group(identity, replica.incarnation(), founding, config, durability, kind).await {
         Ok(group) => {
+            for feature in node.features {
+                if may_be_recovered && let Some(work) = feature.recover(&node, &group) {
+                    work.await;
+                }
+            }
             let group = Arc::new(group);
             let hosted =
                 Arc::new(HostedPartition::new(Arc::clone(&group) as _, settings, node.plane.metrics.topic(&topic)));

@@ -1,0 +1,50 @@
+//! Moves back the queues that would start beyond the end of a partition that has lost records.
+//!
+//! The metadata has the start offsets of a queue, and the partition has its state only from the first change on. A
+//! forced recovery issues offsets below such a start again.
+
+use std::time::Duration;
+
+use tidelog_raft::metadata::Queue;
+use tidelog_raft::queues::{QueueChange, Seek};
+use tidelog_raft::{Group, ProduceError, ReplicatedLog as _};
+use tokio::time::timeout;
+
+use crate::replicas::Node;
+
+/// After this time the partition opens nevertheless, and the task of each queue caps its start.
+const COMMITTED_WITHIN: Duration = Duration::from_secs(10);
+
+/// Commits the end of the log as the start of those queues. The partition must not have accepted records yet.
+pub(super) async fn rewind(node: &Node, group: &Group) {
+    let identity = group.identity();
+    let metadata = node.metadata.state().borrow().clone();
+    for queue in node.queues().of_topic(&metadata, identity.topic_id) {
+        if !starts_beyond_end(group, &queue) {
+            continue;
+        }
+        let outcome = timeout(COMMITTED_WITHIN, commit_start(group, &queue)).await;
+        if !matches!(outcome, Ok(Ok(()))) {
+            tracing::warn!(queue = %queue.name, partition = %identity, ?outcome, "failed to rewind queue, will retry");
+            return;
+        }
+    }
+}
+
+fn starts_beyond_end(group: &Group, queue: &Queue) -> bool {
+    queue.start(group.identity().partition) > group.reader().log_end_offset()
+        && group.look_at_queues(|queues| queues.get(queue.number).is_none())
+}
+
+async fn commit_start(group: &Group, queue: &Queue) -> Result<(), ProduceError> {
+    let mut leadership = group.leadership();
+    let epoch = leadership.wait_for(|now| now.is_serving).await.map_err(|_| ProduceError::Stopped)?.epoch;
+    // Only a serving leader has applied its whole log.
+    if starts_beyond_end(group, queue) {
+        let offset = *group.last_stable_offset().borrow();
+        let seek = Some(Seek { offset, last_lock: 0 });
+        let change = QueueChange { queue: queue.number, frontier: offset, seek, ..QueueChange::default() };
+        group.change_queue(&change, epoch).await?;
+    }
+    Ok(())
+}
