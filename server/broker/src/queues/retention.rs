@@ -93,8 +93,8 @@ impl Feature for QueueHolds {
 
     /// Only a queue with `on_disk_low=hold` holds records against compaction. A config file can enable that unchecked.
     fn uncompacted_from(&self, node: &Node, group: &Group) -> Option<Offset> {
-        let (identity, metadata) = (group.identity(), node.metadata.state().borrow().clone());
-        let queues = node.queues().of_topic(&metadata, identity.topic_id);
+        let metadata = node.metadata.state().borrow().clone();
+        let queues = node.queues().of_topic(&metadata, group.identity().topic_id);
         let holding = queues.iter().filter(|queue| queue.configs.hold_on_low_disk());
         holding.map(|queue| Needs::of_queue(group, queue).unsettled).min()
     }
