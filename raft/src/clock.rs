@@ -7,7 +7,7 @@
 //! A clock is described by its *origin*: what it read when this machine's monotonic clock was zero. An origin changes
 //! only when its clock drifts or jumps.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::RwLock;
@@ -62,18 +62,27 @@ pub enum ClockDoubt {
     },
 }
 
+/// The local wall clock and the trusted time at one moment.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ClockReading {
+    pub(crate) wall_ms: i64,
+    pub(crate) trusted_ms: i64,
+}
+
 /// The time of the cluster, as one broker knows it. Clones share it.
 #[derive(Clone, Debug)]
 pub struct ClusterClock {
     environment: Arc<dyn Environment>,
     /// `None` until the first comparison.
     estimate: Arc<RwLock<Option<Estimate>>>,
+    /// The origin that this broker trusted when it stopped, if it doubted a jump then.
+    recalled: Arc<OnceLock<i64>>,
 }
 
 impl ClusterClock {
     /// Creates a clock that reads the wall clock of `environment`, and confirms no time yet.
     pub(crate) fn new(environment: Arc<dyn Environment>) -> Self {
-        Self { environment, estimate: Arc::default() }
+        Self { environment, estimate: Arc::default(), recalled: Arc::default() }
     }
 
     /// Returns the time to store or show, in milliseconds since the Unix epoch. In doubt, it is the later one.
@@ -118,6 +127,21 @@ impl ClusterClock {
         (!estimate.is_local || has_jumped).then(|| self.read(Some(trusted)))
     }
 
+    /// Returns what the next start needs to doubt the same jump, if there is one.
+    pub(crate) fn during_jump(&self) -> Option<ClockReading> {
+        let Some(ClockDoubt::Jump { .. }) = self.doubt() else { return None };
+        Some(ClockReading { wall_ms: self.environment.now_ms(), trusted_ms: self.trusted_ms()? })
+    }
+
+    /// Takes over the trusted time from before a restart. Only the wall clock can tell how long ago that was, so the
+    /// reading is ignored if that clock has been set back since, or has advanced beyond the longest wait.
+    pub(crate) fn recall(&self, reading: ClockReading) {
+        let elapsed_ms = self.environment.now_ms().saturating_sub(reading.wall_ms);
+        if u64::try_from(elapsed_ms).is_ok_and(|ms| Duration::from_millis(ms) < DOUBT) {
+            self.recalled.get_or_init(|| self.origin_of(reading.trusted_ms.saturating_add(elapsed_ms)));
+        }
+    }
+
     /// Returns the origin of a clock that reads `time_ms` now.
     pub(crate) fn origin_of(&self, time_ms: i64) -> i64 {
         time_ms.saturating_sub(i64::try_from(self.environment.monotonic().as_millis()).unwrap_or(i64::MAX))
@@ -133,8 +157,9 @@ impl ClusterClock {
         origins.push(self.local_origin());
         origins.sort_unstable();
         let majority = broker_count / 2 + 1;
+        let trusted: Vec<i64> = trusted.iter().chain(self.recalled.get()).copied().collect();
         let mut estimate = self.estimate.write();
-        let next = Estimate::next(*estimate, &origins, trusted, majority, self.environment.monotonic());
+        let next = Estimate::next(*estimate, &origins, &trusted, majority, self.environment.monotonic());
         let agrees = |origin: &&i64| next.trusted.is_some_and(|trusted| trusted.abs_diff(**origin) <= STEP_MAX_MS);
         let was_local = estimate.is_some_and(|last| last.is_local);
         let is_local = majority == 1 || was_local && origins.iter().filter(agrees).count() < majority;
@@ -362,6 +387,37 @@ mod tests {
         broker.compare(0, &[]);
         broker.compare(DAY_MS, &[]);
         assert_eq!(broker.clock.trusted_ms(), Some(broker.true_ms()));
+    }
+
+    /// Returns a single broker that has restarted after a jump, with a wall clock that is then `own_ms` ahead.
+    fn restarted(jump_ms: i64, downtime: Duration, own_ms: i64) -> Broker {
+        let mut broker = Broker::one_of(1);
+        broker.compare(0, &[]);
+        broker.compare(jump_ms, &[]);
+        let reading = broker.clock.during_jump().expect("the clock doubts the jump");
+        broker.machine.advance(downtime);
+        broker.machine.set_now_ms(broker.true_ms() + own_ms);
+        broker.clock = ClusterClock::new(Arc::new(broker.machine.clone()));
+        broker.clock.recall(reading);
+        broker
+    }
+
+    #[test]
+    fn restart_does_not_end_the_wait_after_a_jump() {
+        for jump_ms in [DAY_MS, -DAY_MS] {
+            let broker = restarted(jump_ms, DOUBT / 2, jump_ms);
+            assert_eq!(broker.compare(jump_ms, &[]), (Some(jump_ms.min(0)), jump_ms.max(0)));
+            broker.machine.advance(DOUBT);
+            assert_eq!(broker.compare(jump_ms, &[]), (Some(jump_ms), jump_ms));
+        }
+    }
+
+    #[test]
+    fn jump_that_was_corrected_or_outlasted_during_the_downtime_is_not_recalled() {
+        for jump_ms in [DAY_MS, -DAY_MS] {
+            assert_eq!(restarted(jump_ms, DOUBT / 2, 0).compare(0, &[]), (Some(0), 0));
+            assert_eq!(restarted(jump_ms, DOUBT, jump_ms).compare(jump_ms, &[]), (Some(jump_ms), jump_ms));
+        }
     }
 
     #[test]

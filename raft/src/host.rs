@@ -3,6 +3,7 @@
 mod ballast;
 #[cfg(test)]
 mod clean_up_tests;
+mod clock_jump;
 mod error;
 mod lone_cluster;
 mod old_replicas;

@@ -29,9 +29,13 @@ async fn start(machines: &[Machine], configs: [&[(&str, &str)]; 3]) -> (Vec<Brok
     let all_vote = || brokers.iter().all(|broker| broker.node().metadata().voters().len() == 3);
     until("all brokers vote", async || all_vote().then_some(())).await;
     let client = Client::connect(&machines[0].address).await.unwrap();
-    create(&client, "kept", 1).await;
-    client.admin().create_topic(NewTopic::new("brief").config("retention_bytes", "0")).await.unwrap();
+    create_topics(&client).await;
     (brokers, client)
+}
+
+async fn create_topics(client: &Client) {
+    create(client, "kept", 1).await;
+    client.admin().create_topic(NewTopic::new("brief").config("retention_bytes", "0")).await.unwrap();
 }
 
 async fn stop(brokers: Vec<Broker>) {
@@ -67,6 +71,11 @@ async fn wait_until_empty(client: &Client, topic: &str) {
 async fn kept_by(client: &Client, id: u32) -> Vec<String> {
     lead(client, "kept", id).await;
     lead(client, "brief", id).await;
+    kept(client).await
+}
+
+/// Waits for a whole run of retention, and returns what is left in `kept`.
+async fn kept(client: &Client) -> Vec<String> {
     // One run seals the segment, and the next deletes it.
     send(client, [Record::to("brief").value("x")]).await;
     wait_until_empty(client, "brief").await;
@@ -112,6 +121,28 @@ async fn a_broker_that_restarts_after_most_clocks_have_jumped_deletes_nothing() 
     assert!(reported.contains("jumped"), "{reported}");
     assert_eq!(kept_by(&client, 3).await, ["new"]);
     stop(brokers).await;
+}
+
+/// Regression: only running brokers knew of a jump, so a single broker deleted by the new time after its restart.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_single_broker_that_restarts_after_its_clock_has_jumped_deletes_nothing() {
+    let machine = Machine::several(1).remove(0);
+    let mut broker = machine.start(&[]).await;
+    let client = Client::connect(&machine.address).await.unwrap();
+    create_topics(&client).await;
+    send(&client, [Record::to("kept").value("new")]).await;
+    machine.set_clock(MONTH_MS);
+    until("the jump is reported", async || problem(&client, &[1], "clock-skew").await).await;
+    for _ in 0..2 {
+        broker.stop().await.unwrap();
+        broker = machine.start(&[]).await;
+        assert_eq!(kept(&client).await, ["new"]);
+    }
+    let stored = machine.dir.path().join("clock-jump");
+    assert!(stored.exists());
+    machine.set_clock(0);
+    until("the corrected jump is removed", async || (!stored.exists()).then_some(())).await;
+    broker.stop().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_raft::ClockDoubt;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::replicas::Node;
 
@@ -19,6 +19,9 @@ const START_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Compares the clocks of all brokers from now on.
 pub(crate) async fn start(node: &Arc<Node>) {
+    if let Err(error) = node.host.recall_clock_jump().await {
+        tracing::warn!(%error, "failed to read the last clock jump, ignoring it");
+    }
     let deadline = Instant::now() + START_TIMEOUT;
     compare(node);
     while node.clock().doubt().is_some() && Instant::now() < deadline {
@@ -32,6 +35,31 @@ pub(crate) async fn start(node: &Arc<Node>) {
             compare(&held);
         }
     });
+    // This task ends by itself, so that no write follows the shutdown.
+    node.tasks.lock().push(node.supervisor().spawn(store_jumps(Arc::clone(node))));
+}
+
+/// Keeps the stored jump current, until the node stops. A slow disk must not delay the comparisons.
+async fn store_jumps(node: Arc<Node>) {
+    let mut stopping = node.stopping.subscribe();
+    let mut may_be_stored = true;
+    let mut has_failed = false;
+    loop {
+        let is_last = timeout(INTERVAL, stopping.wait_for(|stopping| *stopping)).await.is_ok();
+        let doubt = node.clock().doubt();
+        let has_jumped = matches!(doubt, Some(ClockDoubt::Jump { .. }));
+        if has_jumped || doubt.is_none() && may_be_stored {
+            let outcome = node.host.store_clock_jump().await;
+            if !has_failed && let Err(error) = &outcome {
+                tracing::warn!(%error, "failed to store the clock jump, will retry");
+            }
+            has_failed = outcome.is_err();
+            may_be_stored = has_jumped || has_failed;
+        }
+        if is_last {
+            return;
+        }
+    }
 }
 
 fn compare(node: &Node) {

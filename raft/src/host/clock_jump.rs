@@ -1,0 +1,74 @@
+//! Stores a jump of the time while the guarded clock doubts it, so that a restart does not end the wait.
+
+use std::io;
+use std::path::Path;
+
+use tidelog_log::environment::{Environment, OpenMode};
+
+use super::{Host, HostError};
+use crate::clock::ClockReading;
+
+/// A line of text in the data directory: the wall clock and the trusted time, in milliseconds.
+const FILE: &str = "clock-jump";
+const TEMPORARY_FILE: &str = "clock-jump.tmp";
+
+/// A longer file is damaged.
+const FILE_BYTES_MAX: usize = 64;
+
+impl Host {
+    /// Makes the clock doubt the jump that it doubted when the broker stopped. Must precede the first comparison.
+    ///
+    /// # Errors
+    /// Fails on an I/O error, or if the file is damaged.
+    pub async fn recall_clock_jump(&self) -> Result<(), HostError> {
+        if let Some(reading) = self.in_dir(self.path().join(FILE), read).await? {
+            self.peers().clock().recall(reading);
+        }
+        Ok(())
+    }
+
+    /// Stores the jump that the clock doubts. If it doubts none, removes the stored one.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub async fn store_clock_jump(&self) -> Result<(), HostError> {
+        let reading = self.peers().clock().during_jump();
+        self.in_dir(self.path().to_owned(), move |environment, dir| match reading {
+            Some(reading) => write(environment, dir, reading),
+            None => remove(environment, dir),
+        })
+        .await
+    }
+}
+
+fn read(environment: &dyn Environment, path: &Path) -> io::Result<Option<ClockReading>> {
+    let file = match environment.open_file(path, OpenMode::Read) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        opened => opened?,
+    };
+    let len = usize::try_from(file.len_bytes()?).unwrap_or(usize::MAX);
+    let mut bytes = vec![0; len.min(FILE_BYTES_MAX)];
+    file.read_exact_at(&mut bytes, 0)?;
+    parse(&bytes).map(Some).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the file is damaged"))
+}
+
+fn parse(bytes: &[u8]) -> Option<ClockReading> {
+    let (wall, trusted) = str::from_utf8(bytes).ok()?.trim_end().split_once(' ')?;
+    Some(ClockReading { wall_ms: wall.parse().ok()?, trusted_ms: trusted.parse().ok()? })
+}
+
+fn write(environment: &dyn Environment, dir: &Path, reading: ClockReading) -> io::Result<()> {
+    let temporary = dir.join(TEMPORARY_FILE);
+    let file = environment.open_file(&temporary, OpenMode::CreateEmpty)?;
+    file.write_all_at(format!("{} {}\n", reading.wall_ms, reading.trusted_ms).as_bytes(), 0)?;
+    file.sync_data()?;
+    environment.rename(&temporary, &dir.join(FILE))?;
+    environment.sync_dir(dir)
+}
+
+fn remove(environment: &dyn Environment, dir: &Path) -> io::Result<()> {
+    match environment.remove_file(&dir.join(FILE)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.and_then(|()| environment.sync_dir(dir)),
+    }
+}
