@@ -5,6 +5,7 @@
 //! they cannot be copied, the hold still ends, at the limit that `holds` sets.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -77,7 +78,7 @@ struct Verdict {
 pub(crate) struct QueueHolds;
 
 impl Feature for QueueHolds {
-    fn recover<'a>(&self, node: &'a Node, group: &'a Group) -> Option<BoxFuture<'a, ()>> {
+    fn recover<'a>(&self, node: &'a Node, group: &'a Group) -> Option<BoxFuture<'a, io::Result<()>>> {
         Some(Box::pin(starts::rewind(node, group)))
     }
 

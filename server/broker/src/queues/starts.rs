@@ -3,6 +3,7 @@
 //! The metadata has the start offsets of a queue, and the partition has its state only from the first change on. A
 //! forced recovery issues offsets below such a start again.
 
+use std::io;
 use std::time::Duration;
 
 use tidelog_raft::metadata::Queue;
@@ -12,23 +13,34 @@ use tokio::time::timeout;
 
 use crate::replicas::Node;
 
-/// After this time the partition opens nevertheless, and the task of each queue caps its start.
+/// After this time the partition is closed and opened again, so that it delays no other one for longer.
 const COMMITTED_WITHIN: Duration = Duration::from_secs(10);
 
 /// Commits the end of the log as the start of those queues. The partition must not have accepted records yet.
-pub(super) async fn rewind(node: &Node, group: &Group) {
+pub(super) async fn rewind(node: &Node, group: &Group) -> io::Result<()> {
     let identity = group.identity();
     let metadata = node.metadata.state().borrow().clone();
     for queue in node.queues().of_topic(&metadata, identity.topic_id) {
-        if !starts_beyond_end(group, &queue) {
+        if !starts_beyond_end(group, &queue) || has_grown(group) {
             continue;
         }
-        let outcome = timeout(COMMITTED_WITHIN, commit_start(group, &queue)).await;
-        if !matches!(outcome, Ok(Ok(()))) {
-            tracing::warn!(queue = %queue.name, partition = %identity, ?outcome, "failed to rewind queue, will retry");
-            return;
+        let cause = match timeout(COMMITTED_WITHIN, commit_start(group, &queue)).await {
+            Ok(Ok(())) => continue,
+            Ok(Err(error)) => error.to_string(),
+            Err(elapsed) => elapsed.to_string(),
+        };
+        // A replica that has just been opened may learn its voters late.
+        if !has_grown(group) {
+            return Err(io::Error::other(format!("queue {} cannot be rewound: {cause}", queue.name)));
         }
     }
+    Ok(())
+}
+
+/// Checks whether other voters have joined this replica. The partition was open then, and a short log is only behind.
+fn has_grown(group: &Group) -> bool {
+    let voters = group.voters();
+    voters.len() > 1 && voters.contains(&group.replica())
 }
 
 fn starts_beyond_end(group: &Group, queue: &Queue) -> bool {

@@ -1,7 +1,7 @@
 //! The interface by which a feature takes part in the life of replicas.
 
 use std::any::Any;
-use std::fmt;
+use std::{fmt, io};
 
 use futures_util::future::BoxFuture;
 use tidelog_log::LogConfig;
@@ -16,7 +16,8 @@ pub(crate) type Attachment = Box<dyn Any + Send + Sync>;
 /// A feature on top of replicas. Its state for the whole broker is among the extensions of the data plane.
 pub(crate) trait Feature: fmt::Debug + Sync {
     /// Returns the work that a partition needs before it accepts records, if a forced recovery may have shortened it.
-    fn recover<'a>(&self, _: &'a Node, _: &'a Group) -> Option<BoxFuture<'a, ()>> {
+    /// The partition stays closed until that work succeeds.
+    fn recover<'a>(&self, _: &'a Node, _: &'a Group) -> Option<BoxFuture<'a, io::Result<()>>> {
         None
     }
 

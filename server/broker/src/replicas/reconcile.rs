@@ -19,7 +19,7 @@ use tidelog_log::{LogConfig, LogIdentity};
 use tidelog_proto::group::COORDINATOR_TOPIC;
 use tidelog_proto::ids::{PartitionId, TopicId, TopicName};
 use tidelog_raft::metadata::{self, FlushMode, MetadataState, TopicSettings};
-use tidelog_raft::{Bootstrap, GroupKind, ReplicaId, ReplicatedLog as _};
+use tidelog_raft::{Bootstrap, Group, GroupKind, ReplicaId, ReplicatedLog as _};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
@@ -293,10 +293,13 @@ async fn open_one(node: Arc<Node>, identity: LogIdentity, wanted: WantedReplica)
     let config = settings.log_config(&LogConfig::default());
     match node.host.open_group(identity, replica.incarnation(), founding, config, durability, kind).await {
         Ok(group) => {
-            for feature in node.features {
-                if may_be_recovered && let Some(work) = feature.recover(&node, &group) {
-                    work.await;
+            if may_be_recovered && let Err(error) = recover(&node, &group).await {
+                tracing::error!(partition = %identity, %error, "failed to open partition, will retry");
+                node.offline.lock().insert(identity);
+                if let Err(error) = group.close().await {
+                    tracing::warn!(partition = %identity, %error, "failed to close partition cleanly");
                 }
+                return Some(identity.topic_id);
             }
             let group = Arc::new(group);
             let hosted =
@@ -326,6 +329,16 @@ async fn open_one(node: Arc<Node>, identity: LogIdentity, wanted: WantedReplica)
             Some(identity.topic_id)
         }
     }
+}
+
+/// Prepares all features for a partition that a forced recovery may have shortened.
+async fn recover(node: &Node, group: &Group) -> io::Result<()> {
+    for feature in node.features {
+        if let Some(work) = feature.recover(node, group) {
+            work.await?;
+        }
+    }
+    Ok(())
 }
 
 /// Applies changed configs to open replicas; returns the topics for which that failed.

@@ -129,7 +129,7 @@ impl QueueTask {
         let state = open.group.look_at_queues(|queues| queues.get(queue).cloned());
         let delivered_end = *last_stable_offset.borrow();
         // A queue without state begins at its configured start offset. Cap that at the end, because a
-        // recovery that lost data can leave the log shorter, and `starts::rewind` can fail.
+        // recovery by release 0.3.0 has left the log shorter without `starts::rewind`.
         let is_capped = state.is_none() && delivered_end < self.queue.start(number);
         let state = state.unwrap_or_else(|| Arc::new(QueueState::new(self.queue.start(number).min(delivered_end))));
         let last_lock = self.last_locks.get(&number).copied().unwrap_or(0);
