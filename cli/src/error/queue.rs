@@ -12,7 +12,8 @@ pub(crate) enum QueueCommandError {
     #[error("dead letters of different records have the ID {record}; name one by its position: {positions}")]
     AmbiguousDeadLetter { record: String, positions: String },
     #[error(
-        "{} not redriven; one that has neither a value nor an original record needs: tidelog queue dlq {queue} edit",
+        "{} not redriven; one without an original record needs a value, and in a compacted topic a key; run: tidelog \
+         queue dlq {queue} edit",
         Counted(*.count, "dead letter was", "dead letters were")
     )]
     NotRedriven { queue: String, count: u64 },

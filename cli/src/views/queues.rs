@@ -18,6 +18,10 @@ use super::text::printable;
 /// Passing this word to a flag removes the limit or filter that the flag sets.
 pub(crate) const NONE: &str = "none";
 
+/// What a user must know before a redrive or a replay in a compacted topic.
+pub(crate) const COMPACTION_WARNING: &str =
+    "a record whose key has a newer record can be removed before it is delivered again";
+
 /// Sets a config, or resets it if the value is empty.
 pub(crate) fn with_config(queue: QueueBuilder, key: &str, value: &str) -> QueueBuilder {
     if value.is_empty() { queue.default_config(key) } else { queue.config(key, value) }

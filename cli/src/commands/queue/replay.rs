@@ -9,9 +9,10 @@ use super::records::{self, Scope};
 use crate::error::{CommandError, UsageError};
 use crate::flags::values;
 use crate::session::Connection;
-use crate::terminal::{Counted, Output};
+use crate::terminal::{Counted, Output, note};
+use crate::topic_configs::Cleanup;
 use crate::views::offsets::{OffsetRange, Place};
-use crate::views::queues::change_each;
+use crate::views::queues::{COMPACTION_WARNING, change_each};
 
 /// The record states to replay if `--state` is not given.
 const SETTLED: [RecordState; 3] = [RecordState::Done, RecordState::Dead, RecordState::Forgotten];
@@ -77,6 +78,10 @@ impl Replay {
         let selections = self.scope.selections(&client.admin(), &queue, range, states).await?;
         if pace.dry_run {
             records::write(&Listing { count: pace.limit, format: None }, &queue, &selections, output).await?;
+        }
+        let topic = client.admin().describe_topic(queue.topic()).await?;
+        if Cleanup::of(&topic).is_some_and(|cleanup| cleanup.compacts) {
+            note(format_args!("topic {} is compacted: {COMPACTION_WARNING}", topic.name));
         }
         let ChangeSummary { selected, changed, .. } =
             change_each(&selections, pace, |selection, pace| queue.replay(selection, pace)).await?;

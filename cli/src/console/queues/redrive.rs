@@ -14,7 +14,7 @@ use super::browse;
 use crate::console::components::form::{Field, Form, check_confirmation, read_only};
 use crate::console::request::{FieldError, Parameters, field, optional};
 use crate::console::view::View;
-use crate::views::queues::change_each;
+use crate::views::queues::{COMPACTION_WARNING, change_each};
 use crate::views::text::{Counted, listed};
 use crate::views::values;
 
@@ -98,6 +98,9 @@ pub(super) async fn dry_run(view: View<'_>, queue: &str, letters: &DeadLetters) 
                     (Counted(summary.copied, "original record is", "original records are"))
                     " deleted. A redrive produces copies to the queue's topic, which its consumer groups read too."
                 }
+            }
+            @if action == Action::Redrive && summary.selected > 0 && letters.is_source_compacted() {
+                p.problem { "The queue's topic is compacted: " (COMPACTION_WARNING) "." }
             }
             @if !view.may_change {
                 (read_only("tidelog queue dlq"))

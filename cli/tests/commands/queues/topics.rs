@@ -147,3 +147,35 @@ fn compaction_waits_for_the_unsettled_records_of_a_queue_that_holds_them() {
     assert_eq!(broker.take("q", 3), ["1", "2", "3"]);
     poll("settled records are compacted", || (values("held") == "3").then_some(()));
 }
+
+/// Regression: both commands promised a delivery that compaction could prevent.
+#[test]
+fn redrive_and_replay_warn_about_compaction() {
+    let broker = Broker::with_queue("", "");
+    broker.produce("orders -f %k:%v", "k:1\n");
+    assert_eq!(broker.run("queue consume emails -n 1 --exec 'exit 65'").code, 0);
+    poll("the dead letter arrives", || (broker.done("queue dlq emails -f %v") == "1").then_some(()));
+    let warns = |command: &str| broker.run(command).stderr.contains("topic orders is compacted: a record whose key");
+    assert!(!warns("queue dlq emails redrive --dry-run"));
+    assert!(!warns("queue replay emails --from start --dry-run"));
+    assert_eq!(broker.run("topic alter orders -c cleanup_policy=compact --yes").code, 0);
+    assert!(warns("queue dlq emails redrive"));
+    assert!(warns("queue replay emails --from start"));
+}
+
+/// Regression: the topic rejected the copy without a key, which ended the whole redrive.
+#[test]
+fn a_redrive_into_a_compacted_topic_leaves_only_the_dead_letters_without_a_key() {
+    let broker = Broker::with_queue("", "");
+    broker.produce("orders", "a\n");
+    broker.produce("orders -f %k:%v", "k:b\n");
+    assert_eq!(broker.run("queue consume emails -n 2 --exec 'exit 65'").code, 0);
+    poll("the dead letters arrive", || (broker.done("queue dlq emails -f %v").len() == 2).then_some(()));
+    assert_eq!(broker.run("topic delete-records orders --before end --yes").code, 0);
+    assert_eq!(broker.run("topic alter orders -c cleanup_policy=compact --yes").code, 0);
+
+    let redrive = broker.run("queue dlq emails redrive");
+    assert!(redrive.code == 1 && redrive.stderr.contains("1 dead letter was not redriven"), "{redrive:?}");
+    assert_eq!(broker.take("emails", 1), ["b"]);
+    assert_eq!(broker.done("queue dlq emails -f %v"), "a");
+}

@@ -29,6 +29,7 @@ pub struct DeadLetters {
     source: Queue,
     /// The ID of the topic that the `source` queue reads, in the text form that dead-letter headers use.
     topic_id: String,
+    is_source_compacted: bool,
     letters: Queue,
 }
 
@@ -52,8 +53,12 @@ impl Queue {
         let letters = find(&format!("{name}{DLQ_SUFFIX}"));
         let letters = letters.filter(|letters| source.dead_letter_topic.as_ref() == Some(&letters.topic));
         let letters = letters.ok_or_else(|| QueueError::NoDeadLetters { name: name.to_owned() })?;
+        let topic = self.admin().describe_topic(&source.topic).await?;
+        let policy = topic.configs.iter().find(|config| config.key == "cleanup_policy");
+        let policy = policy.and_then(|config| config.value.as_deref());
         Ok(DeadLetters {
-            topic_id: self.admin().describe_topic(&source.topic).await?.id.to_string(),
+            topic_id: topic.id.to_string(),
+            is_source_compacted: policy.is_some_and(|policy| policy.contains("compact")),
             source: Self::new(Arc::clone(&self.cluster), source).await?,
             letters: Self::new(Arc::clone(&self.cluster), letters).await?,
         })
@@ -65,6 +70,13 @@ impl DeadLetters {
     #[must_use]
     pub const fn queue(&self) -> &Queue {
         &self.letters
+    }
+
+    /// Checks whether the topic of the failed records is compacted. Compaction can then remove a redriven record before
+    /// its delivery, if its key has a newer record.
+    #[must_use]
+    pub const fn is_source_compacted(&self) -> bool {
+        self.is_source_compacted
     }
 
     /// Returns the first `max` selected dead letters.
@@ -114,7 +126,7 @@ impl DeadLetters {
     ///
     /// Normally only the delivery state of the original record is reset, so other readers of the topic see no new
     /// record. If the original was deleted or lost, a copy of the dead letter is appended. Other queues skip that copy. If the
-    /// dead letter also lacks the original value, it cannot be redriven and remains a dead letter.
+    /// dead letter also lacks the original value, or the key that a compacted topic needs, it remains a dead letter.
     ///
     /// # Errors
     /// If the selection or the rate is invalid, or a call fails. A second redrive continues with the rest.
@@ -125,10 +137,9 @@ impl DeadLetters {
             let letters: Vec<DeadLetter> = records.into_iter().map(DeadLetter::from).collect();
             let places = originals::find(&self.source, &self.topic_id, &letters).await?;
             if pace.dry_run {
-                let is_complete = |letter: &DeadLetter| letter.incomplete.is_none();
-                let complete = letters.iter().filter(|letter| is_complete(letter)).count();
-                let found = places.iter().filter(|place| is_complete(&letters[place.letter])).count();
-                summary.copied += (complete - found) as u64;
+                let copyable = letters.iter().filter(|letter| self.can_copy(letter)).count();
+                let found = places.iter().filter(|place| self.can_copy(&letters[place.letter])).count();
+                summary.copied += (copyable - found) as u64;
                 continue;
             }
             let originals = self.reset_originals(&places, letters.len()).await?;
@@ -136,7 +147,7 @@ impl DeadLetters {
             for (letter, original) in letters.iter().zip(originals) {
                 match original {
                     Original::Reset => {}
-                    Original::Missing if letter.incomplete.is_none() => {
+                    Original::Missing if self.can_copy(letter) => {
                         copies.push((letter, self.source.send(self.copy(letter, letter.to_record())).await?));
                     }
                     Original::Missing | Original::StillDead => continue,
@@ -165,6 +176,11 @@ impl DeadLetters {
         self.unblock(letter).await?;
         self.settle(letter.record.partition.get(), &[letter.record.offset.get()]).await?;
         Ok(task.id().clone())
+    }
+
+    /// Checks whether a copy of the dead letter can replace its original.
+    fn can_copy(&self, letter: &DeadLetter) -> bool {
+        letter.incomplete.is_none() && (letter.record.key.is_some() || !self.is_source_compacted)
     }
 
     /// Prepares `record` to replace a dead letter, and marks it so that only the source queue delivers it. The record

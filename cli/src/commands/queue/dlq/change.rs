@@ -15,7 +15,7 @@ use crate::flags::values;
 use crate::losses::{Loss, announce};
 use crate::session::{Cluster, Confirmation};
 use crate::terminal::{Counted, Output, note};
-use crate::views::queues::change_each;
+use crate::views::queues::{COMPACTION_WARNING, change_each};
 
 #[derive(Clone, Debug, Args)]
 pub(super) struct Selected {
@@ -58,6 +58,9 @@ impl Selected {
                 Counted(planned.copied, "original record is", "original records are"),
                 queue.topic()
             ));
+        }
+        if planned.selected > 0 && letters.is_source_compacted() {
+            note(format_args!("topic {} is compacted: {COMPACTION_WARNING}", queue.topic()));
         }
         let summary = if pace.dry_run { planned } else { redrive(pace).await? };
         self.report("redriven", queue, &summary, output)?;
