@@ -134,10 +134,13 @@ impl ClusterClock {
     }
 
     /// Takes over the trusted time from before a restart. Only the wall clock can tell how long ago that was, so the
-    /// reading is ignored if that clock has been set back since, or has advanced beyond the longest wait.
+    /// reading is ignored if that clock has been corrected since, or has advanced beyond the longest wait.
     pub(crate) fn recall(&self, reading: ClockReading) {
-        let elapsed_ms = self.environment.now_ms().saturating_sub(reading.wall_ms);
-        if u64::try_from(elapsed_ms).is_ok_and(|ms| Duration::from_millis(ms) < DOUBT) {
+        let wall_ms = self.environment.now_ms();
+        let is_corrected =
+            wall_ms < reading.wall_ms && wall_ms.abs_diff(reading.trusted_ms) < wall_ms.abs_diff(reading.wall_ms);
+        let elapsed_ms = wall_ms.saturating_sub(reading.wall_ms).max(0);
+        if !is_corrected && Duration::from_millis(elapsed_ms.unsigned_abs()) < DOUBT {
             self.recalled.get_or_init(|| self.origin_of(reading.trusted_ms.saturating_add(elapsed_ms)));
         }
     }
@@ -213,6 +216,9 @@ impl Estimate {
         // A broker that starts after a jump has not seen it, and so takes over the time that the others still trust.
         let is_contradicted = |origin: &i64| origin.abs_diff((*origin).clamp(earliest, latest)) > STEP_MAX_MS;
         let inherited = trusted_by_others.iter().copied().filter(is_contradicted).min();
+        // A time beyond both of two clocks that disagree would confirm the later one.
+        let is_undecided = latest.abs_diff(earliest) > STEP_MAX_MS;
+        let inherited = inherited.filter(|origin| !is_undecided || *origin < earliest);
         let Some(trusted) = last.and_then(|last| last.trusted).or(inherited) else {
             let by_ms = latest.abs_diff(earliest);
             if by_ms > STEP_MAX_MS {
@@ -228,7 +234,6 @@ impl Estimate {
             return Self::certain(latest);
         };
         // A majority has contradicted the trusted time, and one clock against another does not restore it.
-        let is_undecided = latest.abs_diff(earliest) > STEP_MAX_MS;
         if let Some(last) = last.filter(|last| is_undecided && last.earliest < trusted) {
             return last;
         }
@@ -363,10 +368,12 @@ mod tests {
 
     #[test]
     fn trusted_time_of_another_broker_ends_no_disagreement() {
-        let broker = Broker::one_of(3);
-        broker.compare(0, &[]);
-        broker.clock.compare(vec![DAY_MS], &[DAY_MS], 3);
-        assert_eq!(broker.read(), (Some(0), DAY_MS));
+        for trusted_ms in [DAY_MS, 2 * DAY_MS] {
+            let broker = Broker::one_of(3);
+            broker.compare(0, &[]);
+            broker.clock.compare(vec![DAY_MS], &[trusted_ms], 3);
+            assert_eq!(broker.read(), (Some(0), DAY_MS));
+        }
     }
 
     #[test]
@@ -410,6 +417,12 @@ mod tests {
             broker.machine.advance(DOUBT);
             assert_eq!(broker.compare(jump_ms, &[]), (Some(jump_ms), jump_ms));
         }
+    }
+
+    #[test]
+    fn small_step_back_during_the_downtime_is_no_correction() {
+        let own_ms = 29 * DAY_MS;
+        assert_eq!(restarted(30 * DAY_MS, Duration::ZERO, own_ms).compare(own_ms, &[]), (Some(0), own_ms));
     }
 
     #[test]

@@ -19,7 +19,7 @@ impl Host {
     /// Makes the clock doubt the jump that it doubted when the broker stopped. Must precede the first comparison.
     ///
     /// # Errors
-    /// Fails on an I/O error, or if the file is damaged.
+    /// Fails on an I/O error. A damaged file is ignored.
     pub async fn recall_clock_jump(&self) -> Result<(), HostError> {
         if let Some(reading) = self.in_dir(self.path().join(FILE), read).await? {
             self.peers().clock().recall(reading);
@@ -49,7 +49,11 @@ fn read(environment: &dyn Environment, path: &Path) -> io::Result<Option<ClockRe
     let len = usize::try_from(file.len_bytes()?).unwrap_or(usize::MAX);
     let mut bytes = vec![0; len.min(FILE_BYTES_MAX)];
     file.read_exact_at(&mut bytes, 0)?;
-    parse(&bytes).map(Some).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the file is damaged"))
+    let reading = parse(&bytes);
+    if reading.is_none() {
+        tracing::warn!(file = %path.display(), "stored clock jump is damaged, ignoring it");
+    }
+    Ok(reading)
 }
 
 fn parse(bytes: &[u8]) -> Option<ClockReading> {

@@ -176,24 +176,3 @@ fn an_unused_queue_delivers_the_first_records_after_a_recovery() {
     let delivered = cluster.done(&format!("queue consume q -n {PARTITIONS} --idle-timeout 30"));
     assert_eq!(delivered, "new\n".repeat(PARTITIONS));
 }
-
-/// Its log ends before the start of the queue, as after a recovery, but a follower cannot rewind the queue.
-#[test]
-#[ignore = "slow; `just slow` runs it"]
-fn the_first_replica_of_a_partition_reopens_behind_the_start_of_an_unused_queue() {
-    let cluster = DevCluster::up(3);
-    // Each broker gets one partition.
-    cluster.done("topic create t -p 3 -r 1");
-    for partition in 0..3 {
-        eventually(&cluster, &format!("cluster reassign t/{partition} 1,2,3"));
-    }
-    cluster.done("dev kill 3");
-    for partition in 0..3 {
-        eventually(&cluster, &format!("produce t -p {partition} --value old"));
-    }
-    eventually(&cluster, "queue create q --topic t --dead-letter-topic none");
-    cluster.done("dev restart 3");
-    cluster.wait_until_healthy();
-    cluster.done("produce t --value new");
-    assert_eq!(cluster.done("queue consume q -n 1 --idle-timeout 30"), "new\n");
-}

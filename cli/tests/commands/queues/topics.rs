@@ -158,7 +158,7 @@ fn redrive_and_replay_warn_about_compaction() {
     let warns = |command: &str| broker.run(command).stderr.contains("topic orders is compacted: a record whose key");
     assert!(!warns("queue dlq emails redrive --dry-run"));
     assert!(!warns("queue replay emails --from start --dry-run"));
-    assert_eq!(broker.run("topic alter orders -c cleanup_policy=compact --yes").code, 0);
+    assert_eq!(broker.run("topic alter orders -c cleanup_policy=compact").code, 0);
     assert!(warns("queue dlq emails redrive"));
     assert!(warns("queue replay emails --from start"));
 }
@@ -171,8 +171,8 @@ fn a_redrive_into_a_compacted_topic_leaves_only_the_dead_letters_without_a_key()
     broker.produce("orders -f %k:%v", "k:b\n");
     assert_eq!(broker.run("queue consume emails -n 2 --exec 'exit 65'").code, 0);
     poll("the dead letters arrive", || (broker.done("queue dlq emails -f %v").len() == 2).then_some(()));
-    assert_eq!(broker.run("topic delete-records orders --before end --yes").code, 0);
-    assert_eq!(broker.run("topic alter orders -c cleanup_policy=compact --yes").code, 0);
+    assert_eq!(broker.run("topic delete-records orders/0 --before end").code, 0);
+    assert_eq!(broker.run("topic alter orders -c cleanup_policy=compact").code, 0);
 
     let redrive = broker.run("queue dlq emails redrive");
     assert!(redrive.code == 1 && redrive.stderr.contains("1 dead letter was not redriven"), "{redrive:?}");

@@ -9,19 +9,22 @@ use std::time::Duration;
 use tidelog_raft::metadata::Queue;
 use tidelog_raft::queues::{QueueChange, Seek};
 use tidelog_raft::{Group, ProduceError, ReplicatedLog as _};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::replicas::Node;
 
 /// After this time the partition is closed and opened again, so that it delays no other one for longer.
 const COMMITTED_WITHIN: Duration = Duration::from_secs(10);
 
+/// How often a replica that has just been opened is asked for its voters.
+const VOTERS_INTERVAL: Duration = Duration::from_millis(10);
+
 /// Commits the end of the log as the start of those queues. The partition must not have accepted records yet.
 pub(super) async fn rewind(node: &Node, group: &Group) -> io::Result<()> {
     let identity = group.identity();
     let metadata = node.metadata.state().borrow().clone();
     for queue in node.queues().of_topic(&metadata, identity.topic_id) {
-        if !starts_beyond_end(group, &queue) || has_grown(group) {
+        if !starts_beyond_end(group, &queue) {
             continue;
         }
         let cause = match timeout(COMMITTED_WITHIN, commit_start(group, &queue)).await {
@@ -29,18 +32,17 @@ pub(super) async fn rewind(node: &Node, group: &Group) -> io::Result<()> {
             Ok(Err(error)) => error.to_string(),
             Err(elapsed) => elapsed.to_string(),
         };
-        // A replica that has just been opened may learn its voters late.
-        if !has_grown(group) {
-            return Err(io::Error::other(format!("queue {} cannot be rewound: {cause}", queue.name)));
-        }
+        return Err(io::Error::other(format!("queue {} cannot be rewound: {cause}", queue.name)));
     }
     Ok(())
 }
 
-/// Checks whether other voters have joined this replica. The partition was open then, and a short log is only behind.
-fn has_grown(group: &Group) -> bool {
-    let voters = group.voters();
-    voters.len() > 1 && voters.contains(&group.replica())
+/// Checks whether other voters have joined. The partition was open then, so a short log is only behind its leader's.
+async fn has_other_voters(group: &Group) -> bool {
+    while group.voters().is_empty() {
+        sleep(VOTERS_INTERVAL).await;
+    }
+    group.voters().iter().any(|voter| *voter != group.replica())
 }
 
 fn starts_beyond_end(group: &Group, queue: &Queue) -> bool {
@@ -49,6 +51,9 @@ fn starts_beyond_end(group: &Group, queue: &Queue) -> bool {
 }
 
 async fn commit_start(group: &Group, queue: &Queue) -> Result<(), ProduceError> {
+    if has_other_voters(group).await {
+        return Ok(());
+    }
     let mut leadership = group.leadership();
     let epoch = leadership.wait_for(|now| now.is_serving).await.map_err(|_| ProduceError::Stopped)?.epoch;
     // Only a serving leader has applied its whole log.

@@ -19,9 +19,6 @@ const START_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Compares the clocks of all brokers from now on.
 pub(crate) async fn start(node: &Arc<Node>) {
-    if let Err(error) = node.host.recall_clock_jump().await {
-        tracing::warn!(%error, "failed to read the last clock jump, ignoring it");
-    }
     let deadline = Instant::now() + START_TIMEOUT;
     compare(node);
     while node.clock().doubt().is_some() && Instant::now() < deadline {
