@@ -69,6 +69,18 @@ pub(crate) struct ClockReading {
     pub(crate) trusted_ms: i64,
 }
 
+impl ClockReading {
+    /// Checks whether a wall clock that now reads `wall_ms` has returned to the trusted time.
+    fn is_corrected_at(self, wall_ms: i64) -> bool {
+        let tolerated_ms = self.trusted_ms.saturating_sub_unsigned(STEP_MAX_MS);
+        if self.wall_ms < tolerated_ms {
+            wall_ms >= tolerated_ms
+        } else {
+            wall_ms < self.wall_ms && wall_ms.abs_diff(self.trusted_ms) < wall_ms.abs_diff(self.wall_ms)
+        }
+    }
+}
+
 /// The time of the cluster, as one broker knows it. Clones share it.
 #[derive(Clone, Debug)]
 pub struct ClusterClock {
@@ -120,11 +132,13 @@ impl ClusterClock {
 
     /// Returns the time that a starting broker may take over. It excludes a jump that is in doubt.
     pub(crate) fn trusted_ms(&self) -> Option<i64> {
-        let estimate = (*self.estimate.read())?;
-        let trusted = estimate.trusted?;
+        let estimate = *self.estimate.read();
+        let Some(Estimate { trusted: Some(trusted), is_local, .. }) = estimate else {
+            return self.recalled.get().map(|origin| self.read(Some(*origin)));
+        };
         // The clock of a single broker binds no other one, but a jump that this broker has seen does.
         let has_jumped = trusted.abs_diff(self.local_origin()) > STEP_MAX_MS;
-        (!estimate.is_local || has_jumped).then(|| self.read(Some(trusted)))
+        (!is_local || has_jumped).then(|| self.read(Some(trusted)))
     }
 
     /// Returns what the next start needs to doubt the same jump, if there is one.
@@ -137,10 +151,8 @@ impl ClusterClock {
     /// reading is ignored if that clock has been corrected since, or has advanced beyond the longest wait.
     pub(crate) fn recall(&self, reading: ClockReading) {
         let wall_ms = self.environment.now_ms();
-        let is_corrected =
-            wall_ms < reading.wall_ms && wall_ms.abs_diff(reading.trusted_ms) < wall_ms.abs_diff(reading.wall_ms);
         let elapsed_ms = wall_ms.saturating_sub(reading.wall_ms).max(0);
-        if !is_corrected && Duration::from_millis(elapsed_ms.unsigned_abs()) < DOUBT {
+        if !reading.is_corrected_at(wall_ms) && Duration::from_millis(elapsed_ms.unsigned_abs()) < DOUBT {
             self.recalled.get_or_init(|| self.origin_of(reading.trusted_ms.saturating_add(elapsed_ms)));
         }
     }
@@ -234,7 +246,7 @@ impl Estimate {
             return Self::certain(latest);
         };
         // A majority has contradicted the trusted time, and one clock against another does not restore it.
-        if let Some(last) = last.filter(|last| is_undecided && last.earliest < trusted) {
+        if let Some(last) = last.filter(|last| is_undecided && matches!(last.doubt, Some(ClockDoubt::Jump { .. }))) {
             return last;
         }
         let claimed = trusted.clamp(earliest, latest);
@@ -413,9 +425,30 @@ mod tests {
     fn restart_does_not_end_the_wait_after_a_jump() {
         for jump_ms in [DAY_MS, -DAY_MS] {
             let broker = restarted(jump_ms, DOUBT / 2, jump_ms);
+            assert_eq!(broker.clock.trusted_ms(), Some(broker.true_ms()), "the first heartbeat passes it on");
             assert_eq!(broker.compare(jump_ms, &[]), (Some(jump_ms.min(0)), jump_ms.max(0)));
             broker.machine.advance(DOUBT);
             assert_eq!(broker.compare(jump_ms, &[]), (Some(jump_ms), jump_ms));
+        }
+    }
+
+    #[test]
+    fn correction_of_a_small_jump_is_not_taken_for_downtime() {
+        for jump_ms in [300_000, -300_000] {
+            assert_eq!(restarted(jump_ms, SETTLING, 0).compare(0, &[]), (Some(0), 0));
+        }
+    }
+
+    #[test]
+    fn jump_stays_in_doubt_while_the_brokers_stop_one_by_one() {
+        for own_ms in [0, DAY_MS] {
+            let broker = Broker::one_of(3);
+            broker.compare(0, &[0, 0]);
+            for others_ms in [&[DAY_MS - own_ms, DAY_MS][..], &[DAY_MS - own_ms], &[]] {
+                assert_eq!(broker.compare(own_ms, others_ms), (Some(0), DAY_MS));
+                assert!(broker.clock.during_jump().is_some());
+            }
+            assert_eq!(broker.compare(0, &[0]), (Some(0), 0));
         }
     }
 

@@ -134,9 +134,14 @@ impl Host {
         let addresses = addresses.map_err(|error| HostError::Directory(DirectoryError::File(error)))?;
         let marks = Marks::open(Arc::clone(&environment), path, broker_id);
         let marks = marks.map_err(|error| HostError::Directory(DirectoryError::File(error)))?;
+        let jump = clock_jump::read(environment.as_ref(), path).map_err(io_error)?;
         let me = BrokerStart { identity, boot_counter, boot_id };
         let (journal, hard_states) = Journal::open(Arc::clone(&environment), path).map_err(HostError::Journal)?;
         let storage = Storage::start(Arc::clone(&environment), path, config.storage).map_err(HostError::Storage)?;
+        let peers = Peers::new(me, addresses, config.connector, Pace::new(config.reassignment_rate_bytes), marks);
+        if let Some(reading) = jump {
+            peers.clock().recall(reading);
+        }
         Ok(Self {
             environment,
             dir,
@@ -145,13 +150,7 @@ impl Host {
             journal,
             hard_states: HardStates::new(hard_states),
             tail_budget: TailBudget::new(config.tail_cache_bytes),
-            peers: OwnedPeers(Peers::new(
-                me,
-                addresses,
-                config.connector,
-                Pace::new(config.reassignment_rate_bytes),
-                marks,
-            )),
+            peers: OwnedPeers(peers),
         })
     }
 

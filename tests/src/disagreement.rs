@@ -132,7 +132,6 @@ async fn a_single_broker_that_restarts_after_its_clock_has_jumped_deletes_nothin
     create_topics(&client).await;
     send(&client, [Record::to("kept").value("new")]).await;
     machine.set_clock(MONTH_MS);
-    until("the jump is reported", async || problem(&client, &[1], "clock-skew").await).await;
     for _ in 0..2 {
         broker.stop().await.unwrap();
         broker = machine.start(&[]).await;

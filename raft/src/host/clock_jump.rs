@@ -16,17 +16,6 @@ const TEMPORARY_FILE: &str = "clock-jump.tmp";
 const FILE_BYTES_MAX: usize = 64;
 
 impl Host {
-    /// Makes the clock doubt the jump that it doubted when the broker stopped. Must precede the first comparison.
-    ///
-    /// # Errors
-    /// Fails on an I/O error. A damaged file is ignored.
-    pub async fn recall_clock_jump(&self) -> Result<(), HostError> {
-        if let Some(reading) = self.in_dir(self.path().join(FILE), read).await? {
-            self.peers().clock().recall(reading);
-        }
-        Ok(())
-    }
-
     /// Stores the jump that the clock doubts. If it doubts none, removes the stored one.
     ///
     /// # Errors
@@ -41,7 +30,16 @@ impl Host {
     }
 }
 
-fn read(environment: &dyn Environment, path: &Path) -> io::Result<Option<ClockReading>> {
+/// Returns the jump that the clock doubted when the broker stopped. Ignores a damaged file.
+pub(super) fn read(environment: &dyn Environment, dir: &Path) -> io::Result<Option<ClockReading>> {
+    // The temporary file is the newer one, and the only one if the broker was killed while its disk stalled.
+    match read_file(environment, &dir.join(TEMPORARY_FILE))? {
+        None => read_file(environment, &dir.join(FILE)),
+        reading => Ok(reading),
+    }
+}
+
+fn read_file(environment: &dyn Environment, path: &Path) -> io::Result<Option<ClockReading>> {
     let file = match environment.open_file(path, OpenMode::Read) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         opened => opened?,
@@ -57,7 +55,7 @@ fn read(environment: &dyn Environment, path: &Path) -> io::Result<Option<ClockRe
 }
 
 fn parse(bytes: &[u8]) -> Option<ClockReading> {
-    let (wall, trusted) = str::from_utf8(bytes).ok()?.trim_end().split_once(' ')?;
+    let (wall, trusted) = str::from_utf8(bytes).ok()?.strip_suffix('\n')?.split_once(' ')?;
     Some(ClockReading { wall_ms: wall.parse().ok()?, trusted_ms: trusted.parse().ok()? })
 }
 
@@ -71,8 +69,34 @@ fn write(environment: &dyn Environment, dir: &Path, reading: ClockReading) -> io
 }
 
 fn remove(environment: &dyn Environment, dir: &Path) -> io::Result<()> {
-    match environment.remove_file(&dir.join(FILE)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed.and_then(|()| environment.sync_dir(dir)),
+    for name in [FILE, TEMPORARY_FILE] {
+        match environment.remove_file(&dir.join(name)) {
+            Ok(()) => environment.sync_dir(dir)?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use tidelog_log::environment::simulated::SimulatedEnvironment;
+
+    use super::*;
+
+    #[test]
+    fn unfinished_write_counts_unless_it_is_torn() -> io::Result<()> {
+        let machine = SimulatedEnvironment::new(1);
+        let dir = Path::new("/data");
+        machine.create_dir_all(dir)?;
+        write(&machine, dir, ClockReading { wall_ms: 50, trusted_ms: 10 })?;
+        for (text, trusted_ms) in [("60 2", 10), ("60 20\n", 20)] {
+            machine.open_file(&dir.join(TEMPORARY_FILE), OpenMode::CreateEmpty)?.write_all_at(text.as_bytes(), 0)?;
+            assert_eq!(read(&machine, dir)?.map(|reading| reading.trusted_ms), Some(trusted_ms));
+        }
+        remove(&machine, dir)?;
+        assert!(read(&machine, dir)?.is_none());
+        Ok(())
     }
 }

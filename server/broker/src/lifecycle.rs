@@ -99,7 +99,6 @@ impl Node {
             self.register().await?;
             self.tasks.lock().push(self.supervisor().spawn(directory_marks::run(Arc::clone(self))));
             self.plane.gate.set_current();
-            self.host.recall_clock_jump().await.map_err(StartError::Host)?;
             // The metadata is current now, so it shows which brokers make a majority.
             clock_skew::start(self).await;
             self.spawn(defaults::share(Arc::clone(self)));

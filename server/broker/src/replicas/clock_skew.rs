@@ -43,6 +43,10 @@ async fn store_jumps(node: Arc<Node>) {
     let mut has_failed = false;
     loop {
         let is_last = timeout(INTERVAL, stopping.wait_for(|stopping| *stopping)).await.is_ok();
+        if is_last {
+            // The time may have jumped since the last comparison.
+            compare(&node);
+        }
         let doubt = node.clock().doubt();
         let has_jumped = matches!(doubt, Some(ClockDoubt::Jump { .. }));
         if has_jumped || doubt.is_none() && may_be_stored {
