@@ -19,16 +19,17 @@ async fn start(key: &str, value: &str) -> (Running, Client, Queue) {
 }
 
 /// Fills some segments of `orders` and `witness`, and waits until retention or compaction has removed records from
-/// `witness`.
-async fn fill_and_clean_up(client: &Client) {
+/// `witness`. `key` is the config that was passed to [`start`].
+async fn fill_and_clean_up(client: &Client, key: &str) {
     for topic in ["orders", "witness"] {
         send(client, (0..6).map(|_| Record::to(topic).key("filler").value(vec![b'x'; 600]))).await;
     }
     until("the cleanup has run", async || {
-        if log_start(client, "witness").await > Offset::ZERO {
-            return true;
-        }
         send(client, [Record::to("witness").key("filler").value("x")]).await;
+        if key == "retention_ms" {
+            // Retention could overtake a consumer.
+            return log_start(client, "witness").await > Offset::ZERO;
+        }
         let consumer = client.consumer().assign([("witness", 0, Position::Start)]).build().await;
         running::next(&mut consumer.expect("valid settings")).await.offset > Offset::ZERO
     })
@@ -45,7 +46,7 @@ async fn retention_holds_unprocessed_records_and_later_dead_letters_them() {
     let mut consumer = queue.consumer().prefetch(1).build();
     submit(&queue, Record::task("failing")).await;
     next(&mut consumer).await.retry_after(HOUR, "busy").await.unwrap();
-    fill_and_clean_up(&client).await;
+    fill_and_clean_up(&client, "retention_ms").await;
     assert_eq!(accept(&mut consumer, 6).await, vec!["x".repeat(600); 6]);
     assert_eq!(log_start(&client, "orders").await, Offset::ZERO);
 
@@ -77,7 +78,7 @@ async fn survive_a_restart(key: &str, value: &str) {
         next(&mut consumer).await.retry(reason).await.expect("the broker confirms");
     }
     let held = next(&mut consumer).await;
-    fill_and_clean_up(&client).await;
+    fill_and_clean_up(&client, key).await;
 
     let _running = running.restart().await;
     assert_eq!(done.result(PATIENCE).await, Ok(Some("result".into())));
