@@ -30,16 +30,20 @@ impl Host {
     }
 }
 
-/// Returns the jump that the clock doubted when the broker stopped. Ignores a damaged file.
+/// Returns the jump that the clock doubted when the broker stopped.
 pub(super) fn read(environment: &dyn Environment, dir: &Path) -> io::Result<Option<ClockReading>> {
     // The temporary file is the newer one, and the only one if the broker was killed while its disk stalled.
-    match read_file(environment, &dir.join(TEMPORARY_FILE))? {
-        None => read_file(environment, &dir.join(FILE)),
-        reading => Ok(reading),
+    if let Some(reading) = read_file(environment, &dir.join(TEMPORARY_FILE))?.and_then(|bytes| parse(&bytes)) {
+        return Ok(Some(reading));
     }
+    let Some(bytes) = read_file(environment, &dir.join(FILE))? else { return Ok(None) };
+    parse(&bytes).map(Some).ok_or_else(|| {
+        let message = format!("the file {FILE} is damaged; check that the clock is correct, then delete the file");
+        io::Error::new(io::ErrorKind::InvalidData, message)
+    })
 }
 
-fn read_file(environment: &dyn Environment, path: &Path) -> io::Result<Option<ClockReading>> {
+fn read_file(environment: &dyn Environment, path: &Path) -> io::Result<Option<Vec<u8>>> {
     let file = match environment.open_file(path, OpenMode::Read) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         opened => opened?,
@@ -47,11 +51,7 @@ fn read_file(environment: &dyn Environment, path: &Path) -> io::Result<Option<Cl
     let len = usize::try_from(file.len_bytes()?).unwrap_or(usize::MAX);
     let mut bytes = vec![0; len.min(FILE_BYTES_MAX)];
     file.read_exact_at(&mut bytes, 0)?;
-    let reading = parse(&bytes);
-    if reading.is_none() {
-        tracing::warn!(file = %path.display(), "stored clock jump is damaged, ignoring it");
-    }
-    Ok(reading)
+    Ok(Some(bytes))
 }
 
 fn parse(bytes: &[u8]) -> Option<ClockReading> {
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unfinished_write_counts_unless_it_is_torn() -> io::Result<()> {
+    fn torn_write_is_ignored_but_damage_is_not() -> io::Result<()> {
         let machine = SimulatedEnvironment::new(1);
         let dir = Path::new("/data");
         machine.create_dir_all(dir)?;
@@ -95,6 +95,10 @@ mod tests {
             machine.open_file(&dir.join(TEMPORARY_FILE), OpenMode::CreateEmpty)?.write_all_at(text.as_bytes(), 0)?;
             assert_eq!(read(&machine, dir)?.map(|reading| reading.trusted_ms), Some(trusted_ms));
         }
+        for name in [FILE, TEMPORARY_FILE] {
+            machine.open_file(&dir.join(name), OpenMode::CreateEmpty)?.write_all_at(b"junk", 0)?;
+        }
+        assert!(read(&machine, dir).is_err_and(|error| error.to_string().contains("clock-jump is damaged")));
         remove(&machine, dir)?;
         assert!(read(&machine, dir)?.is_none());
         Ok(())

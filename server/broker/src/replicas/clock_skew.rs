@@ -47,9 +47,8 @@ async fn store_jumps(node: Arc<Node>) {
             // The time may have jumped since the last comparison.
             compare(&node);
         }
-        let doubt = node.clock().doubt();
-        let has_jumped = matches!(doubt, Some(ClockDoubt::Jump { .. }));
-        if has_jumped || doubt.is_none() && may_be_stored {
+        let has_jumped = node.clock().has_jumped();
+        if has_jumped || node.clock().doubt().is_none() && may_be_stored {
             let outcome = node.host.store_clock_jump().await;
             if !has_failed && let Err(error) = &outcome {
                 tracing::warn!(%error, "failed to store the clock jump, will retry");
