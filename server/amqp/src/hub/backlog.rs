@@ -121,7 +121,7 @@ impl Hub {
         timeout(PATIENCE, routed).await.map_err(refusal)?
     }
 
-    /// Waits until the messages that exceed the length, or expire by `end_ms`, are in the dead-letter topic.
+    /// Waits until the messages that exceed the length, or expire by `end_ms`, are dead.
     async fn await_expiry(&self, queue: &Declared, end_ms: i64) -> Result<()> {
         let Some(native) = self.native_of(queue) else { return Ok(()) };
         let is_due = |record: &v1::Record| expires_ms(record).is_some_and(|at| at <= end_ms);
@@ -145,8 +145,6 @@ impl Hub {
                 }
                 pause(began).await;
             }
-            // The total of dead records lacks the uncommitted ones, so reaching it does not prove that all are copied.
-            self.await_counts(&native, &partition, &|now| now.dead == 0).await?;
         }
         Ok(())
     }
