@@ -20,7 +20,8 @@ pub struct Listed {
     pub native: String,
     /// `None` for a queue.
     pub exchange_type: Option<String>,
-    /// Of `durable`, `auto-delete`, `internal` and `exclusive`; `deleted` while the last dead letters are forwarded.
+    /// Of `durable`, `auto-delete`, `internal` and `exclusive`; `expired` while an unused queue waits for its last
+    /// messages; `deleted` while the last dead letters are forwarded.
     pub flags: Vec<&'static str>,
     /// A JSON object.
     pub arguments: String,
@@ -53,8 +54,14 @@ impl Listing {
     }
 
     fn listed(&self, it: &Declared) -> Listed {
-        let flags = ["durable", "auto-delete", "internal", "exclusive", "deleted"];
-        let flags = flags.into_iter().zip([it.durable, it.auto_delete, it.internal, it.exclusive, it.has_ended()]);
+        let flags = [
+            ("durable", it.durable),
+            ("auto-delete", it.auto_delete),
+            ("internal", it.internal),
+            ("exclusive", it.exclusive),
+            ("expired", self.0.is_dormant(it) && !it.has_ended()),
+            ("deleted", it.has_ended()),
+        ];
         let binding = |binding: &Declared| ListedBinding {
             exchange: self.0.get(binding.source).map(|source| source.name.clone()).unwrap_or_default(),
             key: String::from_utf8_lossy(&binding.key).into_owned(),
@@ -65,11 +72,42 @@ impl Listing {
             name: it.name.clone(),
             native: it.native.to_string(),
             exchange_type: (it.kind() == Kind::Exchange).then(|| it.exchange_type.clone()),
-            flags: flags.filter_map(|(name, is_set)| is_set.then_some(name)).collect(),
+            flags: flags.into_iter().filter_map(|(name, is_set)| is_set.then_some(name)).collect(),
             arguments: json(Value(b'F', &it.arguments)),
             broker_id: it.exclusive.then_some(it.broker_id),
             consumers: self.0.of(it.id, Kind::Consumer).map(|it| (it.name.clone(), it.broker_id)).collect(),
             bindings: self.0.of(it.id, Kind::Binding).map(|it| binding(it)).collect(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message as _;
+
+    use super::*;
+    use crate::topology::entry::{Entry, key_of, new_id};
+
+    #[test]
+    fn the_flags_of_a_queue_follow_its_expiry() {
+        let id = new_id();
+        let queue = Entry { virtual_host: "/".into(), name: "q".into(), ..Kind::Queue.entry() };
+        let dormant = Entry { target: id, is_dormant: true, ..Kind::Used.entry() };
+        let expiry = (Kind::Used.mark_of(id), Some(dormant));
+        let steps = [
+            ((id, Some(queue)), ""),
+            (Kind::Created.on(id), ""),
+            (expiry.clone(), "expired"),
+            (Kind::Used.on(id), ""),
+            (expiry, "expired"),
+            (Kind::Deleting.on(id), "deleted"),
+        ];
+        let mut listing = Listing::default();
+        for (offset, ((id, entry), expected)) in (0..).zip(steps) {
+            let value = entry.map(|entry| entry.encode_to_vec());
+            listing.0.apply(offset, Some(key_of(id).as_bytes()), value.as_deref());
+            let queue = listing.all().into_iter().find(|it| it.name == "q");
+            assert_eq!(queue.map(|it| it.flags.join(" ")).unwrap_or_default(), expected, "step {offset}");
         }
     }
 }

@@ -211,19 +211,47 @@ async fn a_declaration_revives_an_expired_queue_that_waits_for_its_messages() {
         !is_routed
     })
     .await;
-    // On a busy machine, the last message may have expired by now.
-    let count = client.count("q").await;
-    assert!(count.is_ok() || last_routed.elapsed().as_secs() >= 2);
     let revived = tokio::time::Instant::now();
     client.run(&[declare]).await;
     client.publish("", "q", "m").await;
     client.count("dead").await.unwrap();
+    // On a busy machine, the last message may have expired by now.
     assert!(cluster.state().last_queue() == last_queue || last_routed.elapsed().as_secs() >= 2);
     let is_routed = cluster.metric("amqp_unroutable") == 1.0;
     assert!(is_routed || revived.elapsed().as_secs() >= 2);
     routed += u32::from(is_routed);
     until("all letters arrive", async || client.count("dead").await == Ok(routed)).await;
     until("the queue is removed", async || cluster.state().queues().len() == 1).await;
+}
+
+/// A publisher was told that its queue exists, although the queue had missed its last messages.
+#[tokio::test]
+async fn an_expired_queue_that_takes_no_messages_is_missing_for_a_passive_declaration_and_a_binding() {
+    let cluster = Cluster::start(1).await;
+    let arguments = [TO_FANOUT, EXPIRES, ("x-message-ttl", EXPIRES.1)];
+    let mut holder = cluster.client(1).await;
+    holder.run(&[queue("dead", "", &[]), bind("dead", "amq.fanout", "")]).await;
+    subscribe(&mut holder, "q", "", &arguments).await;
+    // An unacknowledged message keeps the storage of the queue.
+    let mut client = cluster.client(1).await;
+    client.publish("", "q", "held").await;
+    assert_eq!(holder.next().await.body, "held");
+    holder.run(&[cancel("q")]).await;
+    let last_queue = cluster.state().last_queue();
+    until("the queue takes no more messages", async || {
+        client.publish("", "q", "m").await;
+        client.run(&[PROBE]).await;
+        cluster.metric("amqp_unroutable") > 0.0
+    })
+    .await;
+
+    assert_eq!(client.count("q").await, Err(404));
+    assert_eq!(client.call(bind("q", "amq.direct", "")).await, Err(404));
+
+    subscribe(&mut client, "q", "", &arguments).await;
+    assert!(client.count("q").await.is_ok());
+    client.run(&[bind("q", "amq.direct", "")]).await;
+    assert_eq!(cluster.state().last_queue(), last_queue);
 }
 
 /// Letters for a mistyped exchange blocked the name of their queue without end.

@@ -99,6 +99,13 @@ impl Channel {
         self.check_owner(&queue, queue.exclusive).map(|()| queue)
     }
 
+    /// Like [`Channel::queue`], but a dormant queue is missing, so that no publisher relies on it.
+    async fn unexpired_queue(&self, access: &Access, name: String) -> Result<Arc<Declared>> {
+        let queue = self.queue(access, name).await?;
+        ensure!(!self.hub.topology.read().is_dormant(&queue), NotFound, "no {queue}");
+        Ok(queue)
+    }
+
     async fn exchange(&self, access: &Access, name: String) -> Result<Arc<Declared>> {
         ensure!(!name.is_empty(), AccessRefused, "operation not permitted on the default exchange");
         let wanted = self.session.named(Kind::Exchange, name);
@@ -156,7 +163,7 @@ impl Channel {
                     return Box::pin(self.hub.native_counts(&native)).await;
                 }
                 let queue = match is_passive {
-                    true => self.queue(access, wanted.name.clone()).await?,
+                    true => self.unexpired_queue(access, wanted.name.clone()).await?,
                     false => self.create_queue(access, &mut wanted).await?,
                 };
                 self.hub.touch(&queue).await?;
@@ -357,8 +364,11 @@ impl Channel {
         let Binding { source, target: (kind, name), key, arguments } = binding;
         let is_key_implied = name.is_empty() && key.0.is_empty();
         let source = self.exchange(access, source).await?;
-        let target =
-            if kind == Kind::Queue { self.queue(access, name).await? } else { self.exchange(access, name).await? };
+        let target = match kind {
+            Kind::Queue if is_added => self.unexpired_queue(access, name).await?,
+            Kind::Queue => self.queue(access, name).await?,
+            _ => self.exchange(access, name).await?,
+        };
         let key = if is_key_implied { target.name.as_bytes() } else { &key.0 }.to_vec();
         let arguments = arguments.bytes().to_vec();
         let entry = Entry { source: source.id, target: target.id, key, arguments, ..Kind::Binding.entry() };
