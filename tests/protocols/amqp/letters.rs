@@ -236,8 +236,13 @@ async fn an_expired_queue_that_takes_no_messages_is_missing_for_a_passive_declar
     let mut client = cluster.client(1).await;
     client.publish("", "q", "held").await;
     assert_eq!(holder.next().await.body, "held");
+    // A delayed message is routed now, and stored after the expiry.
+    let headers = table(&[("x-delay", Value(b'I', &3_600_000_i32.to_be_bytes()))]);
+    let delayed = Properties::default().with(Property::Headers, Some(headers.bytes()));
+    holder.run(&[exchange("later", "x-delayed-message", &[("x-delayed-type", Value::of_text("direct"))])]).await;
+    holder.run(&[bind("q", "later", ""), Method::TxSelect]).await;
+    holder.write(&message(&publish("later", ""), &delayed, "delayed")).await;
     holder.run(&[cancel("q")]).await;
-    let last_queue = cluster.state().last_queue();
     until("the queue takes no more messages", async || {
         client.publish("", "q", "m").await;
         client.run(&[PROBE]).await;
@@ -248,6 +253,12 @@ async fn an_expired_queue_that_takes_no_messages_is_missing_for_a_passive_declar
     assert_eq!(client.count("q").await, Err(404));
     assert_eq!(client.call(bind("q", "amq.direct", "")).await, Err(404));
 
+    holder.run(&[Method::TxCommit]).await;
+    client.run(&[queue("timer", "", &[EXPIRES])]).await;
+    await_end(&mut client, "timer").await;
+    assert_eq!(client.count("q").await, Err(404), "the delayed message has revived the queue");
+
+    let last_queue = cluster.state().last_queue();
     subscribe(&mut client, "q", "", &arguments).await;
     assert!(client.count("q").await.is_ok());
     client.run(&[bind("q", "amq.direct", "")]).await;

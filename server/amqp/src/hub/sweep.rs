@@ -172,9 +172,11 @@ impl Hub {
 
     async fn end_unused(&self, queue: &Declared, watched: Watched) -> Result<()> {
         if let Phase::Ready(native) = self.phase(queue) {
+            // A dormant queue may have missed messages, so only a client revives it.
+            let is_dormant = self.topology.read().is_dormant(queue);
             if self.topology.read().is_abandoned(queue.id) {
                 self.delete_if(queue, Removal::AmqpQueueAbandoned, &|topology| topology.is_abandoned(queue.id)).await?;
-            } else if self.has_delayed(&native).await? {
+            } else if !is_dormant && self.has_delayed(&native).await? {
                 let mark = Entry { target: queue.id, has_delayed: true, ..Kind::Used.entry() };
                 self.write(vec![(Kind::Used.mark_of(queue.id), Some(mark))]).await?;
             } else if self.topology.read().last_use(queue).has_delayed {
