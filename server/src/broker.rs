@@ -5,6 +5,8 @@ pub mod disk_space;
 mod extra_ports;
 pub(crate) mod local_link;
 pub mod process;
+#[cfg(test)]
+mod tests;
 
 use std::io;
 use std::net::SocketAddr;

@@ -14,6 +14,7 @@ use futures_util::stream::poll_fn;
 use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::MemberId;
+use tidelog_raft::metadata::{MetadataState, Queue};
 use tokio::sync::{Semaphore, mpsc, watch};
 
 use self::definition::{readable, task, unknown};
@@ -76,6 +77,7 @@ async fn serve(
     answers: &Answers,
 ) -> Result<(), CallError> {
     let mut ending = node.plane.ending();
+    let metadata = node.metadata.state();
     let joined = async {
         node.joined().await;
         let Some(v1::ConsumeRequest { step: Some(v1::consume_request::Step::Open(open)) }) =
@@ -99,17 +101,16 @@ async fn serve(
             access.renew(&mut permit)?;
             topic.iter_mut().try_for_each(|topic| access.renew(topic))
         });
-        let queue = open.queue.clone();
         let join = Command::Join(stream, open, answers.clone());
-        task.send(join).await.map_err(|_| CallError::from(unknown(&queue)))?;
-        Ok((task, queue, found.topic_id, revoked))
+        task.send(join).await.map_err(|_| task_ended(&metadata.borrow(), &found))?;
+        Ok((task, found, revoked))
     };
-    let (task, queue, topic_id, revoked) = tokio::select! {
+    let (task, queue, revoked) = tokio::select! {
         joined = joined => joined?,
         () = ended(&mut ending) => return Err(reply_error::shutting_down()),
     };
     let quota = StoreQuota::new(&node.plane.gate, &access);
-    let joiner = Joiner { plane: Arc::clone(&node.plane), access: access.clone(), topic_id };
+    let joiner = Joiner { plane: Arc::clone(&node.plane), access: access.clone(), topic_id: queue.topic_id };
     // Release the node before the long-lived stream is served: the broker cannot shut down while a stream holds a
     // reference to it.
     drop(node);
@@ -118,7 +119,14 @@ async fn serve(
         Ok(true) => drop(task.send(Command::Leave(stream)).await),
         _ => drop(task.send(Command::Lost(stream)).await),
     }
-    if task.is_closed() && !*ending.borrow() { Err(CallError::from(unknown(&queue))) } else { outcome.map(drop) }
+    if task.is_closed() && !*ending.borrow() { Err(task_ended(&metadata.borrow(), &queue)) } else { outcome.map(drop) }
+}
+
+/// Returns the error for a member whose queue has no task any more. The task also ends with the broker, and then the
+/// member must continue at another one.
+fn task_ended(metadata: &MetadataState, queue: &Queue) -> CallError {
+    let exists = metadata.queue(&queue.name).is_some_and(|current| current.number == queue.number);
+    if exists { reply_error::shutting_down() } else { unknown(queue.name.as_str()).into() }
 }
 
 /// Passes the requests of a member to the task of the queue. Returns `true` if the member left explicitly, and `false`
@@ -145,7 +153,7 @@ async fn forward(
             denied = &mut revoked => return Err(denied.into()),
             request = admitted => request?,
             () = ended(ending) => return Err(reply_error::shutting_down()),
-            // The queue's task has ended, because the queue was deleted.
+            // The queue's task has ended, because the queue was deleted or the broker stops.
             () = task.closed() => return Ok(false),
         };
         let Some(request) = request else { return Ok(false) };
