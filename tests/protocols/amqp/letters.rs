@@ -189,6 +189,34 @@ async fn a_new_queue_gets_no_message_of_its_deleted_predecessor() {
     }
 }
 
+/// The commit succeeded, and dropped them.
+#[tokio::test]
+async fn a_commit_returns_the_mandatory_messages_whose_queues_have_ended() {
+    let cluster = Cluster::start(1).await;
+    let mut client = cluster.client(1).await;
+    subscribe(&mut client, "expired", "", &[EXPIRES]).await;
+    client.run(&[queue("deleted", "", &[]), bind("deleted", "amq.fanout", "")]).await;
+    client.run(&[queue("kept", "", &[]), bind("kept", "amq.fanout", ""), queue("own", "exclusive", &[])]).await;
+    let mut publisher = cluster.client(1).await;
+    publisher.run(&[Method::TxSelect]).await;
+    for name in ["expired", "deleted", "own"] {
+        publisher.publish("", name, name).await;
+    }
+    publisher.publish("amq.fanout", "", "both").await;
+    let optional =
+        Method::Publish { exchange: String::new(), key: short("deleted"), mandatory: false, immediate: false };
+    publisher.write(&message(&optional, &Properties::default(), "optional")).await;
+    publisher.run(&[PROBE]).await;
+    client.run(&[cancel("expired"), delete("deleted"), delete("own")]).await;
+    await_end(&mut client, "expired").await;
+
+    publisher.run(&[Method::TxCommit]).await;
+
+    let returned: Vec<_> = publisher.inbox.iter().map(|it| it.body.as_str()).collect();
+    assert_eq!(returned, ["expired", "deleted", "own"]);
+    assert_eq!(client.drain("kept").await, ["both"]);
+}
+
 /// The name of an expired queue was blocked for the time to live of its messages.
 #[tokio::test]
 async fn a_declaration_revives_an_expired_queue_that_waits_for_its_messages() {

@@ -35,7 +35,7 @@ impl Channel {
         let destinations = self.authorize(&message, &targets)?;
         match &mut self.transaction {
             Some(_) if targets.is_empty() && !is_mandatory => Ok(()),
-            Some(transaction) => transaction.add(&self.session, message, targets),
+            Some(transaction) => transaction.add(&self.session, message, targets, is_mandatory),
             None => {
                 if targets.is_empty() && is_mandatory {
                     self.return_unroutable(&message);

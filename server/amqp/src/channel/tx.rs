@@ -15,6 +15,7 @@ use crate::message::Message;
 use crate::metrics::Counted;
 use crate::session::Session;
 use crate::session::meter::Charge;
+use crate::topology::entry::Declared;
 use crate::wire::fault::{Result, ensure, fault};
 
 /// The copies of all messages of a transaction.
@@ -22,21 +23,33 @@ const BYTES_MAX: usize = 32 * 1024 * 1024;
 
 #[derive(Default)]
 pub(super) struct Transaction {
-    /// A message without targets is returned.
-    messages: Vec<(Message, Targets)>,
+    messages: Vec<Routed>,
     pub(super) settlements: Vec<(u64, Unacked, Verdict)>,
     bytes: usize,
     charge: Option<Charge>,
 }
 
+struct Routed {
+    message: Message,
+    /// A message without targets is returned.
+    targets: Targets,
+    is_mandatory: bool,
+}
+
 impl Transaction {
-    pub(super) fn add(&mut self, session: &Session, message: Message, targets: Targets) -> Result<()> {
+    pub(super) fn add(
+        &mut self,
+        session: &Session,
+        message: Message,
+        targets: Targets,
+        is_mandatory: bool,
+    ) -> Result<()> {
         let bytes =
             message.bytes() * targets.iter().filter(|queue| !queue.exclusive).count().max(1) + 8 * targets.len();
         self.bytes += bytes;
         ensure!(self.bytes <= BYTES_MAX, PreconditionFailed, "the messages of a transaction exceed {BYTES_MAX} bytes");
         self.charge.get_or_insert_with(|| session.held.charge(0)).add(bytes);
-        self.messages.push((message, targets));
+        self.messages.push(Routed { message, targets, is_mandatory });
         Ok(())
     }
 }
@@ -44,7 +57,7 @@ impl Transaction {
 impl Channel {
     pub(super) async fn commit(&mut self) -> Result<()> {
         self.barrier().await?;
-        let Transaction { messages: routed, settlements, charge: _charge, .. } = self.take_transaction()?;
+        let Transaction { messages: mut routed, settlements, charge: _charge, .. } = self.take_transaction()?;
         let (mut jobs, mut later) = (BTreeMap::<u64, Vec<Job>>::new(), Vec::new());
         for (tag, Unacked { source, lock, since }, verdict) in settlements {
             match (lock, self.sources.get_mut(&source)) {
@@ -60,9 +73,10 @@ impl Channel {
             }
         }
         self.check_rights()?;
-        let stored: Targets = routed.iter().flat_map(|(_, to)| to).filter(|it| !it.exclusive).cloned().collect();
+        self.forget_ended_routes(&mut routed);
+        let stored: Targets = routed.iter().flat_map(|it| &it.targets).filter(|it| !it.exclusive).cloned().collect();
         let mut messages = Vec::new();
-        for (message, targets) in routed {
+        for Routed { message, targets, .. } in routed {
             let destinations = self.authorize(&message, &targets)?;
             messages.push((message, destinations));
         }
@@ -99,6 +113,18 @@ impl Channel {
             self.unacked.insert(tag, unacked);
         }
         Ok(())
+    }
+
+    /// Makes a mandatory message unroutable if all its queues have ended since the publish.
+    fn forget_ended_routes(&self, messages: &mut [Routed]) {
+        // An exclusive queue ends with its entry. One for direct replies has none.
+        let is_removed = |queue: &Declared| !queue.is_for_replies() && self.hub.topology.read().get(queue.id).is_none();
+        for routed in messages.iter_mut().filter(|it| it.is_mandatory && !it.targets.is_empty()) {
+            if routed.targets.iter().all(|queue| self.hub.is_deleted(queue) || is_removed(queue)) {
+                routed.targets.clear();
+                self.hub.metrics.unroutable.inc();
+            }
+        }
     }
 
     fn take_transaction(&mut self) -> Result<Transaction> {

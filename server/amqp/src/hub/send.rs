@@ -114,7 +114,7 @@ impl Hub {
     }
 
     /// Checks whether a stored queue has ended or has lost its topic, even if another has its name by now.
-    pub(super) fn is_deleted(&self, queue: &Declared) -> bool {
+    pub(crate) fn is_deleted(&self, queue: &Declared) -> bool {
         queue.has_ended() || queue.storage.get().is_some_and(|it| self.metadata.borrow().topic(it.topic_id).is_none())
     }
 
