@@ -221,7 +221,11 @@ pub(super) fn record_headers<'a>(queue: &'a Declared, message: &'a Message, cloc
     message.record_headers(&Terms { ttl_ms, priority_max, only_for, now_ms, doubt_ms })
 }
 
-/// A deletion with `if-empty` may not have counted the message.
+/// Checks whether a deletion with `if-empty` has begun, which may not count a message that is stored now.
+pub(crate) fn is_closing(queue: &Declared) -> bool {
+    queue.is_closing.load(Ordering::Relaxed)
+}
+
 fn stored_in(queue: &Declared) -> Outcome {
-    if queue.is_closing.load(Ordering::Relaxed) { Outcome::Refused } else { Outcome::Done }
+    if is_closing(queue) { Outcome::Refused } else { Outcome::Done }
 }
