@@ -78,7 +78,9 @@ fn consume_and_e2e_are_measured_and_temporary_topics_are_deleted() {
             (number(&report, "/records") > 0.0).then_some(report)
         })
     };
-    report("bench produce --topic filled --keep --duration 1 --warm-up 0");
+    // Without a rate, the batches are so large that this can happen in every run.
+    broker.done("bench produce --topic filled --keep --duration 1 --warm-up 0");
+    report("bench produce --topic filled --keep --rate 200 --duration 1 --warm-up 0");
     let chart = broker.path("chart.svg");
     let read = broker.done(&format!("bench consume --topic filled --duration 1 --chart {chart}"));
     assert!(read.contains("records/s"), "{read}");
