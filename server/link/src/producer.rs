@@ -5,8 +5,8 @@ use std::time::Duration;
 use tidelog_broker::access::permission::WriteTopic;
 use tidelog_broker::access::permit::Permit;
 use tidelog_client::{
-    AppendError, Delivery, Job, Offset, PartitionId, Producer, ProducerBuilder, ProducerConfigError, RecordRef,
-    SendError, TopicName, Transaction, TransactionError, TransactionalProducer, embedded,
+    AppendError, Deliveries, Delivery, Job, Offset, PartitionId, Producer, ProducerBuilder, ProducerConfigError,
+    RecordRef, SendError, TopicName, Transaction, TransactionError, TransactionalProducer, embedded,
 };
 
 use crate::OwnClient;
@@ -118,8 +118,8 @@ impl OwnTransaction<'_> {
         _: &Permit<WriteTopic>,
         topic: &TopicName,
         record: RecordRef<'_>,
-    ) -> Result<(), TransactionError> {
-        self.0.send_all(topic.as_str(), &[record]).await.map(drop)
+    ) -> Result<Deliveries, TransactionError> {
+        self.0.send_all(topic.as_str(), &[record]).await
     }
 
     /// Accepts the jobs of one member.

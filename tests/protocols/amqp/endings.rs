@@ -63,19 +63,27 @@ async fn a_deletion_if_empty_takes_no_confirmed_message() {
 async fn a_deletion_if_empty_takes_no_committed_messages() {
     let cluster = Cluster::start(1).await;
     let mut deleter = cluster.client(1).await;
+    deleter.run(&[queue("other", "", &[]), consume("other", "no-ack")]).await;
     for lead_ms in [0, 1, 2, 4, 8, 16] {
         let name = format!("q{lead_ms}");
         let mut publisher = cluster.client(1).await;
         publisher.run(&[queue(&name, "", &[]), Method::TxSelect]).await;
         publisher.publish("", &name, "first").await;
         publisher.publish("", &name, "second").await;
+        publisher.publish("", "other", "third").await;
         publisher.run(&[PROBE]).await;
         deleter.send(Method::QueueDelete { name, if_unused: false, if_empty: true, no_wait: false }).await;
         tokio::time::sleep(Duration::from_millis(lead_ms)).await;
-        // A commit whose topic disappears fails only after its timeout.
-        let answer = tokio::time::timeout(Duration::from_secs(2), publisher.call(Method::TxCommit)).await;
-        let is_stored = answer == Ok(Ok(Method::TxCommitOk)) && publisher.inbox.is_empty();
-        assert!(!(deleter.answer().await.is_ok() && is_stored), "with a lead of {lead_ms} ms");
+        let is_committed = publisher.call(Method::TxCommit).await.is_ok();
+        let is_deleted = deleter.answer().await.is_ok();
+        let is_returned = !publisher.inbox.is_empty();
+        assert!(!(is_deleted && is_committed) || is_returned, "with a lead of {lead_ms} ms");
+        // The commit is atomic.
+        deleter.publish("", "other", "end").await;
+        if is_committed {
+            assert_eq!(deleter.next().await.body, "third");
+        }
+        assert_eq!(deleter.next().await.body, "end");
     }
 }
 

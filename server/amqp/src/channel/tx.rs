@@ -10,7 +10,7 @@ use tidelog_client::Job;
 use super::Channel;
 use super::settle::Verdict;
 use super::source::{Lock, Unacked};
-use crate::hub::send::{Targets, is_closing};
+use crate::hub::send::Targets;
 use crate::message::Message;
 use crate::metrics::Counted;
 use crate::session::Session;
@@ -81,16 +81,10 @@ impl Channel {
             messages.push((message, destinations));
         }
         let returned: Vec<_> = messages.extract_if(.., |(_, targets)| targets.is_empty()).collect();
-        self.confirms.has_refused = false;
         // A single record is atomic by itself.
         if stored.len() > 1 || !jobs.is_empty() {
             let mut reserved = Vec::new();
             for queue in &stored {
-                ensure!(
-                    !is_closing(queue),
-                    PreconditionFailed,
-                    "the transaction has no effect: {queue} is being deleted"
-                );
                 ensure!(
                     self.hub.has_room(queue).await?,
                     PreconditionFailed,
@@ -99,9 +93,9 @@ impl Channel {
                 reserved.extend(queue.storage.get().map(|storage| Counted::new(&storage.unconfirmed)));
             }
             Box::pin(self.hub.commit(&messages, jobs.into_values().collect())).await?;
-            self.confirms.has_refused = stored.iter().any(|queue| is_closing(queue));
             messages.iter_mut().for_each(|(_, targets)| targets.retain(|to| to.queue.exclusive));
         }
+        self.confirms.has_refused = false;
         for (message, targets) in messages {
             self.send_copies(&message, &targets, self.session.pending.charge(0)).await?;
         }

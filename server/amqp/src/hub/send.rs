@@ -115,7 +115,11 @@ impl Hub {
 
     /// Checks whether a stored queue has ended or has lost its topic, even if another has its name by now.
     pub(crate) fn is_deleted(&self, queue: &Declared) -> bool {
-        queue.has_ended() || queue.storage.get().is_some_and(|it| self.metadata.borrow().topic(it.topic_id).is_none())
+        queue.has_ended() || self.has_lost_topic(queue)
+    }
+
+    pub(super) fn has_lost_topic(&self, queue: &Declared) -> bool {
+        queue.storage.get().is_some_and(|it| self.metadata.borrow().topic(it.topic_id).is_none())
     }
 
     /// Counts a copy whose queue was deleted after the routing, and returns its outcome.
@@ -222,7 +226,7 @@ pub(super) fn record_headers<'a>(queue: &'a Declared, message: &'a Message, cloc
 }
 
 /// Checks whether a deletion with `if-empty` has begun, which may not count a message that is stored now.
-pub(crate) fn is_closing(queue: &Declared) -> bool {
+pub(super) fn is_closing(queue: &Declared) -> bool {
     queue.is_closing.load(Ordering::Relaxed)
 }
 

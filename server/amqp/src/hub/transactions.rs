@@ -3,23 +3,32 @@
 //! A transaction is open only during `tx.commit`, so a slow client holds back no queue, and all channels of a broker
 //! share a few transactional ids.
 
+use std::pin::pin;
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use parking_lot::Mutex;
-use tidelog_client::{Job, TransactionError};
+use tidelog_client::{Deliveries, Job, TransactionError};
 use tidelog_link::OwnTransactionalProducer;
 use tokio::sync::Semaphore;
+use tokio::time::timeout;
 
-use super::send::{Destination, record_headers};
+use super::send::{Destination, is_closing, record_headers};
 use super::{Hub, PRODUCER};
 use crate::message::Message;
-use crate::wire::fault::{Result, fault};
+use crate::topology::entry::Declared;
+use crate::wire::fault::{Fault, Result, ensure, fault};
 
 /// The transactions that a broker commits at the same time.
 const IDS: usize = 32;
 
 /// How long the transaction of a lost broker holds back its queues.
 const TIMEOUT: Duration = Duration::from_secs(15);
+
+/// How often a commit that waits for its copies checks whether their queues still exist.
+const DELETION_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+const NO_EFFECT: &str = "the transaction has no effect";
 
 /// The number of a transactional id, and its producer once that is started.
 type Slot = (usize, Option<OwnTransactionalProducer>);
@@ -45,10 +54,7 @@ impl Hub {
         let committed = self.transact(&mut slot, messages, jobs).await;
         slot.1.take_if(|_| committed.is_err());
         self.transactions.free.lock().push(slot);
-        committed.map_err(|error| match error.is_aborted() {
-            true => fault!(PreconditionFailed, "the transaction has no effect: {error}"),
-            false => fault!(Unavailable, "the transaction may or may not be committed: {error}"),
-        })
+        committed
     }
 
     async fn transact(
@@ -56,7 +62,7 @@ impl Hub {
         (number, started): &mut Slot,
         messages: &[(Message, Vec<Destination>)],
         jobs: Vec<Vec<Job>>,
-    ) -> Result<(), TransactionError> {
+    ) -> Result<()> {
         let producer = match started {
             Some(producer) => producer,
             None => {
@@ -66,22 +72,54 @@ impl Hub {
             }
         };
         let transaction = producer.begin().await?;
+        let mut queues = Vec::new();
+        let mut deliveries = Vec::new();
         for (message, targets) in messages {
             for to in targets {
                 let Some(permit) = to.permit_to_store() else { continue };
                 let queue = &to.queue;
+                ensure!(!is_closing(queue), PreconditionFailed, "{NO_EFFECT}: {queue} is being deleted");
                 if self.is_deleted(queue) {
                     self.missed(queue);
                     continue;
                 }
                 let headers = record_headers(queue, message, self.node().clock());
                 let headers = headers.borrowed();
-                transaction.send_routed(permit, queue.topic(), message.record(&headers, self.timestamp_ms())).await?;
+                let record = message.record(&headers, self.timestamp_ms());
+                deliveries.push(transaction.send_routed(permit, queue.topic(), record).await?);
+                queues.push(queue.as_ref());
             }
         }
         for of_member in jobs {
             transaction.accept(of_member).await?;
         }
-        transaction.commit().await
+        // An error drops the transaction, which aborts it.
+        self.await_stored(deliveries, &queues).await?;
+        Ok(transaction.commit().await?)
+    }
+
+    /// Waits until the copies of an open transaction are stored. From then on, a deletion with `if-empty` counts them.
+    async fn await_stored(&self, deliveries: Vec<Deliveries>, queues: &[&Declared]) -> Result<()> {
+        let mut stored = pin!(try_join_all(deliveries));
+        loop {
+            let outcome = timeout(DELETION_CHECK_INTERVAL, &mut stored).await.ok();
+            for queue in queues {
+                // The producer would wait for a deleted topic until its timeout.
+                let is_stuck = outcome.is_none() && self.has_lost_topic(queue);
+                ensure!(!is_closing(queue) && !is_stuck, PreconditionFailed, "{NO_EFFECT}: {queue} is being deleted");
+            }
+            if let Some(outcome) = outcome {
+                return outcome.map(drop).map_err(|error| fault!(PreconditionFailed, "{NO_EFFECT}: {error}"));
+            }
+        }
+    }
+}
+
+impl From<TransactionError> for Fault {
+    fn from(error: TransactionError) -> Self {
+        match error.is_aborted() {
+            true => fault!(PreconditionFailed, "{NO_EFFECT}: {error}"),
+            false => fault!(Unavailable, "the transaction may or may not be committed: {error}"),
+        }
     }
 }
