@@ -63,7 +63,8 @@ async fn a_deletion_if_empty_takes_no_confirmed_message() {
 async fn a_deletion_if_empty_takes_no_committed_messages() {
     let cluster = Cluster::start(1).await;
     let mut deleter = cluster.client(1).await;
-    deleter.run(&[queue("other", "", &[]), consume("other", "no-ack")]).await;
+    let mut consumer = cluster.client(1).await;
+    consumer.run(&[queue("other", "", &[]), consume("other", "no-ack")]).await;
     for lead_ms in [0, 1, 2, 4, 8, 16] {
         let name = format!("q{lead_ms}");
         let mut publisher = cluster.client(1).await;
@@ -79,11 +80,11 @@ async fn a_deletion_if_empty_takes_no_committed_messages() {
         let is_returned = !publisher.inbox.is_empty();
         assert!(!(is_deleted && is_committed) || is_returned, "with a lead of {lead_ms} ms");
         // The commit is atomic.
-        deleter.publish("", "other", "end").await;
+        consumer.publish("", "other", "end").await;
         if is_committed {
-            assert_eq!(deleter.next().await.body, "third");
+            assert_eq!(consumer.next().await.body, "third");
         }
-        assert_eq!(deleter.next().await.body, "end");
+        assert_eq!(consumer.next().await.body, "end");
     }
 }
 
