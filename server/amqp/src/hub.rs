@@ -20,7 +20,7 @@ pub(crate) mod relay;
 pub(crate) mod send;
 mod storage;
 mod sweep;
-mod transactions;
+pub(crate) mod transactions;
 mod virtual_hosts;
 
 use std::collections::HashMap;

@@ -173,6 +173,35 @@ async fn a_broker_that_is_cut_off_delays_no_other_and_misses_no_binding() {
     assert_eq!(cut.count("new").await, Ok(1));
 }
 
+/// The default exchange routed to the deleted queue, and the broker confirmed the message.
+#[tokio::test]
+async fn a_broker_that_is_cut_off_confirms_no_message_for_a_replaced_queue() {
+    let cluster = Cluster::start(3).await;
+    let mut healthy = cluster.client(1).await;
+    let mut confirming = cluster.client(3).await;
+    let mut committing = cluster.client(3).await;
+    confirming.run(&[queue("q", "", &[]), Method::ConfirmSelect { no_wait: false }]).await;
+    committing.run(&[Method::TxSelect]).await;
+    for topic in ["q", "__amqp"] {
+        lead(&cluster, 1, topic).await;
+    }
+    cluster.brokers.cut_off(3);
+    until("the broker knows", async || !cluster.broker(3).node().is_up(BrokerId::new(1))).await;
+    healthy.run(&[delete("q"), queue("q", "", &[])]).await;
+    confirming.publish("", "q", "confirmed").await;
+    committing.publish("", "q", "committed").await;
+    until("the publishes are read", async || cluster.broker(3).metrics()().contains("amqp_published_total 2")).await;
+
+    cluster.brokers.heal();
+
+    let confirm = confirming.answer().await;
+    committing.run(&[Method::TxCommit]).await;
+    let stored = BTreeSet::from_iter(healthy.drain("q").await);
+    assert!(stored.contains("committed"), "the queue has {stored:?}, and the confirm is {confirm:?}");
+    // A broker that is slow to rejoin sends confirming publishers away.
+    assert!(stored.contains("confirmed") || confirm == Err(320), "{confirm:?}");
+}
+
 /// The publisher got nacks until the queue was removed, and each of its retries was stored in the other queues.
 #[tokio::test]
 async fn an_exclusive_queue_of_a_lost_broker_causes_no_nack() {

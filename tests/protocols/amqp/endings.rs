@@ -89,6 +89,25 @@ async fn a_deletion_if_empty_takes_no_committed_messages() {
 }
 
 #[tokio::test]
+async fn a_commit_after_a_deletion_if_empty_reaches_the_other_queues() {
+    let cluster = Cluster::start(1).await;
+    let mut client = cluster.client(1).await;
+    for name in ["deleted", "kept"] {
+        client.run(&[queue(name, "", &[]), bind(name, "amq.fanout", "")]).await;
+    }
+    let mut publisher = cluster.client(1).await;
+    publisher.run(&[Method::TxSelect]).await;
+    publisher.publish("amq.fanout", "", "m").await;
+    publisher.run(&[PROBE]).await;
+    let name = "deleted".into();
+    client.run(&[Method::QueueDelete { name, if_unused: false, if_empty: true, no_wait: false }]).await;
+
+    publisher.run(&[Method::TxCommit]).await;
+
+    assert_eq!(client.drain("kept").await, ["m"]);
+}
+
+#[tokio::test]
 async fn a_queue_does_not_expire_while_the_cluster_is_down() {
     let (mut cluster, expires) = (Cluster::start(1).await, Duration::from_secs(3));
     cluster.client(1).await.run(&[queue("q", "", &[("x-expires", Value(b's', &3000_i16.to_be_bytes()))])]).await;

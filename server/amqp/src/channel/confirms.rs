@@ -17,7 +17,7 @@ use crate::wire::fault::{Fault, Result};
 use crate::wire::method::Method;
 
 /// How often a channel with copies in flight looks whether their queues still exist, and can store them.
-const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Default)]
 pub(super) struct Confirms {

@@ -1,14 +1,19 @@
 //! `basic.publish`: checks a message, and routes it.
 
 use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 
 use tidelog_broker::access::permission::WriteTopic;
 use tidelog_broker::access::permit::Permit;
 use tidelog_proto::ids::TopicName;
 use tidelog_proto::security::Operation;
+use tokio::time::sleep;
 
 use super::Channel;
+use super::confirms::CHECK_INTERVAL;
+use super::stall::Stall;
+use crate::hub::log;
 use crate::hub::send::{Destination, Outcome, Sending, Targets, reply_queue};
 use crate::message::{Message, expiration_ms};
 use crate::session::meter::Charge;
@@ -31,6 +36,10 @@ impl Channel {
         self.hub.metrics.published.inc();
         self.check_properties(&mut message)?;
         self.authorize_names(&message)?;
+        let is_confirmed = self.confirms.last_tag.is_some() || self.transaction.is_some();
+        if is_confirmed && !self.hub.is_caught_up() {
+            Box::pin(self.await_topology()).await?;
+        }
         let targets = self.hub.route(&self.session.virtual_host, &mut message).await?;
         let destinations = self.authorize(&message, &targets)?;
         match &mut self.transaction {
@@ -41,6 +50,27 @@ impl Channel {
                     self.return_unroutable(&message);
                 }
                 self.send_copies(&message, &destinations, charge).await
+            }
+        }
+    }
+
+    /// Waits until this broker knows which queues were deleted or replaced while it was paused or cut off.
+    pub(super) async fn await_topology(&mut self) -> Result<()> {
+        let hub = Arc::clone(&self.hub);
+        let mut caught_up = pin!(hub.catch_up());
+        let mut stall = Stall::default();
+        let has_confirms = self.confirms.last_tag.is_some();
+        loop {
+            tokio::select! {
+                biased;
+                result = &mut caught_up => return result,
+                // Earlier messages are confirmed meanwhile.
+                Err(fault) = poll_fn(|context| self.poll_confirms(context)) => return Err(fault),
+                () = sleep(CHECK_INTERVAL) => {}
+            }
+            stall.check_topic(&hub, &self.session, &log::name(), &"the list of queues", has_confirms);
+            if let Some(fault) = self.session.failure.get() {
+                return Err(fault.clone());
             }
         }
     }

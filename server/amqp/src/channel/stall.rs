@@ -1,9 +1,11 @@
 //! Tells a publisher why its oldest message is not stored: a disk is full, or this broker cannot reach the queue.
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_broker::replicas::disks;
+use tidelog_proto::ids::TopicName;
 use tokio::time::Instant;
 
 use crate::hub::Hub;
@@ -22,12 +24,24 @@ pub(super) struct Stall {
 }
 
 impl Stall {
-    /// Looks at the oldest copy in flight. Only a publisher with confirms is sent to another broker, because only it
-    /// knows what to publish again.
+    /// Looks at the oldest copy in flight.
     pub(super) fn check(&mut self, hub: &Hub, session: &Arc<Session>, oldest: &Sending, has_confirms: bool) {
         let Sending::Stored { queue, .. } = oldest else { return };
+        self.check_topic(hub, session, queue.topic(), queue, has_confirms);
+    }
+
+    /// Looks at the topic that a publish waits for. Only a publisher with confirms is sent to another broker, because
+    /// only it knows what to publish again.
+    pub(super) fn check_topic(
+        &mut self,
+        hub: &Hub,
+        session: &Arc<Session>,
+        topic: &TopicName,
+        subject: &dyn Display,
+        has_confirms: bool,
+    ) {
         let node = hub.node();
-        let Some(topic) = node.metadata.state().borrow().topic_by_name(queue.topic()).cloned() else { return };
+        let Some(topic) = node.metadata.state().borrow().topic_by_name(topic).cloned() else { return };
         let is_full = topic.partitions().any(|(partition, _)| disks::refuses_records(node, partition));
         let is_unreachable = topic.partitions().any(|(partition, _)| node.is_out_of_reach(partition));
         if is_full || is_unreachable {
@@ -38,7 +52,7 @@ impl Stall {
         }
         self.unreachable_since = is_unreachable.then(|| self.unreachable_since.unwrap_or_else(Instant::now));
         if has_confirms && self.unreachable_since.is_some_and(|since| since.elapsed() >= UNREACHABLE_FOR) {
-            session.fail(fault!(ConnectionForced, "this broker cannot reach {queue}; try another one"));
+            session.fail(fault!(ConnectionForced, "this broker cannot reach {subject}; try another one"));
         }
     }
 }

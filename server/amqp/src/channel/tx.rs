@@ -5,12 +5,14 @@
 
 use std::collections::BTreeMap;
 
+use tidelog_broker::removal::Removal;
 use tidelog_client::Job;
 
 use super::Channel;
 use super::settle::Verdict;
 use super::source::{Lock, Unacked};
 use crate::hub::send::Targets;
+use crate::hub::transactions::NO_EFFECT;
 use crate::message::Message;
 use crate::metrics::Counted;
 use crate::session::Session;
@@ -57,6 +59,9 @@ impl Transaction {
 impl Channel {
     pub(super) async fn commit(&mut self) -> Result<()> {
         self.barrier().await?;
+        if self.transaction.as_ref().is_some_and(|it| !it.messages.is_empty()) && !self.hub.is_caught_up() {
+            Box::pin(self.await_topology()).await?;
+        }
         let Transaction { messages: mut routed, settlements, charge: _charge, .. } = self.take_transaction()?;
         let (mut jobs, mut later) = (BTreeMap::<u64, Vec<Job>>::new(), Vec::new());
         for (tag, Unacked { source, lock, since }, verdict) in settlements {
@@ -85,11 +90,7 @@ impl Channel {
         if stored.len() > 1 || !jobs.is_empty() {
             let mut reserved = Vec::new();
             for queue in &stored {
-                ensure!(
-                    self.hub.has_room(queue).await?,
-                    PreconditionFailed,
-                    "the transaction has no effect: {queue} is full"
-                );
+                ensure!(self.hub.has_room(queue).await?, PreconditionFailed, "{NO_EFFECT}: {queue} is full");
                 reserved.extend(queue.storage.get().map(|storage| Counted::new(&storage.unconfirmed)));
             }
             Box::pin(self.hub.commit(&messages, jobs.into_values().collect())).await?;
@@ -115,14 +116,20 @@ impl Channel {
         Ok(())
     }
 
-    /// Makes a mandatory message unroutable if all its queues have ended since the publish.
+    /// Forgets the queues that have ended since the publish, if the message has others or can be returned.
     fn forget_ended_routes(&self, messages: &mut [Routed]) {
         // An exclusive queue ends with its entry. One for direct replies has none.
         let is_removed = |queue: &Declared| !queue.is_for_replies() && self.hub.topology.read().get(queue.id).is_none();
-        for routed in messages.iter_mut().filter(|it| it.is_mandatory && !it.targets.is_empty()) {
-            if routed.targets.iter().all(|queue| self.hub.is_deleted(queue) || is_removed(queue)) {
-                routed.targets.clear();
+        for routed in messages.iter_mut().filter(|it| !it.targets.is_empty()) {
+            let ended: Targets =
+                routed.targets.extract_if(.., |queue| self.hub.is_deleted(queue) || is_removed(queue)).collect();
+            if !routed.targets.is_empty() {
+                self.hub.count(Removal::AmqpQueueDeleted, ended.len() as u64);
+            } else if routed.is_mandatory {
                 self.hub.metrics.unroutable.inc();
+            } else {
+                // A queue that was deleted with `if-empty` refuses the message, and so fails the commit.
+                routed.targets = ended;
             }
         }
     }

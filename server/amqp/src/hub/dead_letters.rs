@@ -262,6 +262,9 @@ impl Hub {
             message.key = key.clone().into();
             message.set_header("CC", None);
         }
+        if !self.is_caught_up() {
+            Box::pin(self.catch_up()).await?;
+        }
         let mut targets = match self.route(&queue.virtual_host, &mut message).await {
             Err(fault) if fault.code == Code::NotFound => {
                 self.metrics.unroutable.inc();

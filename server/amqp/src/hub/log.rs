@@ -1,10 +1,12 @@
 //! Follows and writes `__amqp`.
 //!
 //! A change is answered after every broker that is up has applied it, or has had [`ANNOUNCE_TIMEOUT`] to do so. Before
-//! a broker routes by bindings or reports that something is missing, it checks that it has caught up within half of that
-//! time. So a broker that was paused or cut off never confirms a message that has missed a queue.
+//! a broker routes by bindings, routes a message that it will confirm, or reports that something is missing, it checks
+//! that it has caught up within half of that time. So a broker that was paused or cut off never confirms a message that
+//! has missed a queue.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -54,6 +56,8 @@ pub(super) struct Log {
     applied: watch::Sender<u64>,
     /// When the last successful catching up began. Locked during the next, so that concurrent misses share it.
     caught_up: Mutex<Option<Instant>>,
+    /// The metadata version that this broker has waited for in vain. After `cluster recover`, it may never come.
+    missing_version: AtomicU64,
     /// Set once the broker has caught up for the first time.
     ready: std::sync::OnceLock<()>,
 }
@@ -63,7 +67,14 @@ impl Log {
         // A change must not take effect long after its method has failed.
         let new = async || client.producer(super::PRODUCER).await.map_err(unavailable);
         let (producer, conditional, applied) = (new().await?, new().await?, watch::Sender::new(0));
-        Ok(Self { producer, conditional, applied, caught_up: Mutex::default(), ready: Default::default() })
+        Ok(Self {
+            producer,
+            conditional,
+            applied,
+            caught_up: Mutex::default(),
+            missing_version: AtomicU64::new(0),
+            ready: Default::default(),
+        })
     }
 }
 
@@ -94,12 +105,15 @@ impl Hub {
         drop(caught_up);
         self.log.ready.get_or_init(|| ());
         let (version, mut state) = (self.topology.read().metadata_version, self.node().metadata.state());
-        // After `cluster recover`, that version may never come.
-        drop(timeout(CALL_TIMEOUT, state.wait_for(|state| state.metadata_version().get() >= version)).await);
+        if version != self.log.missing_version.load(Ordering::Relaxed)
+            && timeout(CALL_TIMEOUT, state.wait_for(|state| state.metadata_version().get() >= version)).await.is_err()
+        {
+            self.log.missing_version.store(version, Ordering::Relaxed);
+        }
         Ok(())
     }
 
-    pub(super) fn is_caught_up(&self) -> bool {
+    pub(crate) fn is_caught_up(&self) -> bool {
         self.log.caught_up.try_lock().is_ok_and(|at| at.is_some_and(|at| at.elapsed() < ANNOUNCE_TIMEOUT / 2))
     }
 
@@ -248,6 +262,6 @@ fn record<'a>(key: &'a str, value: Option<&'a [u8]>, timestamp_ms: i64) -> Recor
     value.map_or(record, |value| record.value(value))
 }
 
-fn name() -> TopicName {
+pub(crate) fn name() -> TopicName {
     TopicName::new(AMQP_TOPIC).expect("the name is valid")
 }

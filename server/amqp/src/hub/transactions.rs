@@ -28,7 +28,7 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 /// How often a commit that waits for its copies checks whether their queues still exist.
 const DELETION_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-const NO_EFFECT: &str = "the transaction has no effect";
+pub(crate) const NO_EFFECT: &str = "the transaction has no effect";
 
 /// The number of a transactional id, and its producer once that is started.
 type Slot = (usize, Option<OwnTransactionalProducer>);
@@ -93,6 +93,8 @@ impl Hub {
         for of_member in jobs {
             transaction.accept(of_member).await?;
         }
+        queues.sort_unstable_by_key(|queue: &&Declared| queue.id);
+        queues.dedup_by_key(|queue| queue.id);
         // An error drops the transaction, which aborts it.
         self.await_stored(deliveries, &queues).await?;
         Ok(transaction.commit().await?)
