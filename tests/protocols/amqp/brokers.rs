@@ -180,11 +180,11 @@ async fn a_broker_that_is_cut_off_confirms_no_message_for_a_replaced_queue() {
     let mut healthy = cluster.client(1).await;
     let mut confirming = cluster.client(3).await;
     let mut committing = cluster.client(3).await;
+    // The cut spares the connection on which the broker would read the topology from another leader.
+    lead(&cluster, 3, "__amqp").await;
     confirming.run(&[queue("q", "", &[]), Method::ConfirmSelect { no_wait: false }]).await;
     committing.run(&[Method::TxSelect]).await;
-    for topic in ["q", "__amqp"] {
-        lead(&cluster, 1, topic).await;
-    }
+    lead(&cluster, 1, "q").await;
     cluster.brokers.cut_off(3);
     until("the broker knows", async || !cluster.broker(3).node().is_up(BrokerId::new(1))).await;
     healthy.run(&[delete("q"), queue("q", "", &[])]).await;
