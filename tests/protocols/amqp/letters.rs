@@ -77,6 +77,33 @@ async fn every_end_of_a_queue_forwards_its_letters_however_long_that_takes() {
     assert_eq!(client.drain("deleted").await, ["successor"]);
 }
 
+/// A refused copy counted as forwarded.
+#[tokio::test]
+async fn a_kept_letter_waits_until_an_exclusive_queue_has_room() {
+    let cluster = Cluster::start(1).await;
+    let mut client = cluster.client(1).await;
+    let limit = [("x-max-length", Value(b'b', &[1])), ("x-overflow", Value::of_text("reject-publish"))];
+    client.run(&[queue("dead", "exclusive", &limit), bind("dead", "amq.fanout", "")]).await;
+    client.run(&[queue("q", "", &[TO_FANOUT, AT_LEAST_ONCE, SHORT_TTL])]).await;
+    client.publish("", "dead", "earlier").await;
+    client.publish("", "q", "letter").await;
+    let node = cluster.broker(1).node();
+    let is_refused = async || tidelog_amqp::findings(node).iter().any(|it| it.message.contains("is full"));
+    until("the letter is refused", is_refused).await;
+    client.run(&[consume("dead", "no-ack")]).await;
+    assert_eq!(client.next().await.body, "earlier");
+    assert_eq!(client.next().await.body, "letter");
+
+    // A letter that another queue has taken is not repeated, so its own queue can end.
+    client.run(&[cancel("dead"), queue("other", "", &[]), bind("other", "amq.fanout", "")]).await;
+    client.publish("", "dead", "earlier").await;
+    client.publish("", "q", "once").await;
+    until("the letter arrives", async || client.count("other").await != Ok(0)).await;
+    client.run(&[delete("q")]).await;
+    until("the queue is removed", async || cluster.state().queues().len() == 1).await;
+    assert_eq!(client.drain("other").await, ["once"]);
+}
+
 /// The deletion ignored expired messages that the queue had not reached.
 #[tokio::test]
 async fn a_deletion_forwards_the_expired_messages_behind_others_and_only_those() {

@@ -56,6 +56,15 @@ const FRAME_MAX: usize = 64 * 1024;
 /// belongs to, if any.
 type Barred<'a> = &'a (dyn Fn(&TopicName, Option<&str>) -> Option<String> + Sync);
 
+/// The copies of a letter on their way.
+#[derive(Default)]
+struct Copies {
+    sending: Vec<Sending>,
+    /// Whether the letter stays with its queue if all copies are refused. After fewer refusals, each retry would add a
+    /// duplicate to the other queues.
+    is_kept: bool,
+}
+
 /// The last failure of each queue, and its time.
 #[derive(Default)]
 pub(super) struct Stuck(Mutex<BTreeMap<String, (Instant, String)>>);
@@ -221,7 +230,7 @@ impl Hub {
         Ok(())
     }
 
-    async fn forward_record(self: &Arc<Self>, queue: &Declared, record: v1::Record) -> Result<Vec<Sending>> {
+    async fn forward_record(self: &Arc<Self>, queue: &Declared, record: v1::Record) -> Result<Copies> {
         ensure!(header(&record, DLQ_INCOMPLETE).is_none(), PreconditionFailed, "a dead letter has lost its content");
         let reason = match header(&record, DLQ_CAUSE).map(|cause| &**cause) {
             Some(b"expired" | b"retention") => death::EXPIRED,
@@ -255,7 +264,7 @@ impl Hub {
         reason: &str,
         keeps: bool,
         barred: Barred<'_>,
-    ) -> Result<Vec<Sending>> {
+    ) -> Result<Copies> {
         message.record_death(&queue.name, reason, self.now_ms());
         (message.exchange, message.delay_ms) = (queue.options.next_exchange.clone().unwrap_or_default(), 0);
         if let Some(key) = &queue.options.dead_letter_key {
@@ -291,22 +300,30 @@ impl Hub {
             with_room.extend(has_room.then(|| Destination::new(target, permit)));
         }
         self.count(Removal::AmqpUnroutable, with_room.is_empty().into());
-        Ok(with_room.iter().map(|target| self.send(target, &message)).collect())
+        Ok(Copies { sending: with_room.iter().map(|target| self.send(target, &message)).collect(), is_kept: keeps })
     }
 
     /// Waits for the copies of a letter, and logs a failure.
-    async fn has_arrived(&self, queue: &Declared, copies: Result<Vec<Sending>>, failures: &Attempts) -> bool {
+    async fn has_arrived(&self, queue: &Declared, copies: Result<Copies>, failures: &Attempts) -> bool {
         let mut failure = copies.as_ref().err().map(|fault| fault.text.clone());
-        for mut copy in copies.unwrap_or_default() {
+        let Copies { sending, is_kept } = copies.unwrap_or_default();
+        let mut is_refused = !sending.is_empty();
+        for mut copy in sending {
             let outcome = loop {
                 match timeout(INTERVAL, poll_fn(|context| copy.poll(context))).await {
                     Ok(outcome) => break outcome,
                     Err(_) => copy.end_if_deleted(self),
                 }
             };
+            is_refused &= outcome == Outcome::Refused;
             if let Outcome::Failed(reason) = outcome {
                 failure = Some(reason);
             }
+        }
+        if is_refused && is_kept {
+            failure = Some("each queue for them is full, closing or unreachable".to_owned());
+        } else if is_refused {
+            self.count(Removal::AmqpUnroutable, 1);
         }
         let Some(error) = failure else { return true };
         self.report(queue, &error);
