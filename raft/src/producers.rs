@@ -7,6 +7,7 @@
 //! Source: KIP-98; Kafka's `ProducerStateManager`.
 
 pub(crate) mod fence;
+pub(crate) mod first_batches;
 #[cfg(test)]
 mod tests;
 
@@ -175,7 +176,7 @@ fn distance(earlier: Sequence, later: Sequence) -> u32 {
 }
 
 /// Checks whether `sequence` comes after `other`.
-pub(crate) fn is_after(sequence: Sequence, other: Sequence) -> bool {
+fn is_after(sequence: Sequence, other: Sequence) -> bool {
     (1..=OLD_MAX).contains(&distance(other, sequence))
 }
 

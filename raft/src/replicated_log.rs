@@ -157,6 +157,9 @@ pub enum AppendCondition {
     /// If it is the first batch of its producer, it has sequence 0. This is for producers that the partition cannot
     /// have forgotten.
     StartsAtZero,
+    /// If it is the first batch of its producer, it has sequence 0, or it is a retry. Otherwise it fails with
+    /// [`ProduceError::UnknownProducer`]. Producers retry their oldest batch first, so none is overtaken.
+    StartsAtOldest,
 }
 
 /// The leadership of a partition, as this replica knows it.
@@ -234,6 +237,9 @@ pub enum ProduceError {
     /// The batch was rejected because an earlier batch was rejected. The producer can resend its batches in order.
     #[error("an earlier batch of this producer was rejected; resend both in order")]
     Behind,
+    /// The batch misses [`AppendCondition::StartsAtOldest`]. The producer can resend its batches in order.
+    #[error("the partition knows no earlier batch of this producer; resend the unacknowledged ones in order")]
+    UnknownProducer,
     /// The requested log start offset is outside the log.
     #[error("offset {offset} is not within {log_start_offset} to {high_watermark}")]
     OffsetOutOfRange {
@@ -275,7 +281,7 @@ impl ProduceError {
     pub fn code(&self) -> ErrorCode {
         match self {
             Self::NotLeader(Leadership { leader: None, .. }) => ErrorCode::LeaderNotAvailable,
-            Self::NotLeader(_) | Self::Behind => ErrorCode::NotLeader,
+            Self::NotLeader(_) | Self::Behind | Self::UnknownProducer => ErrorCode::NotLeader,
             Self::Sequence(SequenceError::Fenced { .. }) => ErrorCode::InvalidProducerEpoch,
             Self::Sequence(SequenceError::Gap { .. }) => ErrorCode::OutOfOrderSequence,
             Self::Sequence(SequenceError::Old { .. }) => ErrorCode::DuplicateSequence,

@@ -3,10 +3,11 @@
 use std::collections::{HashMap, VecDeque};
 
 use tidelog_proto::batch::{ProducerStamp, RecordBatch};
-use tidelog_proto::ids::{Offset, ProducerEpoch, ProducerId, RaftIndex, Sequence};
+use tidelog_proto::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, RaftIndex, Sequence};
 use tokio::sync::oneshot;
 
-use crate::producers::{ProducedBatch, Producer, Producers, SequenceError, Trim, Verdict, is_after};
+use crate::producers::first_batches::FirstBatches;
+use crate::producers::{ProducedBatch, Producer, Producers, SequenceError, Trim, Verdict};
 use crate::replicated_log::{AppendedBatch, ProduceError};
 
 /// Receives the outcome of a batch.
@@ -24,13 +25,8 @@ pub(crate) struct Sequencer {
     /// Set when a batch is rejected while others are in flight. New idempotent batches are refused until none is in
     /// flight.
     is_draining: bool,
-    /// For each unknown producer with a rejected batch, the last sequence number at which it may begin.
-    refused: HashMap<ProducerId, (ProducerEpoch, Sequence)>,
+    first_batches: FirstBatches,
 }
-
-/// The map of rejected first batches (`Sequencer::refused`) is cleared at this size. By then, most producers in it have
-/// long stopped retrying.
-const REFUSED_MAX: usize = 1024;
 
 #[derive(Debug)]
 struct InFlight {
@@ -101,7 +97,7 @@ impl Sequencer {
             return Decision::Refuse(ProduceError::Behind);
         }
         let Sequenced { stamp, base_sequence, offset_count } = batch;
-        if !self.knows(stamp.id) && !self.may_begin(batch) {
+        if !self.knows(stamp.id) && !self.first_batches.admit(stamp, base_sequence) {
             return Decision::Refuse(ProduceError::Behind);
         }
         let verdict = match self.in_flight.get(&stamp.id) {
@@ -145,34 +141,19 @@ impl Sequencer {
         }
     }
 
-    /// Decides whether an unknown producer may begin with this batch.
-    ///
-    /// As in Kafka, any sequence number will do, unless this leader has rejected an earlier batch. The partition may have
-    /// forgotten the producer, and a needless error is harmful: kafkajs then reuses the sequence numbers of all
-    /// partitions in the request. If the batch has overtaken one at a former leader, that one fails as out of order.
-    fn may_begin(&mut self, batch: Sequenced) -> bool {
+    /// Rejects the first try of an unknown producer to begin above sequence 0.
+    pub(crate) fn check_oldest(&mut self, batch: Sequenced, leader_epoch: LeaderEpoch) -> Result<(), ProduceError> {
         let Sequenced { stamp, base_sequence, .. } = batch;
-        if self
-            .refused
-            .get(&stamp.id)
-            .is_some_and(|(epoch, first)| *epoch == stamp.epoch && is_after(base_sequence, *first))
-        {
-            return false;
+        if !self.knows(stamp.id) && self.first_batches.ask_for_retry(stamp, base_sequence, leader_epoch) {
+            return Err(ProduceError::UnknownProducer);
         }
-        self.refused.remove(&stamp.id);
-        true
-    }
-
-    fn note_refused(&mut self, batch: Sequenced) {
-        if self.refused.len() >= REFUSED_MAX {
-            self.refused = HashMap::new();
-        }
-        self.refused.entry(batch.stamp.id).or_insert((batch.stamp.epoch, batch.base_sequence));
+        Ok(())
     }
 
     /// Records a committed batch. Must precede the answer to its proposer.
     pub(crate) fn apply(&mut self, stamp: &ProducerStamp, batch: ProducedBatch, index: RaftIndex, append_time_ms: i64) {
         self.committed.apply(stamp, batch, index, append_time_ms);
+        self.first_batches.forget(stamp.id);
     }
 
     /// Keeps the state of a producer while its transaction is open.
@@ -194,7 +175,7 @@ impl Sequencer {
     pub(crate) fn answered(&mut self, batch: Sequenced, is_committed: bool) -> Vec<Waiter> {
         let id = batch.stamp.id;
         if !is_committed && self.committed.get(id).is_none() {
-            self.note_refused(batch);
+            self.first_batches.note_rejected(batch.stamp, batch.base_sequence);
         }
         let Some(in_flight) = self.in_flight.get_mut(&id) else { return Vec::new() };
         let place = in_flight.batches.iter().position(|waited_for| waited_for.is(batch));
@@ -254,6 +235,27 @@ mod tests {
         }
         assert_eq!(sequencer.answered(batch(0), true).len(), 0);
         assert_eq!(sequencer.answered(later, false).len(), 1);
+    }
+
+    #[test]
+    fn oldest_rejected_batch_must_come_first_whatever_the_order_of_rejections() {
+        let mut sequencer = Sequencer::default();
+        assert!(is_taken(&mut sequencer, 0) && is_taken(&mut sequencer, 1));
+        sequencer.answered(batch(1), false);
+        sequencer.answered(batch(0), false);
+        assert!(!is_taken(&mut sequencer, 1));
+        assert!(is_taken(&mut sequencer, 0));
+    }
+
+    #[test]
+    fn rejection_ends_when_another_leader_stores_the_batch() {
+        let mut sequencer = Sequencer::default();
+        assert!(is_taken(&mut sequencer, 0));
+        sequencer.answered(batch(0), false);
+        let stored = ProducedBatch { base_sequence: Sequence::new(0), offset_count: 1, base_offset: Offset::ZERO };
+        sequencer.apply(&batch(0).stamp, stored, RaftIndex::new(9), 0);
+        sequencer.trim(Trim { producers_kept: 0 }, 0);
+        assert!(is_taken(&mut sequencer, 1));
     }
 
     #[test]

@@ -71,7 +71,7 @@ pub(crate) fn produce_error(
     let mut reply = v1::Error::new(error.code(), error.to_string());
     match error {
         ProduceError::NotLeader(leadership) => reply.leader = leader_hint(topology, *leadership),
-        ProduceError::Behind => reply.leader = leader_hint(topology, leadership),
+        ProduceError::Behind | ProduceError::UnknownProducer => reply.leader = leader_hint(topology, leadership),
         ProduceError::Sequence(error) => reply.sequence = expected_sequence(epoch, error),
         ProduceError::OffsetOutOfRange { log_start_offset, high_watermark, .. } => {
             reply.offset_range = Some(offset_range(*log_start_offset, *high_watermark));

@@ -152,6 +152,7 @@ impl Client {
         let (header, rest) = Header::read(bytes)?;
         let api = APIS.iter().find(|api| api.key == header.key);
         let api = api.ok_or(Closing::Unsupported { key: header.key, version: header.version })?;
+        self.producing.note_version(&header);
         if api.usage != Usage::Produce {
             self.drain().await?;
         }
@@ -162,7 +163,7 @@ impl Client {
         if Sasl::serves(&header) {
             let (response, outcome) = self.sasl.serve(&self.node, &self.caller.origin, &header, rest).await?;
             // The produce session holds the previous credentials.
-            self.producing = Producing::default();
+            self.producing.end_session();
             self.read(input);
             return self.write(Some(response)).await.and(outcome);
         }

@@ -17,7 +17,7 @@ use tidelog_proto::error_code::ErrorCode;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 use super::call::{Call, partition_id, selector, shortened, signed, topic_ref};
-use super::codec::{Writer, produce};
+use super::codec::{Api as _, Writer, api_versions, produce};
 use super::failure::{Failure, INVALID_REQUIRED_ACKS};
 use super::frames::{Closing, Header};
 
@@ -37,6 +37,8 @@ pub(crate) struct Producing {
     bytes: usize,
     /// The correlation ID of the next batch.
     next_id: u64,
+    /// Whether the client has sent a request that needs Kafka 2.4.
+    is_recent_client: bool,
 }
 
 struct Session {
@@ -58,6 +60,20 @@ struct Pending {
 }
 
 impl Producing {
+    /// Learns from any request how recent the client is.
+    ///
+    /// Only recent clients are asked for a retry that may be needless. That spares kafkajs, which loses records by it:
+    /// after an error, it reuses the sequence numbers of all partitions in the request.
+    pub(crate) fn note_version(&mut self, header: &Header) {
+        self.is_recent_client |=
+            matches!((header.key, header.version), (api_versions::Request::KEY, 3..) | (produce::Request::KEY, 8..));
+    }
+
+    /// Makes the next request start a new session. All requests must be answered.
+    pub(crate) fn end_session(&mut self) {
+        self.session = None;
+    }
+
     pub(crate) fn is_idle(&self) -> bool {
         self.pending.is_empty()
     }
@@ -116,7 +132,8 @@ impl Producing {
         if batches.is_empty() {
             return;
         }
-        let session = self.session.get_or_insert_with(|| Session::start(call, caller));
+        let encoder = Encoder::Kafka { retries_safely: self.is_recent_client };
+        let session = self.session.get_or_insert_with(|| Session::start(call, caller, encoder));
         let timeout_ms = u32::try_from(request.timeout_ms).ok().filter(|ms| *ms > 0);
         let joining = if call.version >= ADDS_FROM { Joining::Add } else { Joining::Verify };
         // If the session has ended, `next` reports it.
@@ -146,11 +163,11 @@ impl Producing {
 }
 
 impl Session {
-    fn start(call: &Call, caller: &Caller) -> Self {
+    fn start(call: &Call, caller: &Caller, encoder: Encoder) -> Self {
         let (requests, mut received) = mpsc::unbounded_channel();
         let received = poll_fn(move |context| received.poll_recv(context)).map(Ok).boxed();
         let (plane, access) = (Arc::clone(&call.node.plane), call.access.clone());
-        let session = ProduceSession::with_joining(plane, access, caller.budget.clone(), Encoder::Kafka, received);
+        let session = ProduceSession::with_joining(plane, access, caller.budget.clone(), encoder, received);
         Self { requests, acks: session.responses() }
     }
 }

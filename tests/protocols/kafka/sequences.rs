@@ -1,5 +1,6 @@
 //! Batches of idempotent producers that arrive out of order.
 
+use tidelog_kafka::codec::api_versions;
 use tidelog_proto::batch::{BatchBuilder, Compression, NewRecord, ProducerStamp};
 use tidelog_proto::ids::{ProducerEpoch, ProducerId, Sequence};
 
@@ -7,27 +8,50 @@ use super::client::{Client, create, produce, start};
 
 /// Sends one record outside of a transaction. Returns its offset, or the error code.
 pub(super) async fn send(client: &mut Client, producer_id: u64, sequence: u32) -> Result<i64, i16> {
+    send_in(11, client, producer_id, sequence).await
+}
+
+async fn send_in(version: i16, client: &mut Client, producer_id: u64, sequence: u32) -> Result<i64, i16> {
     let base_sequence = Some(Sequence::new(sequence));
     let stamp = ProducerStamp { id: ProducerId::new(producer_id), epoch: ProducerEpoch::new(0), base_sequence };
     let mut builder = BatchBuilder::new(Compression::None).producer(stamp);
     builder.push(&NewRecord::default()).unwrap();
-    let response = client.call_in(11, produce("t", 0, builder.finish().unwrap().into_bytes())).await;
+    let response = client.call_in(version, produce("t", 0, builder.finish().unwrap().into_bytes())).await;
     let answer = &response.responses[0].partition_responses[0];
     if answer.error_code == 0 { Ok(answer.base_offset) } else { Err(answer.error_code) }
 }
 
-/// Java's producer sends its next batches to a new leader while one still waits at the old leader. The new one took
-/// them, and answered the retry with DUPLICATE_SEQUENCE, which clients report as a success.
-///
-/// A forgotten producer looks the same, and must get no error: kafkajs would reuse sequence numbers in other partitions.
+/// Producers send their next batches to a new leader while one still waits at the old leader. If the new leader stores
+/// them, librdkafka reports the overtaken one as delivered.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unknown_producer_begins_anywhere_and_an_overtaken_batch_is_not_confirmed() {
+async fn an_unknown_producer_cannot_overtake_its_oldest_batch() {
+    let (broker, _dir) = start(&[]).await;
+    Client::of(&broker).await.call(create("t", 1)).await;
+    // The producers that begin at 70 stand for forgotten ones.
+    for (producer, version, first, offset) in [(1, 7, 0, 0), (2, 7, 70, 2), (3, 8, 0, 4), (4, 12, 70, 6)] {
+        let mut client = Client::of(&broker).await;
+        if version == 7 {
+            client.call_in(3, api_versions::Request::default()).await;
+        }
+        assert_eq!(send_in(version, &mut client, producer, first + 1).await, Err(6));
+        assert_eq!(send(&mut Client::of(&broker).await, producer, first + 2).await, Err(6));
+        assert_eq!(send_in(version, &mut client, producer, first).await, Ok(offset));
+        assert_eq!(send_in(version, &mut client, producer, first + 1).await, Ok(offset + 1));
+    }
+    broker.stop().await.unwrap();
+}
+
+/// A forgotten producer of kafkajs must get no error, or it reuses sequence numbers in other partitions. An overtaken
+/// batch must not get DUPLICATE_SEQUENCE, which clients report as a success.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_older_client_begins_anywhere_and_an_overtaken_batch_is_not_confirmed() {
     let (broker, _dir) = start(&[]).await;
     let mut client = Client::of(&broker).await;
     client.call(create("t", 1)).await;
+    client.call_in(2, api_versions::Request::default()).await;
     for (producer, first, offset) in [(1, 0, 0), (2, 70, 1)] {
-        assert_eq!(send(&mut client, producer, first + 1).await, Ok(offset));
-        assert_eq!(send(&mut client, producer, first).await, Err(45));
+        assert_eq!(send_in(7, &mut client, producer, first + 1).await, Ok(offset));
+        assert_eq!(send_in(7, &mut client, producer, first).await, Err(45));
     }
     broker.stop().await.unwrap();
 }
@@ -37,6 +61,7 @@ async fn only_a_stored_batch_is_called_a_duplicate_also_after_a_restart() {
     let (broker, dir) = start(&[]).await;
     let mut client = Client::of(&broker).await;
     client.call(create("t", 1)).await;
+    assert_eq!(send(&mut Client::of(&broker).await, 1, 5).await, Err(6));
     for sequence in 5..25 {
         assert_eq!(send(&mut client, 1, sequence).await, Ok(i64::from(sequence) - 5));
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use openraft::raft::ClientWriteResult;
 use tidelog_proto::batch::{ProducerStamp, RecordBatch};
-use tidelog_proto::ids::{Offset, ProducerEpoch, RaftTerm, Sequence};
+use tidelog_proto::ids::{LeaderEpoch, Offset, ProducerEpoch, RaftTerm, Sequence};
 use tidelog_state::transactions::{self, TransactionError};
 use tokio::sync::oneshot;
 
@@ -42,7 +42,7 @@ impl Group {
         // Hold the lock until the batch is queued, so that batches are queued in the order of their checks.
         let mut sequencer = self.partition.sequencer();
         if let Some(condition) = condition {
-            self.check_condition(&sequencer, sequenced, condition)?;
+            self.check_condition(&mut sequencer, sequenced, condition, leadership.epoch)?;
         }
         match sequencer.judge(sequenced, waiter) {
             Decision::Propose(waiter) => {
@@ -80,9 +80,10 @@ impl Group {
     /// the batches that other producers have in flight.
     fn check_condition(
         &self,
-        sequencer: &Sequencer,
+        sequencer: &mut Sequencer,
         batch: Sequenced,
         condition: AppendCondition,
+        leader_epoch: LeaderEpoch,
     ) -> Result<(), ProduceError> {
         match condition {
             AppendCondition::StartsAtZero if batch.base_sequence.get() > 0 && !sequencer.knows(batch.stamp.id) => {
@@ -92,6 +93,7 @@ impl Group {
                 }))
             }
             AppendCondition::StartsAtZero => Ok(()),
+            AppendCondition::StartsAtOldest => sequencer.check_oldest(batch, leader_epoch),
             AppendCondition::AtOffset(expected) => {
                 let end = *self.partition.high_watermark.borrow();
                 let is_new = sequencer.committed().check(&batch.stamp, batch.offset_count) == Ok(Verdict::Next);

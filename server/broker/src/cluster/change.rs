@@ -51,6 +51,7 @@ pub fn propose_error(error: &ProposeError) -> v1::Error {
             error @ (ProduceError::NotLeader(_)
             | ProduceError::Sequence(_)
             | ProduceError::Behind
+            | ProduceError::UnknownProducer
             | ProduceError::NoRecords
             | ProduceError::OffsetMismatch { .. }
             | ProduceError::Transaction(_)

@@ -41,7 +41,10 @@ pub enum Encoder {
     /// Any other program that uses gRPC.
     Other,
     /// A Kafka client. Like Kafka, the broker validates its compressed records, because such encoders have had defects.
-    Kafka,
+    Kafka {
+        /// Whether an error that only asks for a retry does the client no harm.
+        retries_safely: bool,
+    },
 }
 
 /// What a producer has sent with a batch, beside the batch itself.
@@ -200,8 +203,10 @@ pub(crate) async fn append(
     }
     let settings = partition.settings();
     let now_ms = plane.now_ms();
-    let mut limits =
-        if encoder == Encoder::Kafka { settings.kafka_produce_limits(now_ms) } else { settings.produce_limits(now_ms) };
+    let mut limits = match encoder {
+        Encoder::Kafka { .. } => settings.kafka_produce_limits(now_ms),
+        Encoder::Own | Encoder::Other => settings.produce_limits(now_ms),
+    };
     limits.batch_bytes_max = limits.batch_bytes_max.min(BATCH_BYTES_CEILING);
     limits.compare_compressed_times = encoder == Encoder::Other;
     let codec = batch.header().compression();
@@ -217,13 +222,17 @@ pub(crate) async fn append(
         let stamped = batch.with_log_append_time(now_ms);
         batch = stamped.map_err(|error| Refusal::Batch(batch::ProduceError::Batch(error)))?;
     }
+    // librdkafka takes the success of a batch for the success of all earlier ones, so a batch must not overtake them.
+    let mut condition = (encoder == Encoder::Kafka { retries_safely: true }).then_some(AppendCondition::StartsAtOldest);
     if let Some(terms) = terms {
         let met = Box::pin(terms.meet(plane, partition)).await;
-        if let Some(condition) = met.map_err(|error| Refusal::Terms(Box::new(error)))? {
-            return partition.log().append_if(batch, condition, watcher).await.map_err(Refusal::Log);
-        }
+        condition = met.map_err(|error| Refusal::Terms(Box::new(error)))?.or(condition);
     }
-    partition.log().append_watched(batch, watcher).await.map_err(Refusal::Log)
+    let appended = match condition {
+        Some(condition) => partition.log().append_if(batch, condition, watcher),
+        None => partition.log().append_watched(batch, watcher),
+    };
+    appended.await.map_err(Refusal::Log)
 }
 
 async fn check(pool: &BlockingPool, batch: RecordBatch, limits: ProduceLimits) -> Result<RecordBatch, Refusal> {
@@ -266,6 +275,7 @@ mod tests {
         for (error, stored) in [
             (ProduceError::NotLeader(leadership), Stored::No),
             (ProduceError::Behind, Stored::No),
+            (ProduceError::UnknownProducer, Stored::No),
             (ProduceError::NoRecords, Stored::No),
             (ProduceError::DiskFull, Stored::No),
             (ProduceError::Sequence(fenced), Stored::No),

@@ -108,9 +108,12 @@ impl FailedProducers {
         let (count, epoch) = (self.failed.len(), stamp.epoch);
         match self.failed.entry((topic.clone(), partition, stamp.id)) {
             Entry::Occupied(mut failed) if failed.get().epoch == epoch => {
-                if ahead_by(failed.get().last, base_sequence) <= AHEAD_MAX {
-                    failed.get_mut().last = base_sequence;
+                let failed = failed.get_mut();
+                if ahead_by(failed.base_sequence, base_sequence) > AHEAD_MAX {
+                    failed.base_sequence = base_sequence;
                 }
+                // After a failed retry, the batches that follow it must fail again.
+                failed.last = base_sequence;
             }
             Entry::Vacant(_) if count >= PRODUCERS_MAX => return Err(TooManyProducers),
             entry => _ = entry.insert_entry(Failed { epoch, base_sequence, last: base_sequence }),
@@ -173,6 +176,18 @@ mod tests {
         assert!(is_behind(&mut failed, stamp(1, 0, 51)));
         assert!(!is_behind(&mut failed, stamp(1, 0, 50)));
         assert!(!is_behind(&mut failed, stamp(1, 0, 51)));
+    }
+
+    #[test]
+    fn later_batches_fail_again_after_a_failed_retry() {
+        for retried in [9, 10] {
+            let mut failed = FailedProducers::default();
+            for sequence in [10, 11, retried] {
+                failed.note(&topic(), PartitionId::new(0), stamp(1, 0, sequence)).unwrap();
+            }
+            assert!(is_behind(&mut failed, stamp(1, 0, retried + 1)));
+            assert!(!is_behind(&mut failed, stamp(1, 0, retried)));
+        }
     }
 
     #[test]

@@ -17,10 +17,11 @@ use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::PartitionId;
 use tidelog_proto::security::{AMQP_TOPIC, AUDIT_TOPIC, PRESENCE_TOPIC};
 use tidelog_raft::{AppendedBatch, BatchObserver, Pending, ProduceError};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::admission::{self, Encoder, Refusal, Terms};
 use super::failed_producers::{FailedProducers, TooManyProducers};
+use super::retry_delay::RetryDelay;
 use crate::access::Access;
 use crate::access::identity::Identity;
 use crate::access::permission::WriteTopic;
@@ -61,6 +62,7 @@ pub struct ProduceSession {
     /// waits for its commit.
     steps: FuturesUnordered<BoxFuture<'static, Step>>,
     failed: FailedProducers,
+    retry_delay: RetryDelay,
     ready: Vec<v1::ProduceAck>,
     _counted: OpenStream,
 }
@@ -107,6 +109,7 @@ impl ProduceSession {
             queues: BTreeMap::new(),
             steps: FuturesUnordered::new(),
             failed: FailedProducers::default(),
+            retry_delay: RetryDelay::default(),
             ready: Vec::new(),
             _counted: counted,
         }
@@ -329,6 +332,12 @@ impl ProduceSession {
     }
 
     fn step_done(&mut self, step: Step) -> Result<(), CallError> {
+        if let Step::Appended(batch, Err(Refusal::Log(ProduceError::UnknownProducer))) = &step
+            && let Some(end) = self.retry_delay.start(Instant::now(), batch.info.deadline)
+        {
+            self.steps.push(sleep_until(end).map(|()| step).boxed());
+            return Ok(());
+        }
         match step {
             Step::Appended(batch, appended) => {
                 let key = batch.key();
