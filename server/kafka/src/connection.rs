@@ -152,11 +152,13 @@ impl Client {
         let (header, rest) = Header::read(bytes)?;
         let api = APIS.iter().find(|api| api.key == header.key);
         let api = api.ok_or(Closing::Unsupported { key: header.key, version: header.version })?;
-        self.producing.note_version(&header);
         if api.usage != Usage::Produce {
             self.drain().await?;
         }
         if header.key == api_versions::Request::KEY {
+            if let Ok(request) = header.request(rest.clone()) {
+                self.producing.note_client(&request);
+            }
             self.read(input);
             return self.write(Some(apis::versions(&self.node, &header, rest)?)).await;
         }

@@ -17,7 +17,7 @@ use tidelog_proto::error_code::ErrorCode;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 use super::call::{Call, partition_id, selector, shortened, signed, topic_ref};
-use super::codec::{Api as _, Writer, api_versions, produce};
+use super::codec::{Writer, api_versions, produce};
 use super::failure::{Failure, INVALID_REQUIRED_ACKS};
 use super::frames::{Closing, Header};
 
@@ -37,8 +37,8 @@ pub(crate) struct Producing {
     bytes: usize,
     /// The correlation ID of the next batch.
     next_id: u64,
-    /// Whether the client has sent a request that needs Kafka 2.4.
-    is_recent_client: bool,
+    /// Whether the client may be asked for a retry that could be needless.
+    retries_safely: bool,
 }
 
 struct Session {
@@ -60,13 +60,13 @@ struct Pending {
 }
 
 impl Producing {
-    /// Learns from any request how recent the client is.
+    /// Learns which software the client is.
     ///
-    /// Only recent clients are asked for a retry that may be needless. That spares kafkajs, which loses records by it:
-    /// after an error, it reuses the sequence numbers of all partitions in the request.
-    pub(crate) fn note_version(&mut self, header: &Header) {
-        self.is_recent_client |=
-            matches!((header.key, header.version), (api_versions::Request::KEY, 3..) | (produce::Request::KEY, 8..));
+    /// librdkafka needs to be asked for retries, and has as many names as it has bindings. Two clients lose records by a
+    /// needless retry. kafkajs, which sends no name, reuses the sequence numbers of all partitions in the request.
+    /// Platformatic's client gives the same numbers to all batches that it sends meanwhile.
+    pub(crate) fn note_client(&mut self, request: &api_versions::Request) {
+        self.retries_safely = !matches!(request.client_software_name.as_str(), "" | "platformatic-kafka");
     }
 
     /// Makes the next request start a new session. All requests must be answered.
@@ -132,7 +132,7 @@ impl Producing {
         if batches.is_empty() {
             return;
         }
-        let encoder = Encoder::Kafka { retries_safely: self.is_recent_client };
+        let encoder = Encoder::Kafka { retries_safely: self.retries_safely };
         let session = self.session.get_or_insert_with(|| Session::start(call, caller, encoder));
         let timeout_ms = u32::try_from(request.timeout_ms).ok().filter(|ms| *ms > 0);
         let joining = if call.version >= ADDS_FROM { Joining::Add } else { Joining::Verify };

@@ -8,17 +8,17 @@ use super::client::{Client, create, produce, start};
 
 /// Sends one record outside of a transaction. Returns its offset, or the error code.
 pub(super) async fn send(client: &mut Client, producer_id: u64, sequence: u32) -> Result<i64, i16> {
-    send_in(11, client, producer_id, sequence).await
-}
-
-async fn send_in(version: i16, client: &mut Client, producer_id: u64, sequence: u32) -> Result<i64, i16> {
     let base_sequence = Some(Sequence::new(sequence));
     let stamp = ProducerStamp { id: ProducerId::new(producer_id), epoch: ProducerEpoch::new(0), base_sequence };
     let mut builder = BatchBuilder::new(Compression::None).producer(stamp);
     builder.push(&NewRecord::default()).unwrap();
-    let response = client.call_in(version, produce("t", 0, builder.finish().unwrap().into_bytes())).await;
+    let response = client.call_in(11, produce("t", 0, builder.finish().unwrap().into_bytes())).await;
     let answer = &response.responses[0].partition_responses[0];
     if answer.error_code == 0 { Ok(answer.base_offset) } else { Err(answer.error_code) }
+}
+
+async fn introduce(client: &mut Client, software: &str) {
+    client.call(api_versions::Request { client_software_name: software.to_owned(), ..Default::default() }).await;
 }
 
 /// Producers send their next batches to a new leader while one still waits at the old leader. If the new leader stores
@@ -26,32 +26,34 @@ async fn send_in(version: i16, client: &mut Client, producer_id: u64, sequence: 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unknown_producer_cannot_overtake_its_oldest_batch() {
     let (broker, _dir) = start(&[]).await;
-    Client::of(&broker).await.call(create("t", 1)).await;
-    // The producers that begin at 70 stand for forgotten ones.
-    for (producer, version, first, offset) in [(1, 7, 0, 0), (2, 7, 70, 2), (3, 8, 0, 4), (4, 12, 70, 6)] {
-        let mut client = Client::of(&broker).await;
-        if version == 7 {
-            client.call_in(3, api_versions::Request::default()).await;
-        }
-        assert_eq!(send_in(version, &mut client, producer, first + 1).await, Err(6));
+    let mut client = Client::of(&broker).await;
+    client.call(create("t", 1)).await;
+    introduce(&mut client, "librdkafka").await;
+    // The producer that begins at 70 stands for a forgotten one.
+    for (producer, first, offset) in [(1, 0, 0), (2, 70, 2)] {
+        assert_eq!(send(&mut client, producer, first + 1).await, Err(6));
         assert_eq!(send(&mut Client::of(&broker).await, producer, first + 2).await, Err(6));
-        assert_eq!(send_in(version, &mut client, producer, first).await, Ok(offset));
-        assert_eq!(send_in(version, &mut client, producer, first + 1).await, Ok(offset + 1));
+        assert_eq!(send(&mut client, producer, first).await, Ok(offset));
+        assert_eq!(send(&mut client, producer, first + 1).await, Ok(offset + 1));
     }
+    // If nothing was overtaken, the same batch comes back.
+    assert_eq!([send(&mut client, 3, 70).await, send(&mut client, 3, 70).await], [Err(6), Ok(4)]);
     broker.stop().await.unwrap();
 }
 
-/// A forgotten producer of kafkajs must get no error, or it reuses sequence numbers in other partitions. An overtaken
-/// batch must not get DUPLICATE_SEQUENCE, which clients report as a success.
+/// A forgotten producer of kafkajs, which sends no name, or of Platformatic must get no error, or it reuses sequence
+/// numbers. An overtaken batch must not get DUPLICATE_SEQUENCE, which clients report as a success.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_older_client_begins_anywhere_and_an_overtaken_batch_is_not_confirmed() {
+async fn a_client_that_retries_badly_begins_anywhere_and_an_overtaken_batch_is_not_confirmed() {
     let (broker, _dir) = start(&[]).await;
-    let mut client = Client::of(&broker).await;
-    client.call(create("t", 1)).await;
-    client.call_in(2, api_versions::Request::default()).await;
-    for (producer, first, offset) in [(1, 0, 0), (2, 70, 1)] {
-        assert_eq!(send_in(7, &mut client, producer, first + 1).await, Ok(offset));
-        assert_eq!(send_in(7, &mut client, producer, first).await, Err(45));
+    Client::of(&broker).await.call(create("t", 1)).await;
+    for (producer, software, first) in [(0, None, 0), (1, Some(""), 70), (2, Some("platformatic-kafka"), 70)] {
+        let mut client = Client::of(&broker).await;
+        if let Some(software) = software {
+            introduce(&mut client, software).await;
+        }
+        assert_eq!(send(&mut client, producer, first + 1).await, Ok(producer.cast_signed()));
+        assert_eq!(send(&mut client, producer, first).await, Err(45));
     }
     broker.stop().await.unwrap();
 }
@@ -61,7 +63,6 @@ async fn only_a_stored_batch_is_called_a_duplicate_also_after_a_restart() {
     let (broker, dir) = start(&[]).await;
     let mut client = Client::of(&broker).await;
     client.call(create("t", 1)).await;
-    assert_eq!(send(&mut Client::of(&broker).await, 1, 5).await, Err(6));
     for sequence in 5..25 {
         assert_eq!(send(&mut client, 1, sequence).await, Ok(i64::from(sequence) - 5));
     }
