@@ -1,6 +1,7 @@
 //! Batches of idempotent producers that arrive out of order.
 
 use tidelog_kafka::codec::api_versions;
+use tidelog_kafka::codec::produce::PartitionProduceResponse;
 use tidelog_proto::batch::{BatchBuilder, Compression, NewRecord, ProducerStamp};
 use tidelog_proto::ids::{ProducerEpoch, ProducerId, Sequence};
 
@@ -8,13 +9,25 @@ use super::client::{Client, create, produce, start};
 
 /// Sends one record outside of a transaction. Returns its offset, or the error code.
 pub(super) async fn send(client: &mut Client, producer_id: u64, sequence: u32) -> Result<i64, i16> {
+    let answer = answer_to(client, producer_id, sequence).await;
+    if answer.error_code == 0 { Ok(answer.base_offset) } else { Err(answer.error_code) }
+}
+
+async fn answer_to(client: &mut Client, producer_id: u64, sequence: u32) -> PartitionProduceResponse {
     let base_sequence = Some(Sequence::new(sequence));
     let stamp = ProducerStamp { id: ProducerId::new(producer_id), epoch: ProducerEpoch::new(0), base_sequence };
     let mut builder = BatchBuilder::new(Compression::None).producer(stamp);
     builder.push(&NewRecord::default()).unwrap();
-    let response = client.call_in(11, produce("t", 0, builder.finish().unwrap().into_bytes())).await;
-    let answer = &response.responses[0].partition_responses[0];
-    if answer.error_code == 0 { Ok(answer.base_offset) } else { Err(answer.error_code) }
+    let mut response = client.call_in(11, produce("t", 0, builder.finish().unwrap().into_bytes())).await;
+    response.responses[0].partition_responses.remove(0)
+}
+
+/// Sends an old sequence number, and returns whether the message calls it stored. The code must not be
+/// DUPLICATE_SEQUENCE: Sarama reuses sequence numbers for other records, and takes that code for a success.
+async fn is_called_stored(client: &mut Client, sequence: u32) -> bool {
+    let answer = answer_to(client, 1, sequence).await;
+    assert_eq!(answer.error_code, 45);
+    answer.error_message.unwrap().contains("was appended")
 }
 
 async fn introduce(client: &mut Client, software: &str) {
@@ -41,13 +54,12 @@ async fn an_unknown_producer_cannot_overtake_its_oldest_batch() {
     broker.stop().await.unwrap();
 }
 
-/// A forgotten producer of kafkajs, which sends no name, or of Platformatic must get no error, or it reuses sequence
-/// numbers. An overtaken batch must not get DUPLICATE_SEQUENCE, which clients report as a success.
+/// A forgotten producer of these clients must get no error, or it reuses sequence numbers. kafkajs sends no name.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_that_retries_badly_begins_anywhere_and_an_overtaken_batch_is_not_confirmed() {
     let (broker, _dir) = start(&[]).await;
     Client::of(&broker).await.call(create("t", 1)).await;
-    for (producer, software, first) in [(0, None, 0), (1, Some(""), 70), (2, Some("platformatic-kafka"), 70)] {
+    for (producer, software, first) in [(0, None, 0), (1, Some("sarama"), 70), (2, Some("platformatic-kafka"), 70)] {
         let mut client = Client::of(&broker).await;
         if let Some(software) = software {
             introduce(&mut client, software).await;
@@ -66,13 +78,13 @@ async fn only_a_stored_batch_is_called_a_duplicate_also_after_a_restart() {
     for sequence in 5..25 {
         assert_eq!(send(&mut client, 1, sequence).await, Ok(i64::from(sequence) - 5));
     }
-    assert_eq!([send(&mut client, 1, 5).await, send(&mut client, 1, 4).await], [Err(46), Err(45)]);
+    assert_eq!([is_called_stored(&mut client, 5).await, is_called_stored(&mut client, 4).await], [true, false]);
     broker.stop().await.unwrap();
 
     let (broker, _unused) = start(&[("data_dir", dir.path().to_str().unwrap())]).await;
     let mut client = Client::of(&broker).await;
     let led = async { while send(&mut client, 1, 24).await != Ok(19) {} };
     tokio::time::timeout(super::client::PATIENCE, led).await.unwrap();
-    assert_eq!([send(&mut client, 1, 5).await, send(&mut client, 1, 4).await], [Err(46), Err(45)]);
+    assert_eq!([is_called_stored(&mut client, 5).await, is_called_stored(&mut client, 4).await], [true, false]);
     broker.stop().await.unwrap();
 }
