@@ -156,7 +156,9 @@ fn every_released_json_field_exists() {
     let (mut found, mut failed) = (BTreeSet::new(), Vec::new());
     let mut run = |(command, rest): (&str, &str), log: &str| {
         let line = format!("{command} {} --output json", rest.replace("DIR", home).replace("LOG", log));
-        let run = cluster.run(&line);
+        // On a busy machine, a bench of a second can end before its first record, and then reports no latencies.
+        let is_empty_bench = |object: &Value| object["type"] == "bench" && object["latency_ms"].is_null();
+        let run = poll(&line, || Some(cluster.run(&line)).filter(|run| !run.objects().iter().any(is_empty_bench)));
         if ![0, 10].contains(&run.code) {
             failed.push(format!("{line}: {}", run.stderr));
         }
