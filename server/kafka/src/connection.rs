@@ -157,7 +157,7 @@ impl Client {
         }
         if header.key == api_versions::Request::KEY {
             if let Ok(request) = header.request(rest.clone()) {
-                self.producing.note_client(&header.client_id, &request);
+                self.producing.note_client(&request);
             }
             self.read(input);
             return self.write(Some(apis::versions(&self.node, &header, rest)?)).await;

@@ -27,6 +27,9 @@ const REQUESTS_MAX: usize = 256;
 /// The first version that adds its partitions to their transaction.
 const ADDS_FROM: i16 = 12;
 
+/// The software names of clients that reuse sequence numbers around a retry, and so lose records. kafkajs sends no name.
+const HARMED_BY_RETRIES: [&str; 3] = ["", "platformatic-kafka", "sarama"];
+
 /// The Produce requests of a connection that are not answered yet.
 #[derive(Default)]
 pub(crate) struct Producing {
@@ -60,15 +63,9 @@ struct Pending {
 }
 
 impl Producing {
-    /// Learns whether the client is librdkafka or Java's, which send to a new leader while a batch waits at the old one.
-    ///
-    /// No other client is asked for a retry that may be needless. kafkajs, Sarama 1.45 and Platformatic's client then
-    /// reuse sequence numbers, and lose records.
-    pub(crate) fn note_client(&mut self, client_id: &str, request: &api_versions::Request) {
-        let (name, version) = (&request.client_software_name, &request.client_software_version);
-        // Bindings of librdkafka replace its name, its version or its default client id, but rarely all three.
-        let is_librdkafka = name.contains("rdkafka") || version.contains("rdkafka") || client_id == "rdkafka";
-        self.retries_safely = is_librdkafka || name.starts_with("confluent-kafka") || name == "apache-kafka-java";
+    /// Learns whether the client may be asked for retries. librdkafka needs them, and programs give it any name.
+    pub(crate) fn note_client(&mut self, request: &api_versions::Request) {
+        self.retries_safely = !HARMED_BY_RETRIES.contains(&request.client_software_name.as_str());
     }
 
     /// Makes the next request start a new session. All requests must be answered.
@@ -223,27 +220,4 @@ impl Pending {
 fn refused(index: i32, Failure { code, message }: Failure) -> produce::PartitionProduceResponse {
     let (error_code, error_message) = (code, message);
     produce::PartitionProduceResponse { index, error_code, error_message, base_offset: -1, ..Default::default() }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn librdkafka_is_recognised_in_its_bindings() {
-        for (client_id, name, version, is_asked) in [
-            ("shop", "librdkafka", "2.3.0", true),
-            ("shop", "confluent-kafka-go", "2.3.0", true),
-            ("shop", "karafka", "v2.4.0-rdkafka-ruby-v0.15.0-librdkafka-v2.3.0", true),
-            ("rdkafka", "zig-kafka", "0.0.1", true),
-            ("shop", "apache-kafka-java", "4.1.2", true),
-            ("shop", "kgo", "1.18.0", false),
-        ] {
-            let mut producing = Producing::default();
-            let request =
-                api_versions::Request { client_software_name: name.into(), client_software_version: version.into() };
-            producing.note_client(client_id, &request);
-            assert_eq!(producing.retries_safely, is_asked, "{name}");
-        }
-    }
 }

@@ -41,7 +41,8 @@ async fn an_unknown_producer_cannot_overtake_its_oldest_batch() {
     let (broker, _dir) = start(&[]).await;
     let mut client = Client::of(&broker).await;
     client.call(create("t", 1)).await;
-    introduce(&mut client, "librdkafka").await;
+    // A program may give librdkafka its own name.
+    introduce(&mut client, "ClickHouse").await;
     // The producer that begins at 70 stands for a forgotten one.
     for (producer, first, offset) in [(1, 0, 0), (2, 70, 2)] {
         assert_eq!(send(&mut client, producer, first + 1).await, Err(6));
@@ -59,7 +60,8 @@ async fn an_unknown_producer_cannot_overtake_its_oldest_batch() {
 async fn a_client_that_retries_badly_begins_anywhere_and_an_overtaken_batch_is_not_confirmed() {
     let (broker, _dir) = start(&[]).await;
     Client::of(&broker).await.call(create("t", 1)).await;
-    for (producer, software, first) in [(0, None, 0), (1, Some("sarama"), 70), (2, Some("platformatic-kafka"), 70)] {
+    let clients = [(0, None, 0), (1, Some(""), 70), (2, Some("sarama"), 70), (3, Some("platformatic-kafka"), 70)];
+    for (producer, software, first) in clients {
         let mut client = Client::of(&broker).await;
         if let Some(software) = software {
             introduce(&mut client, software).await;
