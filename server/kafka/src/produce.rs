@@ -27,8 +27,9 @@ const REQUESTS_MAX: usize = 256;
 /// The first version that adds its partitions to their transaction.
 const ADDS_FROM: i16 = 12;
 
-/// The software names of clients that reuse sequence numbers around a retry, and so lose records. kafkajs sends no name.
-const HARMED_BY_RETRIES: [&str; 3] = ["", "platformatic-kafka", "sarama"];
+/// The software names of clients that a needless retry harms. franz-go (`kgo`) waits 5 s for metadata. The others reuse
+/// sequence numbers, and so lose records. kafkajs sends no name.
+const HARMED_BY_RETRIES: [&str; 4] = ["", "kgo", "platformatic-kafka", "sarama"];
 
 /// The Produce requests of a connection that are not answered yet.
 #[derive(Default)]

@@ -55,19 +55,19 @@ async fn an_unknown_producer_cannot_overtake_its_oldest_batch() {
     broker.stop().await.unwrap();
 }
 
-/// A forgotten producer of these clients must get no error, or it reuses sequence numbers. kafkajs sends no name.
+/// A forgotten producer of these clients must get no error, or it stalls or loses records. kafkajs sends no name.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_that_retries_badly_begins_anywhere_and_an_overtaken_batch_is_not_confirmed() {
     let (broker, _dir) = start(&[]).await;
     Client::of(&broker).await.call(create("t", 1)).await;
-    let clients = [(0, None, 0), (1, Some(""), 70), (2, Some("sarama"), 70), (3, Some("platformatic-kafka"), 70)];
-    for (producer, software, first) in clients {
+    let clients = [None, Some(""), Some("kgo"), Some("sarama"), Some("platformatic-kafka")];
+    for (producer, software) in (0..).zip(clients) {
         let mut client = Client::of(&broker).await;
         if let Some(software) = software {
             introduce(&mut client, software).await;
         }
-        assert_eq!(send(&mut client, producer, first + 1).await, Ok(producer.cast_signed()));
-        assert_eq!(send(&mut client, producer, first).await, Err(45));
+        assert_eq!(send(&mut client, producer, 1).await, Ok(producer.cast_signed()));
+        assert_eq!(send(&mut client, producer, 0).await, Err(45));
     }
     broker.stop().await.unwrap();
 }
