@@ -105,8 +105,9 @@ fn watching_health_prints_every_change() {
     // The first report may come before the partition has a leader.
     assert!(lines.by_ref().any(|line| line == "healthy: 1 broker, 1 partition"));
     let _dir = broker.end(Signal::TERM);
-    let printed: Vec<String> = lines.by_ref().take_while(|line| !line.starts_with("not healthy")).collect();
-    assert!(printed.iter().any(|line| line.contains("no broker answers at")), "{printed:?}");
+    // If the broker stops during a check, the first report lists the calls that failed.
+    assert!(lines.by_ref().any(|line| line.contains("no broker answers at")));
+    assert!(lines.any(|line| line.starts_with("not healthy")));
 }
 
 #[test]
