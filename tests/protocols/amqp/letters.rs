@@ -37,6 +37,14 @@ async fn subscribe(client: &mut Client, name: &str, flag: &str, arguments: &[Arg
     until("the queue has a consumer", is_consumed).await;
 }
 
+/// Binds a queue to `amq.fanout` that holds the message "earlier", and refuses more.
+async fn bind_full_queue(client: &mut Client, name: &str, flag: &str) {
+    let limit = [("x-max-length", Value(b'b', &[1])), ("x-overflow", Value::of_text("reject-publish"))];
+    client.run(&[queue(name, flag, &limit), bind(name, "amq.fanout", "")]).await;
+    client.publish("", name, "earlier").await;
+    until("the queue is full", async || client.count(name).await == Ok(1)).await;
+}
+
 /// Waits until a queue is gone, without using it.
 async fn await_end(client: &mut Client, queue: &str) {
     until("the queue ends", async || client.call(bind(queue, "amq.direct", "")).await == Err(404)).await;
@@ -82,10 +90,8 @@ async fn every_end_of_a_queue_forwards_its_letters_however_long_that_takes() {
 async fn a_kept_letter_waits_until_an_exclusive_queue_has_room() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.client(1).await;
-    let limit = [("x-max-length", Value(b'b', &[1])), ("x-overflow", Value::of_text("reject-publish"))];
-    client.run(&[queue("dead", "exclusive", &limit), bind("dead", "amq.fanout", "")]).await;
+    bind_full_queue(&mut client, "dead", "exclusive").await;
     client.run(&[queue("q", "", &[TO_FANOUT, AT_LEAST_ONCE, SHORT_TTL])]).await;
-    client.publish("", "dead", "earlier").await;
     client.publish("", "q", "letter").await;
     let node = cluster.broker(1).node();
     let is_refused = async || tidelog_amqp::findings(node).iter().any(|it| it.message.contains("is full"));
@@ -93,15 +99,37 @@ async fn a_kept_letter_waits_until_an_exclusive_queue_has_room() {
     client.run(&[consume("dead", "no-ack")]).await;
     assert_eq!(client.next().await.body, "earlier");
     assert_eq!(client.next().await.body, "letter");
+}
 
-    // A letter that another queue has taken is not repeated, so its own queue can end.
-    client.run(&[cancel("dead"), queue("other", "", &[]), bind("other", "amq.fanout", "")]).await;
-    client.publish("", "dead", "earlier").await;
-    client.publish("", "q", "once").await;
+/// A full queue missed a letter that another queue had taken.
+#[tokio::test]
+async fn a_kept_letter_is_retried_only_for_the_queue_that_refused_it() {
+    let cluster = Cluster::start(1).await;
+    let mut client = cluster.client(1).await;
+    bind_full_queue(&mut client, "full", "exclusive").await;
+    client.run(&[queue("other", "", &[]), bind("other", "amq.fanout", "")]).await;
+    client.run(&[queue("q", "", &[TO_FANOUT, AT_LEAST_ONCE, SHORT_TTL])]).await;
+    client.publish("", "q", "letter").await;
     until("the letter arrives", async || client.count("other").await != Ok(0)).await;
+    client.run(&[consume("full", "no-ack")]).await;
+    assert_eq!(client.next().await.body, "earlier");
+    assert_eq!(client.next().await.body, "letter");
     client.run(&[delete("q")]).await;
     until("the queue is removed", async || cluster.state().queues().len() == 1).await;
-    assert_eq!(client.drain("other").await, ["once"]);
+    assert_eq!(client.drain("other").await, ["letter"]);
+}
+
+#[tokio::test]
+async fn each_dropped_copy_of_a_letter_is_counted() {
+    let cluster = Cluster::start(1).await;
+    let mut client = cluster.client(1).await;
+    bind_full_queue(&mut client, "exclusive", "exclusive").await;
+    bind_full_queue(&mut client, "stored", "").await;
+    client.run(&[queue("other", "", &[]), bind("other", "amq.fanout", "")]).await;
+    client.run(&[queue("circle", "", &[TO_FANOUT, SHORT_TTL]), bind("circle", "amq.fanout", "")]).await;
+    client.publish("", "circle", "letter").await;
+    until("three copies are dropped", async || cluster.metric("dead-letter-dropped") == 3.0).await;
+    until("the fourth arrives", async || client.count("other").await == Ok(1)).await;
 }
 
 /// The deletion ignored expired messages that the queue had not reached.

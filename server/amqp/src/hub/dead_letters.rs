@@ -6,7 +6,7 @@
 //! Like a binding, a dead-letter exchange is authorized when it is declared, and outlasts its author. Only letters whose
 //! way the declaration has not fixed within the virtual host need the current rights of the queue's owner.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +36,7 @@ use crate::exclusive::Dead;
 use crate::message::record::header;
 use crate::message::{Message, death};
 use crate::session::rights::{on_queue, on_topic};
-use crate::topology::entry::{Declared, Kind};
+use crate::topology::entry::{Declared, Id, Kind};
 use crate::topology::names;
 use crate::wire::fault::{Code, Result, ensure};
 
@@ -59,11 +59,14 @@ type Barred<'a> = &'a (dyn Fn(&TopicName, Option<&str>) -> Option<String> + Sync
 /// The copies of a letter on their way.
 #[derive(Default)]
 struct Copies {
-    sending: Vec<Sending>,
-    /// Whether the letter stays with its queue if all copies are refused. After fewer refusals, each retry would add a
-    /// duplicate to the other queues.
+    sending: Vec<(Arc<Declared>, Sending)>,
+    /// Whether a refused copy is retried. Otherwise it is dropped.
     is_kept: bool,
 }
+
+/// The queues that a retry of a letter skips, because they have their copy or it was dropped. A new leader does not know
+/// them, and sends duplicates.
+type Served = HashSet<Id>;
 
 /// The last failure of each queue, and its time.
 #[derive(Default)]
@@ -134,16 +137,16 @@ impl Hub {
     /// the permission.
     pub(super) async fn forward_exclusive(self: Arc<Self>, mut dead: mpsc::UnboundedReceiver<Dead>) {
         let failures = Attempts::default();
-        let mut letters = Vec::new();
+        let mut received = Vec::new();
         let mut failed = Vec::new();
         let mut retry_at = Instant::now();
         loop {
-            tokio::select! {
-                _ = dead.recv_many(&mut letters, BATCH) => {}
-                () = sleep_until(retry_at), if !failed.is_empty() => letters.append(&mut failed),
-            }
+            let mut letters: Vec<(Dead, Served)> = tokio::select! {
+                _ = dead.recv_many(&mut received, BATCH) => received.drain(..).map(|it| (it, Served::new())).collect(),
+                () = sleep_until(retry_at), if !failed.is_empty() => std::mem::take(&mut failed),
+            };
             let mut sent = Vec::new();
-            for (queue, item, reason) in &letters {
+            for ((queue, item, reason), served) in &mut letters {
                 let access = queue.session.rights.access("basic.publish");
                 let barred = |topic: &TopicName, virtual_host: Option<&str>| {
                     let access = virtual_host.map_or_else(|| access.clone(), |it| access.in_virtual_host(it));
@@ -151,18 +154,19 @@ impl Hub {
                     (!may_write).then(|| format!("its user is not authorized to write topic:{topic}"))
                 };
                 let keeps = queue.declared.options.keeps_letters;
-                sent.push(self.forward(&queue.declared, item.message.clone(), reason, keeps, &barred).await);
+                sent.push(self.forward(&queue.declared, item.message.clone(), reason, keeps, &barred, served).await);
             }
             if failed.is_empty() {
                 retry_at = Instant::now() + Duration::from_millis(RETRY_MS.into());
             }
-            for ((queue, item, reason), copies) in letters.drain(..).zip(sent) {
+            for ((letter, mut served), copies) in letters.into_iter().zip(sent) {
+                let (queue, ..) = &letter;
                 let is_barred = copies.as_ref().is_err_and(|fault| fault.code == Code::AccessRefused);
                 self.count(Removal::AmqpUnroutable, is_barred.into());
-                if self.has_arrived(&queue.declared, copies, &failures).await || is_barred {
+                if self.has_arrived(&queue.declared, copies, &mut served, &failures).await || is_barred {
                     queue.note_forwarded();
                 } else {
-                    failed.push((queue, item, reason));
+                    failed.push((letter, served));
                 }
             }
         }
@@ -208,17 +212,24 @@ impl Hub {
         };
         let mut member = self.join(&permits, &letters, &topic.name, "dead-letter exchange")?;
         member.request(BATCH);
+        let place = |job: &Job| (job.record().partition, job.record().offset);
+        let mut partly_served: HashMap<_, Served> = HashMap::new();
         while self.led_letters(queue).is_some() {
             let mut next = timeout(4 * INTERVAL, poll_fn(|context| member.poll_next(context))).await.ok();
-            let mut sent: Vec<(Job, _)> = Vec::new();
+            let mut sent: Vec<(Job, _, _)> = Vec::new();
             while let Some((job, record)) = next.transpose().map_err(unavailable)? {
-                sent.push((job, self.forward_record(queue, record).await));
+                let mut served = partly_served.remove(&place(&job)).unwrap_or_default();
+                let copies = self.forward_record(queue, record, &mut served).await;
+                sent.push((job, copies, served));
                 next = poll_fn(|context| member.poll_next(context)).now_or_never();
             }
-            for (job, copies) in sent {
-                if self.has_arrived(queue, copies, failures).await {
+            for (job, copies, mut served) in sent {
+                if self.has_arrived(queue, copies, &mut served, failures).await {
                     job.accept_nowait();
                 } else {
+                    if !served.is_empty() {
+                        partly_served.insert(place(&job), served);
+                    }
                     drop(tidelog_link::settle(
                         vec![job],
                         &settlement::Outcome::Release(v1::Release { delay_ms: RETRY_MS, ..Default::default() }),
@@ -230,7 +241,12 @@ impl Hub {
         Ok(())
     }
 
-    async fn forward_record(self: &Arc<Self>, queue: &Declared, record: v1::Record) -> Result<Copies> {
+    async fn forward_record(
+        self: &Arc<Self>,
+        queue: &Declared,
+        record: v1::Record,
+        served: &mut Served,
+    ) -> Result<Copies> {
         ensure!(header(&record, DLQ_INCOMPLETE).is_none(), PreconditionFailed, "a dead letter has lost its content");
         let reason = match header(&record, DLQ_CAUSE).map(|cause| &**cause) {
             Some(b"expired" | b"retention") => death::EXPIRED,
@@ -252,7 +268,7 @@ impl Hub {
         let is_inherited =
             header(&record, DLQ_TOPIC_ID).zip(own_topic).is_some_and(|(source, own)| source[..] != *own.as_bytes());
         let keeps = queue.options.keeps_letters || is_inherited;
-        self.forward(queue, Message::of_record(record, &queue.name, FRAME_MAX), reason, keeps, &barred).await
+        self.forward(queue, Message::of_record(record, &queue.name, FRAME_MAX), reason, keeps, &barred, served).await
     }
 
     /// Sends the copies of a letter. Unless the queue `keeps` it, it is dropped without a route, and a full queue gets
@@ -264,6 +280,7 @@ impl Hub {
         reason: &str,
         keeps: bool,
         barred: Barred<'_>,
+        served: &mut Served,
     ) -> Result<Copies> {
         message.record_death(&queue.name, reason, self.now_ms());
         (message.exchange, message.delay_ms) = (queue.options.next_exchange.clone().unwrap_or_default(), 0);
@@ -281,8 +298,10 @@ impl Hub {
             }
             routed => routed?,
         };
-        ensure!(!(keeps && targets.is_empty()), NotFound, "no queue is bound for them");
-        targets.retain(|target| !message.would_circle(&target.name));
+        let is_unroutable = targets.is_empty() && served.is_empty();
+        ensure!(!(keeps && is_unroutable), NotFound, "no queue is bound for them");
+        targets.retain(|target| !served.contains(&target.id));
+        let mut dropped: Vec<_> = targets.extract_if(.., |target| message.would_circle(&target.name)).collect();
         let refusal = match &*message.exchange {
             "" => targets.iter().find_map(|target| {
                 let host = target.belongs_to_host().then_some(queue.virtual_host.as_str());
@@ -293,37 +312,49 @@ impl Hub {
         refusal.map_or(Ok(()), |reason| Err(Code::AccessRefused.because(&reason)))?;
         let mut with_room = Vec::new();
         for target in targets {
-            let has_room = self.has_room(&target).await?;
-            ensure!(has_room || !keeps, PreconditionFailed, "{target} is full");
-            // `barred` has checked the rights of the queue's owner, which has no session.
-            let permit = Arc::new(on_topic(&self.own_access, target.topic())?);
-            with_room.extend(has_room.then(|| Destination::new(target, permit)));
+            if self.has_room(&target).await? {
+                // `barred` has checked the rights of the queue's owner, which has no session.
+                let permit = Arc::new(on_topic(&self.own_access, target.topic())?);
+                with_room.push(Destination::new(target, permit));
+            } else {
+                ensure!(!keeps, PreconditionFailed, "{target} is full");
+                dropped.push(target);
+            }
         }
-        self.count(Removal::AmqpUnroutable, with_room.is_empty().into());
-        Ok(Copies { sending: with_room.iter().map(|target| self.send(target, &message)).collect(), is_kept: keeps })
+        self.count(Removal::AmqpUnroutable, if is_unroutable { 1 } else { dropped.len() as u64 });
+        served.extend(dropped.iter().map(|target| target.id));
+        let sending = with_room.iter().map(|to| (Arc::clone(&to.queue), self.send(to, &message))).collect();
+        Ok(Copies { sending, is_kept: keeps })
     }
 
     /// Waits for the copies of a letter, and logs a failure.
-    async fn has_arrived(&self, queue: &Declared, copies: Result<Copies>, failures: &Attempts) -> bool {
+    async fn has_arrived(
+        &self,
+        queue: &Declared,
+        copies: Result<Copies>,
+        served: &mut Served,
+        failures: &Attempts,
+    ) -> bool {
         let mut failure = copies.as_ref().err().map(|fault| fault.text.clone());
         let Copies { sending, is_kept } = copies.unwrap_or_default();
-        let mut is_refused = !sending.is_empty();
-        for mut copy in sending {
+        for (target, mut copy) in sending {
             let outcome = loop {
                 match timeout(INTERVAL, poll_fn(|context| copy.poll(context))).await {
                     Ok(outcome) => break outcome,
                     Err(_) => copy.end_if_deleted(self),
                 }
             };
-            is_refused &= outcome == Outcome::Refused;
-            if let Outcome::Failed(reason) = outcome {
-                failure = Some(reason);
+            match outcome {
+                Outcome::Failed(reason) => failure = Some(reason),
+                Outcome::Refused if is_kept => failure = Some(format!("{target} is full, closing or unreachable")),
+                Outcome::Refused => {
+                    self.count(Removal::AmqpUnroutable, 1);
+                    served.insert(target.id);
+                }
+                Outcome::Done => {
+                    served.insert(target.id);
+                }
             }
-        }
-        if is_refused && is_kept {
-            failure = Some("each queue for them is full, closing or unreachable".to_owned());
-        } else if is_refused {
-            self.count(Removal::AmqpUnroutable, 1);
         }
         let Some(error) = failure else { return true };
         self.report(queue, &error);
