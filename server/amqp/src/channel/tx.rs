@@ -78,7 +78,7 @@ impl Channel {
             }
         }
         self.check_rights()?;
-        self.forget_ended_routes(&mut routed);
+        let missed = self.forget_ended_routes(&mut routed);
         let stored: Targets = routed.iter().flat_map(|it| &it.targets).filter(|it| !it.exclusive).cloned().collect();
         let mut messages = Vec::new();
         for Routed { message, targets, .. } in routed {
@@ -102,6 +102,7 @@ impl Channel {
         }
         self.barrier().await?;
         ensure!(!self.confirms.has_refused, PreconditionFailed, "partial tx completion: a queue has refused a message");
+        self.hub.count(Removal::AmqpQueueDeleted, missed);
         returned.iter().for_each(|(message, _)| self.return_unroutable(message));
         for (tag, verdict) in later {
             self.unacked.remove(&tag).into_iter().for_each(|unacked| self.apply(unacked, verdict));
@@ -116,15 +117,17 @@ impl Channel {
         Ok(())
     }
 
-    /// Forgets the queues that have ended since the publish, if the message has others or can be returned.
-    fn forget_ended_routes(&self, messages: &mut [Routed]) {
+    /// Forgets the queues that have ended since the publish, if the message has others or can be returned. Returns the
+    /// number of copies that the commit drops.
+    fn forget_ended_routes(&self, messages: &mut [Routed]) -> u64 {
+        let mut missed = 0;
         // An exclusive queue ends with its entry. One for direct replies has none.
         let is_removed = |queue: &Declared| !queue.is_for_replies() && self.hub.topology.read().get(queue.id).is_none();
         for routed in messages.iter_mut().filter(|it| !it.targets.is_empty()) {
             let ended: Targets =
                 routed.targets.extract_if(.., |queue| self.hub.is_deleted(queue) || is_removed(queue)).collect();
             if !routed.targets.is_empty() {
-                self.hub.count(Removal::AmqpQueueDeleted, ended.len() as u64);
+                missed += ended.len() as u64;
             } else if routed.is_mandatory {
                 self.hub.metrics.unroutable.inc();
             } else {
@@ -132,6 +135,7 @@ impl Channel {
                 routed.targets = ended;
             }
         }
+        missed
     }
 
     fn take_transaction(&mut self) -> Result<Transaction> {
