@@ -1,10 +1,11 @@
 //! `cluster health`, and how commands select their cluster.
 
+use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
-use tidelog_testkit::poll;
+use tidelog_testkit::{PATIENCE, poll};
 
 use crate::broker::{Broker, free_addresses};
 use crate::dev_cluster::DevCluster;
@@ -99,7 +100,10 @@ fn health_waits_until_the_cluster_is_healthy() {
 fn watching_health_prints_every_change() {
     let broker = Broker::start();
     let mut watching = broker.spawn("cluster health --watch");
-    let mut lines = watching.lines();
+    let (sender, receiver) = mpsc::sync_channel(1);
+    let mut printed = watching.lines();
+    thread::spawn(move || printed.try_for_each(|line| sender.send(line)));
+    let mut lines = std::iter::from_fn(|| receiver.recv_timeout(PATIENCE).ok());
     assert_eq!(lines.next().unwrap(), "healthy: 1 broker, 0 partitions");
     broker.done("topic create t -p 1");
     // The first report may come before the partition has a leader.
