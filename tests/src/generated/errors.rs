@@ -20,7 +20,8 @@ Generated from the code by `just documents`.
 
 A response contains one of these errors for each topic, partition or group that failed. Its message names the value and the limit.
 After a retriable error, the same request may succeed later or at another broker. Producers and consumers of the Rust client
-retry it. Codes below 1000 have the same meaning as in Kafka, and no code is ever reused.
+retry it. Codes below 1000 have the same meaning as in Kafka, and no code is ever reused. Kafka's clients get 45 instead
+of 46, because some take 46 for the success of other records.
 
 | Code | Name | Retriable | What it means | What to do |
 |---|---|---|---|---|
