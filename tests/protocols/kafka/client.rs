@@ -16,7 +16,13 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(30);
 
 pub(super) async fn start(configs: &[(&str, &str)]) -> (Broker, TempDir) {
     let (dir, mut settings) = (tempfile::tempdir().unwrap(), Settings::default());
-    let own = [("listen", "127.0.0.1:0"), ("http_listen", "127.0.0.1:0"), ("disk_reserve_bytes", "0")];
+    let own = [
+        ("listen", "127.0.0.1:0"),
+        ("http_listen", "127.0.0.1:0"),
+        ("disk_reserve_bytes", "0"),
+        // Tests open connections before they use them, which can take long on a busy machine.
+        ("handshake_timeout_ms", "60000"),
+    ];
     for (key, value) in own.iter().chain(&[("data_dir", dir.path().to_str().unwrap())]).chain(configs) {
         settings.set_flag(key, value).unwrap();
     }

@@ -228,12 +228,12 @@ async fn a_new_coordinator_takes_the_end_from_an_old_connection_that_stays_open(
     let (mut clients, deadline) = (Vec::new(), Instant::now() + PATIENCE);
     for id in 1..=3 {
         let broker = cluster.broker(id).unwrap();
-        clients.push((id, Client::of(broker).await, Client::of(broker).await));
-    }
-    // Silent connections would be closed after the handshake timeout.
-    for (_, live, abandoned) in &mut clients {
-        find(live).await;
-        find(abandoned).await;
+        // Each connection sends a request at once. The broker closes silent ones after the handshake timeout.
+        let mut live = Client::of(broker).await;
+        find(&mut live).await;
+        let mut abandoned = Client::of(broker).await;
+        find(&mut abandoned).await;
+        clients.push((id, live, abandoned));
     }
     let producer = loop {
         let first = clients[0].1.call(init(600_000)).await;
