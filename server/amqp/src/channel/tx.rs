@@ -101,8 +101,8 @@ impl Channel {
             self.send_copies(&message, &targets, self.session.pending.charge(0)).await?;
         }
         self.barrier().await?;
-        ensure!(!self.confirms.has_refused, PreconditionFailed, "partial tx completion: a queue has refused a message");
         self.hub.count(Removal::AmqpQueueDeleted, missed);
+        ensure!(!self.confirms.has_refused, PreconditionFailed, "partial tx completion: a queue has refused a message");
         returned.iter().for_each(|(message, _)| self.return_unroutable(message));
         for (tag, verdict) in later {
             self.unacked.remove(&tag).into_iter().for_each(|unacked| self.apply(unacked, verdict));
