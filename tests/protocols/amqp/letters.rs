@@ -120,6 +120,24 @@ async fn a_kept_letter_is_retried_only_for_the_queue_that_refused_it() {
 }
 
 #[tokio::test]
+async fn a_kept_letter_waits_for_a_route_after_its_circling_copy_was_dropped() {
+    let cluster = Cluster::start(1).await;
+    let mut client = cluster.client(1).await;
+    bind_full_queue(&mut client, "full", "exclusive").await;
+    client.run(&[queue("q", "", &[TO_FANOUT, AT_LEAST_ONCE, SHORT_TTL]), bind("q", "amq.fanout", "")]).await;
+    client.publish("", "q", "letter").await;
+    let is_reported =
+        |text: &str| tidelog_amqp::findings(cluster.broker(1).node()).iter().any(|it| it.message.contains(text));
+    until("the letter is refused", async || is_reported("is full")).await;
+    let unbind =
+        Method::QueueUnbind { target: "q".into(), source: "amq.fanout".into(), key: short(""), arguments: table(&[]) };
+    client.run(&[unbind, delete("full")]).await;
+    until("the letter has no route", async || is_reported("no queue is bound")).await;
+    client.run(&[queue("new", "", &[]), bind("new", "amq.fanout", ""), consume("new", "no-ack")]).await;
+    assert_eq!(client.next().await.body, "letter");
+}
+
+#[tokio::test]
 async fn each_dropped_copy_of_a_letter_is_counted() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.client(1).await;

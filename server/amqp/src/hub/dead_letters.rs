@@ -298,8 +298,8 @@ impl Hub {
             }
             routed => routed?,
         };
+        ensure!(!(keeps && targets.is_empty()), NotFound, "no queue is bound for them");
         let is_unroutable = targets.is_empty() && served.is_empty();
-        ensure!(!(keeps && is_unroutable), NotFound, "no queue is bound for them");
         targets.retain(|target| !served.contains(&target.id));
         let mut dropped: Vec<_> = targets.extract_if(.., |target| message.would_circle(&target.name)).collect();
         let refusal = match &*message.exchange {
