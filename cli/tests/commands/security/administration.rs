@@ -89,6 +89,17 @@ fn an_open_cluster_says_that_its_rules_are_not_enforced() {
     assert!(bob.done("whoami").contains("rules are not enforced"));
 }
 
+#[test]
+fn a_low_default_for_batches_does_not_stop_the_audit_log() {
+    let (_broker, admin) = secured("");
+    admin.done("cluster config set batch_bytes_max=128");
+    admin.done("topic create orders");
+    poll("the event is written", || {
+        let events = admin.run("consume __audit -o :end").objects();
+        events.iter().find(|event| event["permission"] == "create topic:orders").map(drop)
+    });
+}
+
 /// Events had only the beginning of a request, and neither its outcome nor its credentials.
 #[test]
 fn the_audit_log_has_each_change_with_its_credential_and_outcome() {

@@ -24,7 +24,9 @@ const BATCH_BYTES: usize = 256 * 1024;
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Records stay for 90 days. Any client can cause records, so the size has a limit too.
-const CONFIGS: [(&str, &str); 4] = [
+const CONFIGS: [(&str, &str); 5] = [
+    // A lower default of the cluster would refuse the batches.
+    ("batch_bytes_max", "1048576"),
     ("retention_ms", "7776000000"),
     ("retention_bytes", "4294967296"),
     ("segment_bytes", "16777216"),
