@@ -26,8 +26,9 @@ fn every_config_that_was_released_can_be_set() {
 #[test]
 fn every_metric_that_was_released_is_exported() {
     let text = document("docs/METRICS.md");
+    let (metrics, _) = text.split_once("## Removals").expect("the table of removals follows the metrics");
     let mut found = BTreeSet::new();
-    for row in text.lines().filter(|line| line.starts_with("| `")) {
+    for row in metrics.lines().filter(|line| line.starts_with("| `")) {
         let cells: Vec<&str> = row.split('|').map(|cell| cell.trim().trim_matches('`')).collect();
         found.insert(format!("{} {}", cells[1], cells[2]));
         let labels = cells[3].split(", ").map(|label| label.trim_matches('`')).filter(|label| !label.is_empty());
