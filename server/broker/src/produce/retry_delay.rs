@@ -36,7 +36,8 @@ mod tests {
 
     #[test]
     fn stream_waits_once_per_interval_and_within_the_deadline() {
-        let (mut delay, now) = (RetryDelay::default(), Instant::now());
+        let mut delay = RetryDelay::default();
+        let now = Instant::now();
         let later = now + INTERVAL;
         assert_eq!(delay.start(now, later), Some(now + DELAY));
         assert_eq!(delay.start(now + DELAY, later), None);
