@@ -150,7 +150,7 @@ try {
   await run(`document.querySelector("#found details").open = true`);
   await shoot("topic");
   await submit("#records form", { filter: 'key == "nobody"' });
-  await says("There are none.");
+  await expect("the search finds no record", `document.querySelector("#records").innerText.includes("There are none.")`);
   await submit("#records form", { filter: 'header.region == "eu" && value.items.0 == "tea"' });
   await says("region: eu");
   await submit("#records form", { from: "yesterday" });

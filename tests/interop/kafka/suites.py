@@ -43,7 +43,7 @@ def kafka_python(cluster):
     # The other files start a Kafka of their own.
     files = [f"test/integration/test_{part}_integration.py" for part in ("admin", "consumer", "producer")]
     packages = ["pytest-mock", "py", "lz4", "xxhash", "zstandard", "python-snappy"]
-    variables = {"KAFKA_URI": f"kafka://{cluster.bootstrap}", "KAFKA_VERSION": "3.0.0", "KAFKA_ROOT": cluster.home}
+    variables = {"KAFKA_URI": f"kafka://{cluster.bootstrap}", "KAFKA_VERSION": "3.9.0", "KAFKA_ROOT": cluster.home}
     return pytest("dpkp/kafka-python", packages, files, **variables)
 
 
