@@ -128,6 +128,22 @@ async fn streams_end_with_the_rights_of_their_user_or_issuer() {
     }
 }
 
+#[tokio::test]
+async fn the_wait_for_a_task_ends_with_each_of_its_rights() {
+    let (cluster, admin, user) = Cluster::secured(1).await;
+    cluster.queue(&[]).await;
+    admin.write("job").await;
+    for need in ["read group:q", "describe topic:t"] {
+        cluster.brokers.allow(ALL).await;
+        let withdraw = async {
+            // The other call waits meanwhile. If it is later, it is refused too.
+            user.expect("GET tasks/q/0/0?wait=300ms", 200, "").await;
+            cluster.brokers.allow(&format!("{ALL}, deny {need}")).await;
+        };
+        tokio::join!(user.expect("GET tasks/q/0/0?wait=30s", 403, need), withdraw);
+    }
+}
+
 /// A call checked the rights only before it read its body, which the caller may delay.
 #[tokio::test]
 async fn rights_that_end_during_a_body_refuse_its_request() {

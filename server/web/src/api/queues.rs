@@ -71,7 +71,6 @@ pub(super) async fn status(mut call: Call<'_>) -> Result<Reply> {
     call.no_body().await?;
     let permit = call.rights.full()?.permit(queue_name(&task.queue)?)?;
     let (_, topic) = call.api.cluster.queue_with(&permit, task.partition, None).await?;
-    on_topic::<DescribeTopic>(call.rights.full()?, &topic.name)?;
     Ok(reply::json(task_object(
         &task,
         Some(wait_for(&mut call, permit, &topic, &task, wait.unwrap_or_default()).await?),
@@ -175,11 +174,13 @@ async fn wait_for(
     task: &TaskId,
     wait: Duration,
 ) -> Result<v1::AwaitRecordResponse> {
+    let mut of_topic = on_topic::<DescribeTopic>(call.rights.full()?, &topic.name)?;
     call.rights.admit(Rate::FetchBytes, 0).await?;
     let TaskId { queue, partition, offset } = task.clone();
     let request = v1::AwaitRecordRequest { queue, partition, offset, wait_ms: 0 };
     let mut watched = permit.clone();
-    let revoked = call.rights.revoked(Box::new(move |access| access.renew(&mut watched)));
+    let revoked =
+        call.rights.revoked(Box::new(move |access| access.renew(&mut watched).and(access.renew(&mut of_topic))));
     let found = unless(revoked, call.api.cluster.task_status(&permit, topic, request, Instant::now() + wait)).await?;
     call.rights.charge(Rate::FetchBytes, found.result.as_ref().map_or(0, bytes::Bytes::len));
     Ok(found)
