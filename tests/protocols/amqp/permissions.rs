@@ -9,7 +9,7 @@ use tidelog_proto::api::v1::queues_client::QueuesClient;
 
 use super::client::*;
 use super::cluster::{Cluster, signed};
-use crate::users::{ALL, Users as _};
+use crate::users::{ALL, Users as _, until};
 
 const READ: &str = "read group:q, read topic:q";
 
@@ -43,6 +43,8 @@ fn rows(method: &Method) -> Vec<Row> {
             one(queue("d", "exclusive", &[]), "alter group:d"),
             one(queue("e", "", &[("x-dead-letter-exchange", x)]),
                 "alter group:e, create topic:e, read topic:e, write topic:x, create topic:e.dlq, write topic:e.dlq"),
+            one(queue("f", "exclusive", &[("x-dead-letter-exchange", Value::of_text("")),
+                ("x-dead-letter-routing-key", Value::of_text("native"))]), "alter group:f, read topic:f, write topic:t"),
             one(queue("kept", "auto-delete", &[]), "delete group:kept, describe topic:t"),
         ],
         QueueBind { .. } => vec![one(bind("q", "x", "new"), "read topic:x, alter group:q, write topic:q")],
@@ -181,4 +183,67 @@ async fn a_dead_letter_exchange_for_a_native_queue_needs_the_permission_to_read_
     assert_eq!(attempt(&cluster, &declare, ALL).await, Ok(()));
     // Its letters must not travel with the rights of an earlier owner.
     assert_eq!(cluster.state().queues().next().unwrap().owner.as_ref().unwrap().user.as_str(), "ana");
+}
+
+/// A claim makes the publishes of all other virtual hosts unroutable.
+#[tokio::test]
+async fn a_user_that_may_only_describe_a_native_queue_does_not_claim_it() {
+    let cluster = Cluster::secured(1).await;
+    cluster.create_native("q", "t").await;
+    cluster.client(1).await.run(&[exchange("x", "direct", &[])]).await;
+    let topology_end = || cluster.brokers.high_watermark(1, "__amqp", 0);
+    let before = topology_end();
+    let unbind = Method::QueueUnbind { target: "q".into(), source: "x".into(), key: short(""), arguments: table(&[]) };
+    let cases = [
+        (vec![get("q")], Err(403)),
+        (vec![consume("q", "")], Err(403)),
+        (vec![Method::QueuePurge { name: "q".into(), no_wait: false }], Err(403)),
+        (vec![delete("q")], Err(403)),
+        (vec![bind("q", "x", "")], Err(403)),
+        (vec![publish("", "q")], Err(403)),
+        (vec![queue("q", "auto-delete", &[])], Err(403)),
+        (vec![unbind], Ok(())),
+        (vec![queue("q", "", &[])], Ok(())),
+        (vec![queue("q", "", &[("x-queue-type", Value::of_text("quorum"))])], Ok(())),
+        (vec![queue("q", "passive", &[]), queue("", "passive", &[])], Ok(())),
+    ];
+    for (methods, expected) in cases {
+        let answer = attempt(&cluster, &methods, "describe group:q, describe topic:t, describe topic:x").await;
+        assert_eq!(answer, expected, "{methods:?}");
+        assert_eq!(topology_end(), before, "{methods:?}");
+    }
+    assert_eq!(attempt(&cluster, &[get("q")], "read group:q, read topic:t").await, Ok(()));
+    assert!(topology_end() > before);
+}
+
+#[tokio::test]
+async fn a_barred_dead_letter_claims_no_native_queue() {
+    let cluster = Cluster::secured(1).await;
+    cluster.create_native("shop.q", "t").await;
+    cluster.brokers.allow(&format!("{ALL}, deny write topic:t")).await;
+    let mut client = cluster.as_ana().await;
+    let own = queue("own", "exclusive", &[("x-dead-letter-exchange", Value::of_text(""))]);
+    client.run(&[own, bind("own", "amq.fanout", ""), consume("own", "")]).await;
+    client.publish("amq.fanout", "shop.q", "m").await;
+    client.next().await;
+    client.send(Method::Reject { tag: 1, requeue: false }).await;
+    until("the letter is barred", async || !tidelog_amqp::findings(cluster.broker(1).node()).is_empty()).await;
+
+    let mut in_shop = Client::open(cluster.broker(1), &cluster.admin, "shop").await.unwrap();
+    assert_eq!(in_shop.count("q").await, Ok(0));
+}
+
+#[tokio::test]
+async fn the_dead_letter_exchange_of_an_exclusive_queue_outlasts_the_rights_of_its_user() {
+    let cluster = Cluster::secured(1).await;
+    let mut admin = cluster.client(1).await;
+    admin.run(&[queue("dead", "", &[]), bind("dead", "amq.fanout", ""), consume("dead", "no-ack")]).await;
+    let mut client = cluster.as_ana().await;
+    let own = queue("own", "exclusive", &[("x-dead-letter-exchange", Value::of_text("amq.fanout"))]);
+    client.run(&[own, consume("own", "")]).await;
+    client.publish("", "own", "m").await;
+    client.next().await;
+    cluster.brokers.allow(&format!("{ALL}, deny write topic:amq.fanout")).await;
+    client.send(Method::Reject { tag: 1, requeue: false }).await;
+    assert_eq!(admin.next().await.body, "m");
 }

@@ -326,8 +326,9 @@ impl Channel {
     }
 
     async fn readable(&self, access: &Access, name: String) -> Result<(Arc<Declared>, MemberPermits)> {
-        let queue = self.queue(access, name).await?;
-        may_read(&self.session.rights, access, &queue).map(|permits| (queue, permits))
+        let rights = &self.session.rights;
+        let queue = self.queue(access, name, &|queue| may_read(rights, access, queue).map(drop)).await?;
+        may_read(rights, access, &queue).map(|permits| (queue, permits))
     }
 
     fn open_replies(&self, no_ack: bool) -> Result<Arc<Declared>> {

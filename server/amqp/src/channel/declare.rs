@@ -1,20 +1,17 @@
-//! The methods of exchanges and queues, with their permissions. An exchange counts as the topic of its name.
+//! The methods of exchanges and queues.
 
 use std::sync::Arc;
 
 use tidelog_broker::access::Access;
-use tidelog_broker::access::permission::{
-    AlterGroup, AlterTopic, CreateTopic, DeleteGroup, DeleteTopic, DescribeGroup, DescribeTopic, ReadGroup, ReadTopic,
-    SeekGroup, WriteTopic,
-};
+use tidelog_broker::access::permission::{AlterGroup, CreateTopic, DeleteTopic, DescribeTopic};
 use tidelog_broker::removal::Removal;
 use tidelog_proto::security::{Operation, Resource};
 
 use super::{Channel, unexpected};
 use crate::errors::{Retries, unavailable};
-use crate::hub::permitted::{MayAlter, MayCreate};
+use crate::hub::permitted::MayClaim;
 use crate::hub::send::reply_queue;
-use crate::session::rights::{access_to, on_queue, on_topic};
+use crate::session::rights::{access_to, on_topic};
 use crate::topology::arguments::{Matching, Options};
 use crate::topology::entry::{Declared, Entry, Kind, key_of, new_id};
 use crate::topology::names::{self, REPLY_TO};
@@ -54,10 +51,8 @@ impl Channel {
             }
             Method::QueuePurge { name, no_wait } => {
                 self.barrier().await?;
-                let queue = self.queue(access, name).await?;
-                let access = &access_to(access, &queue);
-                let permit = self.session.rights.on_queue::<SeekGroup>(access, &queue)?;
-                self.session.rights.on_topic::<ReadTopic>(access, &queue, queue.topic())?;
+                let queue = self.queue(access, name, &|queue| self.may_purge(access, queue).map(drop)).await?;
+                let permit = self.may_purge(access, &queue)?;
                 let purged = self.hub.purge(&permit, &queue).await?;
                 self.hub.count(Removal::AmqpPurged, purged);
                 return Ok((no_wait, Method::QueuePurgeOk { messages: capped(purged) }));
@@ -90,18 +85,18 @@ impl Channel {
     }
 
     /// Returns a queue that this connection may use.
-    pub(super) async fn queue(&self, access: &Access, name: String) -> Result<Arc<Declared>> {
+    pub(super) async fn queue(&self, access: &Access, name: String, may_claim: MayClaim<'_>) -> Result<Arc<Declared>> {
         let name = if name.is_empty() { self.last_queue.clone() } else { Some(name) };
         let name = name.ok_or_else(|| fault!(NotFound, "no previously declared queue"))?;
         let wanted = self.session.named(Kind::Queue, name);
         self.may_describe(access, &wanted).await?;
-        let queue = self.hub.find_queue(&wanted).await?.ok_or_else(|| fault!(NotFound, "no {wanted}"))?;
+        let queue = self.hub.find_queue(&wanted, may_claim).await?.ok_or_else(|| fault!(NotFound, "no {wanted}"))?;
         self.check_owner(&queue, queue.exclusive).map(|()| queue)
     }
 
     /// Like [`Channel::queue`], but a dormant queue is missing, so that no publisher relies on it.
-    async fn unexpired_queue(&self, access: &Access, name: String) -> Result<Arc<Declared>> {
-        let queue = self.queue(access, name).await?;
+    async fn unexpired_queue(&self, access: &Access, name: String, may_claim: MayClaim<'_>) -> Result<Arc<Declared>> {
+        let queue = self.queue(access, name, may_claim).await?;
         ensure!(!self.hub.topology.read().is_dormant(&queue), NotFound, "no {queue}");
         Ok(queue)
     }
@@ -149,21 +144,26 @@ impl Channel {
             wanted.name = format!("amq.gen-{}", key_of(new_id()));
         } else if !is_passive {
             check_name(&wanted)?;
+        } else if wanted.name.is_empty() {
+            wanted.name = self.last_queue.clone().ok_or_else(|| fault!(NotFound, "no previously declared queue"))?;
         }
         let retries = Retries::new();
         let (messages, consumers) = loop {
             let declared = async {
+                self.may_describe(access, &wanted).await?;
                 // A look at a queue of another protocol does not claim it for this virtual host.
-                if is_passive
-                    && !wanted.name.is_empty()
-                    && self.hub.known(&wanted).is_none()
+                if self.hub.native_queue(&wanted.native()).is_some()
+                    && self.hub.entry_of_queue(&wanted).await?.is_none()
                     && let Some(native) = self.hub.adoptable(&wanted.native())
+                    && (is_passive || !wanted.exclusive && self.is_observer(access, &wanted))
                 {
-                    self.may_describe(access, &wanted).await?;
+                    if !is_passive {
+                        self.may_create(access, &wanted, &Options::of(&wanted)?)?;
+                    }
                     return Box::pin(self.hub.native_counts(&native)).await;
                 }
                 let queue = match is_passive {
-                    true => self.unexpired_queue(access, wanted.name.clone()).await?,
+                    true => self.unexpired_queue(access, wanted.name.clone(), &never_claim).await?,
                     false => self.create_queue(access, &mut wanted).await?,
                 };
                 self.hub.touch(&queue).await?;
@@ -177,18 +177,14 @@ impl Channel {
                 counts => break counts?,
             }
         };
-        if !wanted.name.is_empty() {
-            self.last_queue = Some(wanted.name);
-        }
-        let name = self.last_queue.clone().unwrap_or_default();
-        Ok(Method::QueueDeclareOk { name, messages: capped(messages), consumers: capped(consumers) })
+        self.last_queue = Some(wanted.name.clone());
+        Ok(Method::QueueDeclareOk { name: wanted.name, messages: capped(messages), consumers: capped(consumers) })
     }
 
     /// Returns the queue that a declaration asks for, and creates it if it is missing.
     async fn create_queue(&self, access: &Access, wanted: &mut Entry) -> Result<Arc<Declared>> {
         let hub = &self.hub;
         let options = Options::of(wanted)?;
-        self.may_describe(access, wanted).await?;
         let retries = Retries::new();
         let mut is_permitted = false;
         loop {
@@ -202,6 +198,7 @@ impl Channel {
                 Some(queue)
                     if !wanted.exclusive
                         && wanted.check_same(&queue).is_err()
+                        && !self.is_observer(access, &queue)
                         && hub.topology.read().is_replaceable(&queue) =>
                 {
                     wanted.native_name.clone_from(&queue.native_name);
@@ -282,81 +279,10 @@ impl Channel {
             .or_else(|fault| if fault.code == Code::AccessRefused { Ok(()) } else { Err(fault) })
     }
 
-    /// Authorizes the use of a queue's name, whether the queue exists or not.
-    async fn may_describe(&self, access: &Access, wanted: &Entry) -> Result<()> {
-        if self.hub.known(wanted).is_none() {
-            self.hub.catch_up().await?;
-        }
-        self.session
-            .rights
-            .on_queue::<DescribeGroup>(&self.to_queue(access, &wanted.name), &self.entry_named(&wanted.name))
-            .map(drop)
-    }
-
-    /// Authorizes an alternate or a dead-letter exchange. For the default exchange without a key, each letter is checked.
-    fn may_pass_on(&self, access: &Access, wanted: &Entry, options: &Options) -> Result<()> {
-        let Some(exchange) = &options.next_exchange else { return Ok(()) };
-        self.session.rights.on_topic::<ReadTopic>(&self.in_host(access), wanted, &wanted.native())?;
-        if !exchange.is_empty() {
-            on_topic::<WriteTopic>(&self.in_host(access), &names::topic(&wanted.virtual_host, exchange))?;
-        } else if let Some(name) = &options.dead_letter_key {
-            let target = self.entry_named(name);
-            self.session.rights.on_topic::<WriteTopic>(&self.to_queue(access, name), &target, &target.native())?;
-        }
-        Ok(())
-    }
-
-    fn may_create(&self, caller: &Access, wanted: &Entry, options: &Options) -> Result<MayCreate> {
-        let native = wanted.native();
-        let ends_by_itself = wanted.auto_delete || options.expires_ms.is_some();
-        let is_native = self.hub.native_queue(&native).is_some();
-        // The rules of the virtual host grant no topic that was there before.
-        let reuses_letters = options.next_exchange.is_some()
-            && !self.hub.inherits_letters(wanted)
-            && !self.hub.has_topic(&native)
-            && self.hub.has_topic(&names::dead_letters(&native));
-        let is_in_host = wanted.exclusive || wanted.creates_topic && !reuses_letters;
-        let access = &if is_in_host { self.in_host(caller) } else { caller.clone() };
-        if !is_native || *options != (Options { counts_deliveries: options.counts_deliveries, ..Options::default() }) {
-            self.session.rights.on_queue::<AlterGroup>(access, wanted)?;
-        }
-        if is_native {
-            let topic = self.hub.topic_of(native.clone());
-            on_topic::<DescribeTopic>(access, &topic)?;
-            if !options.configs().is_empty() || options.next_exchange.is_some() {
-                on_topic::<ReadTopic>(access, &topic)?;
-            }
-            let letters = names::dead_letters(&native);
-            // The broker will consume the existing dead letters for this user.
-            if options.next_exchange.is_some() && self.hub.native_queue(&letters).is_some() {
-                on_queue::<ReadGroup>(access, &letters)?;
-                on_topic::<ReadTopic>(access, &self.hub.topic_of(letters))?;
-            }
-        } else if !wanted.exclusive {
-            self.session.rights.on_topic::<ReadTopic>(access, wanted, &native)?;
-            let is_compacted = self.hub.settings(&native).is_some_and(|topic| topic.cleanup_policy.compacts());
-            ensure!(!is_compacted, PreconditionFailed, "{wanted} would lose messages in the compacted topic {native}");
-            if options.next_exchange.is_some() {
-                on_topic::<CreateTopic>(access, &names::dead_letters(&native))?;
-                on_topic::<WriteTopic>(access, &names::dead_letters(&native))?;
-            }
-        }
-        if wanted.creates_topic {
-            self.session.rights.on_topic::<CreateTopic>(access, wanted, &native)?;
-        } else if is_native && ends_by_itself {
-            self.session.rights.on_queue::<DeleteGroup>(access, wanted)?;
-        }
-        self.may_pass_on(caller, wanted, options).map(|()| MayCreate)
-    }
-
     async fn delete_queue(&mut self, access: &Access, name: String, if_unused: bool, if_empty: bool) -> Result<u64> {
         self.barrier().await?;
-        let queue = self.queue(access, name).await?;
-        let access = &access_to(access, &queue);
-        let permit = self.session.rights.on_queue::<DeleteGroup>(access, &queue)?;
-        if queue.storage.get().is_some_and(|storage| storage.is_own) {
-            self.session.rights.on_topic::<DeleteTopic>(access, &queue, queue.topic())?;
-        }
+        let queue = self.queue(access, name, &|queue| self.may_delete(access, queue).map(drop)).await?;
+        let permit = self.may_delete(access, &queue)?;
         self.hub.delete_checked(&permit, &queue, if_unused, if_empty).await
     }
 
@@ -365,8 +291,10 @@ impl Channel {
         let is_key_implied = name.is_empty() && key.0.is_empty();
         let source = self.exchange(access, source).await?;
         let target = match kind {
-            Kind::Queue if is_added => self.unexpired_queue(access, name).await?,
-            Kind::Queue => self.queue(access, name).await?,
+            Kind::Queue if is_added => {
+                self.unexpired_queue(access, name, &|queue| self.may_bind(access, &source, queue).map(drop)).await?
+            }
+            Kind::Queue => self.queue(access, name, &never_claim).await?,
             _ => self.exchange(access, name).await?,
         };
         let key = if is_key_implied { target.name.as_bytes() } else { &key.0 }.to_vec();
@@ -380,39 +308,18 @@ impl Channel {
         if self.hub.topology.read().get(entry.binding_id()).is_some() == is_added {
             return Ok(());
         }
-        let to_target = &access_to(access, &target);
-        let may_alter = match kind {
-            Kind::Queue => MayAlter::from(self.session.rights.on_queue::<AlterGroup>(to_target, &target)?),
-            _ => MayAlter::from(on_topic::<AlterTopic>(to_target, &target.native)?),
-        };
         if !is_added {
+            let may_alter = self.may_alter(access, &target)?;
             self.await_letters(&source).await?;
             return self.hub.unbind(may_alter, &entry).await;
         }
-        let may_read = on_topic::<ReadTopic>(&self.in_host(access), &source.native)?;
-        let may_write = self.session.rights.on_topic::<WriteTopic>(to_target, &target, target.topic())?;
-        self.hub.bind((may_alter, may_read, may_write), source, target, entry).await
+        self.hub.bind(self.may_bind(access, &source, &target)?, source, target, entry).await
     }
 
     /// Lets the messages that were rejected so far take the present routes of an exchange.
     async fn await_letters(&mut self, exchange: &Declared) -> Result<()> {
         self.settled().await?;
         Box::pin(self.hub.await_letters_through(exchange)).await
-    }
-
-    fn in_host(&self, access: &Access) -> Access {
-        access.in_virtual_host(&self.session.virtual_host)
-    }
-
-    /// Returns the access to the queue with a name, which need not exist.
-    fn to_queue(&self, access: &Access, name: &str) -> Access {
-        if self.hub.is_foreign(&self.session.virtual_host, name) { access.clone() } else { self.in_host(access) }
-    }
-
-    /// Returns the entry of a queue, or else one with only its name.
-    fn entry_named(&self, name: &str) -> Entry {
-        let wanted = self.session.named(Kind::Queue, name.to_owned());
-        self.hub.known(&wanted).map_or(wanted, |queue| Entry::clone(&queue))
     }
 
     fn check_owner(&self, queue: &Declared, is_exclusive: bool) -> Result<()> {
@@ -446,6 +353,11 @@ pub(super) fn summary(method: &Method) -> String {
 fn check_name(wanted: &Entry) -> Result<()> {
     ensure!(!wanted.name.starts_with("amq."), AccessRefused, "the name of {wanted} contains reserved prefix 'amq.*'");
     Ok(())
+}
+
+/// Treats a native queue that no virtual host has as missing.
+fn never_claim(queue: &Declared) -> Result<()> {
+    Err(fault!(NotFound, "no {queue}"))
 }
 
 /// As in RabbitMQ, deleting what is missing succeeds.

@@ -40,7 +40,10 @@ impl Channel {
         if is_confirmed && !self.hub.is_caught_up() {
             Box::pin(self.await_topology()).await?;
         }
-        let targets = self.hub.route(&self.session.virtual_host, &mut message).await?;
+        let rights = &self.session.rights;
+        let may_claim =
+            |queue: &Declared| on_topic::<WriteTopic>(&rights.access("basic.publish"), queue.topic()).map(drop);
+        let targets = self.hub.route(&self.session.virtual_host, &mut message, &may_claim).await?;
         let destinations = self.authorize(&message, &targets)?;
         match &mut self.transaction {
             Some(_) if targets.is_empty() && !is_mandatory => Ok(()),

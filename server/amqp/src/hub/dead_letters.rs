@@ -149,6 +149,9 @@ impl Hub {
             for ((queue, item, reason), served) in &mut letters {
                 let access = queue.session.rights.access("basic.publish");
                 let barred = |topic: &TopicName, virtual_host: Option<&str>| {
+                    if has_fixed_way(&queue.declared) && virtual_host.is_some() {
+                        return None;
+                    }
                     let access = virtual_host.map_or_else(|| access.clone(), |it| access.in_virtual_host(it));
                     let may_write = access.may(Operation::Write, Resource::Topic(topic.as_str()));
                     (!may_write).then(|| format!("its user is not authorized to write topic:{topic}"))
@@ -291,7 +294,10 @@ impl Hub {
         if !self.is_caught_up() {
             Box::pin(self.catch_up()).await?;
         }
-        let mut targets = match self.route(&queue.virtual_host, &mut message).await {
+        let check =
+            |refusal: Option<String>| refusal.map_or(Ok(()), |reason| Err(Code::AccessRefused.because(&reason)));
+        let may_claim = |target: &Declared| check(barred(target.topic(), None));
+        let mut targets = match self.route(&queue.virtual_host, &mut message, &may_claim).await {
             Err(fault) if fault.code == Code::NotFound => {
                 self.metrics.unroutable.inc();
                 Vec::new()
@@ -309,7 +315,7 @@ impl Hub {
             }),
             name => barred(&names::topic(&queue.virtual_host, name), Some(&queue.virtual_host)),
         };
-        refusal.map_or(Ok(()), |reason| Err(Code::AccessRefused.because(&reason)))?;
+        check(refusal)?;
         let mut with_room = Vec::new();
         for target in targets {
             if self.has_room(&target).await? {

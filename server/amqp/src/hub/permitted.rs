@@ -7,12 +7,16 @@ use tidelog_broker::access::permit::Permit;
 use tidelog_broker::removal::Removal;
 
 use super::Hub;
+use crate::channel::permissions::MayCreate;
 use crate::session::Session;
 use crate::topology::entry::{Declared, Entry, Id, new_id};
 use crate::wire::fault::Result;
 
-/// The result of a channel's `may_create`. Which permits a new queue needs depends on its arguments.
-pub(crate) struct MayCreate;
+/// Proves that the caller may alter the target of a binding, read its source, and write to its target.
+pub(crate) type MayBind = (MayAlter, Permit<ReadTopic>, Permit<WriteTopic>);
+
+/// Authorizes the first use of a native queue. That use takes the queue from all other virtual hosts.
+pub(crate) type MayClaim<'a> = &'a (dyn Fn(&Declared) -> Result<()> + Sync);
 
 /// Proves that the caller may change the bindings to a queue or an exchange.
 pub(crate) struct MayAlter(());
@@ -63,7 +67,7 @@ impl Hub {
 
     pub(crate) async fn bind(
         &self,
-        _: (MayAlter, Permit<ReadTopic>, Permit<WriteTopic>),
+        _: MayBind,
         source: Arc<Declared>,
         target: Arc<Declared>,
         binding: Entry,

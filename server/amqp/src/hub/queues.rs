@@ -15,6 +15,7 @@ use tidelog_proto::security::{Operation, Resource};
 use tidelog_raft::metadata::Queue;
 use tokio::time::timeout;
 
+use super::permitted::MayClaim;
 use super::{Hub, Lease, Live, Signal};
 use crate::errors::{PATIENCE, Retries, unavailable};
 use crate::exclusive::ExclusiveQueue;
@@ -36,18 +37,26 @@ pub(super) enum Phase {
 }
 
 impl Hub {
-    /// Returns the queue with the name of `wanted`. A queue that another protocol has created gets an entry.
-    pub(crate) async fn find_queue(&self, wanted: &Entry) -> Result<Option<Arc<Declared>>> {
+    /// Returns the queue with the name of `wanted`. A queue that another protocol has created is claimed for the
+    /// virtual host, unless `may_claim` fails.
+    pub(crate) async fn find_queue(&self, wanted: &Entry, may_claim: MayClaim<'_>) -> Result<Option<Arc<Declared>>> {
         if let Some(queue) = self.entry_of_queue(wanted).await? {
             return Ok(self.open(&queue).await?.then_some(queue));
         }
-        let Some(number) = self.adoptable(&wanted.native()).map(|queue| queue.number.get()) else {
-            return Ok(None);
+        let Some(native) = self.adoptable(&wanted.native()) else { return Ok(None) };
+        let id = new_id();
+        let entry = Entry {
+            virtual_host: wanted.virtual_host.clone(),
+            name: wanted.name.clone(),
+            durable: true,
+            is_adopted: true,
+            ..Kind::Queue.entry()
         };
-        let (id, virtual_host, name) = (new_id(), wanted.virtual_host.clone(), wanted.name.clone());
-        let entry = Entry { virtual_host, name, durable: true, is_adopted: true, ..Kind::Queue.entry() };
-        self.claim(id, entry, Some(created(id, number, Vec::new()))).await?;
-        Box::pin(self.find_queue(wanted)).await
+        let unclaimed = Declared::new(id, entry.clone());
+        unclaimed.storage.get_or_init(|| Storage::new(self.topic_of(wanted.native()), native.topic_id, false));
+        may_claim(&unclaimed)?;
+        self.claim(id, entry, Some(created(id, native.number.get(), Vec::new()))).await?;
+        Box::pin(self.find_queue(wanted, may_claim)).await
     }
 
     /// Returns a native queue that no virtual host has.

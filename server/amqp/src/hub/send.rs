@@ -13,6 +13,7 @@ use tidelog_raft::ClusterClock;
 use tokio::sync::oneshot;
 
 use super::Hub;
+use super::permitted::MayClaim;
 use crate::message::Message;
 use crate::message::record::{Headers, Terms};
 use crate::metrics::Counted;
@@ -67,10 +68,15 @@ pub(crate) enum Sending {
 
 impl Hub {
     /// Returns the queues of a message, and removes its header `BCC`.
-    pub(crate) async fn route(&self, virtual_host: &str, message: &mut Message) -> Result<Targets> {
+    pub(crate) async fn route(
+        &self,
+        virtual_host: &str,
+        message: &mut Message,
+        may_claim: MayClaim<'_>,
+    ) -> Result<Targets> {
         let targets = match self.known_route(virtual_host, message) {
             Some(targets) if !targets.is_empty() && targets.iter().all(|queue| self.is_open(queue)) => targets,
-            _ => Box::pin(self.find_route(virtual_host, message)).await?,
+            _ => Box::pin(self.find_route(virtual_host, message, may_claim)).await?,
         };
         message.set_header("BCC", None);
         self.metrics.unroutable.inc_by(targets.is_empty().into());
@@ -144,12 +150,12 @@ impl Hub {
     }
 
     /// Returns the queue that a key of the default exchange names, if it takes messages.
-    async fn find_target(&self, wanted: &Entry) -> Result<Option<Arc<Declared>>> {
+    async fn find_target(&self, wanted: &Entry, may_claim: MayClaim<'_>) -> Result<Option<Arc<Declared>>> {
         let is_dormant = |queue: &Arc<Declared>| self.topology.read().is_dormant(queue);
         if self.known(wanted).as_ref().is_some_and(is_dormant) {
             self.catch_up().await?;
         }
-        let found = self.find_queue(wanted).await?;
+        let found = self.find_queue(wanted, may_claim).await?;
         if found.is_none()
             && let Some(holder) = self.holder(Kind::Queue, wanted.native().as_str())
             && !holder.is_named_like(wanted)
@@ -160,7 +166,7 @@ impl Hub {
         Ok(found.filter(|queue| !is_dormant(queue)))
     }
 
-    async fn find_route(&self, virtual_host: &str, message: &mut Message) -> Result<Targets> {
+    async fn find_route(&self, virtual_host: &str, message: &mut Message, may_claim: MayClaim<'_>) -> Result<Targets> {
         let named =
             |kind: Kind, name: &str| Entry { virtual_host: virtual_host.into(), name: name.into(), ..kind.entry() };
         let mut targets = Targets::new();
@@ -168,7 +174,7 @@ impl Hub {
             for key in message.keys() {
                 let Ok(name) = str::from_utf8(key) else { continue };
                 let queue = match reply_queue(name) {
-                    None => self.find_target(&named(Kind::Queue, name)).await?,
+                    None => self.find_target(&named(Kind::Queue, name), may_claim).await?,
                     found => found,
                 };
                 targets.extend(queue.filter(|queue| targets.iter().all(|other| other.id != queue.id)));
