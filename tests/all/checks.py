@@ -134,7 +134,7 @@ CHECKS = [
     Check("recipes/containers", 15, '"$RECIPES_PYTHON" packaging/recipes/check "$TIDELOG"', NAMESPACES),
     Check("recipes/image", 10, "packaging/recipes/image", "buildah"),
 
-    Check("packages/archives", 15, 'packaging/check-archives "$TIDELOG"', "dpkg-deb objdump"),
+    Check("packages/archives", 15, 'packaging/check-archives "$TIDELOG"', "cargo dpkg-deb objdump"),
     Check("packages/crates", 15, "packaging/crates --no-verify --allow-dirty --quiet", "cargo"),
     Check("packages/install", 150, "packaging/check", "compiler"),
     Check("packages/optimised", 180, 'program=$(packaging/optimise) && packaging/check-archives "$program"',

@@ -27,6 +27,7 @@ OTHER_SCRIPTS = {
 # Scripts that a check starts, by the file that starts them. Imported modules need no entry.
 STARTED_BY = {
     "packaging/check-archives": ["packaging/package"],
+    "packaging/package": ["packaging/licences"],
     "proto/examples/check": ["proto/examples/records.py", "proto/examples/worker_test.py"],
     "proto/generator/kafka-code": ["proto/generator/kafka.py"],
     "tests/console/run": ["tests/console/walk.mjs"],
@@ -40,18 +41,31 @@ STARTED_BY = {
 }
 # The rows that run what a recipe runs. Many recipes run it for longer.
 RECIPES = {
-    "benches/*": "bench limits micro",
+    "benches/end-to-end": "bench",
+    "benches/limits": "limits",
+    "benches/micro": "micro",
     "compat/upgrade": "upgrade",
-    "faults/*": "accounts heal prove prove-slice",
+    "faults/accounts": "accounts",
+    "faults/heal": "heal",
+    "faults/mixture": "prove",
+    "faults/slice": "prove-slice",
     "grpc/examples": "examples",
-    "idle/*": "group-load soak weigh",
-    "lint/*": "deny verify",
-    "packages/*": "package package-check",
+    "idle/instructions": "weigh",
+    "idle/soak": "group-load soak",
+    "lint/clippy": "verify",
+    "lint/dependencies": "deny",
+    "packages/install": "package-check",
+    "packages/optimised": "package",
     "planted/mistakes": "planted",
-    "recipes/*": "recipes",
-    "simulation/*": "simulate",
-    "tests/*": "crash-points crash-seeds long model-cases moves scale slow test",
-    "web/*": "console web",
+    "recipes/containers": "recipes",
+    "simulation/groups": "simulate",
+    "tests/crash-points": "crash-points",
+    "tests/long": "crash-seeds long model-cases moves",
+    "tests/quick": "test",
+    "tests/scale": "scale",
+    "tests/slow": "slow",
+    "web/browser": "web",
+    "web/console": "console",
 }
 # Recipes that write files, or run other checks.
 OTHER_RECIPES = "api-code api-listing check-all ci client-api default documents fix kafka-code promises server-paths"
@@ -106,8 +120,8 @@ def complaints(checks: list[Check]) -> Iterator[str]:
             if not (ROOT / path).exists():
                 yield f"{check.name} names {path}, which does not exist"
 
-    covered = " ".join([OTHER_RECIPES, *(recipes for rows, recipes in RECIPES.items() if matching(names, [rows]))])
-    for recipe in re.findall(r"^([a-z][\w-]*).*:(?!=)", (ROOT / "justfile").read_text(), re.MULTILINE):
+    covered = " ".join([OTHER_RECIPES, *(recipes for row, recipes in RECIPES.items() if row in names)])
+    for recipe in re.findall(r"^@?([a-z][\w-]*).*:(?!=)", (ROOT / "justfile").read_text(), re.MULTILINE):
         if recipe not in covered.split():
             yield f"`just {recipe}` is in no row: name its row in tests/all/guard.py"
     for step in re.findall(r"^ *(?:in_background )?step (\S+)", (ROOT / ".ci/run").read_text(), re.MULTILINE):
