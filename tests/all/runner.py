@@ -23,6 +23,8 @@ from results import Result, exit_code, load, store, table
 
 # A script prints such a line if it leaves out a part.
 LEFT_OUT = re.compile(r"^(?:SKIPPED|NOT RUN): (.*)", re.MULTILINE)
+# Cargo prints such a line for each test program, also if a filter matches none of its tests.
+TESTS_PASSED = re.compile(r"^test result: ok\. (\d+) passed", re.MULTILINE)
 PROGRAMS = {
     "tidelog": "the program to test, instead of a release build",
     "prove": "a built `prove`",
@@ -44,7 +46,7 @@ def argument_parser() -> argparse.ArgumentParser:
     mode = parser.add_mutually_exclusive_group()
     mode.add_argument("--list", action="store_true", help="print the checks, their limits and their commands")
     mode.add_argument("--report", action="store_true", help="print the stored results")
-    mode.add_argument("--resume", action="store_true", help="keep the checks that have passed, also at other commits")
+    mode.add_argument("--resume", action="store_true", help="keep what has passed, also with other commits or programs")
     parser.add_argument("--install", action="store_true", help="install missing tools; apt needs root")
     parser.add_argument("--internet", action="store_true", help="allow the download of the advisory database")
     parser.add_argument("--no-build", action="store_true", help="run no check that compiles the checkout")
@@ -85,7 +87,10 @@ def judge(check: Check, provider: Provider, minutes: float) -> Result:
             return Result("not run", str(reason))
         except BuildFailed as reason:
             return Result("failed", str(reason))
-    left_out = LEFT_OUT.search(path.read_text(errors="replace"))
+    output = path.read_text(errors="replace")
+    if set(TESTS_PASSED.findall(output)) == {"0"}:
+        failure = failure or "ran no test"
+    left_out = LEFT_OUT.search(output)
     # `prove` exits with 3 if this machine supports none of its faults.
     if left_out and failure in (None, "exit code 3"):
         return Result("not run", f"left out: {left_out[1]}")
@@ -140,16 +145,21 @@ def main(checks: list[Check], arguments: list[str]) -> int:
             except BlockingIOError:
                 parser.error(f"another run uses {folder}")
             pending = [check for check in selected if not (options.resume and load(folder, check).status == "passed")]
+            # An interrupted run must not show the results of the run before it.
+            (folder / "results.md").unlink(missing_ok=True)
             if not options.resume:
-                # An interrupted run must not show the results of the run before it.
                 for check in pending:
                     store(folder, check, Result("not run", "not started"))
             for number in (signal.SIGINT, signal.SIGTERM):
                 signal.signal(number, signal.default_int_handler)
+            # `nohup` ignores this signal.
+            if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:
+                signal.signal(signal.SIGHUP, signal.default_int_handler)
             with suppress(KeyboardInterrupt):
                 run(pending, provider, options.minutes)
 
     results = {check.name: load(folder, check) for check in selected}
-    (folder / "results.md").write_text(table(results))
-    print(f"\n{table(results)}{len(selected)} of {len(checks)} checks were selected. Their logs are in {folder}")
+    report = f"{table(results)}{len(selected)} of {len(checks)} checks were selected."
+    (folder / "results.md").write_text(f"{report}\n")
+    print(f"\n{report} Their logs are in {folder}")
     return exit_code(results)

@@ -1,6 +1,7 @@
 """Tests the runner with made-up checks, and the guard with incomplete tables."""
 
 import io
+import signal
 import tempfile
 import unittest
 from contextlib import redirect_stderr, redirect_stdout
@@ -58,8 +59,22 @@ class Runner(unittest.TestCase):
             self.assertEqual(self.exit_code(["true", "true"]), 3)
         self.assertIn("0 passed, 0 failed, 2 not run", self.output.getvalue())
 
+    def test_a_hangup_interrupts_the_run(self) -> None:
+        signal.signal(signal.SIGHUP, signal.SIG_DFL)
+        self.assertEqual(self.exit_code(["kill -HUP ${PPID}; sleep 5", "true"]), 3)
+        self.assertIn("0 passed, 0 failed, 2 not run", (self.folder / "results.md").read_text())
+
+    def test_the_last_table_is_gone_during_a_run(self) -> None:
+        self.assertEqual(self.exit_code(["true"]), 0)
+        self.assertEqual(self.exit_code(['test ! -e "$RESULTS/results.md"']), 0)
+
+    def test_a_filter_must_match_a_test(self) -> None:
+        self.assertEqual(self.exit_code(["printf 'test result: ok. %d passed\\n' 0 0"]), 1)
+        self.assertEqual(self.exit_code(["printf 'test result: ok. %d passed\\n' 0 10"]), 0)
+
     def test_names_select_checks_and_must_match(self) -> None:
         self.assertEqual(self.exit_code(["true", "false"], "group", "--skip", "*/1"), 0)
+        self.assertIn("1 of 2 checks were selected", (self.folder / "results.md").read_text())
         self.assertRaises(SystemExit, self.exit_code, ["true"], "other")
         self.assertRaises(SystemExit, self.exit_code, ["true"], "--skip", "group")
 
