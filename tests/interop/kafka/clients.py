@@ -10,7 +10,7 @@ franz-go use the group protocol of KIP-848.
 import sys
 from functools import partial
 
-from cluster import HERE, Cluster, each, installed, java, python, until
+from cluster import HERE, Cluster, compiled, each, installed, python, until
 
 # The number of records between two faults.
 STEP = 300
@@ -39,7 +39,7 @@ CLIENTS = {
     "kafkajs": (in_node, False),
     "franz-go": (lambda: in_go("franz-go"), True),
     "sarama": (lambda: in_go("sarama"), False),
-    "java": (lambda: [*java("")[:-1], HERE / "Driver.java"], True),
+    "java": (lambda: compiled("Driver"), True),
 }
 
 

@@ -100,8 +100,11 @@ def main(program, rounds="20", *names):
             lambda: cluster.succeeds("group", "seek", "first", "--to", "end", "--topics", name),
         )
         cluster.wait_until_healthy()
-        clients = [Client(cluster, name, driver) for name, driver in drivers.items()]
-        for client in clients:
+        clients = []
+        # Java takes longest to start, so it starts before the others load the machine.
+        for name in sorted(drivers, key=lambda it: it != "java"):
+            client = Client(cluster, name, drivers[name])
+            clients.append(client)
             client.wait("reads with both members", lambda: client.numbers("a") and client.numbers("b"))
         for number in range(int(rounds)):
             one_round(cluster, clients, number)
