@@ -8,7 +8,7 @@
 mod confirms;
 mod consume;
 mod declare;
-pub(crate) mod permissions;
+mod permissions;
 mod publish;
 mod settle;
 mod source;

@@ -10,15 +10,12 @@ use tidelog_proto::ids::TopicName;
 use tidelog_proto::security::{Operation, Resource};
 
 use super::Channel;
-use crate::hub::permitted::{MayAlter, MayBind};
+use crate::hub::permitted::{MayAlter, MayBind, MayCreate};
 use crate::session::rights::{access_to, on_queue, on_topic};
 use crate::topology::arguments::Options;
 use crate::topology::entry::{Declared, Entry, Kind};
 use crate::topology::names;
 use crate::wire::fault::{Result, ensure};
-
-/// Proves that [`Channel::may_create`] has succeeded. Which permits a new queue needs depends on its arguments.
-pub(crate) struct MayCreate(());
 
 impl Channel {
     /// Authorizes the use of a queue's name, whether the queue exists or not.
@@ -89,7 +86,7 @@ impl Channel {
         } else if is_native && ends_by_itself {
             self.session.rights.on_queue::<DeleteGroup>(access, wanted)?;
         }
-        self.may_pass_on(caller, wanted, options).map(MayCreate)
+        self.may_pass_on(caller, wanted, options).map(|()| MayCreate)
     }
 
     pub(super) fn may_purge(&self, access: &Access, queue: &Declared) -> Result<Permit<SeekGroup>> {

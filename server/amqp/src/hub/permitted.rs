@@ -7,10 +7,12 @@ use tidelog_broker::access::permit::Permit;
 use tidelog_broker::removal::Removal;
 
 use super::Hub;
-use crate::channel::permissions::MayCreate;
 use crate::session::Session;
 use crate::topology::entry::{Declared, Entry, Id, new_id};
 use crate::wire::fault::Result;
+
+/// The result of a channel's `may_create`. Which permits a new queue needs depends on its arguments.
+pub(crate) struct MayCreate;
 
 /// Proves that the caller may alter the target of a binding, read its source, and write to its target.
 pub(crate) type MayBind = (MayAlter, Permit<ReadTopic>, Permit<WriteTopic>);
