@@ -44,7 +44,7 @@ fn rows(method: &Method) -> Vec<Row> {
             one(queue("e", "", &[("x-dead-letter-exchange", x)]),
                 "alter group:e, create topic:e, read topic:e, write topic:x, create topic:e.dlq, write topic:e.dlq"),
             one(queue("f", "exclusive", &[("x-dead-letter-exchange", Value::of_text("")),
-                ("x-dead-letter-routing-key", Value::of_text("native"))]), "alter group:f, read topic:f, write topic:t"),
+                ("x-dead-letter-routing-key", Value::of_text("native"))]), "alter group:f, read topic:f, write topic:native"),
             one(queue("kept", "auto-delete", &[]), "delete group:kept, describe topic:t"),
         ],
         QueueBind { .. } => vec![one(bind("q", "x", "new"), "read topic:x, alter group:q, write topic:q")],
@@ -246,4 +246,28 @@ async fn the_dead_letter_exchange_of_an_exclusive_queue_outlasts_the_rights_of_i
     cluster.brokers.allow(&format!("{ALL}, deny write topic:amq.fanout")).await;
     client.send(Method::Reject { tag: 1, requeue: false }).await;
     assert_eq!(admin.next().await.body, "m");
+}
+
+#[tokio::test]
+async fn a_rule_for_a_queue_of_another_virtual_host_lets_no_dead_letter_in() {
+    let cluster = Cluster::secured(1).await;
+    cluster.client(1).await.run(&[queue("shop.orders", "", &[])]).await;
+    cluster.brokers.allow(&format!("{ALL}, deny write topic:shop.orders_alt-*")).await;
+    let mut client = Client::open(cluster.broker(1), &cluster.ana, "shop").await.unwrap();
+    let to_orders =
+        [("x-dead-letter-exchange", Value::of_text("")), ("x-dead-letter-routing-key", Value::of_text("orders"))];
+    client.run(&[queue("stored", "", &to_orders), queue("own", "exclusive", &to_orders)]).await;
+    let mut admin = Client::open(cluster.broker(1), &cluster.admin, "shop").await.unwrap();
+    admin.run(&[queue("orders", "", &[])]).await;
+
+    for (tag, name) in (1..).zip(["stored", "own"]) {
+        client.run(&[consume(name, "")]).await;
+        client.publish("", name, "m").await;
+        client.next().await;
+        client.send(Method::Reject { tag, requeue: false }).await;
+        let findings = || tidelog_amqp::findings(cluster.broker(1).node());
+        until("the letter is barred", async || findings().iter().any(|it| it.group == Some(format!("shop.{name}"))))
+            .await;
+    }
+    assert_eq!(admin.count("orders").await, Ok(0));
 }

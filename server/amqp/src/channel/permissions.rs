@@ -36,12 +36,9 @@ impl Channel {
         if !exchange.is_empty() {
             on_topic::<WriteTopic>(&self.in_host(access), &names::topic(&wanted.virtual_host, exchange))?;
         } else if let Some(name) = &options.dead_letter_key {
+            // This check also covers a later queue of that name. Each letter for a native queue is checked again.
             let target = self.entry_named(name);
-            self.session.rights.on_topic::<WriteTopic>(
-                &self.to_queue(access, name),
-                &target,
-                &self.topic_of(&target),
-            )?;
+            self.session.rights.on_topic::<WriteTopic>(&self.to_queue(access, name), &target, &target.native())?;
         }
         Ok(())
     }

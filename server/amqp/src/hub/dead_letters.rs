@@ -96,7 +96,20 @@ impl Hub {
             .is_some_and(|(owner, user)| owner.is_deleted || owner.user != *user);
         let key = queue.options.dead_letter_key.as_ref().filter(|_| queue.options.next_exchange.as_deref() == Some(""));
         let leaves_host = key.is_some_and(|name| self.is_foreign(&queue.virtual_host, name));
-        is_other && (leaves_host || !has_fixed_way(queue) || !self.is_self_contained(&native))
+        is_other && (leaves_host || !self.has_fixed_way(queue) || !self.is_self_contained(&native))
+    }
+
+    /// Checks whether the declaration of a queue has authorized the exchange or the queue that gets its letters.
+    fn has_fixed_way(&self, queue: &Declared) -> bool {
+        if queue.options.next_exchange.as_deref() != Some("") {
+            return true;
+        }
+        // The letters' own routing keys can name any queue.
+        let Some(name) = &queue.options.dead_letter_key else { return false };
+        // The declaration may have checked the usual name of the target, which belongs to another virtual host.
+        let topology = self.topology.read();
+        let target = topology.named(Kind::Queue, &queue.virtual_host, name);
+        target.is_none_or(|target| target.is_successor || target.usual_name().is_none())
     }
 
     /// Makes the caller the owner of a queue.
@@ -149,7 +162,7 @@ impl Hub {
             for ((queue, item, reason), served) in &mut letters {
                 let access = queue.session.rights.access("basic.publish");
                 let barred = |topic: &TopicName, virtual_host: Option<&str>| {
-                    if has_fixed_way(&queue.declared) && virtual_host.is_some() {
+                    if self.has_fixed_way(&queue.declared) && virtual_host.is_some() {
                         return None;
                     }
                     let access = virtual_host.map_or_else(|| access.clone(), |it| access.in_virtual_host(it));
@@ -258,9 +271,9 @@ impl Hub {
             _ => death::REJECTED,
         };
         let native = self.native_of(queue);
-        let is_authorized = has_fixed_way(queue) && native.as_ref().is_none_or(|native| self.is_self_contained(native));
+        let is_self_contained = native.as_ref().is_none_or(|native| self.is_self_contained(native));
         let barred = |topic: &TopicName, virtual_host: Option<&str>| match &native {
-            _ if is_authorized && virtual_host.is_some() => None,
+            _ if is_self_contained && virtual_host.is_some() && self.has_fixed_way(queue) => None,
             Some(native) => barred_from(&self.metadata(), native.owner.as_ref(), topic, virtual_host),
             None => {
                 (self.metadata().security().mode == AccessMode::Login).then(|| "it has no owner any more".to_owned())
@@ -369,10 +382,4 @@ impl Hub {
         }
         false
     }
-}
-
-/// Checks whether the declaration of a queue names the exchange or the queue that gets its letters. Otherwise their
-/// routing keys can name any queue.
-fn has_fixed_way(queue: &Declared) -> bool {
-    queue.options.next_exchange.as_deref() != Some("") || queue.options.dead_letter_key.is_some()
 }
