@@ -63,10 +63,14 @@ def fill(address, admin):
     for first in range(0, len(topics), 100):
         new = [NewTopic(topic, 1, 1, config=topics[topic][0]) for topic in list(topics)[first : first + 100]]
         results(admin.create_topics(new, operation_timeout=120, request_timeout=120))
+    # A busy Kafka confirms topics long before it serves them, and the producer gives up on an unknown topic.
+    until("Kafka serves the topics", lambda: set(topics) <= set(admin.list_topics(timeout=120).topics), seconds=600)
+    errors = []
     producer = Producer({"bootstrap.servers": address, "enable.idempotence": True})
     for topic, number in ((topic, number) for topic in topics for number in range(RECORDS)):
-        producer.produce(topic, f"{topic} {number}", key=str(number))
+        producer.produce(topic, f"{topic} {number}", key=str(number), on_delivery=lambda error, _: errors.append(error))
     assert producer.flush(300) == 0
+    assert not any(errors), f"Kafka has not stored all records: {set(map(str, errors))}"
     for topic in groups:
         with member(address, topic) as consumer:
             # The first commits fail, until Kafka has loaded its coordinators.
