@@ -271,3 +271,18 @@ async fn a_rule_for_a_queue_of_another_virtual_host_lets_no_dead_letter_in() {
     }
     assert_eq!(admin.count("orders").await, Ok(0));
 }
+
+#[tokio::test]
+async fn an_exclusive_queue_checks_each_dead_letter_to_the_default_exchange() {
+    let cluster = Cluster::secured(1).await;
+    let mut client = cluster.as_ana().await;
+    let to_dead =
+        [("x-dead-letter-exchange", Value::of_text("")), ("x-dead-letter-routing-key", Value::of_text("dead"))];
+    client.run(&[queue("dead", "", &[]), queue("own", "exclusive", &to_dead), consume("own", "")]).await;
+    client.publish("", "own", "m").await;
+    client.next().await;
+    cluster.brokers.allow(&format!("{ALL}, deny write topic:dead")).await;
+    client.send(Method::Reject { tag: 1, requeue: false }).await;
+    until("the letter is barred", async || !tidelog_amqp::findings(cluster.broker(1).node()).is_empty()).await;
+    assert_eq!(client.count("dead").await, Ok(0));
+}

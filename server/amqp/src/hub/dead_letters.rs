@@ -162,7 +162,8 @@ impl Hub {
             for ((queue, item, reason), served) in &mut letters {
                 let access = queue.session.rights.access("basic.publish");
                 let barred = |topic: &TopicName, virtual_host: Option<&str>| {
-                    if self.has_fixed_way(&queue.declared) && virtual_host.is_some() {
+                    // The declaration has authorized a named exchange. A key may name another queue by now.
+                    if queue.declared.options.next_exchange.as_deref() != Some("") {
                         return None;
                     }
                     let access = virtual_host.map_or_else(|| access.clone(), |it| access.in_virtual_host(it));
