@@ -6,11 +6,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
 use openraft::entry::RaftEntry;
-use openraft::raft::VoteRequest;
+use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use openraft::storage::{IOFlushed, RaftLogStorage, RaftStateMachine};
 use openraft::type_config::alias::SnapshotMetaOf;
 use tidelog_log::environment::RealEnvironment;
 use tidelog_log::environment::simulated::SimulatedEnvironment;
+use tidelog_proto::api::peer::answer::Message as Reply;
 use tidelog_proto::ids::{BrokerId, Offset};
 use tidelog_state::ReplicaId;
 use tokio::time::timeout;
@@ -22,6 +23,7 @@ use crate::consensus::term_starts::TermStarts;
 use crate::consensus::type_config::{CommittedLeaderId, LogId, StoredMembership, TypeConfig, Vote};
 use crate::partition::full_disk_tests::RunningMachine;
 use crate::partition::group_tests::{append, batch};
+use crate::peers::wire;
 use crate::replicated_log::ReplicatedLog;
 use crate::snapshot::files::StateFiles;
 use crate::snapshot::format::{DataContent, StateContent, StoredState};
@@ -96,10 +98,18 @@ async fn a_vote_does_not_acknowledge_unsynced_entries() {
         let (server, data) = (raft.server_metrics(), raft.data_metrics());
         (server.borrow_watched().vote.leader_id.term, data.borrow_watched().last_log)
     };
-    let mut ballot = VoteRequest::new(Vote::new(term + 1, ReplicaId::new(BrokerId::new(9), 1)), last_log);
+    let candidate = ReplicaId::new(BrokerId::new(9), 1);
+    let mut ballot = VoteRequest::new(Vote::new(term + 1, candidate), last_log);
     ballot.leadership_transfer_from = Some(raft.server_metrics().borrow_watched().vote);
     let voted = timeout(PATIENCE, raft.vote(ballot)).await.expect("a vote needs no space").expect("it runs");
     assert!(voted.vote_granted);
+    // A full disk rejects entries at once, but not a request that only asks how far the logs match.
+    let vote = Vote::new_committed(term + 1, candidate);
+    let probe = AppendEntriesRequest { vote, prev_log_id: last_log, entries: Vec::new(), leader_commit: None };
+    let probe = wire::request(GROUP, follower, wire::append(&probe, Offset::ZERO, false, &TermStarts::default()));
+    let link = first.host.peers().link(BrokerId::new(2));
+    let reply = timeout(Duration::from_secs(1), link.bulk.ask(probe, PATIENCE)).await;
+    assert!(!matches!(reply, Ok(Some(Reply::Matched(_)))), "the follower has the entry only in memory: {reply:?}");
     let confirmed = timeout(Duration::from_millis(500), &mut last).await;
     assert!(!matches!(confirmed, Ok(Ok(_))), "the follower has the entry only in memory: {confirmed:?}");
 
