@@ -1,7 +1,8 @@
 """Runs the test suites of Kafka clients against a broker: suites.py TIDELOG [SUITE...]
 
 A suite fails if a test in `passing/SUITE.txt` does not pass. KAFKA_INTEROP_RECORD=1 adds new ones that pass. The
-suites in Python need a clone of their repository, in the folder that KAFKA_INTEROP_SOURCES names.
+suites in Python need a clone of their repository, in the folder that KAFKA_INTEROP_SOURCES names. The lists pass with
+dpkp/kafka-python at a3b3836ff3a4, and confluentinc/confluent-kafka-python at 8b1c7a613434.
 """
 
 import json
