@@ -14,6 +14,10 @@ const CALM_SUCCESS_MIN: usize = 95;
 /// How long operations may still fail after a fault has healed, in nanoseconds.
 const SETTLING: u64 = 5_000_000_000;
 
+/// The faults that clients are meant to pass without a failed operation. The last one heals only after the group has
+/// committed at another coordinator.
+const HANDOVERS: [&str; 5] = [ROLLING_RESTART, "transfer", "exchange", "reassign", "kill-coordinator"];
+
 /// Lists the reasons why a history is inconclusive. `has_failover` is true if the members of a queue saw a leader
 /// change after a fault, or if a transaction ran during one.
 pub(crate) fn doubts(history: &History, logs: &Logs<'_>, has_failover: bool) -> Vec<String> {
@@ -55,11 +59,24 @@ fn faults(history: &History, has_failover: bool) -> Vec<String> {
     // that crashes leaves unknown outcomes even without a fault.
     let mut of_log = history.operations.iter().filter(|operation| !matches!(operation.action, Action::Queue(_)));
     let is_felt = has_failover || of_log.any(|operation| operation.outcome == Outcome::Unknown);
-    // A rolling restart is meant to pass unnoticed.
-    if acted.keys().any(|name| *name != ROLLING_RESTART) && !is_felt {
+    let are_handovers_under_load = acted.keys().all(|name| HANDOVERS.contains(name) && is_under_load(history, name));
+    if !is_felt && !are_handovers_under_load {
         doubts.push("there were faults, but no client noticed them".to_owned());
     }
     doubts
+}
+
+/// Returns whether an acknowledged send began during a fault with this name.
+fn is_under_load(history: &History, fault: &str) -> bool {
+    let mut is_active = false;
+    for operation in &history.operations {
+        match &operation.action {
+            Action::Fault { name, state } if name == fault => is_active = *state != FaultState::Healed,
+            Action::Send { .. } if is_active && operation.outcome == Outcome::Ok => return true,
+            _ => {}
+        }
+    }
+    false
 }
 
 /// Checks that operations succeed while there is no fault.

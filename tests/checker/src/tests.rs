@@ -369,10 +369,24 @@ fn a_history_with_too_little_proves_nothing() {
 fn faults_need_an_effect_that_clients_notice() {
     let status = |story: Story| story.verdict().status();
     let felt = grounded().fault(FaultState::Begun).sent_and(1, 200, Kind::Info);
-    assert_eq!(status(grounded().restart(FaultState::Begun).restart(FaultState::Acted)), Status::Valid);
     assert_eq!(status(felt.clone()), Status::Unknown);
     assert_eq!(status(felt.fault(FaultState::Acted)), Status::Valid);
     assert_eq!(status(grounded().fault(FaultState::Begun).fault(FaultState::Acted)), Status::Unknown);
+}
+
+#[test]
+fn a_handover_needs_load_but_no_failed_operation() {
+    let status = |story: Story| story.sent(1, &[(200, 10)]).polled(2, &[(200, 10)]).drained(2, 11).verdict().status();
+    let transfer =
+        |story: Story, state| story.event(99, Kind::Ok, Action::Fault { name: "transfer".to_owned(), state });
+    let active = transfer(transfer(grounded(), FaultState::Begun), FaultState::Acted);
+    assert_eq!(status(active.clone()), Status::Valid);
+    assert_eq!(status(transfer(active.clone(), FaultState::Healed)), Status::Unknown, "the send came too late");
+    assert_eq!(
+        status(active.fault(FaultState::Begun).fault(FaultState::Acted)),
+        Status::Unknown,
+        "a kill is no handover"
+    );
 }
 
 #[test]

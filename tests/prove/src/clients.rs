@@ -284,10 +284,18 @@ impl Clients {
         let mut member = member.expect("a member");
         // Wait for a first record, which shows that the member has been assigned its partitions.
         member.next().await.expect("the stream has no end").expect("stored records are readable");
-        for offset in 1_u64.. {
-            if self.is_over() {
-                break;
+        let mut offset = 0;
+        let mut log_end = 0;
+        while !self.is_over() {
+            // A commit beyond the log end is rejected, and a slow disk lets the commits overtake the producers.
+            if offset >= log_end {
+                let latest = OffsetSpec::Latest(IsolationLevel::ReadUncommitted);
+                let listed = self.client.admin().list_offset(TOPIC, 0, latest).await;
+                log_end = listed.ok().and_then(|listed| listed.offset).map_or(log_end, Offset::get);
+                sleep(self.pause).await;
+                continue;
             }
+            offset += 1;
             let action = json!({ "action": "commit", "group": WATCHED, "epoch": 0, "offsets": { name(0): offset } });
             self.recorder.invoke(process, &action);
             let is_sure = member.commit_offsets(vec![commit(0, offset)]).await.is_ok();
