@@ -73,6 +73,8 @@ impl Home {
 
     fn until_stopped<F: Future<Output = ()>>(&self, task: F) -> impl Future<Output = ()> + use<F> {
         let mut running = self.running.clone();
+        // Without the box, the block has room for the task twice: as its capture, and in `select!`.
+        let task = Box::pin(task);
         async move {
             tokio::select! {
                 biased;

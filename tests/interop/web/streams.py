@@ -7,7 +7,7 @@ import time
 from streams_clients import PORT, Cluster, Stream, call, wait
 from streams_faults import faults
 
-IDLE_KIB_MAX = 30
+IDLE_KIB_MAX = 18
 IDLE_PERCENT_MAX = 2
 
 

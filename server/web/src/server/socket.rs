@@ -218,7 +218,8 @@ impl Session<'_> {
         self.opening.push((topic, opened));
         let (output, own_id) = (Arc::clone(&self.output), id.to_owned());
         let task = self.api.cluster.spawn(async move {
-            let mut subscription = match streams.subscribe(rights, wanted).await {
+            // The box frees the memory of the opening, which an idle subscription would otherwise keep.
+            let mut subscription = match Box::pin(streams.subscribe(rights, wanted)).await {
                 Ok(subscription) => subscription,
                 Err(failure) => return output.answer(&own_id, Err(failure)).await,
             };
