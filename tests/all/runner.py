@@ -39,6 +39,12 @@ def executable(text: str) -> Path:
     return Path(text).resolve()
 
 
+def folder_of_benches(text: str) -> Path:
+    for name in ("tidelog", "limits", "end-to-end", "soak"):
+        executable(os.path.join(text, name))
+    return Path(text).resolve()
+
+
 def argument_parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="tests/all/run", description=__doc__)
     parser.add_argument("names", nargs="*", metavar="NAME", help="a check, a group or a pattern with * (default: all)")
@@ -54,6 +60,7 @@ def argument_parser() -> argparse.ArgumentParser:
     parser.add_argument("--results", type=Path, default=TARGET / "checks", metavar="DIR", help="default: target/checks")
     for name, text in PROGRAMS.items():
         parser.add_argument(f"--{name}", type=executable, metavar="PROGRAM", help=text)
+    parser.add_argument("--benches", type=folder_of_benches, metavar="DIR", help="the built benchmarks, with `tidelog`")
     return parser
 
 
@@ -135,7 +142,7 @@ def main(checks: list[Check], arguments: list[str]) -> int:
     folder = options.results.resolve()
     folder.mkdir(parents=True, exist_ok=True)
     if not options.report:
-        given = {name.upper(): path for name in PROGRAMS if (path := getattr(options, name))}
+        given = {name.upper(): path for name in (*PROGRAMS, "benches") if (path := getattr(options, name))}
         provider = Provider(
             folder, may_build=not options.no_build, may_install=options.install, has_internet=options.internet, given=given
         )

@@ -37,6 +37,12 @@ class Runner(unittest.TestCase):
         self.assertEqual(self.exit_code(['"$TIDELOG" -c true'], "--no-build"), 3)
         self.assertEqual(self.exit_code(['"$TIDELOG" -c true'], "--no-build", "--tidelog", "/bin/bash"), 0)
 
+    def test_given_benchmarks_need_no_build(self) -> None:
+        for name in ("tidelog", "limits", "end-to-end", "soak"):
+            (self.folder / name).symlink_to("/bin/bash")
+        self.assertEqual(self.exit_code(['"$BENCHES/soak" -c true'], "--no-build"), 3)
+        self.assertEqual(self.exit_code(['"$BENCHES/soak" -c true'], "--no-build", "--benches", str(self.folder)), 0)
+
     def test_a_failed_build_fails_the_check(self) -> None:
         with patch.dict(BUILDS, TIDELOG=Build("false", "none")), patch.object(Provider, "has", return_value=True):
             self.assertEqual(self.exit_code(['echo "$TIDELOG"']), 1)
