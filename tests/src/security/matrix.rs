@@ -116,19 +116,22 @@ impl Matrix {
         let names: Vec<String> = topics.map(|topic| topic.to_string()).chain(groups).collect();
         let queues = client.queues().await.unwrap();
         let records = v1::ListRecordsRequest { queue: "emails".to_owned(), ..Default::default() };
-        let group = v1::DescribeGroupRequest { group_id: "billing".to_owned() };
+        let mut group = admin.describe_group("billing").await;
+        // The coordinator samples the committed offsets by its clock, whatever the calls do.
+        for partition in group.iter_mut().flat_map(|group| &mut group.partitions) {
+            partition.earlier = None;
+        }
         let topic = v1::DescribeTopicsRequest { topics: Vec::from_iter(named("orders")) };
         let schedules = v1::ListSchedulesRequest { queue: "emails".to_owned() };
         let described = [
             self.admin.call(&sent::<v1::ListTransactionsResponse>("Transactions/ListTransactions", &())).await,
             self.admin.call(&sent::<v1::ListSchedulesResponse>("Queues/ListSchedules", &schedules)).await,
             self.admin.call(&sent::<v1::ListRecordsResponse>("Queues/ListRecords", &records)).await,
-            self.admin.call(&sent::<v1::DescribeGroupResponse>("Groups/DescribeGroup", &group)).await,
             self.admin.call(&sent::<v1::DescribeTopicsResponse>("Admin/DescribeTopics", &topic)).await,
         ];
         let security = (admin.list_users().await, admin.list_roles().await, admin.list_tokens().await);
         let mode = admin.describe_caller().await.unwrap().mode;
-        format!("{names:?} {queues:?} {described:?} {security:?} {mode}")
+        format!("{names:?} {queues:?} {group:?} {described:?} {security:?} {mode}")
     }
 
     /// Replaces the rules of a user, and returns its caller.
