@@ -3,6 +3,7 @@
 //! - [`json_lines`], [`batches`]: the test data
 //! - [`raw`]: the same work without Tidelog
 //! - [`broker_process`], [`cluster_process`], [`process_usage`], [`samples`], [`server_cost`]: broker processes
+//! - [`disk_writes`]: the requests and bytes that reach a disk
 //! - [`rounds`], [`spread`]: measurements in turns, and their summary
 //! - [`program`], [`interrupt`]: the flags and setup that all programs share, and a clean exit after a signal
 //! - [`machine`], [`report`]: tables, charts and JSON
@@ -16,6 +17,7 @@ use std::error::Error;
 pub mod batches;
 pub mod broker_process;
 pub mod cluster_process;
+pub mod disk_writes;
 pub mod interrupt;
 pub mod json_lines;
 pub mod machine;

@@ -54,7 +54,7 @@ struct Arguments {
     /// The `tidelog` executable to measure [default: the release build beside this program].
     #[arg(long, value_name = "PROGRAM", value_parser = |path: &str| fs::canonicalize(path))]
     tidelog: Option<PathBuf>,
-    /// Another `tidelog` executable, which the benchmark `replicated` measures in turns with the first.
+    /// Another `tidelog` executable, which `replicated` and `everyday` measure in turns with the first.
     #[arg(long, value_name = "PROGRAM", value_parser = |path: &str| fs::canonicalize(path))]
     baseline: Option<PathBuf>,
     #[command(subcommand)]
@@ -93,6 +93,8 @@ enum Part {
     QueueTargets,
     /// CPU time, wake-ups and system calls for each record, with three replicas and with one.
     Replicated,
+    /// Latency, CPU time and disk writes of a modest load on three brokers, with 1 to 1,000 partitions.
+    Everyday,
     /// Three brokers, compared with three nodes of Kafka, NATS and RabbitMQ, if they are installed.
     ReplicatedPeers,
 }
@@ -129,6 +131,7 @@ impl Arguments {
                 Part::Queues => queues::comparison::measure(dir, scale, &self.peers, report)?,
                 Part::QueueTargets => report.add(queues::targets::measure(dir, scale)?),
                 Part::Replicated => replicated::builds::measure(dir, scale, self.baseline.as_deref(), report)?,
+                Part::Everyday => report.add(replicated::everyday::measure(dir, scale, self.baseline.as_deref())?),
                 Part::ReplicatedPeers => replicated::comparison::measure(dir, scale, &self.peers, report)?,
             }
         }

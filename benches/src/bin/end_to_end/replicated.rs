@@ -2,5 +2,6 @@
 
 pub(crate) mod builds;
 pub(crate) mod comparison;
+pub(crate) mod everyday;
 mod figures;
 mod own_client;

@@ -33,6 +33,10 @@ pub(crate) struct Scale {
     pub(crate) warms_up_peers: bool,
     /// Number of workloads in the comparison with other systems.
     pub(crate) peer_works: usize,
+    /// The partitions of each everyday load.
+    pub(crate) everyday_partitions: &'static [u32],
+    /// Duration of an everyday load, in seconds. It includes two rounds of late syncs and checkpoints.
+    pub(crate) everyday_seconds: u32,
     /// Records in the backlog of a queue.
     pub(crate) queue_records: u64,
     /// Duration of a load on a queue, in seconds.
@@ -59,6 +63,8 @@ impl Scale {
             peer_seconds: 3,
             warms_up_peers: true,
             peer_works: 4,
+            everyday_partitions: &[1, 6, 100, 1000],
+            everyday_seconds: 22,
             queue_records: 1_000_000,
             queue_seconds: 3,
             idle_seconds: 30,
@@ -80,6 +86,8 @@ impl Scale {
             peer_seconds: 1,
             warms_up_peers: false,
             peer_works: 2,
+            everyday_partitions: &[6],
+            everyday_seconds: 1,
             queue_records: 50_000,
             queue_seconds: 1,
             idle_seconds: 1,
