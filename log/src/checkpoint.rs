@@ -15,7 +15,13 @@ pub(crate) const CHECKPOINT_FILE: &str = "checkpoint";
 
 const HAS_CLEAN_END: u8 = 1;
 const STARTS_ANEW: u8 = 2;
+const HAS_JOURNAL_KEY: u8 = 4;
+/// The size of the payload without a journal key.
 const PAYLOAD_BYTES: usize = 16 + 4 + 7 * 8 + 1;
+
+/// A random number that is stored with a checkpoint. The records of the append journal that have it belong to the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct JournalKey(pub(crate) u64);
 
 /// The checkpoint of a log. The log is synced before its checkpoint is written, so every entry below `durable_end` is
 /// on disk.
@@ -73,11 +79,11 @@ impl Checkpoint {
     }
 
     /// Replaces the checkpoint of the log in `dir`. Durable when it returns.
-    pub(crate) fn write(&self, environment: &dyn Environment, dir: &Path) -> io::Result<()> {
-        small_file::write(environment, &dir.join(CHECKPOINT_FILE), SmallFileKind::Checkpoint, &self.encode())
+    pub(crate) fn write(&self, environment: &dyn Environment, dir: &Path, key: Option<JournalKey>) -> io::Result<()> {
+        small_file::write(environment, &dir.join(CHECKPOINT_FILE), SmallFileKind::Checkpoint, &self.encode(key))
     }
 
-    /// Reads the checkpoint of the log in `dir`. Returns `None` if it does not exist.
+    /// Reads the checkpoint of the log in `dir`, and its journal key. Returns `None` if it does not exist.
     ///
     /// # Errors
     /// An I/O error, a damaged checkpoint, or a checkpoint of another partition.
@@ -85,11 +91,11 @@ impl Checkpoint {
         environment: &dyn Environment,
         dir: &Path,
         identity: LogIdentity,
-    ) -> Result<Option<Self>, SmallFileError> {
+    ) -> Result<Option<(Self, Option<JournalKey>)>, SmallFileError> {
         let path = dir.join(CHECKPOINT_FILE);
         let Some(payload) = small_file::read(environment, &path, SmallFileKind::Checkpoint)? else { return Ok(None) };
         Self::decode(&payload)
-            .filter(|checkpoint| checkpoint.identity == identity)
+            .filter(|(checkpoint, _)| checkpoint.identity == identity)
             .ok_or(SmallFileError::Damaged { path, fault: SmallFileFault::Content })
             .map(Some)
     }
@@ -98,10 +104,10 @@ impl Checkpoint {
     pub(crate) fn read_any(environment: &dyn Environment, path: &Path) -> Result<Option<Self>, SmallFileError> {
         let Some(payload) = small_file::read(environment, path, SmallFileKind::Checkpoint)? else { return Ok(None) };
         let damaged = || SmallFileError::Damaged { path: path.to_owned(), fault: SmallFileFault::Content };
-        Self::decode(&payload).ok_or_else(damaged).map(Some)
+        Self::decode(&payload).ok_or_else(damaged).map(|(checkpoint, _)| Some(checkpoint))
     }
 
-    fn encode(&self) -> Vec<u8> {
+    fn encode(&self, key: Option<JournalKey>) -> Vec<u8> {
         let nowhere = CleanEnd { last_segment: SegmentName::FIRST, position_bytes: 0 };
         let clean_end = self.clean_end.unwrap_or(nowhere);
         let mut payload = Vec::with_capacity(PAYLOAD_BYTES);
@@ -113,16 +119,29 @@ impl Checkpoint {
         payload.put_u64_le(self.compacted_to.get());
         clean_end.last_segment.put_into(&mut payload);
         payload.put_u64_le(clean_end.position_bytes);
-        payload.push(match (self.clean_end, self.starts_anew) {
+        let flags = match (self.clean_end, self.starts_anew) {
             (Some(_), _) => HAS_CLEAN_END,
             (None, true) => STARTS_ANEW,
             (None, false) => 0,
-        });
+        };
+        match key {
+            None => payload.put_u8(flags),
+            Some(key) => {
+                payload.put_u8(flags | HAS_JOURNAL_KEY);
+                payload.put_u64_le(key.0);
+            }
+        }
         payload
     }
 
-    fn decode(mut payload: &[u8]) -> Option<Self> {
-        let flags = *payload.last().filter(|_| payload.len() == PAYLOAD_BYTES)?;
+    fn decode(payload: &[u8]) -> Option<(Self, Option<JournalKey>)> {
+        let (mut payload, rest) = payload.split_at_checked(PAYLOAD_BYTES)?;
+        let flags = *payload.last()?;
+        let key = match flags & HAS_JOURNAL_KEY {
+            0 if rest.is_empty() => None,
+            0 => return None,
+            _ => Some(JournalKey(u64::from_le_bytes(rest.try_into().ok()?))),
+        };
         let mut topic_id = [0; 16];
         payload.copy_to_slice(&mut topic_id);
         // The fields are read in the order in which they are stored.
@@ -142,8 +161,10 @@ impl Checkpoint {
             starts_anew: false,
         };
         match flags {
-            HAS_CLEAN_END => Some(checkpoint),
-            0 | STARTS_ANEW => Some(Self { clean_end: None, starts_anew: flags == STARTS_ANEW, ..checkpoint }),
+            HAS_CLEAN_END => Some((checkpoint, key)),
+            0 | STARTS_ANEW | HAS_JOURNAL_KEY => {
+                Some((Self { clean_end: None, starts_anew: flags == STARTS_ANEW, ..checkpoint }, key))
+            }
             _ => None,
         }
     }
@@ -158,11 +179,17 @@ mod tests {
         let identity = LogIdentity { topic_id: TopicId::new([9; 16]), partition: PartitionId::new(2) };
         let name = SegmentName { base_offset: Offset::new(5), base_index: RaftIndex::new(6) };
         let mut checkpoint = Checkpoint::new(identity, name);
-        assert_eq!(Checkpoint::decode(&checkpoint.encode()), Some(checkpoint));
+        assert_eq!(Checkpoint::decode(&checkpoint.encode(None)), Some((checkpoint, None)));
         checkpoint.clean_end = Some(CleanEnd { last_segment: name, position_bytes: 77 });
-        assert_eq!(Checkpoint::decode(&checkpoint.encode()), Some(checkpoint));
+        assert_eq!(Checkpoint::decode(&checkpoint.encode(None)), Some((checkpoint, None)));
         checkpoint = Checkpoint { clean_end: None, starts_anew: true, ..checkpoint };
-        assert_eq!(Checkpoint::decode(&checkpoint.encode()), Some(checkpoint));
-        assert_eq!(Checkpoint::decode(&checkpoint.encode()[1..]), None);
+        assert_eq!(Checkpoint::decode(&checkpoint.encode(None)), Some((checkpoint, None)));
+        assert_eq!(Checkpoint::decode(&checkpoint.encode(None)[1..]), None);
+        assert_eq!(Checkpoint::decode(&[checkpoint.encode(None), vec![0; 8]].concat()), None);
+
+        let checkpoint = Checkpoint::new(identity, name);
+        let key = Some(JournalKey(7));
+        assert_eq!(Checkpoint::decode(&checkpoint.encode(key)), Some((checkpoint, key)));
+        assert_eq!(Checkpoint::decode(&checkpoint.encode(key)[..PAYLOAD_BYTES]), None);
     }
 }

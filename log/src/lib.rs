@@ -3,6 +3,7 @@
 //!
 //! - [`Log::open`] opens or creates a log. It returns the only [`LogWriter`] and a [`LogReader`], which can be cloned.
 //! - [`storage`]: threads that own the writers of many logs and sync them together
+//! - [`append_journal`]: one file that makes the small appends of many logs durable
 //! - [`retention`] selects the segments to delete, [`LogWriter::plan_compaction`] the segments to compact
 //! - [`Scrubber`] searches for damage in the background, [`Repair`] replaces damaged bytes with those of another
 //!   replica, and [`SegmentImport`] replaces a log by all segments of another replica
@@ -48,6 +49,7 @@
 
 #![deny(unsafe_code)]
 
+pub mod append_journal;
 mod checkpoint;
 mod compaction;
 mod config;

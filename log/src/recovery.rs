@@ -16,6 +16,7 @@ use tidelog_proto::segment_header::SEGMENT_HEADER_BYTES;
 pub use error::OpenError;
 
 use self::interrupted_install::finish_install;
+use crate::append_journal::{AppendJournal, complete_log_in};
 use crate::checkpoint::{CHECKPOINT_FILE, Checkpoint};
 use crate::compaction::install::is_our_file;
 use crate::config::LogConfig;
@@ -31,7 +32,7 @@ use crate::segment::committed_end::CommittedEnd;
 use crate::segment::scan::{create_file, keep_indexes, scan_sealed};
 use crate::segment::takeover::Takeover;
 use crate::segment::{Segment, SegmentContext, SegmentIndexes, remove_files};
-use crate::writer::LogWriter;
+use crate::writer::{JournalUse, LogWriter};
 
 /// One partition's log on a local disk.
 #[derive(Debug)]
@@ -60,8 +61,9 @@ pub struct OpenReport {
 impl Log {
     /// Opens the log in `dir`, or creates one that starts at offset 0 and Raft index 0.
     ///
-    /// Recovers every durable entry. An entry that was not durable is recovered either completely or not at all. The
-    /// directory must be locked for this process, see [`DataDir`](crate::data_dir::DataDir).
+    /// Recovers every durable entry, also from the append journal of its data directory. An entry that was not durable
+    /// is recovered either completely or not at all. The directory must be locked for this process, see
+    /// [`DataDir`](crate::data_dir::DataDir).
     ///
     /// # Errors
     /// A configuration value out of bounds, damage below the durable end, or an I/O error. No record is truncated,
@@ -88,6 +90,33 @@ impl Log {
         config: LogConfig,
         start: SegmentName,
     ) -> Result<Self, OpenError> {
+        Self::open_with(environment, dir, identity, config, start, None)
+    }
+
+    /// Like [`Log::open`], for a log in the data directory of `journal` whose small appends may use it. Add the writer
+    /// to the [`Storage`](crate::storage::Storage) of that journal, and open the log only this way while it runs.
+    ///
+    /// # Errors
+    /// See [`Log::open`].
+    pub fn open_journaled(
+        journal: &AppendJournal,
+        identity: LogIdentity,
+        config: LogConfig,
+    ) -> Result<Self, OpenError> {
+        let dir = identity.dir(journal.data_dir());
+        journal.complete(identity).map_err(|error| OpenError::Io { path: dir.clone(), error })?;
+        let environment = Arc::clone(journal.environment());
+        Self::open_with(environment, &dir, identity, config, SegmentName::FIRST, Some(journal.clone()))
+    }
+
+    fn open_with(
+        environment: Arc<dyn Environment>,
+        dir: &Path,
+        identity: LogIdentity,
+        config: LogConfig,
+        start: SegmentName,
+        journal: Option<AppendJournal>,
+    ) -> Result<Self, OpenError> {
         config.validate().map_err(OpenError::Config)?;
         let context = Arc::new(SegmentContext {
             environment,
@@ -97,7 +126,7 @@ impl Log {
             index_interval_bytes: config.index_interval_bytes,
         });
         let mut opening = Opening { context, report: OpenReport::default(), files: Vec::new() };
-        let mut writer = opening.open(config, start)?;
+        let mut writer = opening.open(config, start, JournalUse::new(journal))?;
         writer.delete_before_start().map_err(OpenError::Write)?;
         Ok(Self { reader: writer.reader(), writer, report: opening.report })
     }
@@ -113,10 +142,21 @@ struct Opening {
 }
 
 impl Opening {
-    fn open(&mut self, config: LogConfig, start: SegmentName) -> Result<LogWriter, OpenError> {
+    fn open(
+        &mut self,
+        config: LogConfig,
+        start: SegmentName,
+        mut journal_use: JournalUse,
+    ) -> Result<LogWriter, OpenError> {
         let environment = self.context.environment.as_ref();
         environment.create_dir_all(&self.context.dir).map_err(|error| self.io_error(error))?;
-        let checkpoint = Checkpoint::read(environment, &self.context.dir, self.context.identity)?;
+        let (checkpoint, key) = Checkpoint::read(environment, &self.context.dir, self.context.identity)?.unzip();
+        journal_use.key = key.flatten();
+        journal_use.is_inherited = journal_use.key.is_some();
+        if journal_use.is_inherited && journal_use.journal.is_none() {
+            complete_log_in(environment, &self.context.dir, self.context.identity)
+                .map_err(|error| self.io_error(error))?;
+        }
         // If the checkpoint is missing, an existing log will be refused. Leave an interrupted compaction untouched in
         // that case.
         if checkpoint.is_some() {
@@ -129,7 +169,7 @@ impl Opening {
             }
             checkpoint => checkpoint,
         };
-        let (checkpoint, names) = self.or_create(checkpoint, names, start)?;
+        let (checkpoint, names) = self.or_create(checkpoint, names, start, &mut journal_use)?;
         self.check_start(&checkpoint, names[0])?;
         let mut segments = Vec::with_capacity(names.len());
         let mut previous = FrameChain::starting_at(names[0].base_offset, names[0].base_index);
@@ -153,7 +193,7 @@ impl Opening {
             segment_base_index: before_start.unwrap_or(&names[0]).base_index,
             position_bytes: SEGMENT_HEADER_BYTES as u64,
         };
-        Ok(LogWriter::new(Arc::clone(&self.context), config, segments, active, checkpoint, stable))
+        Ok(LogWriter::new(Arc::clone(&self.context), config, segments, active, checkpoint, stable, journal_use))
     }
 
     /// Lists the segments, sorted.
@@ -206,7 +246,7 @@ impl Opening {
         }
         *names = before.iter().copied().chain([start]).collect();
         let done = Checkpoint { starts_anew: false, ..checkpoint };
-        done.write(environment, dir)?;
+        done.write(environment, dir, None)?;
         if takeover.is_some() {
             Takeover::done(&self.context)?;
         }
@@ -219,6 +259,7 @@ impl Opening {
         checkpoint: Option<Checkpoint>,
         names: Vec<SegmentName>,
         start: SegmentName,
+        journal_use: &mut JournalUse,
     ) -> Result<(Checkpoint, Vec<SegmentName>), OpenError> {
         let environment = self.context.environment.as_ref();
         if !names.is_empty() {
@@ -237,7 +278,8 @@ impl Opening {
             }
             None => {
                 let new = Checkpoint::new(self.context.identity, start);
-                new.write(environment, &self.context.dir).map_err(|error| self.io_error(error))?;
+                journal_use.key = journal_use.new_key();
+                new.write(environment, &self.context.dir, journal_use.key).map_err(|error| self.io_error(error))?;
                 new
             }
         };

@@ -13,6 +13,7 @@
 //!
 //! - The requests of one log take effect and complete in the order of their submission.
 //! - A synced append completes only after a sync has finished that started after the append was written.
+//! - For small appends, that is one sync of the [append journal](crate::append_journal), whatever their logs.
 //! - Logs are served in turn, a limited amount at a time. Group commits and queues are limited in size too.
 //! - Appends with [`Durability::Written`] are flushed to the disk in small pieces while no sync is waiting. They block
 //!   their log only if it has a large backlog of unflushed data.
@@ -26,6 +27,7 @@
 //! | `queues`, `work` | accept or reject requests, and give each log its turn |
 //! | `group_commit` | schedules writes and completions, and prepares jobs for the disk |
 //! | `group_commit/gathered` | closes several logs together, and prepares their first appends together |
+//! | `group_commit/rounds`, `group_commit/generations` | choose between a log's segment and the journal |
 //! | `owned_log` | the state of one log: its writer and waiting appends |
 //! | `sync_job` | selects the next job for the disk and runs it |
 //! | `storage_task`, `shared` | the loop of the two threads, and their shared state |
@@ -79,6 +81,8 @@ use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
+
 pub use config::StorageConfig;
 pub use error::{AddError, ShutdownError, StartError};
 pub use handle::LogHandle;
@@ -87,6 +91,7 @@ pub use outcome::{Outcome, outcome};
 pub use request::{Append, Completion, Durability, Exclusive, Request, SubmitError};
 pub use sync_times::SyncTimes;
 
+use crate::append_journal::{AppendJournal, JournalFiles};
 use crate::environment::Environment;
 use crate::writer::LogWriter;
 use group_commit::GroupCommit;
@@ -101,26 +106,32 @@ use storage_task::{StorageTask, TaskParts};
 pub struct Storage {
     shared: Arc<Shared>,
     metrics: StorageMetrics,
+    journal: AppendJournal,
 }
 
 impl Storage {
-    /// Starts the storage tasks for the logs in `dir`. All of their files must be on one file system.
+    /// Starts the storage tasks for the logs in `dir`. All of their files must be on one file system. After a crash, first
+    /// completes their segments from the append journal.
     ///
     /// # Errors
-    /// A configuration value out of bounds, a directory that cannot be opened, or a thread that cannot be started.
+    /// A configuration value out of bounds, a directory or a journal that cannot be read, or a thread that cannot be
+    /// started.
     pub fn start(environment: Arc<dyn Environment>, dir: &Path, config: StorageConfig) -> Result<Self, StartError> {
         config.validate().map_err(StartError::Config)?;
         let io_error = |error| StartError::Io { dir: dir.to_owned(), error };
+        let journal = AppendJournal::open(Arc::clone(&environment), dir).map_err(io_error)?;
+        let disk_bytes = environment.total_bytes(dir).map_err(io_error)?;
         let filesystem = environment.open_filesystem(dir).map_err(io_error)?;
         let queues = Queues::new(config.queue_bytes_max, config.queue_requests_max);
         let is_reliable = filesystem.flushes_drive() && filesystem.reports_failed_writes();
         let syncfs_files_min = config.syncfs_files_min.filter(|_| is_reliable);
-        let shared = Arc::new(Shared::new(queues, GroupCommit::new(config)));
+        let shared = Arc::new(Shared::new(queues, GroupCommit::new(config, disk_bytes)));
         let metrics = StorageMetrics::new();
         let parts = TaskParts {
             environment: Arc::clone(&environment),
             shared: Arc::clone(&shared),
             filesystem,
+            journal: Arc::new(Mutex::new(JournalFiles::new(journal.clone()))),
             syncfs_files_min,
             metrics: metrics.clone(),
         };
@@ -129,7 +140,13 @@ impl Storage {
             let task = Box::new(StorageTask::new(id, parts.clone()));
             shared.set_task(id, environment.spawn(name, task).map_err(io_error)?);
         }
-        Ok(Self { shared, metrics })
+        Ok(Self { shared, metrics, journal })
+    }
+
+    /// Returns the append journal of the directory.
+    #[must_use]
+    pub fn append_journal(&self) -> &AppendJournal {
+        &self.journal
     }
 
     /// Returns the metrics.
@@ -153,7 +170,7 @@ impl Storage {
         Ok(LogHandle::new(Arc::clone(&self.shared), key, identity))
     }
 
-    /// Starts the checkpoints that are due. Call it every few seconds, or idle logs may never be checkpointed.
+    /// Starts the checkpoints and late syncs that are due. Call it every few seconds, or idle logs may never be checkpointed.
     pub fn tick(&self) {
         self.shared.announce(self.shared.lock());
     }

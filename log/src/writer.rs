@@ -4,7 +4,7 @@ mod append;
 mod checkpoint;
 mod error;
 mod evict;
-mod prefill;
+mod journaled;
 mod reset;
 mod roll;
 mod start;
@@ -23,9 +23,10 @@ use tidelog_proto::segment_header::SEGMENT_HEADER_BYTES;
 pub use append::Appended;
 pub(crate) use checkpoint::PendingCheckpoint;
 pub use error::{AppendError, WriteError};
+pub(crate) use journaled::JournalUse;
 pub(crate) use write_out::PendingWriteOut;
 
-use crate::checkpoint::{Checkpoint, CleanEnd};
+use crate::checkpoint::{Checkpoint, CleanEnd, JournalKey};
 use crate::config::{ConfigError, LogConfig};
 use crate::continuity::FrameChain;
 use crate::environment::shortage::is_passing;
@@ -34,7 +35,7 @@ use crate::identity::{LogIdentity, SegmentName};
 use crate::reader::LogReader;
 use crate::segment::committed_end::CommittedEnd;
 use crate::segment::scan::create_file;
-use crate::segment::tail::SegmentTail;
+use crate::segment::tail::{SegmentMark, SegmentTail};
 use crate::segment::write_buffer::Staging;
 use crate::segment::{Segment, SegmentContext, SegmentIndexes};
 use crate::view::{LogEnd, LogView, SharedLog};
@@ -55,8 +56,9 @@ pub struct LogWriter {
     active: ActiveSegment,
     /// A copy of the checkpoint that is on disk.
     pub(crate) checkpoint: Checkpoint,
-    /// Every entry below this index is durable.
+    /// Every entry below this index is durable in its segment.
     durable_end: RaftIndex,
+    journal_use: JournalUse,
     /// How often the log has been truncated. Readers see the same count in their view.
     truncations: u64,
     staging: Staging,
@@ -75,8 +77,8 @@ pub(crate) struct ActiveSegment {
     pub(crate) allocated_bytes: u64,
     /// All bytes below this position are covered by a sync or write-out, which may still be running.
     written_out_bytes: u64,
-    /// The position up to which the allocated blocks were prefilled.
-    prefilled_bytes: u64,
+    /// All bytes below this mark are durable, or belong to a group commit that will make them so.
+    covered: SegmentMark,
     /// The position up to which pages were either evicted from the page cache, or left there for readers.
     evicted_bytes: u64,
 }
@@ -109,6 +111,7 @@ impl LogWriter {
         active: ActiveSegment,
         checkpoint: Checkpoint,
         stable: CommittedEnd,
+        journal_use: JournalUse,
     ) -> Self {
         let durable_end = active.tail.chain.next_index;
         let view = view_of(&segments, &active, &checkpoint, 0);
@@ -131,6 +134,7 @@ impl LogWriter {
             active,
             checkpoint,
             durable_end,
+            journal_use,
             truncations: 0,
             staging: Staging::new(),
             compaction_turns: CompactionTurns::default(),
@@ -178,7 +182,7 @@ impl LogWriter {
         self.active.tail.chain.next_index
     }
 
-    /// Returns the first index that may not be durable.
+    /// Returns the first index that may not be durable in its segment.
     #[must_use]
     pub fn durable_end(&self) -> RaftIndex {
         self.durable_end
@@ -216,6 +220,10 @@ impl LogWriter {
     #[must_use]
     pub fn begin_sync(&mut self) -> PendingSync {
         self.active.written_out_bytes = self.active.tail.position_bytes;
+        self.pending_sync()
+    }
+
+    fn pending_sync(&self) -> PendingSync {
         let (file, end_bytes) = (Arc::clone(&self.active.file), self.active.tail.position_bytes);
         PendingSync { file, end_index: self.end_index(), end_bytes, truncations: self.truncations }
     }
@@ -226,12 +234,16 @@ impl LogWriter {
     /// The sync or an earlier write or sync failed: the log is poisoned.
     pub fn finish_sync(&mut self, pending: &PendingSync, outcome: io::Result<()>) -> Result<(), WriteError> {
         self.poison_on_error(outcome)?;
+        // After a failed sync, a later one succeeds without writing the lost pages.
+        self.usable()?;
         // A truncation during the sync may have replaced synced entries by others.
         if pending.truncations == self.truncations {
             self.durable_end = self.durable_end.max(pending.end_index);
             self.evict(pending.end_bytes);
+            let synced_bytes = pending.end_bytes.min(self.active.tail.position_bytes);
+            self.active.written_out_bytes = self.active.written_out_bytes.max(synced_bytes);
         }
-        self.usable()
+        Ok(())
     }
 
     /// Frees the write buffer. A log that a [`Storage`](crate::storage::Storage) owns has none: all its logs share one.
@@ -251,7 +263,8 @@ impl LogWriter {
         let outcome = self.finish_active(summary);
         self.poison_unless_passing(outcome)?;
         let clean_end = Some(CleanEnd { last_segment, position_bytes: summary.log_bytes });
-        self.replace_checkpoint(Checkpoint { durable_end: self.durable_end, clean_end, ..self.checkpoint })
+        let checkpoint = Checkpoint { durable_end: self.durable_end, clean_end, ..self.checkpoint };
+        self.replace_checkpoint_and_key(checkpoint, None)
     }
 
     /// Makes every later write fail. Called after an error that the writer did not see itself, such as a failed
@@ -299,22 +312,28 @@ impl LogWriter {
     }
 
     pub(crate) fn replace_checkpoint(&mut self, checkpoint: Checkpoint) -> Result<(), WriteError> {
-        let outcome = checkpoint.write(self.context.environment.as_ref(), &self.context.dir);
+        self.store_checkpoint(checkpoint, self.journal_use.key)
+    }
+
+    fn store_checkpoint(&mut self, checkpoint: Checkpoint, key: Option<JournalKey>) -> Result<(), WriteError> {
+        let outcome = checkpoint.write(self.context.environment.as_ref(), &self.context.dir, key);
         self.poison_unless_passing(outcome)?;
         self.checkpoint = checkpoint;
         Ok(())
     }
 
-    pub(crate) fn is_marked_clean(&self) -> bool {
-        self.checkpoint.clean_end.is_some()
+    /// Returns whether the checkpoint has what an earlier writer left: the clean-shutdown marker, or its journal key.
+    pub(crate) fn is_unclaimed(&self) -> bool {
+        self.checkpoint.clean_end.is_some() || self.journal_use.is_inherited
     }
 
-    /// Clears the clean-shutdown marker. This must happen before the log is first changed.
-    pub(crate) fn clear_clean_shutdown(&mut self) -> Result<(), WriteError> {
-        match self.checkpoint.clean_end {
-            None => Ok(()),
-            Some(_) => self.replace_checkpoint(Checkpoint { clean_end: None, ..self.checkpoint }),
+    /// Clears the clean-shutdown marker, and replaces the journal key of an earlier writer. This must happen before the
+    /// log is first changed.
+    pub(crate) fn claim(&mut self) -> Result<(), WriteError> {
+        if !self.is_unclaimed() {
+            return Ok(());
         }
+        self.replace_checkpoint_and_key(Checkpoint { clean_end: None, ..self.checkpoint }, self.journal_use.new_key())
     }
 
     fn active_name(&self) -> SegmentName {
@@ -344,15 +363,8 @@ impl ActiveSegment {
         allocated_bytes: u64,
     ) -> Self {
         let written_out_bytes = tail.position_bytes;
-        Self {
-            file,
-            indexes,
-            tail,
-            allocated_bytes,
-            written_out_bytes,
-            prefilled_bytes: 0,
-            evicted_bytes: written_out_bytes,
-        }
+        let covered = tail.mark();
+        Self { file, indexes, tail, allocated_bytes, written_out_bytes, covered, evicted_bytes: written_out_bytes }
     }
 
     /// Creates the files of an empty segment. `previous` is the end of the segment before it. The previous segment must

@@ -18,6 +18,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use tidelog_log::append_journal::AppendJournal;
 use tidelog_log::data_dir::DataDir;
 use tidelog_log::environment::Environment;
 use tidelog_log::storage::{Durability, LogHandle, Request, Storage, StorageConfig, StorageMetrics};
@@ -186,6 +187,12 @@ impl Host {
         self.storage.metrics()
     }
 
+    /// Returns the append journal. Enable it once the cluster has version 4.
+    #[must_use]
+    pub fn append_journal(&self) -> &AppendJournal {
+        self.storage.append_journal()
+    }
+
     /// Returns the memory used by cached entries, in bytes.
     #[must_use]
     pub fn tail_cache_bytes(&self) -> u64 {
@@ -282,8 +289,8 @@ impl Host {
         durability: Durability,
     ) -> Result<ReplicaParts, HostError> {
         let dir = identity.dir(self.dir.path());
-        let (environment, log_dir) = (Arc::clone(&self.environment), dir.clone());
-        let open = move || Log::open(environment, &log_dir, identity, config);
+        let append_journal = self.append_journal().clone();
+        let open = move || Log::open_journaled(&append_journal, identity, config);
         let log = blocking(open).await.map_err(|error| HostError::Io { path: dir.clone(), error })?;
         let log = log.map_err(|error| HostError::Log { identity, error })?;
         self.peers().metrics().torn_writes.inc_by(log.report.torn_tail.is_some().into());
@@ -371,6 +378,9 @@ impl Host {
     pub fn tick(&self) {
         self.storage.tick();
         self.journal.tick();
+        if let Some(error) = self.append_journal().take_failure() {
+            tracing::warn!(%error, "append journal failed, syncing segments until it is retried");
+        }
     }
 
     /// Completes all accepted requests and closes the remaining logs. Blocks until that is done. The caller must close

@@ -1,6 +1,7 @@
-//! Checks the hex dumps of a small log and a small journal in `docs/FORMAT.md`. The current code must write the same
+//! Checks the hex dumps of a small log and of both journals in `docs/FORMAT.md`. The current code must write the same
 //! bytes, and must be able to open them.
 
+mod append_journal;
 mod journal;
 
 use std::path::Path;

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::TcpListener;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -23,6 +24,44 @@ fn acknowledged_records_survive_a_clean_shutdown_and_a_kill() {
         assert_eq!(code, expected);
         assert_eq!(Broker::again(dir).done("consume t -o :end"), "kept\n");
     }
+}
+
+#[test]
+fn records_that_a_power_loss_leaves_only_in_the_append_journal_are_verified_exported_and_served() {
+    const VALUES: [&str; 3] = ["first-value", "second-value", "third-value"];
+    let entries = |dir: &Path| -> Vec<_> { fs::read_dir(dir).unwrap().map(|it| it.unwrap().path()).collect() };
+    let find = |bytes: &[u8], value: &str| bytes.windows(value.len()).position(|it| it == value.as_bytes());
+    let journals = |data_dir: &Path| {
+        let is_journal = |path: &PathBuf| path.file_name().unwrap().to_str().unwrap().starts_with("appends-");
+        entries(data_dir).into_iter().filter(is_journal).map(|path| fs::read(path).unwrap()).collect::<Vec<_>>()
+    };
+    let broker = Broker::start();
+    let data_dir = broker.data_dir();
+    let exported = broker.path("exported.log");
+    broker.done("topic create t -p 1");
+    for value in VALUES {
+        broker.done(&format!("produce t --value {value}"));
+    }
+    let (_, dir) = broker.end(Signal::KILL);
+
+    let logs = entries(&data_dir).into_iter().map(|topic| topic.join("0/00000000000000000000-0.log"));
+    let mut segments = logs.filter_map(|path| Some((fs::read(&path).ok()?, path)));
+    let (mut bytes, segment) = segments.find(|(bytes, _)| find(bytes, VALUES[0]).is_some()).unwrap();
+    // An append that shares its group commit with the metadata may have bypassed the journal.
+    let journal = journals(&data_dir).concat();
+    let lost = VALUES.into_iter().rfind(|value| find(&journal, value).is_some()).expect("the journal is in use");
+    let start = find(&bytes, lost).unwrap();
+    bytes[start..start + lost.len()].fill(0);
+    fs::write(&segment, bytes).unwrap();
+
+    let log = segment.parent().unwrap().display();
+    assert_eq!(Shell::default().json(&format!("log verify {log}"), "log")[0]["records"], 3);
+    Shell::default().done(&format!("log export {log} {exported}"));
+    assert!(find(&fs::read(&exported).unwrap(), lost).is_some());
+    let broker = Broker::again(dir);
+    assert_eq!(broker.done("consume t -o :end").lines().collect::<Vec<_>>(), VALUES);
+    let (_, _dir) = broker.end(Signal::TERM);
+    assert!(journals(&data_dir).is_empty());
 }
 
 #[test]

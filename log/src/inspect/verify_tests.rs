@@ -258,7 +258,7 @@ fn missing_and_foreign_checkpoints_and_unknown_files_are_found() {
         other_dir,
         crate::SegmentName { base_offset: tidelog_proto::ids::Offset::ZERO, base_index: RaftIndex::ZERO },
     );
-    other.write(&machine, &dir()).unwrap();
+    other.write(&machine, &dir(), None).unwrap();
     assert!(matches!(only_damage(&machine).reason, Reason::ForeignCheckpoint { .. }));
     machine.remove_file(&checkpoint).unwrap();
     assert!(matches!(only_damage(&machine).reason, Reason::CheckpointMissing));

@@ -24,6 +24,13 @@ pub(crate) struct SegmentTail {
     last_entry_position_bytes: u64,
 }
 
+/// A position in a segment, with the checksum of all bytes below it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct SegmentMark {
+    pub(crate) position_bytes: u64,
+    pub(crate) log_crc: u32,
+}
+
 impl SegmentTail {
     /// Creates the state of an empty segment, which has only its header. `previous` is the end of the preceding
     /// segment.
@@ -119,6 +126,11 @@ impl SegmentTail {
         }
         self.max_timestamp = self.max_timestamp.max(frame.max_timestamp);
         self.chain.advance(frame);
+    }
+
+    /// Returns the end of the segment, with its checksum.
+    pub(crate) fn mark(&self) -> SegmentMark {
+        SegmentMark { position_bytes: self.position_bytes, log_crc: self.log_crc }
     }
 
     /// Returns whether the segment has no frame.

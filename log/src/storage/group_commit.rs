@@ -4,14 +4,17 @@
 //! and finished syncs, and runs the resulting disk jobs and completion callbacks.
 
 mod gathered;
+mod generations;
+mod rounds;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use self::generations::Generations;
 use super::config::StorageConfig;
 use super::owned_log::OwnedLog;
 use super::request::{Append, Completion};
-use super::sync_job::{LogSync, ReadyJobs, SyncJob, SyncRound};
+use super::sync_job::{ReadyJobs, SyncJob};
 use super::work::{Effects, LogKey, ReadyCompletion, Work};
 use crate::identity::LogIdentity;
 use crate::segment::write_buffer::Staging;
@@ -32,11 +35,8 @@ const CHECKPOINTS_PER_INTERVAL: u32 = 100;
 /// because it would delay the synced appends in that group commit.
 const PIECES_PER_ROUND: u64 = 8;
 
-/// At most this many such logs join a group commit at once, because each may need a sync of its own.
+/// At most this many such logs, or logs with a late sync, join a group commit at once. Each may need a sync of its own.
 const LOGS_PER_ROUND: usize = 16;
-
-/// The minimum time between two prefills of any logs. Otherwise, many logs that grow evenly would all prefill at once.
-const PREFILL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// All logs of a storage thread, and the next group commit.
 ///
@@ -67,8 +67,7 @@ pub(super) struct GroupCommit {
     /// The earliest time of the next checkpoint.
     checkpoints_at: Duration,
     rounds_since_checkpoint: u32,
-    /// The earliest time of the next prefill.
-    prefills_at: Duration,
+    generations: Generations,
     /// The logs that wait for a write-out, which flushes `write_out_bytes` of unsynced data ahead of the next sync.
     /// Each log is listed at most once, and not at all while its write-out is in flight.
     write_outs: VecDeque<LogKey>,
@@ -85,8 +84,10 @@ pub(super) struct GroupCommit {
 }
 
 impl GroupCommit {
-    pub(super) fn new(config: StorageConfig) -> Self {
+    /// `disk_bytes` is the size of the file system.
+    pub(super) fn new(config: StorageConfig, disk_bytes: u64) -> Self {
         Self {
+            generations: Generations::new(disk_bytes, Duration::from_millis(config.checkpoint_interval_ms)),
             config,
             logs: BTreeMap::new(),
             round: Vec::new(),
@@ -99,7 +100,6 @@ impl GroupCommit {
             checkpoints: VecDeque::new(),
             checkpoints_at: Duration::ZERO,
             rounds_since_checkpoint: 0,
-            prefills_at: Duration::ZERO,
             write_outs: VecDeque::new(),
             unparked: VecDeque::new(),
             gathered: gathered::Gathered::default(),
@@ -162,9 +162,6 @@ impl GroupCommit {
             Work::Appends(appends) => {
                 let bytes: u64 = appends.iter().map(Append::frame_bytes).sum();
                 log.append(appends, &mut self.staging, &mut self.due);
-                if now >= self.prefills_at && log.prefill(&mut self.due) {
-                    self.prefills_at = now + PREFILL_INTERVAL;
-                }
                 self.written_bytes += bytes;
                 self.round_bytes += if log.wants_sync() { bytes } else { 0 };
             }
@@ -205,6 +202,12 @@ impl GroupCommit {
     ) {
         let outcome = self.logs.remove(&key).map_or(Ok(()), end);
         self.due.push(ReadyCompletion::Close(completion, outcome));
+        self.note_removed(key);
+    }
+
+    /// Forgets a log. If its segment lacks entries, the append journal keeps them for the log's next opening.
+    fn note_removed(&mut self, key: LogKey) {
+        self.generations.release(key, |_| true);
         self.effects.removed.push(key);
     }
 
@@ -220,15 +223,19 @@ impl GroupCommit {
         // the sync.
         let may_wait = may_wait && ready.write_out.is_none() && self.write_outs.is_empty();
         self.note_ready(ready);
+        if ready.sync.is_none() {
+            self.generations.advance(now);
+        }
         let is_checkpoint_first = self.round.is_empty() || self.rounds_since_checkpoint >= ROUNDS_PER_CHECKPOINT;
         if ready.sync.is_none() && is_checkpoint_first {
             self.note_due_checkpoints(now);
             ready.sync = self.begin_checkpoint(now);
         }
-        if !self.round.is_empty() && (!may_wait || self.is_round_large()) {
+        let has_syncs = !self.round.is_empty() || self.generations.has_late();
+        if has_syncs && (!may_wait || self.is_round_large()) {
             match &mut ready.sync {
                 None => ready.sync = self.begin_round(now),
-                Some(SyncJob::Round(round)) => self.add_to(round),
+                Some(SyncJob::Round(round)) => self.add_to(round, now),
                 // Another job is already queued. Checkpoints and write-outs are short, so the group commit waits for
                 // it.
                 Some(SyncJob::Checkpoint { .. } | SyncJob::WriteOut { .. }) => {}
@@ -248,33 +255,6 @@ impl GroupCommit {
     pub(super) fn note_ready(&mut self, ready: &ReadyJobs) {
         if ready.sync.is_none() {
             self.ready_bytes = 0;
-        }
-    }
-
-    fn begin_round(&mut self, now: Duration) -> Option<SyncJob> {
-        let mut round = SyncRound::default();
-        self.add_to(&mut round);
-        if round.waiting.is_empty() {
-            return None;
-        }
-        self.jobs += 1;
-        if self.rounds_since_checkpoint == 0 {
-            self.checkpoints_at = now + self.checkpoint_interval() / CHECKPOINTS_PER_INTERVAL;
-        }
-        self.rounds_since_checkpoint = self.rounds_since_checkpoint.saturating_add(1);
-        Some(SyncJob::Round(round))
-    }
-
-    /// Moves the logs of the next group commit into a job.
-    fn add_to(&mut self, round: &mut SyncRound) {
-        round.bytes += self.round_bytes;
-        self.ready_bytes += std::mem::take(&mut self.round_bytes);
-        for key in self.round.drain(..) {
-            let Some(log) = self.logs.get_mut(&key) else { continue };
-            let Some(pending) = log.begin_sync() else { continue };
-            if round.waiting.insert(key, pending).is_none() {
-                log.joined_job();
-            }
         }
     }
 
@@ -356,7 +336,7 @@ impl GroupCommit {
     pub(super) fn finish_job(&mut self, job: SyncJob, now: Duration) {
         self.jobs -= 1;
         match job {
-            SyncJob::Round(round) => self.finish_round(round),
+            SyncJob::Round(round) => self.finish_round(round, now),
             SyncJob::Checkpoint { key, pending, outcome } => {
                 let log = self.logs.get_mut(&key).expect("a log is not closed during its checkpoint");
                 let is_done = log.finish_checkpoint(&pending, outcome, &mut self.due);
@@ -380,33 +360,12 @@ impl GroupCommit {
         }
     }
 
-    fn finish_round(&mut self, round: SyncRound) {
-        for LogSync { key, pending, outcome } in round.done {
-            let log = self.logs.get_mut(&key).expect("a log is not closed during its sync");
-            log.finish_sync(&pending, outcome, &mut self.due);
-            self.settle(key);
-        }
-        if round.has_filesystem_failed {
-            self.poison_all();
-        }
-    }
-
-    /// Poisons every log: a `syncfs` failure may affect any file or directory, and is reported only once.
-    fn poison_all(&mut self) {
-        let keys: Vec<LogKey> = self.logs.keys().copied().collect();
-        for key in keys {
-            if let Some(log) = self.logs.get_mut(&key) {
-                log.poison(&mut self.due);
-            }
-            self.settle(key);
-        }
-    }
-
     /// Reacts to a change in a log's state. If the log is poisoned, reports that to the request queues. If a request
     /// was waiting for the log's I/O and can run now, schedules it.
     fn settle(&mut self, key: LogKey) {
         let held_back_bytes_max = self.held_back_bytes_max();
         let Some(log) = self.logs.get_mut(&key) else { return };
+        self.generations.release(key, |last| log.is_independent_of(last.key, last.end_index));
         if log.is_poisoned() {
             self.effects.poisoned.push(key);
         }
@@ -417,10 +376,11 @@ impl GroupCommit {
 
     // Shutdown.
 
-    /// Drops the pending checkpoints at shutdown. They are not needed, because closing a log writes its checkpoint.
+    /// Drops the pending checkpoints and late syncs at shutdown. Closing a log does both.
     pub(super) fn stop_checkpoints(&mut self) {
         self.changed.clear();
         self.checkpoints.clear();
+        self.generations.stop_late_syncs();
     }
 
     /// Returns whether nothing is in flight and nothing is left to do.

@@ -8,6 +8,8 @@ use tidelog_proto::ids::RaftIndex;
 
 use super::request::{Append, Completion, Durability, Exclusive};
 use super::work::{ReadyCompletion, Work};
+use crate::append_journal::SegmentRange;
+use crate::checkpoint::JournalKey;
 use crate::identity::LogIdentity;
 use crate::segment::write_buffer::Staging;
 use crate::writer::{AppendError, Appended, LogWriter, PendingCheckpoint, PendingSync, PendingWriteOut, WriteError};
@@ -25,6 +27,8 @@ pub(super) struct OwnedLog {
     checkpoint_jobs: u32,
     /// Whether the log is in the next group commit.
     pub(super) in_round: bool,
+    /// Whether its next sync is a late one, for which the append journal is no substitute.
+    pub(super) is_late: bool,
     /// Whether the log is listed in `GroupCommit::changed`, because it has changed since its last checkpoint started.
     pub(super) changed: bool,
     /// Whether the log is listed in `GroupCommit::checkpoints`.
@@ -57,6 +61,7 @@ impl OwnedLog {
             jobs: 0,
             checkpoint_jobs: 0,
             in_round: false,
+            is_late: false,
             changed: false,
             in_checkpoints: false,
             in_write_outs: false,
@@ -75,7 +80,17 @@ impl OwnedLog {
 
     /// Returns whether the log has appended entries that are not durable yet.
     fn is_dirty(&self) -> bool {
-        self.writer.durable_end() < self.writer.end_index()
+        self.writer.safe_end() < self.writer.end_index()
+    }
+
+    /// Returns whether some entries are durable only in the append journal.
+    pub(super) fn has_journaled_entries(&self) -> bool {
+        self.writer.durable_end() < self.writer.safe_end()
+    }
+
+    /// See [`LogWriter::is_independent_of`].
+    pub(super) fn is_independent_of(&self, key: JournalKey, end_index: RaftIndex) -> bool {
+        self.writer.is_independent_of(key, end_index)
     }
 
     /// Returns whether the log has unsynced entries that no planned or running sync covers.
@@ -195,23 +210,14 @@ impl OwnedLog {
         }
     }
 
-    /// Prefills blocks for later appends, if appends wait for a small sync. Returns whether it did.
-    pub(super) fn prefill(&mut self, due: &mut Vec<ReadyCompletion>) -> bool {
-        self.wants_sync()
-            && self.writer.prefill().unwrap_or_else(|error| {
-                self.note_failure(Err(error), due);
-                false
-            })
+    /// Returns whether the log's next append must first replace its checkpoint, see [`LogWriter::claim`].
+    pub(super) fn is_unclaimed(&self) -> bool {
+        self.writer.is_unclaimed() && !self.is_poisoned()
     }
 
-    /// Returns whether the log's next append must first clear the marker of a clean shutdown.
-    pub(super) fn is_marked_clean(&self) -> bool {
-        self.writer.is_marked_clean() && !self.is_poisoned()
-    }
-
-    /// Clears the marker of a clean shutdown. A failure poisons the log, unless it may pass: then the append tries again.
-    pub(super) fn clear_clean_shutdown(&mut self) {
-        let outcome = self.writer.clear_clean_shutdown();
+    /// Claims the log. A failure poisons it, unless the failure may pass: then the append tries again.
+    pub(super) fn claim(&mut self) {
+        let outcome = self.writer.claim();
         if self.is_poisoned() {
             self.failure = outcome.err();
         }
@@ -231,13 +237,14 @@ impl OwnedLog {
     // Syncs and checkpoints.
 
     /// Starts a sync, if any bytes need one. If the log is already in a group commit that has not started, the new sync
-    /// replaces its earlier one.
-    pub(super) fn begin_sync(&mut self) -> Option<PendingSync> {
+    /// replaces its earlier one. Also returns the new frames, if the append journal may take them instead.
+    pub(super) fn begin_sync(&mut self) -> Option<(PendingSync, Option<SegmentRange>)> {
         self.in_round = false;
-        if self.is_poisoned() || !self.is_dirty() {
+        let is_late = std::mem::take(&mut self.is_late);
+        if self.is_poisoned() || !self.is_dirty() && !is_late {
             return None;
         }
-        Some(self.writer.begin_sync())
+        Some(self.writer.begin_group_sync(self.wants_sync() && !is_late))
     }
 
     /// Notes that one more disk job involves this log.
@@ -256,6 +263,12 @@ impl OwnedLog {
         self.note_failure(outcome, due);
     }
 
+    pub(super) fn finish_journaled(&mut self, pending: &PendingSync, due: &mut Vec<ReadyCompletion>) {
+        self.jobs -= 1;
+        let outcome = self.writer.finish_journaled(pending);
+        self.note_failure(outcome, due);
+    }
+
     /// Starts to write `write_out_bytes` of unsynced data to the disk. Returns `None` if fewer bytes are left.
     pub(super) fn begin_write_out(&mut self) -> Option<PendingWriteOut> {
         let pending = self.writer.begin_write_out(self.write_out_bytes)?;
@@ -269,8 +282,12 @@ impl OwnedLog {
         self.note_failure(outcome, due);
     }
 
-    /// Starts to write a checkpoint, unless the one on disk is up to date.
+    /// Starts to write a checkpoint, unless the one on disk is up to date or another one is in flight.
     pub(super) fn begin_checkpoint(&mut self) -> Option<PendingCheckpoint> {
+        // Each of two checkpoints would choose a journal key. The first one lists the log again if it has grown.
+        if self.checkpoint_jobs > 0 {
+            return None;
+        }
         let pending = self.writer.begin_checkpoint()?;
         self.jobs += 1;
         self.checkpoint_jobs += 1;
@@ -314,7 +331,7 @@ impl OwnedLog {
                 waiter.outcome = Err(self.failure.take().unwrap_or(WriteError::Poisoned).into());
             }
         }
-        let durable_end = self.writer.durable_end();
+        let durable_end = self.writer.safe_end();
         while self.waiters.front().is_some_and(|waiter| waiter.is_settled(durable_end)) {
             due.extend(
                 self.waiters.pop_front().map(|waiter| ReadyCompletion::Append(waiter.completion, waiter.outcome)),

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::MutexGuard;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::group_commit::GroupCommit;
 use super::metrics::StorageMetrics;
 use super::shared::{Shared, State, TaskId};
 use super::sync_job::{Disk, SyncJob};
 use super::work::{LogKey, ReadyCompletion, Work};
+use crate::append_journal::JournalFiles;
 use crate::environment::{Environment, Filesystem, Step, Task};
 use crate::writer::LogWriter;
 
@@ -33,6 +34,8 @@ pub(super) struct TaskParts {
     /// The file system of the data directory. It is opened before the first write, because `syncfs` reports only
     /// failures that occur after opening.
     pub(super) filesystem: Arc<dyn Filesystem>,
+    /// Only the task that runs a disk job locks it.
+    pub(super) journal: Arc<Mutex<JournalFiles>>,
     /// See [`StorageConfig`](super::StorageConfig).
     pub(super) syncfs_files_min: Option<usize>,
     pub(super) metrics: StorageMetrics,
@@ -86,10 +89,16 @@ impl StorageTask {
     /// Runs one step of `job`. After the last one, starts the next job before any completion runs, to keep the disk
     /// busy.
     fn sync(&mut self, mut job: SyncJob) -> Part {
-        let (environment, filesystem) = (self.parts.environment.as_ref(), self.parts.filesystem.as_ref());
-        let syncfs_files_min = self.parts.syncfs_files_min;
+        let environment = self.parts.environment.as_ref();
+        let disk = Disk {
+            environment,
+            filesystem: self.parts.filesystem.as_ref(),
+            journal: &self.parts.journal,
+            syncfs_files_min: self.parts.syncfs_files_min,
+            last_sync: self.last_sync,
+        };
         let begun = environment.monotonic();
-        let is_last = job.run_next(&Disk { environment, filesystem, syncfs_files_min, last_sync: self.last_sync });
+        let is_last = job.run_next(&disk);
         let took = environment.monotonic() - begun;
         // A checkpoint syncs its file, and then the directory.
         let syncs = if matches!(job, SyncJob::Checkpoint { .. }) { 2 } else { 1 };
@@ -179,6 +188,8 @@ impl StorageTask {
         if commit.close_next(self.parts.environment.as_ref()) {
             return Part::Write(commit, Input::default());
         }
+        // If that fails, the next start replays the journal, as after a crash.
+        drop(self.parts.journal.lock().remove());
         self.parts.shared.lock().closed = Some(commit.take_failures());
         Part::Done
     }

@@ -4,7 +4,8 @@
 mod checkpoint_tests;
 mod closing_tests;
 mod crash_tests;
-mod prefill_tests;
+mod journal_crash_tests;
+mod journal_tests;
 mod test_logs;
 mod write_out_tests;
 
@@ -63,9 +64,8 @@ fn queued_appends_share_a_write_and_a_sync() {
     let before = machine.operations();
     machine.run_until_idle();
     all_ok(outcomes);
-    // The sixty appends take only ten disk operations: one allocation, one write and one sync for each of the three
-    // logs, and one prefill.
-    assert_eq!(machine.operations() - before, 10);
+    // The sixty appends take only nine disk operations: one allocation, one write and one sync for each of the logs.
+    assert_eq!(machine.operations() - before, 9);
 }
 
 #[test]

@@ -4,13 +4,22 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
+use parking_lot::Mutex;
+
 use super::work::LogKey;
+use crate::append_journal::{Generation, JournalFiles, SegmentRange};
 use crate::environment::{Environment, Filesystem, map_together};
 use crate::writer::{PendingCheckpoint, PendingSync, PendingWriteOut};
 
 /// `syncfs` writes all dirty pages on the file system, including unrelated ones. If more than this many dirty bytes are
 /// unrelated to the group commit, `syncfs` would take too long and is not used.
 const OTHER_BYTES_MAX: u64 = 32 * 1024 * 1024;
+
+/// With more new bytes in a log, its share of a `syncfs` costs less than to write them twice.
+const SYNCFS_BYTES_MIN: u64 = 8 * 1024;
+
+/// `syncfs` writes about this many files in the time of one `fdatasync`.
+const FILES_PER_SYNC: usize = 8;
 
 /// Under constant load, this many syncs may overtake a pending write-out (a background flush of unsynced data). If a
 /// request is waiting for the write-out, only one sync may.
@@ -26,6 +35,7 @@ pub(super) const OVERLAPPING_MAX: usize = 64;
 pub(super) struct Disk<'a> {
     pub(super) environment: &'a dyn Environment,
     pub(super) filesystem: &'a dyn Filesystem,
+    pub(super) journal: &'a Mutex<JournalFiles>,
     /// See [`StorageConfig`](super::StorageConfig).
     pub(super) syncfs_files_min: Option<usize>,
     /// How long the last step of a group commit took.
@@ -88,12 +98,28 @@ pub(super) enum SyncJob {
 pub(super) struct SyncRound {
     /// The syncs that have yet to run, one per log. If a log joins again, its newer sync replaces the older one.
     pub(super) waiting: BTreeMap<LogKey, PendingSync>,
+    /// The other logs, whose new frames have yet to be copied to the append journal.
+    pub(super) small: BTreeMap<LogKey, SmallSync>,
+    /// The generation of the journal that has room for them.
+    pub(super) generation: Generation,
+    /// About how many segments have unsynced records of the journal. A `syncfs` would write them all.
+    pub(super) unsynced_logs: usize,
     /// Bytes that were written to these logs since their last sync.
     pub(super) bytes: u64,
     /// The finished syncs.
     pub(super) done: Vec<LogSync>,
+    /// The logs whose entries the journal has made durable.
+    pub(super) journaled: Vec<(LogKey, PendingSync)>,
+    /// Set if the journal failed, so that their segments were synced instead.
+    pub(super) has_journal_failed: bool,
     /// Set if a single `syncfs` was used for all these logs, and it failed.
     pub(super) has_filesystem_failed: bool,
+}
+
+/// The new frames of a log, and the sync that makes them durable if the journal does not.
+pub(super) struct SmallSync {
+    pub(super) pending: PendingSync,
+    pub(super) range: SegmentRange,
 }
 
 /// The sync of one log and its outcome.
@@ -141,22 +167,60 @@ impl SyncJob {
 }
 
 impl SyncRound {
-    fn run_next(&mut self, &Disk { environment, filesystem, syncfs_files_min, last_sync }: &Disk<'_>) -> bool {
-        let is_begun = !self.done.is_empty();
-        let is_large = syncfs_files_min.is_some_and(|min| self.waiting.len() >= min);
-        let bytes_max = self.bytes + OTHER_BYTES_MAX;
-        if !is_begun && is_large && filesystem.dirty_bytes().is_some_and(|dirty_bytes| dirty_bytes <= bytes_max) {
-            self.sync_filesystem(filesystem);
-        } else if self.waiting.len() > 1 && last_sync >= OVERLAP_AFTER {
+    pub(super) fn new(generation: Generation) -> Self {
+        Self { generation, ..Self::default() }
+    }
+
+    pub(super) fn is_finished(&self) -> bool {
+        self.waiting.is_empty() && self.small.is_empty()
+    }
+
+    fn run_next(&mut self, disk: &Disk<'_>) -> bool {
+        let is_begun = !self.done.is_empty() || !self.journaled.is_empty();
+        if !is_begun && self.prefers_syncfs(disk) {
+            self.sync_filesystem(disk.filesystem);
+        } else if !self.small.is_empty() {
+            self.write_journal(&mut disk.journal.lock());
+        } else if self.waiting.len() > 1 && disk.last_sync >= OVERLAP_AFTER {
             let syncs = std::iter::from_fn(|| self.waiting.pop_first()).take(OVERLAPPING_MAX).collect();
-            self.done.extend(map_together(environment, syncs, LogSync::run));
+            self.done.extend(map_together(disk.environment, syncs, LogSync::run));
         } else {
             self.done.extend(self.waiting.pop_first().map(LogSync::run));
         }
-        self.waiting.is_empty()
+        self.is_finished()
+    }
+
+    /// Returns whether one `syncfs` is cheaper than the journal and the syncs of the other segments.
+    fn prefers_syncfs(&self, disk: &Disk<'_>) -> bool {
+        let has_enough = disk.syncfs_files_min.is_some_and(|min| self.waiting.len() + self.small.len() >= min);
+        let large = self.small.values().filter(|small| small.range.frames_bytes() > SYNCFS_BYTES_MIN);
+        let large = self.waiting.len() + large.count();
+        let saves_syncs = large > 0 && large * FILES_PER_SYNC >= self.unsynced_logs;
+        let bytes_max = self.bytes + OTHER_BYTES_MAX;
+        has_enough && saves_syncs && disk.filesystem.dirty_bytes().is_some_and(|dirty_bytes| dirty_bytes <= bytes_max)
+    }
+
+    fn write_journal(&mut self, journal: &mut JournalFiles) {
+        if journal.append(self.generation, self.small.values().map(|small| &small.range)) {
+            self.journaled = self.take_small().collect();
+        } else {
+            self.has_journal_failed = true;
+            self.skip_journal();
+        }
+    }
+
+    /// Makes the logs with small appends sync their segments.
+    fn skip_journal(&mut self) {
+        let small = self.take_small();
+        self.waiting.extend(small);
+    }
+
+    fn take_small(&mut self) -> impl Iterator<Item = (LogKey, PendingSync)> + use<> {
+        std::mem::take(&mut self.small).into_iter().map(|(key, small)| (key, small.pending))
     }
 
     fn sync_filesystem(&mut self, filesystem: &dyn Filesystem) {
+        self.skip_journal();
         let outcome = filesystem.sync_all();
         self.has_filesystem_failed = outcome.is_err();
         for (key, pending) in std::mem::take(&mut self.waiting) {

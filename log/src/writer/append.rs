@@ -38,7 +38,7 @@ impl LogWriter {
     pub fn append(&mut self, frames: &[Frame]) -> Result<Appended, AppendError> {
         self.usable()?;
         let metas = self.check(frames)?;
-        self.clear_clean_shutdown().map_err(|error| AppendError::after(0, error))?;
+        self.claim().map_err(|error| AppendError::after(0, error))?;
         let mut appended = 0;
         while appended < frames.len() {
             if self.must_roll(&metas[appended]) {

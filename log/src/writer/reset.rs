@@ -41,7 +41,7 @@ impl LogWriter {
         // Imported segments are used only if they were prepared for a reset to this offset and index.
         let takeover = self.poison_unless_passing(takeover)?.filter(|takeover| takeover.start == start);
         let checkpoint = takeover.as_ref().map_or(empty, |takeover| empty.with_import(takeover.log_start_offset));
-        self.replace_checkpoint(Checkpoint { starts_anew: true, ..checkpoint })?;
+        self.replace_checkpoint_and_key(Checkpoint { starts_anew: true, ..checkpoint }, None)?;
         // Until the imported segments are in place, the in-memory checkpoint must describe an empty log.
         self.checkpoint = empty;
         let outcome = self.replace_segments(start).and_then(|()| match &takeover {
@@ -49,7 +49,7 @@ impl LogWriter {
             None => Ok(()),
         });
         self.poison_on_error(outcome)?;
-        let outcome = checkpoint.write(self.context.environment.as_ref(), &self.context.dir);
+        let outcome = checkpoint.write(self.context.environment.as_ref(), &self.context.dir, None);
         self.poison_on_error(outcome)?;
         self.checkpoint = checkpoint;
         if takeover.is_some() {

@@ -22,7 +22,7 @@ impl LogWriter {
         if self.active.tail.is_empty() {
             return Ok(());
         }
-        self.clear_clean_shutdown()?;
+        self.claim()?;
         let outcome = self.start_next();
         self.poison_unless_passing(outcome)?;
         self.publish();

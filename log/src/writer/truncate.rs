@@ -43,8 +43,13 @@ impl LogWriter {
         }
         let number = self.shared.view.load().segment_of_index(from);
         let cut = self.tail_before(number, from)?;
-        self.clear_clean_shutdown()?;
-        if self.checkpoint.durable_end > from {
+        self.claim()?;
+        if self.journal_use.key.is_some() {
+            // The journal must not restore the truncated entries. A new key also voids the records of the other ones.
+            self.sync()?;
+            let checkpoint = Checkpoint { durable_end: from, ..self.checkpoint };
+            self.replace_checkpoint_and_key(checkpoint, self.journal_use.new_key())?;
+        } else if self.checkpoint.durable_end > from {
             self.replace_checkpoint(Checkpoint { durable_end: from, ..self.checkpoint })?;
         }
         let dir = self.open_dir()?;
@@ -71,6 +76,7 @@ impl LogWriter {
         } else {
             self.active.indexes.cut(cut.index_entries);
             self.active.written_out_bytes = self.active.written_out_bytes.min(cut.tail.position_bytes);
+            self.active.covered = cut.tail.mark();
             self.active.tail = cut.tail;
         }
         // Publish the new end before any byte is erased. A read in progress sees that `truncations` has changed, and

@@ -7,7 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use tidelog_log::environment::{Environment, OpenMode};
+use tidelog_log::environment::{Environment, OpenMode, Shortage};
 use tidelog_log::{LogIdentity, SegmentName};
 use tidelog_state::ReplicaId;
 
@@ -67,7 +67,21 @@ impl Host {
         successor: Option<ReplicaId>,
     ) -> Result<PathBuf, HostError> {
         let dir = identity.dir(self.path());
-        let aside = self.in_dir(dir, move |environment, dir| set_aside(environment, dir, successor)).await?;
+        let append_journal = self.append_journal().clone();
+        let aside = self.in_dir(dir, move |environment, dir| {
+            match append_journal.complete(identity) {
+                Ok(()) => {}
+                Err(error) if error.kind() == io::ErrorKind::StorageFull || Shortage::of(&error).is_some() => {
+                    return Err(error);
+                }
+                // A segment that cannot be written is a reason for a rebuild, and must not prevent it.
+                Err(error) => {
+                    tracing::warn!(partition = %identity, %error, "old replica is set aside without its newest entries");
+                }
+            }
+            set_aside(environment, dir, successor)
+        });
+        let aside = aside.await?;
         self.remove_group(identity).await?;
         Ok(aside)
     }

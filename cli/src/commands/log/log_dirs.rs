@@ -2,13 +2,16 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use tidelog_log::append_journal;
 use tidelog_log::data_dir::DataDir;
 use tidelog_log::environment::Environment;
 use tidelog_log::{LogIdentity, SegmentName};
 use tidelog_proto::ids::TopicId;
 
 use crate::error::CommandError;
+use crate::terminal::note;
 
 /// Every log directory contains this file.
 const CHECKPOINT_FILE: &str = "checkpoint";
@@ -32,7 +35,7 @@ impl LogDirs {
     /// There is no log, or a directory could not be listed.
     pub(super) fn find(dir: &Path) -> Result<Self, CommandError> {
         if LogIdentity::of_dir(dir).is_some() || is_log(dir)? {
-            let data_dir = LogIdentity::of_dir(dir).and_then(|_| dir.ancestors().nth(2)).map(Path::to_owned);
+            let data_dir = data_dir_of(dir).map(Path::to_owned);
             return Ok(Self { logs: vec![dir.to_owned()], data_dir });
         }
         if is_topic(dir) {
@@ -51,6 +54,21 @@ impl LogDirs {
         }
         Ok(Self { logs, data_dir: Some(dir.to_owned()) })
     }
+}
+
+/// Returns the data directory that holds a log, if the log's path shows it.
+pub(super) fn data_dir_of(log: &Path) -> Option<&Path> {
+    LogIdentity::of_dir(log).and(log.ancestors().nth(2))
+}
+
+/// Returns an environment in which logs have the entries that a power loss has left only in the append journal.
+pub(super) fn with_journal(environment: &Arc<dyn Environment>, data_dir: Option<&Path>) -> Arc<dyn Environment> {
+    let Some(data_dir) = data_dir else { return Arc::clone(environment) };
+    append_journal::overlay(Arc::clone(environment), data_dir).unwrap_or_else(|error| {
+        let dir = data_dir.display();
+        note(format_args!("{dir}: the append journal cannot be read, so logs may lack their newest records: {error}"));
+        Arc::clone(environment)
+    })
 }
 
 fn is_topic(dir: &Path) -> bool {

@@ -1,5 +1,5 @@
 //! Work that syncs on the writing thread, and that all logs have at the same time: closing them, and their first append
-//! after a clean shutdown. It is gathered, so that the syncs of different logs overlap.
+//! after a restart. It is gathered, so that the syncs of different logs overlap.
 
 use super::GroupCommit;
 use crate::environment::{Environment, map_together};
@@ -20,7 +20,7 @@ impl GroupCommit {
     pub(in crate::storage) fn gather(&mut self, key: LogKey, work: Work) -> Option<Work> {
         let is_gathered = match &work {
             Work::Close(_) => true,
-            Work::Appends(_) => self.logs[&key].is_marked_clean(),
+            Work::Appends(_) => self.logs[&key].is_unclaimed(),
             Work::Exclusive(_) | Work::Abandon(_) => false,
         };
         self.gathered.turns += usize::from(is_gathered || self.has_gathered());
@@ -54,7 +54,7 @@ impl GroupCommit {
             }
             let log = self.logs.remove(&key).expect("a log has one piece of work at a time");
             if let Work::Close(completion) = work {
-                self.effects.removed.push(key);
+                self.note_removed(key);
                 closing.push((log, completion));
             } else {
                 marked.push((key, log));
@@ -64,7 +64,7 @@ impl GroupCommit {
         let close = |(log, completion): (OwnedLog, _)| ReadyCompletion::Close(completion, log.close());
         self.due.extend(map_together(environment, closing, close));
         self.logs.extend(map_together(environment, marked, |(key, mut log)| {
-            log.clear_clean_shutdown();
+            log.claim();
             (key, log)
         }));
         left

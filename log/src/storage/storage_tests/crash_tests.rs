@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use tidelog_proto::ids::{Offset, RaftIndex};
 
-use super::test_logs::{Record, frame, open, start, values};
+use super::test_logs::{Record, for_each_seed, frame, open, start, values};
 use crate::LogReader;
 use crate::environment::Environment;
 use crate::environment::simulated::{CrashPoint, FaultTarget, Rng, SimulatedEnvironment};
@@ -25,29 +25,14 @@ const SEGMENT_BYTES: u64 = 512;
 
 #[test]
 fn acknowledged_entries_survive_every_crash_and_fault() {
-    let number = |name| std::env::var(name).ok().map(|value| value.parse::<u64>().unwrap());
-    let seeds = match number("TIDELOG_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..number("TIDELOG_SEEDS").unwrap_or(SEEDS_DEFAULT),
-    };
-    let is_traced = seeds.end - seeds.start == 1;
     let mut acked = 0;
-    for seed in seeds {
-        let outcome = std::panic::catch_unwind(|| {
-            let case = Case::new(seed);
-            if is_traced {
-                case.machine.start_trace();
-            }
-            case.run()
-        });
-        match outcome {
-            Ok(in_case) => acked += in_case,
-            Err(panic) => {
-                eprintln!("TIDELOG_SEED={seed} fails");
-                std::panic::resume_unwind(panic);
-            }
+    for_each_seed(SEEDS_DEFAULT, |seed, is_traced| {
+        let case = Case::new(seed);
+        if is_traced {
+            case.machine.start_trace();
         }
-    }
+        acked += case.run();
+    });
     assert!(acked > 0, "no request was acknowledged, so nothing was tested");
 }
 

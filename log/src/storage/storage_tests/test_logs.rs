@@ -1,6 +1,7 @@
 //! Logs, frames and outcomes for the tests of storage threads.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+use std::panic::AssertUnwindSafe;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
@@ -10,7 +11,7 @@ use tidelog_proto::ids::{Offset, PartitionId, RaftIndex, RaftTerm, TopicId};
 use crate::environment::Environment;
 use crate::environment::simulated::SimulatedEnvironment;
 use crate::storage::{Durability, LogHandle, Outcome, Storage, StorageConfig, outcome};
-use crate::{AppendError, Appended, Log, LogConfig, LogIdentity, LogReader};
+use crate::{AppendError, Appended, Log, LogConfig, LogIdentity, LogReader, ReadError};
 
 pub(super) const DIR: &str = "/data";
 
@@ -63,10 +64,36 @@ pub(super) fn frames(handle: &LogHandle, indexes: std::ops::Range<u64>) -> Vec<F
 
 /// Returns the index of the first entry and the values stored in all entries.
 pub(super) fn values(reader: &LogReader) -> (u64, Vec<u64>) {
+    try_values(reader).unwrap()
+}
+
+/// Like [`values`], on a machine that may fail the read.
+pub(super) fn try_values(reader: &LogReader) -> Result<(u64, Vec<u64>), ReadError> {
     let start = reader.raft_start();
-    let frames = reader.read_entries(start, reader.end_index(), u64::MAX).unwrap();
+    let mut frames = Vec::new();
+    // A read that fails halfway returns the entries before the failure.
+    while start + (frames.len() as u64) < reader.end_index() {
+        frames.extend(reader.read_entries(start + frames.len() as u64, reader.end_index(), u64::MAX)?);
+    }
     let value = |frame: &Frame| u64::from_le_bytes(frame.payload().unwrap()[..8].try_into().unwrap());
-    (start.get(), frames.iter().map(value).collect())
+    Ok((start.get(), frames.iter().map(value).collect()))
+}
+
+/// Runs a case for each seed that `TIDELOG_SEED` or `TIDELOG_SEEDS` selects, and prints the seed that fails. The second
+/// argument of `case` says whether the seed is the only one.
+pub(super) fn for_each_seed(seeds_default: u64, mut case: impl FnMut(u64, bool)) {
+    let number = |name| std::env::var(name).ok().map(|value| value.parse::<u64>().unwrap());
+    let seeds = match number("TIDELOG_SEED") {
+        Some(seed) => seed..seed + 1,
+        None => 0..number("TIDELOG_SEEDS").unwrap_or(seeds_default),
+    };
+    let is_only = seeds.end - seeds.start == 1;
+    for seed in seeds {
+        if let Err(panic) = std::panic::catch_unwind(AssertUnwindSafe(|| case(seed, is_only))) {
+            eprintln!("TIDELOG_SEED={seed} fails");
+            std::panic::resume_unwind(panic);
+        }
+    }
 }
 
 /// Remembers the order of completions.

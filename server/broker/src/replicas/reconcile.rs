@@ -18,7 +18,7 @@ use tidelog_log::storage::Durability;
 use tidelog_log::{LogConfig, LogIdentity};
 use tidelog_proto::group::COORDINATOR_TOPIC;
 use tidelog_proto::ids::{PartitionId, TopicId, TopicName};
-use tidelog_raft::metadata::{self, FlushMode, MetadataState, TopicSettings};
+use tidelog_raft::metadata::{self, ClusterVersion, FlushMode, MetadataState, TopicSettings};
 use tidelog_raft::{Bootstrap, Group, GroupKind, ReplicaId, ReplicatedLog as _};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
@@ -87,6 +87,9 @@ async fn follow_metadata(node: Arc<Node>, reconciled: &watch::Sender<MetadataSta
     let (mut back_off, mut retry_at) = (BackOff::default(), None);
     loop {
         let now = state.borrow_and_update().clone();
+        if now.cluster_version() >= Some(ClusterVersion::FOURTH) {
+            node.host.append_journal().enable();
+        }
         let mut topics = changed_topics(&known, &now);
         if defaults::update(&node, &now) {
             topics.extend(now.topics().map(|topic| topic.id));

@@ -55,7 +55,7 @@ pub(crate) enum Fault {
     FullDisk,
     /// Delays every sync of a broker.
     SlowDisk,
-    /// Makes a sync fail on one broker.
+    /// Makes syncs fail on one broker.
     FailedSync,
     /// Resets connections of a broker.
     Resets,
@@ -108,7 +108,8 @@ impl Fault {
     pub(crate) const fn injection(self) -> Option<(&'static str, &'static str)> {
         match self {
             Self::SlowDisk => Some((SYNCS, "delay_enter=100000")),
-            Self::FailedSync => Some(("fdatasync", "error=EIO:when=3")),
+            // A single failure would hit the append journal, and a sync of the segments would make up for it.
+            Self::FailedSync => Some(("fdatasync", "error=EIO:when=3..4")),
             Self::Resets => Some(("recvfrom", "error=ECONNRESET:when=50+50")),
             _ => None,
         }
