@@ -28,7 +28,7 @@ interface ReplicatedTopic extends AutoCloseable {
     int inFlightMax();
 
     /** Repeats a request that fails until a new cluster has formed. */
-    private static <T> T onceFormed(Callable<T> request) throws Exception {
+    static <T> T onceFormed(Callable<T> request) throws Exception {
         for (int attempt = 0; attempt < 30; attempt++) {
             try {
                 return request.call();

@@ -79,13 +79,19 @@ pub fn run_program(program: &Path, bootstrap: &str, arguments: &str) -> Outcome<
 /// # Errors
 /// If there is no release build of the broker, or it does not become ready in time.
 pub fn start(data_dir: &Path, configs: &[(&str, &str)]) -> Outcome<BrokerProcess> {
-    start_program(&program()?, data_dir, configs)
+    start_program(&program()?, None, data_dir, configs)
 }
 
-/// Does the same as [`start`] with the executable `program`.
-pub(crate) fn start_program(program: &Path, data_dir: &Path, configs: &[(&str, &str)]) -> Outcome<BrokerProcess> {
+/// Does the same as [`start`] with the executable `program`, into which it preloads `library`.
+pub(crate) fn start_program(
+    program: &Path,
+    library: Option<&Path>,
+    data_dir: &Path,
+    configs: &[(&str, &str)],
+) -> Outcome<BrokerProcess> {
     let mut command = serve(command(program), data_dir, "log=warn");
     command.envs(configs.iter().map(|(key, value)| (format!("TIDELOG_{}", key.to_uppercase()), value)));
+    command.envs(library.map(|library| ("LD_PRELOAD", library)));
     // In a process group of its own, Ctrl-C does not reach the broker. This program stops its children itself.
     Ok(BrokerProcess::start(command.process_group(0))?)
 }

@@ -14,6 +14,8 @@ const BROKERS: usize = 3;
 #[derive(Debug)]
 pub struct ClusterProcess {
     program: PathBuf,
+    /// A shared library that is preloaded into each broker.
+    library: Option<PathBuf>,
     dir: PathBuf,
     brokers: Vec<BrokerProcess>,
     addresses: Vec<String>,
@@ -33,8 +35,21 @@ impl ClusterProcess {
     /// # Errors
     /// If a broker does not start.
     pub fn start_program(program: &Path, dir: &Path, count: usize) -> Outcome<Self> {
-        let mut cluster =
-            Self { program: program.to_owned(), dir: dir.to_owned(), brokers: Vec::new(), addresses: Vec::new() };
+        Self::start_preloaded(program, None, dir, count)
+    }
+
+    /// Does the same as [`Self::start_program`], and preloads the shared library `library` into the brokers.
+    ///
+    /// # Errors
+    /// If a broker does not start.
+    pub fn start_preloaded(program: &Path, library: Option<&Path>, dir: &Path, count: usize) -> Outcome<Self> {
+        let mut cluster = Self {
+            program: program.to_owned(),
+            library: library.map(Path::to_owned),
+            dir: dir.to_owned(),
+            brokers: Vec::new(),
+            addresses: Vec::new(),
+        };
         for number in 0..count {
             let broker = cluster.start_broker(number, "127.0.0.1:0")?;
             cluster.addresses.push(broker.address.clone());
@@ -49,7 +64,7 @@ impl ClusterProcess {
         let configs = [("node_id", id.as_str()), ("listen", listen)];
         let join = first.filter(|_| number > 0).map(|first| ("join", first));
         let configs: Vec<(&str, &str)> = configs.into_iter().chain(join).collect();
-        broker_process::start_program(&self.program, &self.dir.join(&id), &configs)
+        broker_process::start_program(&self.program, self.library.as_deref(), &self.dir.join(&id), &configs)
     }
 
     /// Returns the addresses of all brokers, for clients.

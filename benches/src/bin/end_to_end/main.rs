@@ -33,6 +33,7 @@ use tidelog_benches::report::Report;
 use tidelog_benches::{Outcome, broker_process};
 
 use bare_server::ServeBare;
+use replicated::everyday::{Everyday, Selection};
 use scale::Scale;
 use tidelog::Tidelog;
 
@@ -54,9 +55,11 @@ struct Arguments {
     /// The `tidelog` executable to measure [default: the release build beside this program].
     #[arg(long, value_name = "PROGRAM", value_parser = |path: &str| fs::canonicalize(path))]
     tidelog: Option<PathBuf>,
-    /// Another `tidelog` executable, which `replicated` and `everyday` measure in turns with the first.
+    /// Another `tidelog` executable, which `replicated`, `everyday` and `fan-out` measure in turns with the first.
     #[arg(long, value_name = "PROGRAM", value_parser = |path: &str| fs::canonicalize(path))]
     baseline: Option<PathBuf>,
+    #[command(flatten)]
+    selection: Selection,
     #[command(subcommand)]
     command: Option<Hidden>,
 }
@@ -93,8 +96,10 @@ enum Part {
     QueueTargets,
     /// CPU time, wake-ups and system calls for each record, with three replicas and with one.
     Replicated,
-    /// Latency, CPU time and disk writes of a modest load on three brokers, with 1 to 1,000 partitions.
+    /// Latency, CPU time and disk writes of keyed records in 1 to 1,000 partitions on three brokers, beside Kafka.
     Everyday,
+    /// The same figures for an AMQP fan-out to 100 queues, beside RabbitMQ.
+    FanOut,
     /// Three brokers, compared with three nodes of Kafka, NATS and RabbitMQ, if they are installed.
     ReplicatedPeers,
 }
@@ -115,6 +120,8 @@ impl Arguments {
             broker_process::choose(program);
         }
         let tidelog = Tidelog::start(dir)?;
+        let baseline = self.baseline.as_deref();
+        let everyday = Everyday { dir, scale, selection: &self.selection, baseline, peers: &self.peers };
         for part in program::parts(&self.only) {
             match part {
                 Part::Produce => report.add(produce::measure(dir, &tidelog, scale)?),
@@ -130,8 +137,9 @@ impl Arguments {
                 Part::Peers => peers::measure(dir, scale, &self.peers, report)?,
                 Part::Queues => queues::comparison::measure(dir, scale, &self.peers, report)?,
                 Part::QueueTargets => report.add(queues::targets::measure(dir, scale)?),
-                Part::Replicated => replicated::builds::measure(dir, scale, self.baseline.as_deref(), report)?,
-                Part::Everyday => report.add(replicated::everyday::measure(dir, scale, self.baseline.as_deref())?),
+                Part::Replicated => replicated::builds::measure(dir, scale, baseline, report)?,
+                Part::Everyday => everyday.topics(report)?,
+                Part::FanOut => everyday.fan_out(report)?,
                 Part::ReplicatedPeers => replicated::comparison::measure(dir, scale, &self.peers, report)?,
             }
         }

@@ -33,6 +33,9 @@ const BYTES_MAX: f64 = 1e9;
 /// The size of batches, for tools that have the setting.
 const BATCH_BYTES: u32 = 256 * 1024;
 
+/// The ports of the clusters start here, below the range from which Linux picks the ports of clients.
+pub(crate) const FIRST_CLUSTER_PORT: u16 = 26000;
+
 /// The number of consecutive ports that a cluster may use.
 pub(crate) const CLUSTER_PORTS: u16 = 10;
 
@@ -55,6 +58,7 @@ static WORKS: [Work; 4] = [
 const TOOLS: [(&str, &[&str]); 2] = [("synced", &["produce", "acked"]), ("unsynced", &["produce", "consume"])];
 
 /// A system in the comparison, such as Kafka or Tidelog itself.
+#[derive(Clone)]
 pub(crate) struct Peer {
     pub(crate) name: &'static str,
     /// The system's entries in `peers.toml`, most of which are shell commands.
@@ -121,7 +125,8 @@ pub(crate) fn warm_memory(dir: &Path, bytes: u64) -> io::Result<()> {
 }
 
 impl Peer {
-    fn set(&mut self, variable: &'static str, value: impl ToString) {
+    /// Sets an environment variable of the system's commands.
+    pub(crate) fn set(&mut self, variable: &'static str, value: impl ToString) {
         self.variables.insert(variable, value.to_string());
     }
 

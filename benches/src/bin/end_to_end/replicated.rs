@@ -2,6 +2,7 @@
 
 pub(crate) mod builds;
 pub(crate) mod comparison;
+mod driver;
 pub(crate) mod everyday;
 mod figures;
 mod own_client;

@@ -37,6 +37,17 @@ pub(crate) struct Scale {
     pub(crate) everyday_partitions: &'static [u32],
     /// Duration of an everyday load, in seconds. It includes two rounds of late syncs and checkpoints.
     pub(crate) everyday_seconds: u32,
+    /// How long disk writes are still counted after an everyday load, in seconds. It exceeds the age at which a broker
+    /// syncs the segments of its append journal.
+    pub(crate) late_write_seconds: u64,
+    /// Duration of the unmeasured everyday loads of each client on a new cluster, in seconds. Kafka's brokers need
+    /// `kafka_warm_up_seconds`.
+    pub(crate) everyday_warm_up_seconds: u32,
+    pub(crate) kafka_warm_up_seconds: u32,
+    /// Whether everyday loads run with all clients, rates and disks, unless flags select some.
+    pub(crate) has_everyday_variants: bool,
+    /// The queues of each fan-out.
+    pub(crate) fan_out_queues: &'static [u32],
     /// Records in the backlog of a queue.
     pub(crate) queue_records: u64,
     /// Duration of a load on a queue, in seconds.
@@ -65,6 +76,11 @@ impl Scale {
             peer_works: 4,
             everyday_partitions: &[1, 6, 100, 1000],
             everyday_seconds: 22,
+            late_write_seconds: 11,
+            everyday_warm_up_seconds: 30,
+            kafka_warm_up_seconds: 180,
+            has_everyday_variants: true,
+            fan_out_queues: &[100],
             queue_records: 1_000_000,
             queue_seconds: 3,
             idle_seconds: 30,
@@ -88,6 +104,11 @@ impl Scale {
             peer_works: 2,
             everyday_partitions: &[6],
             everyday_seconds: 1,
+            late_write_seconds: 0,
+            everyday_warm_up_seconds: 0,
+            kafka_warm_up_seconds: 0,
+            has_everyday_variants: false,
+            fan_out_queues: &[6],
             queue_records: 50_000,
             queue_seconds: 1,
             idle_seconds: 1,

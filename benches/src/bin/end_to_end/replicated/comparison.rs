@@ -1,22 +1,18 @@
 //! Compares three Tidelog brokers with three nodes of Kafka, NATS and RabbitMQ.
 
-use std::io::Write as _;
 use std::path::Path;
-use std::process::Stdio;
 
 use tempfile::TempDir;
 use tidelog_benches::raw::{settle, wait_for_space};
 use tidelog_benches::report::{Bound, Report, Section, Target};
-use tidelog_benches::{Outcome, broker_process, interrupt};
-use tidelog_testkit::{Lines, Process};
+use tidelog_benches::{Outcome, broker_process};
+use tidelog_testkit::Process;
 
-use super::figures::{BULK, COMPILERS, Figures, Pass, SINGLE, THROUGHPUT, ratio, row, spread, table};
+use super::driver::Driver;
+use super::figures::{BULK, COMPILERS, Figures, SINGLE, THROUGHPUT, ratio, row, spread, table};
 use super::own_client::OwnClient;
-use crate::peers::{self, CLUSTER_PORTS, Peer};
+use crate::peers::{self, CLUSTER_PORTS, FIRST_CLUSTER_PORT, Peer};
 use crate::scale::Scale;
-
-/// The ports of the clusters start here, below the range from which Linux picks the ports of clients.
-const FIRST_PORT: u16 = 26000;
 
 /// The loads, in records per second. `None` is as fast as possible.
 const RATES: [Option<u32>; 2] = [None, Some(2000)];
@@ -56,28 +52,23 @@ struct Cluster {
     dir: TempDir,
 }
 
-/// `ReplicatedDriver.java`. One JVM loads all systems, so Kafka's client is equally warm for Kafka and for Tidelog.
-struct Driver {
-    process: Process,
-    answers: Lines,
-}
-
 /// Measures Tidelog and the selected peers that are installed.
 pub(crate) fn measure(dir: &Path, scale: &Scale, selected: &[String], report: &mut Report) -> Outcome<()> {
     let mut clusters = Vec::new();
     for (number, mut peer) in (0..).zip(peers::installed(dir, "cluster", selected, report)?) {
-        let (dir, first_port) = (tempfile::tempdir_in(dir)?, FIRST_PORT + number * CLUSTER_PORTS);
+        let (dir, first_port) = (tempfile::tempdir_in(dir)?, FIRST_CLUSTER_PORT + number * CLUSTER_PORTS);
         let servers = peer.start_cluster(dir.path(), first_port)?;
         clusters.push(Cluster { peer, first_port, servers, dir });
     }
     let find = |name: &str| clusters.iter().find(|cluster| cluster.peer.name == name);
-    let mut driver = clusters.iter().find(|it| it.peer.name != "Tidelog").map(Driver::start).transpose()?;
+    let start_driver = |cluster: &Cluster| Driver::start("ReplicatedDriver", &cluster.peer, cluster.dir.path());
+    let mut driver = clusters.iter().find(|it| it.peer.name != "Tidelog").map(start_driver).transpose()?;
     let mut entries = Vec::new();
     for contestant in &CONTESTANTS {
         let Some(cluster) = find(contestant.client).and(find(contestant.server)) else { continue };
         if let Some(driver) = driver.as_mut().filter(|_| scale.warms_up_peers) {
             for rate in (0..contestant.warm_ups).flat_map(|_| RATES) {
-                driver.with_topic(contestant, cluster, rate, |driver| driver.pass(2 * scale.peer_seconds))?;
+                contestant.with_topic(driver, cluster, rate, |driver| driver.run(2 * scale.peer_seconds))?;
             }
         }
         entries.push((contestant, cluster, RATES.map(|_| Vec::new())));
@@ -130,9 +121,9 @@ impl Contestant {
         }
         settle(dir)?;
         if let Some(driver) = driver.filter(|_| self.client != "Tidelog") {
-            return driver.with_topic(self, cluster, rate, |driver| {
-                driver.pass(1)?;
-                Figures::measure(&groups, scale.peer_seconds, |seconds| driver.pass(seconds))
+            return self.with_topic(driver, cluster, rate, |driver| {
+                driver.run(1)?;
+                Figures::measure(&groups, scale.peer_seconds, |seconds| driver.run(seconds))
             });
         }
         let own = OwnClient::connect(&broker_process::program()?, format!("127.0.0.1:{}", cluster.first_port), 6)?;
@@ -141,47 +132,19 @@ impl Contestant {
         own.delete_topic()?;
         Ok(figures)
     }
-}
-
-impl Driver {
-    fn start(cluster: &Cluster) -> Outcome<Self> {
-        // As in `tidelog bench`, the kernel must not delay the sender's wake-ups, which would count as latency.
-        let script = r#"echo 1 > /proc/self/timerslack_ns
-            exec java -XX:+UseSerialGC -Xms1g -Xmx1g -XX:+AlwaysPreTouch \
-                -cp "$PEERS/queue-driver:$PEERS/queue-driver/*" ReplicatedDriver"#;
-        let mut command = cluster.peer.shell(script, cluster.dir.path())?;
-        let mut process = Process(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?);
-        Ok(Self { answers: process.lines(), process })
-    }
 
     /// Creates a topic and its producer, calls `load`, and deletes the topic.
     fn with_topic<T>(
-        &mut self,
-        contestant: &Contestant,
+        &self,
+        driver: &mut Driver,
         cluster: &Cluster,
         rate: Option<u32>,
-        load: impl FnOnce(&mut Self) -> Outcome<T>,
+        load: impl FnOnce(&mut Driver) -> Outcome<T>,
     ) -> Outcome<T> {
-        let Contestant { client, config, .. } = contestant;
-        self.ask(&format!("open {client} {} {} {config}", cluster.first_port, rate.unwrap_or(0)))?;
-        let result = load(self)?;
-        self.ask("close")?;
+        let Self { client, config, .. } = self;
+        driver.ask(&format!("open {client} {} {} {config}", cluster.first_port, rate.unwrap_or(0)))?;
+        let result = load(driver)?;
+        driver.ask("close")?;
         Ok(result)
-    }
-
-    fn pass(&mut self, seconds: u32) -> Outcome<Pass> {
-        let answer = self.ask(&format!("run {seconds}"))?;
-        let numbers: Vec<f64> = answer.split(' ').map_while(|number| number.parse().ok()).collect();
-        let [records, records_per_second, median, tail] = numbers[..] else {
-            return Err(format!("the driver printed {answer}").into());
-        };
-        Ok(Pass { records, records_per_second, latency_ms: [median, tail] })
-    }
-
-    fn ask(&mut self, request: &str) -> Outcome<String> {
-        let sent = self.process.0.stdin.as_mut().and_then(|input| writeln!(input, "{request}").ok());
-        let answer = sent.and_then(|()| self.answers.next());
-        interrupt::check()?;
-        answer.ok_or_else(|| format!("the driver failed at `{request}`; benches/peers builds it").into())
     }
 }

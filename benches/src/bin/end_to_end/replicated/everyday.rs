@@ -1,83 +1,159 @@
-//! Measures what applications do every day: a modest rate, spread over many partitions, with a default producer and a
-//! consumer at the end of the log.
+//! Measures what applications do every day on three replicas: default clients send small records to many partitions or
+//! queues, and consumers wait for them.
+
+mod cluster;
+mod comparison;
+mod disk;
+mod keyed_topic;
+mod load;
+mod route;
+mod selection;
+mod turn;
 
 use std::path::Path;
-use std::time::Instant;
 
-use tidelog_benches::cluster_process::ClusterProcess;
-use tidelog_benches::disk_writes::DiskWrites;
-use tidelog_benches::raw::settle;
-use tidelog_benches::report::{Row, Section};
-use tidelog_benches::server_cost::ServerCost;
-use tidelog_benches::spread::Spread;
+use tidelog_benches::report::{Report, Row, Section};
 use tidelog_benches::{Outcome, broker_process};
 
-use super::figures::VALUE_BYTES;
-use super::own_client::OwnClient;
+use super::driver::Driver;
+use crate::peers::{self, Peer};
 use crate::scale::Scale;
+use cluster::Cluster;
+use comparison::{BASELINE, Comparison, Contestant, TESTED};
+use disk::Disk;
+use load::Load;
+use route::Generator;
+pub(crate) use selection::Selection;
 
-const BROKERS: u32 = 3;
-const RATE: u32 = 2000;
+const DRIVER: &str = "EverydayDriver";
 
-const COLUMNS: [&str; 5] = ["p50, ms", "p99, ms", "CPU µs/record", "disk writes/s", "disk bytes/stored byte"];
+/// The settings of the parts `everyday` and `fan-out`.
+pub(crate) struct Everyday<'a> {
+    pub(crate) dir: &'a Path,
+    pub(crate) scale: &'a Scale,
+    pub(crate) selection: &'a Selection,
+    pub(crate) baseline: Option<&'a Path>,
+    /// The peers that the command line names. If it names none, all are selected.
+    pub(crate) peers: &'a [String],
+}
 
-/// The figures of one turn, in the order of [`COLUMNS`].
-type Turn = [f64; COLUMNS.len()];
+/// The loads of a part.
+struct Plan {
+    title: &'static str,
+    /// What the width of a load counts.
+    unit: &'static str,
+    loads: Vec<Load>,
+    /// The clients that load Tidelog.
+    generators: Vec<Generator>,
+}
 
-/// Measures each number of partitions. With a baseline, each has two more rows: its figures, and the ratios to them.
-pub(crate) fn measure(dir: &Path, scale: &Scale, baseline: Option<&Path>) -> Outcome<Section> {
-    let program = broker_process::program()?;
-    let mut rows = Vec::new();
-    for &partitions in scale.everyday_partitions {
-        let name = format!("partitions: {partitions}");
-        let mut ours = Vec::new();
-        let mut theirs = Vec::new();
-        for _ in 0..scale.rounds {
-            ours.push(turn(&program, dir, partitions, scale)?);
-            theirs.extend(baseline.map(|baseline| turn(baseline, dir, partitions, scale)).transpose()?);
+impl Everyday<'_> {
+    /// Measures keyed records beside Kafka, and adds a table for each disk.
+    pub(crate) fn topics(&self, report: &mut Report) -> Outcome<()> {
+        let mut plan = Plan {
+            title: "Everyday load, 3 replicas, keyed records of 1,000 B: producer to consumer; Kafka does not sync",
+            unit: "partitions",
+            loads: self.selection.topic_loads(self.scale),
+            generators: self.selection.topic_generators(self.scale),
+        };
+        let kafka = self.installed("Kafka", report)?;
+        let needs_java = kafka.is_some() || plan.generators.contains(&Generator::Kafka);
+        let driver = if needs_java { self.start_driver(report)? } else { None };
+        if driver.is_none() {
+            plan.generators.retain(|generator| *generator == Generator::Own);
         }
-        rows.push(row(name.clone(), &ours));
-        if baseline.is_some() {
-            let ratio = |(ours, theirs): (&Turn, &Turn)| std::array::from_fn(|column| ours[column] / theirs[column]);
-            let ratios: Vec<Turn> = ours.iter().zip(&theirs).map(ratio).collect();
-            rows.push(row(format!("{name}: baseline"), &theirs));
-            rows.push(row(format!("{name}: ratio"), &ratios));
+        if plan.generators.is_empty() {
+            return Ok(());
         }
+        // Kafka does not sync records, so one warm cluster on the plain disk serves all tables.
+        let kafka =
+            kafka.filter(|_| driver.is_some()).map(|peer| Cluster::of_peer(peer, self.dir, None)).transpose()?;
+        let kafka = kafka.as_ref().map(|cluster| Contestant { system: "Kafka", cluster, generator: Generator::Kafka });
+        let mut comparison = Comparison { dir: self.dir, scale: self.scale, driver };
+        if let Some(kafka) = kafka {
+            comparison.warm_up(kafka, self.scale.kafka_warm_up_seconds)?;
+        }
+        for disk in self.selection.disks(self.scale) {
+            let library = disk.build_library(self.dir)?;
+            report.add(self.table(&plan, disk.name(), library.as_deref(), kafka, &mut comparison)?);
+        }
+        Ok(())
     }
-    let title =
-        "Everyday load, 3 replicas, 2,000 records/s of 1 KiB: producer to consumer, and the cost to all brokers";
-    Ok(Section { title, columns: COLUMNS.to_vec(), charted: 0, rows, targets: Vec::new() })
-}
 
-/// Measures the load once on new brokers, which are then killed.
-fn turn(program: &Path, dir: &Path, partitions: u32, scale: &Scale) -> Outcome<Turn> {
-    let data_dir = tempfile::tempdir_in(dir)?;
-    let cluster = ClusterProcess::start_program(program, data_dir.path(), BROKERS.try_into()?)?;
-    let own = OwnClient::connect(program, cluster.bootstrap(), partitions)?;
-    own.create_topic(BROKERS, "commit")?;
-    settle(dir)?;
+    /// Measures an AMQP fan-out beside RabbitMQ, and adds a table for each disk.
+    pub(crate) fn fan_out(&self, report: &mut Report) -> Outcome<()> {
+        let plan = Plan {
+            title: "AMQP fan-out, 3 replicas, messages of 1,000 B: publisher to consumers; each copy is a record",
+            unit: "queues",
+            loads: self.selection.fan_out_loads(self.scale),
+            generators: vec![Generator::Amqp],
+        };
+        let Some(driver) = self.start_driver(report)? else { return Ok(()) };
+        let mut comparison = Comparison { dir: self.dir, scale: self.scale, driver: Some(driver) };
+        let rabbit = self.installed("RabbitMQ", report)?;
+        for &disk in self.selection.disks(self.scale) {
+            let library = disk.build_library(self.dir)?;
+            // RabbitMQ syncs its files one by one on any file system, so only the delay concerns it.
+            let delay = library.as_deref().filter(|_| disk == Disk::SlowSyncs);
+            let cluster = rabbit.clone().map(|peer| Cluster::of_peer(peer, self.dir, delay)).transpose()?;
+            let peer =
+                cluster.as_ref().map(|cluster| Contestant { system: "RabbitMQ", cluster, generator: Generator::Amqp });
+            if let Some(peer) = peer {
+                comparison.warm_up(peer, self.scale.everyday_warm_up_seconds)?;
+            }
+            report.add(self.table(&plan, disk.name(), library.as_deref(), peer, &mut comparison)?);
+        }
+        Ok(())
+    }
 
-    let before = DiskWrites::of(dir);
-    let started = Instant::now();
-    let load = || own.produce_and_consume(RATE, scale.everyday_seconds);
-    let (pass, cost) = ServerCost::during(&cluster.process_groups(), load)?;
-    let seconds = started.elapsed().as_secs_f64();
-    // Count the writes that the brokers have put off, too.
-    settle(dir)?;
-    let written = DiskWrites::of(dir).zip(before).map(|(now, before)| now.since(before));
+    /// Starts a cluster of each build with `library` preloaded, and measures all loads beside a warm peer.
+    fn table(
+        &self,
+        plan: &Plan,
+        disk: &str,
+        library: Option<&Path>,
+        peer: Option<Contestant<'_>>,
+        comparison: &mut Comparison<'_>,
+    ) -> Outcome<Section> {
+        let mut builds = vec![(TESTED, Cluster::of_tidelog(&broker_process::program()?, self.dir, library)?)];
+        if let Some(baseline) = self.baseline {
+            builds.push((BASELINE, Cluster::of_tidelog(baseline, self.dir, library)?));
+        }
+        let mut contestants = Vec::new();
+        for &generator in &plan.generators {
+            for (system, cluster) in &builds {
+                let contestant = Contestant { system, cluster, generator };
+                comparison.warm_up(contestant, self.scale.everyday_warm_up_seconds)?;
+                contestants.push(contestant);
+            }
+        }
+        contestants.extend(peer);
+        let mut rows: Vec<Row> = Vec::new();
+        for &load in &plan.loads {
+            let label = format!("{disk}, {} {}, {}", plan.unit, load.width, load.rate.name());
+            rows.extend(comparison.measure(&label, load, &contestants)?);
+        }
+        Ok(Section { title: plan.title, columns: turn::COLUMNS.to_vec(), charted: 0, rows, targets: Vec::new() })
+    }
 
-    let stored_bytes = pass.records * VALUE_BYTES * f64::from(BROKERS);
-    let [p50_ms, p99_ms] = pass.latency_ms;
-    Ok([
-        p50_ms,
-        p99_ms,
-        1e6 * cost.cpu_seconds / pass.records,
-        written.map_or(f64::NAN, |written| written.requests as f64 / seconds),
-        written.map_or(f64::NAN, |written| written.bytes as f64 / stored_bytes),
-    ])
-}
+    /// Returns the system `name` of `peers.toml`, if it is selected and installed.
+    fn installed(&self, name: &str, report: &mut Report) -> Outcome<Option<Peer>> {
+        let flag = name.to_lowercase();
+        if !self.peers.is_empty() && !self.peers.contains(&flag) {
+            return Ok(None);
+        }
+        Ok(peers::installed(self.dir, "cluster", &[flag], report)?.into_iter().find(|peer| peer.name == name))
+    }
 
-fn row(name: String, turns: &[Turn]) -> Row {
-    let cell = |column| Spread::of(turns.iter().map(|turn: &Turn| turn[column]));
-    Row { name, cells: (0..COLUMNS.len()).map(cell).collect() }
+    /// Starts the JVM of the Java clients, if they are installed.
+    fn start_driver(&self, report: &mut Report) -> Outcome<Option<Driver>> {
+        // Tidelog is always selected. The driver needs only the variables that all systems have.
+        let tidelog = peers::installed(self.dir, "cluster", &["none".to_owned()], report)?.pop();
+        let tidelog = tidelog.ok_or("the executable under test does not run")?;
+        if !Driver::is_installed(DRIVER, &tidelog, self.dir)? {
+            println!("NOT MEASURED: the Java clients are not installed; to install them: benches/peers");
+            return Ok(None);
+        }
+        Driver::start(DRIVER, &tidelog, self.dir).map(Some)
+    }
 }

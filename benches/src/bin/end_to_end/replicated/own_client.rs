@@ -11,7 +11,7 @@ use tokio::runtime::Runtime;
 use super::figures::Pass;
 use crate::tidelog::ends;
 
-const TOPIC: &str = "load";
+pub(super) const TOPIC: &str = "load";
 
 /// A connection to a cluster, and the `tidelog` executable that generates the load.
 pub(super) struct OwnClient {
@@ -48,18 +48,8 @@ impl OwnClient {
     /// second of warm-up, which keeps connecting out of latency and throughput.
     pub(super) fn produce(&self, rate: Option<u32>, seconds: u32) -> Outcome<Pass> {
         let pace = rate.map(|rate| format!("--rate {rate} --linger 0")).unwrap_or_default();
-        self.write(&format!("produce {pace}"), seconds)
-    }
-
-    /// Produces `rate` records per second with the default linger, to each partition in turn. The latency ends at a
-    /// consumer.
-    pub(super) fn produce_and_consume(&self, rate: u32, seconds: u32) -> Outcome<Pass> {
-        self.write(&format!("e2e --rate {rate}"), seconds)
-    }
-
-    fn write(&self, load: &str, seconds: u32) -> Outcome<Pass> {
         let before = self.stored()?;
-        let pass = self.bench(&format!("{load} --warm-up {}", u32::from(seconds > 1)), seconds)?;
+        let pass = self.bench(&format!("produce {pace} --warm-up {}", u32::from(seconds > 1)), seconds)?;
         Ok(Pass { records: (self.stored()? - before) as f64, ..pass })
     }
 

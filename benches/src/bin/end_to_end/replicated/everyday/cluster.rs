@@ -1,0 +1,65 @@
+//! Three servers of Tidelog or of a peer. They run through all rounds, so that JVMs keep their compiled code, and
+//! append journals their size.
+
+use std::path::Path;
+
+use tempfile::TempDir;
+use tidelog_benches::Outcome;
+use tidelog_benches::cluster_process::ClusterProcess;
+use tidelog_testkit::Process;
+
+use super::disk::check_loaded;
+use super::load::REPLICAS;
+use crate::peers::{FIRST_CLUSTER_PORT, Peer};
+
+/// Dropping a cluster kills its servers, and then deletes their files.
+pub(super) struct Cluster {
+    servers: Servers,
+    _dir: TempDir,
+}
+
+enum Servers {
+    Tidelog(ClusterProcess),
+    Peer(Process),
+}
+
+impl Cluster {
+    /// Starts brokers of the executable `program`, and preloads `library` into them.
+    pub(super) fn of_tidelog(program: &Path, dir: &Path, library: Option<&Path>) -> Outcome<Self> {
+        let dir = tempfile::tempdir_in(dir)?;
+        let brokers = ClusterProcess::start_preloaded(program, library, dir.path(), REPLICAS.try_into()?)?;
+        Self { servers: Servers::Tidelog(brokers), _dir: dir }.checked(library)
+    }
+
+    /// Starts the servers of `peer`, and preloads `library` into them.
+    pub(super) fn of_peer(mut peer: Peer, dir: &Path, library: Option<&Path>) -> Outcome<Self> {
+        let dir = tempfile::tempdir_in(dir)?;
+        if let Some(library) = library {
+            peer.set("LD_PRELOAD", library.display());
+        }
+        let servers = peer.start_cluster(dir.path(), FIRST_CLUSTER_PORT)?;
+        Self { servers: Servers::Peer(servers), _dir: dir }.checked(library)
+    }
+
+    /// Returns the addresses of all servers, separated by commas.
+    pub(super) fn bootstrap(&self) -> String {
+        match &self.servers {
+            Servers::Tidelog(brokers) => brokers.bootstrap(),
+            Servers::Peer(_) => [0, 1, 2].map(|node| format!("127.0.0.1:{}", FIRST_CLUSTER_PORT + node)).join(","),
+        }
+    }
+
+    pub(super) fn process_groups(&self) -> Vec<u32> {
+        match &self.servers {
+            Servers::Tidelog(brokers) => brokers.process_groups(),
+            Servers::Peer(servers) => vec![servers.0.id()],
+        }
+    }
+
+    fn checked(self, library: Option<&Path>) -> Outcome<Self> {
+        if let Some(library) = library {
+            self.process_groups().into_iter().try_for_each(|leader| check_loaded(library, leader))?;
+        }
+        Ok(self)
+    }
+}
