@@ -61,6 +61,11 @@ impl<R> BrokerStreams<R> {
         self.by_broker.get(&route.broker).filter(|open| open.address == route.address)
     }
 
+    /// Returns the address of a stream's broker, for error messages. It is empty if the stream was removed.
+    pub(crate) fn address(&self, stream: StreamId) -> String {
+        self.find(stream).map(|open| open.address.to_string()).unwrap_or_default()
+    }
+
     /// Checks whether a stream has room for a request.
     pub(crate) fn has_room(&self, stream: StreamId) -> bool {
         self.find(stream).is_some_and(OpenStream::has_room)

@@ -228,12 +228,14 @@ impl SenderTask {
                 batches,
             };
             if !self.streams.open.send(stream, request) {
-                let error = CallError::Unreachable { address: String::new(), reason: "the stream is gone".to_owned() };
+                let address = self.streams.open.address(stream);
+                let error = CallError::Unreachable { address, reason: "the stream is gone".to_owned() };
                 self.stream_lost(stream, &error);
             }
         }
         for stream in round.stuck {
-            let error = CallError::TimedOut { address: String::new(), after: self.cluster.request_timeout };
+            let address = self.streams.open.address(stream);
+            let error = CallError::TimedOut { address, after: self.cluster.request_timeout };
             self.stream_lost(stream, &error);
         }
         self.unrouted.extend(round.unrouted);
