@@ -146,7 +146,7 @@ impl LogReader {
     /// The position of the entry could not be read.
     pub fn advance_committed(&self, end: RaftIndex) -> Result<(), ReadError> {
         let _moving = self.shared.moving.lock();
-        let view = self.shared.view.load_full();
+        let view = self.shared.view.load();
         let end = end.min(view.end.index);
         if end <= self.shared.stable().index {
             return Ok(());
@@ -352,7 +352,7 @@ impl LogReader {
             // Load the committed end before the view. Committed entries are never truncated, so an older committed end
             // is still valid for a newer view.
             let stable = self.shared.stable();
-            let view = self.shared.view.load_full();
+            let view = self.shared.view.load();
             let outcome = read(&view, stable);
             let now = self.shared.view.load();
             let (truncated, replaced) =

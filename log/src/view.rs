@@ -6,7 +6,6 @@ use std::fmt;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
-use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tidelog_proto::ids::{Offset, RaftIndex};
 
@@ -68,12 +67,34 @@ impl LogView {
     }
 }
 
+/// Holds the newest view. The lock covers only the copy of a pointer.
+///
+/// `ArcSwap` would visit a slot of every thread for each append, on the one thread that writes all logs.
+#[derive(Debug)]
+pub(crate) struct CurrentView(Mutex<Arc<LogView>>);
+
+impl CurrentView {
+    pub(crate) fn new(view: LogView) -> Self {
+        Self(Mutex::new(Arc::new(view)))
+    }
+
+    pub(crate) fn load(&self) -> Arc<LogView> {
+        Arc::clone(&self.0.lock())
+    }
+
+    pub(crate) fn store(&self, view: Arc<LogView>) {
+        let old = std::mem::replace(&mut *self.0.lock(), view);
+        // This may unmap segments, so it happens outside the lock.
+        drop(old);
+    }
+}
+
 /// State shared by the writer and all readers of a log.
 #[derive(Debug)]
 pub(crate) struct SharedLog {
     pub(crate) context: Arc<SegmentContext>,
     /// The current snapshot of the log. Only the writer replaces it.
-    pub(crate) view: ArcSwap<LogView>,
+    pub(crate) view: CurrentView,
     /// The committed end, which never decreases. Written by `LogReader::advance_committed`.
     pub(crate) stable: Mutex<CommittedEnd>,
     /// Keeps a truncation from running while the committed end advances, so that committed entries are never truncated.

@@ -15,7 +15,6 @@ mod write_out;
 use std::io;
 use std::sync::{Arc, OnceLock};
 
-use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tidelog_proto::ids::{Offset, RaftIndex};
 use tidelog_proto::segment_header::SEGMENT_HEADER_BYTES;
@@ -38,7 +37,7 @@ use crate::segment::scan::create_file;
 use crate::segment::tail::{SegmentMark, SegmentTail};
 use crate::segment::write_buffer::Staging;
 use crate::segment::{Segment, SegmentContext, SegmentIndexes};
-use crate::view::{LogEnd, LogView, SharedLog};
+use crate::view::{CurrentView, LogEnd, LogView, SharedLog};
 use crate::writer::turn::CompactionTurns;
 
 /// Appends to one partition's log, truncates it, and advances its start.
@@ -117,7 +116,7 @@ impl LogWriter {
         let view = view_of(&segments, &active, &checkpoint, 0);
         let shared = Arc::new(SharedLog {
             context: Arc::clone(&context),
-            view: ArcSwap::from_pointee(view),
+            view: CurrentView::new(view),
             stable: Mutex::new(stable),
             moving: Mutex::new(()),
             frame_ends: Mutex::default(),
@@ -349,7 +348,7 @@ impl LogWriter {
     /// segments.
     fn publish_end(&self) {
         let old = self.shared.view.load();
-        let view = LogView { end: self.active.end(), segments: Arc::clone(&old.segments), ..**old };
+        let view = LogView { end: self.active.end(), segments: Arc::clone(&old.segments), ..*old };
         self.shared.view.store(Arc::new(view));
     }
 }

@@ -27,7 +27,7 @@ fn three_segments(machine: &SimulatedEnvironment) -> Log {
 fn readers_do_not_rebuild_the_index_of_a_truncated_segment() {
     let machine = SimulatedEnvironment::new(1);
     let mut log = three_segments(&machine);
-    let old = log.writer.shared.view.load_full();
+    let old = log.writer.shared.view.load();
     log.writer.truncate_suffix(RaftIndex::new(5)).unwrap();
     append(&mut log, 5..10);
     log.writer.roll().unwrap();
@@ -47,7 +47,7 @@ fn readers_do_not_rebuild_the_index_of_a_deleted_segment() {
     let machine = SimulatedEnvironment::new(2);
     let mut log = three_segments(&machine);
     log.reader.advance_committed(RaftIndex::new(22)).unwrap();
-    let old = log.writer.shared.view.load_full();
+    let old = log.writer.shared.view.load();
     log.writer.advance_start(Offset::new(0), RaftIndex::new(10)).unwrap();
     let files = machine.files();
     assert!(old.segments[0].indexes().is_err(), "it was deleted");
@@ -62,7 +62,7 @@ fn truncated(machine: &SimulatedEnvironment) -> (Log, Arc<LogView>) {
     log.writer.roll().unwrap();
     append(&mut log, 1000..1002);
     log.reader.read_entries(RaftIndex::new(7), RaftIndex::new(8), 1).unwrap();
-    let old = log.writer.shared.view.load_full();
+    let old = log.writer.shared.view.load();
     log.writer.truncate_suffix(RaftIndex::new(10)).unwrap();
     (log, old)
 }

@@ -48,7 +48,7 @@ impl LogReader {
         // Load the committed end before the view. Committed entries are never truncated, so an older committed end is
         // still valid for a newer view.
         let stable = self.shared.stable();
-        let view = self.shared.view.load_full();
+        let view = self.shared.view.load();
         let number = view.segment_of_index(wanted.start);
         LogSource {
             shared: Arc::clone(&self.shared),
