@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use parking_lot::Mutex;
 use tidelog_proto::ids::RaftIndex;
 
 use super::record::{Marker, Record, find_records};
 use crate::checkpoint::{Checkpoint, JournalKey};
 use crate::environment::shortage::is_passing;
-use crate::environment::{Environment, OpenMode, StorageFile, map_together, open_if_there};
+use crate::environment::{Environment, OpenMode, StorageFile, open_if_there};
 use crate::identity::{LOG_ENDING, LogIdentity, SegmentName};
 use crate::segment::write_buffer::Staging;
 use crate::small_file::SmallFileError;
@@ -68,13 +69,16 @@ pub(super) fn read_records(environment: &dyn Environment, data_dir: &Path) -> io
 
 /// Completes the logs that have `records`.
 pub(super) fn complete_logs(environment: &dyn Environment, data_dir: &Path, records: &Records) -> Failures {
-    let logs: Vec<_> = records.iter().map(|(identity, records)| (environment, data_dir, *identity, records)).collect();
-    let outcomes = logs.chunks(LOGS_TOGETHER).flat_map(|logs| {
-        map_together(environment, logs.to_vec(), |(environment, data_dir, identity, records)| {
-            (identity, complete_log(environment, &identity.dir(data_dir), identity, records))
-        })
+    let logs = Vec::from_iter(records);
+    let failures = Mutex::new(Failures::new());
+    environment.run_together(logs.len().min(LOGS_TOGETHER), &|first| {
+        for &(&identity, records) in logs[first..].iter().step_by(LOGS_TOGETHER) {
+            if let Err(error) = complete_log(environment, &identity.dir(data_dir), identity, records) {
+                failures.lock().insert(identity, error);
+            }
+        }
     });
-    outcomes.filter_map(|(identity, outcome)| Some((identity, outcome.err()?))).collect()
+    failures.into_inner()
 }
 
 /// Completes some logs. Does not read the journal if all of them were deleted.
