@@ -85,7 +85,7 @@ use parking_lot::Mutex;
 
 pub use config::StorageConfig;
 pub use error::{AddError, ShutdownError, StartError};
-pub use handle::LogHandle;
+pub use handle::{LogHandle, Plug};
 pub use metrics::{StorageMetrics, latency_buckets};
 pub use outcome::{Outcome, outcome};
 pub use request::{Append, Completion, Durability, Exclusive, Request, SubmitError};

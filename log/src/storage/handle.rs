@@ -12,6 +12,9 @@ use super::work::LogKey;
 use crate::identity::LogIdentity;
 use crate::writer::{AppendError, Appended, LogWriter, WriteError};
 
+/// A larger append wakes a storage thread at once, which then writes while the caller prepares the next one.
+const PLUGGED_BYTES_MAX: u64 = 32 * 1024;
+
 /// Submits requests to one log of a [`Storage`](super::Storage). Clones refer to the same log.
 ///
 /// No method blocks: each either queues the request or hands it back in an error. The requests of one log take effect
@@ -23,6 +26,10 @@ pub struct LogHandle {
     key: LogKey,
     identity: LogIdentity,
 }
+
+/// Lets sleeping storage threads sleep until it is dropped, so that more appends join their next group commit.
+#[must_use = "the storage threads are woken when it is dropped"]
+pub struct Plug(Arc<Shared>);
 
 impl LogHandle {
     pub(super) fn new(shared: Arc<Shared>, key: LogKey, identity: LogIdentity) -> Self {
@@ -44,6 +51,24 @@ impl LogHandle {
         state.queues.submit(self.key, request)?;
         self.shared.announce(state);
         Ok(())
+    }
+
+    /// Submits a request like [`LogHandle::submit`], but leaves it to a [`Plug`] to wake the storage threads. Returns no
+    /// plug if one exists, if a thread is writing, or if the request is so large that its write should start at once.
+    ///
+    /// # Errors
+    /// See [`LogHandle::submit`].
+    pub fn submit_plugged(&self, request: Request) -> Result<Option<Plug>, SubmitError> {
+        if request.frame_bytes() > PLUGGED_BYTES_MAX {
+            return self.submit(request).map(|()| None);
+        }
+        let mut state = self.shared.lock();
+        state.queues.submit(self.key, request)?;
+        if state.is_plugged || state.commit.is_none() {
+            return Ok(None);
+        }
+        state.is_plugged = true;
+        Ok(Some(Plug(Arc::clone(&self.shared))))
     }
 
     /// Appends frames, see [`LogWriter::append`].
@@ -125,5 +150,21 @@ impl LogHandle {
 impl fmt::Debug for LogHandle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("LogHandle").field("identity", &self.identity).finish_non_exhaustive()
+    }
+}
+
+impl Drop for Plug {
+    fn drop(&mut self) {
+        let mut state = self.0.lock();
+        state.is_plugged = false;
+        if state.has_input() {
+            self.0.announce(state);
+        }
+    }
+}
+
+impl fmt::Debug for Plug {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Plug").finish_non_exhaustive()
     }
 }

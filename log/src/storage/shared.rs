@@ -30,7 +30,7 @@ pub(super) struct Shared {
 
 /// Work that is passed between the threads.
 ///
-/// Invariant: a thread never stays asleep while there is work that it could do.
+/// Invariant: a thread never stays asleep while there is work that it could do, unless `is_plugged` is set.
 pub(super) struct State {
     pub(super) queues: Queues,
     /// Newly added logs that a storage thread has yet to hand to `commit`.
@@ -45,6 +45,8 @@ pub(super) struct State {
     /// Finished disk jobs whose outcomes have yet to be applied to `commit`. There are at most three, because `commit`
     /// prepares at most two jobs beyond the one that is running.
     pub(super) finished: Vec<SyncJob>,
+    /// Whether a [`Plug`](super::Plug) exists, which will wake a thread.
+    pub(super) is_plugged: bool,
     /// Set when one of the threads has ended, which tells the other to end too.
     pub(super) has_ended: bool,
     /// The logs that could not be closed; `None` until the shutdown has tried to close every log.
@@ -69,6 +71,7 @@ impl Shared {
             ready: ReadyJobs::default(),
             syncing: None,
             finished: Vec::new(),
+            is_plugged: false,
             has_ended: false,
             closed: None,
         };

@@ -232,7 +232,7 @@ impl State {
     }
 
     /// Returns whether there is anything to process: new logs, finished sync jobs or requests.
-    fn has_input(&self) -> bool {
+    pub(super) fn has_input(&self) -> bool {
         !self.arriving.is_empty() || !self.finished.is_empty() || self.queues.has_ready()
     }
 }

@@ -269,6 +269,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         }
         let (end_index, durability) = (self.end.next_index, *self.shared.log.durability.lock());
         self.shared.log.note_append(end_index);
+        if is_leader {
+            self.shared.log.proposed_end.store(end_index, Ordering::Relaxed);
+        }
         let Some(append) = self.shared.log.stalls.join(Stalled { end_index, callback }) else { return Ok(()) };
         let shared = Arc::clone(&self.shared);
         let watched = ObservedBatch::begin(watchers).map(Arc::new);

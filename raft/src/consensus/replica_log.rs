@@ -1,7 +1,7 @@
 //! A replica's log, plus the state that the log store, the state machine and the replica's handles share.
 
 use std::fmt;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -56,6 +56,9 @@ pub(crate) struct ReplicaLog {
     pub(crate) begun_term: watch::Sender<Option<RaftTerm>>,
     /// The newest term in which this replica has voted. Unlike openraft's metrics, it does not wait for the vote's sync.
     pub(crate) voted_term: AtomicU64,
+    /// The index after the last entry that this replica has proposed. Its proposers wait for the commit, also after a
+    /// transfer of leadership. It is only a hint, so its ordering is relaxed.
+    pub(crate) proposed_end: AtomicU64,
     /// Where the log reports that it is in use. Set when the replica is open.
     pub(crate) active: OnceLock<Arc<GroupQueue>>,
     /// Notified after each append.
@@ -142,6 +145,7 @@ impl ReplicaLog {
             flushing: watch::Sender::new(flushing),
             begun_term: watch::Sender::new(None),
             voted_term: AtomicU64::new(0),
+            proposed_end: AtomicU64::new(0),
             active: OnceLock::new(),
             appends: Notify::new(),
             readers: OnceLock::new(),
@@ -151,6 +155,7 @@ impl ReplicaLog {
     /// Checks whether anything on this broker waits for new entries.
     pub(crate) fn is_read(&self) -> bool {
         self.readers.get().and_then(Weak::upgrade).is_none_or(|readers| readers.exist())
+            || self.proposed_end.load(Ordering::Relaxed) > self.reader.committed_end().get()
     }
 
     /// Waits until entry `index` is appended. It need not be written.

@@ -12,10 +12,19 @@ use tokio::sync::oneshot;
 const QUEUE_RETRY: Duration = Duration::from_millis(1);
 
 /// Sends a request to the storage thread. Waits while the thread's queue is full, which is the group's back-pressure.
+///
+/// The thread is woken after the other tasks that are ready have run. So the partitions of one request share a sync.
 pub(crate) async fn submit(handle: &LogHandle, mut request: Request) -> io::Result<()> {
     loop {
-        match handle.submit(request) {
-            Ok(()) => return Ok(()),
+        match handle.submit_plugged(request) {
+            Ok(None) => return Ok(()),
+            Ok(Some(plug)) => {
+                tokio::spawn(async move {
+                    tokio::task::yield_now().await;
+                    drop(plug);
+                });
+                return Ok(());
+            }
             Err(SubmitError::Full(refused)) => request = refused,
             Err(error) => return Err(io::Error::other(error.to_string())),
         }

@@ -41,8 +41,9 @@ use crate::replicated_log::batch_observer::ObservedBatch;
 /// Maximum number of requests in flight. Each carries up to 1 MiB of entries.
 const IN_FLIGHT_MAX: usize = 8;
 
-/// How long a commit index waits for entries that can carry it.
-const COMMIT_DELAY: Duration = Duration::from_millis(50);
+/// How long a commit index waits for entries that can carry it. Each of a topic's many partitions may get only a few
+/// entries a second.
+const COMMIT_DELAY: Duration = Duration::from_millis(250);
 
 /// A follower that answers nothing for this long counts as unreachable. Otherwise a hung disk would stop the leader's
 /// retention, which spares entries in flight.

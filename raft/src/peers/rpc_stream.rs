@@ -31,6 +31,9 @@ const REQUESTS_MAX: usize = 64;
 /// A message is sent once it has this many bytes, or earlier if no more requests are waiting.
 const MESSAGE_BYTES: usize = 1024 * 1024;
 
+/// A request of this size is worth a message of its own.
+const LONE_BYTES_MIN: usize = 32 * 1024;
+
 /// Once this many requests are unanswered, the stream starts to forget those whose callers have given up. Otherwise
 /// they could pile up while a peer is slow.
 const WAITING_MIN: usize = 1024;
@@ -246,6 +249,10 @@ fn outgoing(
             loop {
                 let mut requests = vec![queue.recv().await?];
                 let mut bytes = bytes_of(&requests[0]);
+                if bytes < LONE_BYTES_MIN {
+                    // The groups that are ready to run add their requests meanwhile.
+                    tokio::task::yield_now().await;
+                }
                 while bytes < MESSAGE_BYTES
                     && let Ok(request) = queue.try_recv()
                 {

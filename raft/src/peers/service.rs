@@ -262,14 +262,28 @@ impl Session {
                     Err(status) => return Some(Err(status)),
                 },
             }
+            self.gather(&mut answers).await;
+            if !answers.is_empty() && !self.peers.cuts().is_cut(self.caller) {
+                return Some(Ok(peer::Answers { introduction: None, answers }));
+            }
+        }
+    }
+
+    /// Adds the responses that are ready. One sync completes the appends of many groups, so this lets their tasks run
+    /// for as long as that brings further responses.
+    async fn gather(&mut self, answers: &mut Vec<peer::Answer>) {
+        let mut before = 0;
+        loop {
             while answers.len() < ANSWERS_MAX
                 && let Some(Some(done)) = self.at_work.next().now_or_never()
             {
                 answers.push(self.done(done));
             }
-            if !answers.is_empty() && !self.peers.cuts().is_cut(self.caller) {
-                return Some(Ok(peer::Answers { introduction: None, answers }));
+            if answers.len() == before || self.at_work.is_empty() {
+                return;
             }
+            before = answers.len();
+            tokio::task::yield_now().await;
         }
     }
 
