@@ -101,6 +101,22 @@ pub trait ReplicatedLog: fmt::Debug + Send + Sync {
         Box::pin(async { Err(ProduceError::NoRecords) })
     }
 
+    /// Opens a transaction and appends its first batch, in one commit. Returns once the transaction is open, or the
+    /// batch is bound to fail. The batch has the condition [`AppendCondition::StartsAtZero`]. The default rejects it.
+    ///
+    /// No other transaction may have the same producer epoch: the batch could join that one if this one has ended.
+    ///
+    /// # Errors
+    /// As for [`ReplicatedLog::begin_transaction`] and [`ReplicatedLog::append_if`].
+    fn begin_with(
+        &self,
+        _begin: Begin,
+        _batch: RecordBatch,
+        _watcher: Option<BatchObserver>,
+    ) -> BoxFuture<'_, Result<Pending, ProduceError>> {
+        Box::pin(async { Err(ProduceError::NoRecords) })
+    }
+
     /// Returns the other brokers that lack their disk reserve, if the partition has no majority without them. The leader
     /// must then accept no records.
     fn full_voters_needed(&self) -> Option<Vec<BrokerId>> {

@@ -39,11 +39,14 @@ fn batch(producer: u64) -> RecordBatch {
     builder.finish().expect("it has a record")
 }
 
+fn begin(id: u64) -> Begin {
+    let producer = ProducerIdAndEpoch { id: ProducerId::new(id), epoch: EPOCH };
+    Begin { transactional_id: TransactionalId::new("id").expect("a name"), producer, number: NUMBER }
+}
+
 /// Begins a transaction with one record.
 async fn write(groups: &[Group], id: u64) {
-    let producer = ProducerIdAndEpoch { id: ProducerId::new(id), epoch: EPOCH };
-    let begin = Begin { transactional_id: TransactionalId::new("id").expect("a name"), producer, number: NUMBER };
-    until("it begins", async || leader(groups).await.begin_transaction(begin.clone()).await.is_ok()).await;
+    until("it begins", async || leader(groups).await.begin_transaction(begin(id)).await.is_ok()).await;
     until("it is appended", async || append(leader(groups).await, batch(id)).await.is_ok()).await;
 }
 
@@ -115,6 +118,26 @@ async fn committed_reads_skip_aborted_and_stray_batches_and_stop_at_an_open_one(
     assert_eq!(committed(&groups[0]), (vec![0], 3));
     end(&groups, 12, Commit).await;
     assert_eq!(committed(&groups[0]), (vec![0, 3, 4], 35));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn first_batch_opens_its_transaction_unless_that_has_ended() {
+    let (_machines, _broker, groups) = alone().await;
+    let group = leader(&groups).await;
+    let first = async |id| group.begin_with(begin(id), batch(id), None).await?.await.map(|it| it.is_duplicate);
+    assert_eq!(tokio::join!(first(10), first(10)), (Ok(false), Ok(true)));
+    assert!(group.has_open_transaction(&begin(10).transactional_id, begin(10).producer));
+    assert_eq!(committed(group), (vec![], 0));
+    end(&groups, 10, Commit).await;
+
+    let not_open = Err(ProduceError::Transaction(TransactionError::NotOpen));
+    end(&groups, 11, Abort).await;
+    assert_eq!(first(11).await, not_open);
+    assert_eq!(group.reader().log_end_offset().get(), 1, "the batch is not stored");
+    // Here, the end is proposed but usually not applied when the batch arrives.
+    let ending = group.end_transaction(End { producer_id: ProducerId::new(12), number: NUMBER, outcome: Commit });
+    assert_eq!(tokio::join!(biased; ending, first(12)), (Ok(()), not_open));
+    assert_eq!(committed(group), (vec![0], group.reader().log_end_offset().get()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

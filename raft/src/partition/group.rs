@@ -373,6 +373,15 @@ impl ReplicatedLog for Group {
         self.propose_begin(begin)
     }
 
+    fn begin_with(
+        &self,
+        begin: Begin,
+        batch: RecordBatch,
+        watcher: Option<BatchObserver>,
+    ) -> BoxFuture<'_, Result<Pending, ProduceError>> {
+        self.propose_first_batch(begin, batch, watcher).boxed()
+    }
+
     fn delete_records(&self, offset: Offset) -> BoxFuture<'_, Result<Offset, ProduceError>> {
         async move {
             self.check_records()?;

@@ -171,6 +171,11 @@ impl Sequencer {
         self.committed.trim(trim, append_time_ms);
     }
 
+    /// Notes that the fence has invalidated the batches in flight. A later batch must not be judged as their successor.
+    pub(crate) fn drain(&mut self) {
+        self.is_draining = !self.in_flight.is_empty();
+    }
+
     /// Records the outcome of a proposed batch. Returns the callers that retried it, which must get the same outcome.
     pub(crate) fn answered(&mut self, batch: Sequenced, is_committed: bool) -> Vec<Waiter> {
         let id = batch.stamp.id;
@@ -215,6 +220,17 @@ mod tests {
         sequencer.answered(batch(0), true);
         let repeated = sequencer.judge(batch(0), oneshot::channel().0);
         assert!(matches!(repeated, Decision::Repeat(known) if known == stored), "{repeated:?}");
+    }
+
+    #[test]
+    fn no_batch_follows_those_that_the_fence_has_invalidated() {
+        let mut sequencer = Sequencer::default();
+        sequencer.drain();
+        assert!(is_taken(&mut sequencer, 0), "nothing was in flight");
+        sequencer.drain();
+        assert!(!is_taken(&mut sequencer, 1));
+        sequencer.answered(batch(0), false);
+        assert!(is_taken(&mut sequencer, 0));
     }
 
     #[test]

@@ -72,14 +72,28 @@ pub(crate) async fn join(
     transaction: &Transaction,
     joining: Joining,
 ) -> Result<(), v1::Error> {
+    let Some(begin) = prepare(plane, partition, transaction, joining).await? else { return Ok(()) };
     let log = partition.log();
-    if log.has_open_transaction(&transaction.id, transaction.producer) {
-        return Ok(());
-    }
-    let number = number(plane, transaction, log.identity(), joining).await?;
-    let begin = Begin { transactional_id: transaction.id.clone(), producer: transaction.producer, number };
     let begun = log.begin_transaction(begin).await;
     begun.map_err(|error| reply_error::produce_error(&plane.table.load(), *log.leadership().borrow(), None, &error))
+}
+
+/// Returns the entry that opens a transaction in a partition; `None` if it is open there.
+///
+/// # Errors
+/// As for [`number`].
+pub(crate) async fn prepare(
+    plane: &DataPlane,
+    partition: &HostedPartition,
+    transaction: &Transaction,
+    joining: Joining,
+) -> Result<Option<Begin>, v1::Error> {
+    let log = partition.log();
+    if log.has_open_transaction(&transaction.id, transaction.producer) {
+        return Ok(None);
+    }
+    let number = number(plane, transaction, log.identity(), joining).await?;
+    Ok(Some(Begin { transactional_id: transaction.id.clone(), producer: transaction.producer, number }))
 }
 
 /// Asks the coordinator for the number of a transaction that has `participant`.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use openraft::raft::ClientWriteResult;
 use tidelog_proto::batch::{ProducerStamp, RecordBatch};
 use tidelog_proto::ids::{LeaderEpoch, Offset, ProducerEpoch, RaftTerm, Sequence};
-use tidelog_state::transactions::{self, TransactionError};
+use tidelog_state::transactions::{self, Begin, LedgerEntry, TransactionError};
 use tokio::sync::oneshot;
 
 use super::{Group, Proposed};
@@ -57,6 +57,75 @@ impl Group {
             }
             Decision::Refuse(error) => Err(error),
         }
+    }
+
+    /// See [`ReplicatedLog::begin_with`](crate::ReplicatedLog::begin_with).
+    pub(super) async fn propose_first_batch(
+        &self,
+        begin: Begin,
+        batch: RecordBatch,
+        watcher: Option<BatchObserver>,
+    ) -> Result<Pending, ProduceError> {
+        self.check_records()?;
+        let sequenced = Sequenced::of(&batch).ok_or(ProduceError::Transaction(TransactionError::NotOpen))?;
+        let permits = self.proposals.reserve_many(2).await.map_err(|_| ProduceError::Stopped)?;
+        let leadership = self.replica.accepting()?;
+        self.check_aborted_count()?;
+        self.partition.ledger().check_begin(&begin).map_err(ProduceError::Transaction)?;
+        let (waiter, pending) = oneshot::channel();
+        let (begin_waiter, begun) = oneshot::channel();
+        {
+            // Both are queued under one lock, so that a rejection of the first invalidates the ticket of the second.
+            let mut sequencer = self.partition.sequencer();
+            self.check_condition(&mut sequencer, sequenced, AppendCondition::StartsAtZero, leadership.epoch)?;
+            let waiter = match sequencer.judge(sequenced, waiter) {
+                Decision::Propose(waiter) => waiter,
+                Decision::Wait => return Ok(Pending(pending)),
+                Decision::Repeat(known) => {
+                    return Ok(Pending::done(Ok(AppendedBatch { base_offset: known.base_offset, is_duplicate: true })));
+                }
+                Decision::Refuse(error) => return Err(error),
+            };
+            let ticket = self.replica.log.fence.ticket(RaftTerm::new(leadership.epoch.get().into()));
+            let proposals = [
+                Proposed {
+                    proposal: Proposal::Transaction(LedgerEntry::Begin(begin).encode()),
+                    answer: self.answer_begin(begin_waiter),
+                },
+                Proposed {
+                    proposal: Proposal::Batch(batch, Some(ticket), watcher, None),
+                    answer: self.answer(Some(sequenced), None, waiter),
+                },
+            ];
+            permits.zip(proposals).for_each(|(permit, proposed)| permit.send(proposed));
+        }
+        // The next batch must find the transaction open. Otherwise it would ask the coordinator again.
+        match begun.await {
+            Ok(Some(error)) => Err(ProduceError::Transaction(error)),
+            Ok(None) | Err(_) => Ok(Pending(pending)),
+        }
+    }
+
+    /// Creates the responder of a `Begin` that a batch follows. It reports why the ledger has rejected the entry, if it
+    /// has. The batch reports all other failures.
+    fn answer_begin(
+        &self,
+        waiter: oneshot::Sender<Option<TransactionError>>,
+    ) -> WriteResponder<ClientWriteResult<TypeConfig>> {
+        let (partition, log) = (Arc::clone(&self.partition), Arc::clone(&self.replica.log));
+        WriteResponder::new(move |outcome: ClientWriteResult<TypeConfig>| {
+            let rejection = match outcome.map(|response| response.data.outcome) {
+                Ok(Outcome::Transaction(result)) => result.err(),
+                Ok(_) => None,
+                Err(_) => {
+                    let mut sequencer = partition.sequencer();
+                    log.fence.refuse();
+                    sequencer.drain();
+                    None
+                }
+            };
+            waiter.send(rejection).ok();
+        })
     }
 
     /// Rejects a batch that would escape the open or aborted transaction of its producer.

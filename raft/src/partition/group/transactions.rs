@@ -37,14 +37,19 @@ impl Group {
     pub(super) fn propose_begin(&self, begin: Begin) -> BoxFuture<'_, Result<(), ProduceError>> {
         async move {
             self.replica.accepting()?;
-            // Only the leader checks this limit, because replicas drop their ranges at different times.
-            if self.partition.ledger().aborted.count() >= AbortedRanges::MAX {
-                let limit = TransactionError::Limit { name: "aborted_transactions_max", max: AbortedRanges::MAX };
-                return Err(ProduceError::Transaction(limit));
-            }
+            self.check_aborted_count()?;
             self.propose_to_ledger(&LedgerEntry::Begin(begin)).await
         }
         .boxed()
+    }
+
+    /// Only the leader checks this limit, because replicas drop their ranges at different times.
+    pub(super) fn check_aborted_count(&self) -> Result<(), ProduceError> {
+        if self.partition.ledger().aborted.count() < AbortedRanges::MAX {
+            return Ok(());
+        }
+        let limit = TransactionError::Limit { name: "aborted_transactions_max", max: AbortedRanges::MAX };
+        Err(ProduceError::Transaction(limit))
     }
 
     /// Closes a transaction, and waits until readers see that. Idempotent. Waits for space on a full disk, because

@@ -10,7 +10,7 @@ use tidelog_proto::batch::{
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{BrokerId, Offset};
-use tidelog_raft::transactions::ProducerIdAndEpoch;
+use tidelog_raft::transactions::{Begin, ProducerIdAndEpoch};
 use tidelog_raft::{AppendCondition, BatchObserver, Pending, ProduceError};
 
 use super::reserve;
@@ -93,20 +93,32 @@ impl Terms {
         matches!(self, Self::Transaction(it, _) if partition.log().has_open_transaction(&it.id, it.producer))
     }
 
-    /// Opens the batch's transaction if necessary, and returns what the log must still check.
-    async fn meet(&self, plane: &DataPlane, partition: &HostedPartition) -> Result<Option<AppendCondition>, v1::Error> {
+    /// Adds the partition to the batch's transaction if necessary, and returns what is left to the log.
+    async fn meet(&self, plane: &DataPlane, partition: &HostedPartition) -> Result<Remaining, v1::Error> {
         match self {
             Self::AtOffset(offset) => {
                 plane.check_third_version("an expected offset")?;
-                Ok(Some(AppendCondition::AtOffset(*offset)))
+                Ok(Remaining::Condition(AppendCondition::AtOffset(*offset)))
             }
-            Self::Transaction(transaction, joining) => {
-                participation::join(plane, partition, transaction, *joining).await?;
-                // In version 1 of Kafka's transactions, sequences go on from earlier transactions.
-                Ok((*joining == Joining::Add).then_some(AppendCondition::StartsAtZero))
+            Self::Transaction(transaction, Joining::Add) => {
+                let begin = participation::prepare(plane, partition, transaction, Joining::Add).await?;
+                Ok(begin.map_or(Remaining::Condition(AppendCondition::StartsAtZero), Remaining::Begin))
+            }
+            // In version 1 of Kafka's transactions, the epoch and the sequences go on from earlier transactions.
+            Self::Transaction(transaction, Joining::Verify) => {
+                participation::join(plane, partition, transaction, Joining::Verify).await?;
+                Ok(Remaining::Nothing)
             }
         }
     }
+}
+
+/// The part of a batch's terms that the log must meet.
+enum Remaining {
+    Nothing,
+    Condition(AppendCondition),
+    /// The batch opens this transaction.
+    Begin(Begin),
 }
 
 /// Why a batch was rejected.
@@ -222,15 +234,19 @@ pub(crate) async fn append(
         let stamped = batch.with_log_append_time(now_ms);
         batch = stamped.map_err(|error| Refusal::Batch(batch::ProduceError::Batch(error)))?;
     }
-    // librdkafka takes the success of a batch for the success of all earlier ones, so a batch must not overtake them.
-    let mut condition = (encoder == Encoder::Kafka { retries_safely: true }).then_some(AppendCondition::StartsAtOldest);
-    if let Some(terms) = terms {
-        let met = Box::pin(terms.meet(plane, partition)).await;
-        condition = met.map_err(|error| Refusal::Terms(Box::new(error)))?.or(condition);
-    }
-    let appended = match condition {
-        Some(condition) => partition.log().append_if(batch, condition, watcher),
-        None => partition.log().append_watched(batch, watcher),
+    let remaining = match terms {
+        Some(terms) => Box::pin(terms.meet(plane, partition)).await.map_err(|error| Refusal::Terms(Box::new(error)))?,
+        None => Remaining::Nothing,
+    };
+    let log = partition.log();
+    let appended = match remaining {
+        Remaining::Begin(begin) => log.begin_with(begin, batch, watcher),
+        Remaining::Condition(condition) => log.append_if(batch, condition, watcher),
+        // librdkafka takes the success of a batch for the success of all earlier ones, so a batch must not overtake them.
+        Remaining::Nothing if encoder == (Encoder::Kafka { retries_safely: true }) => {
+            log.append_if(batch, AppendCondition::StartsAtOldest, watcher)
+        }
+        Remaining::Nothing => log.append_watched(batch, watcher),
     };
     appended.await.map_err(Refusal::Log)
 }
