@@ -31,11 +31,13 @@ RENAMED = {
     # The request has different structs of the same names.
     "AlterClientQuotasResponse": {"EntryData": "EntryResult", "EntityData": "EntityResult"},
     "AddPartitionsToTxnRequest": {"V3AndBelow": ""},
+    # Producers back off before a retry, so only `Fetch` names new leaders.
+    "ProduceResponse": {"CurrentLeader": "UnusedLeader", "NodeEndpoints": "UnusedEndpoints"},
     # The codec converts only fields of this name to the codes of their API.
     "AddPartitionsToTxnResponse": {"V3AndBelow": "", "PartitionErrorCode": "ErrorCode"},
 }
 # The tagged fields that brokers use. All others are left out, since they are optional.
-TAGGED = {"SupportedFeatures", "FinalizedFeaturesEpoch", "FinalizedFeatures"}
+TAGGED = {"SupportedFeatures", "FinalizedFeaturesEpoch", "FinalizedFeatures", "CurrentLeader", "NodeEndpoints"}
 jar = zipfile.ZipFile(sys.argv[1])
 
 

@@ -4,6 +4,7 @@ mod access;
 mod admin;
 mod client;
 mod configs;
+mod fetch_sessions;
 mod group_heartbeats;
 mod groups;
 mod hostile;

@@ -41,8 +41,12 @@ pub trait Counted: Default {
     fn write_counted(&self, to: &mut Writer);
 }
 
-/// The tag of a field, and what writes its value.
-type TaggedField<'a> = (u64, &'a dyn Fn(&mut Writer));
+struct TaggedField<'a> {
+    tag: u64,
+    /// A field with its default is left out. Clients reject a tag in the versions before it was defined.
+    is_set: bool,
+    write: &'a dyn Fn(&mut Writer),
+}
 
 pub type Uuid = [u8; 16];
 
@@ -190,8 +194,9 @@ impl Writer {
         if !self.is_flexible {
             return;
         }
-        encode_varint(fields.len() as u64, &mut self.rest);
-        for (tag, write) in fields {
+        let set = fields.iter().filter(|field| field.is_set);
+        encode_varint(set.clone().count() as u64, &mut self.rest);
+        for TaggedField { tag, write, .. } in set {
             let mut field = Self::new(self.version, true);
             write(&mut field);
             encode_varint(*tag, &mut self.rest);
@@ -415,7 +420,11 @@ macro_rules! end_struct {
         })
     };
     (write $to:ident, $message:ident $(, $tag:literal $field:ident)+) => {
-        $to.tagged_fields(&[$(($tag, &|to| $message.$field.write(to))),+])
+        $to.tagged_fields(&[$(TaggedField {
+            tag: $tag,
+            is_set: $message.$field != Self::default().$field,
+            write: &|to| $message.$field.write(to),
+        }),+])
     };
 }
 

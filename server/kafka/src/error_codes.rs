@@ -68,7 +68,7 @@ error_codes! {
     describe_transactions: retry 16, [14, 42, 53, 105];
     list_transactions: retry 14, [15];
     describe_producers: retry 6, [3, 17, 29], 100 => 3;
-    fetch: retry 6, [1, 3, 29, 56, 70, 100], 17 => 3;
+    fetch: retry 6, [1, 3, 29, 56, 70, 71, 100, 106], 17 => 3;
     list_offsets: retry 6, [3, 29, 35, 56], 17 => 3, 100 => 3;
     offset_for_leader_epoch: retry 6, [3, 29], 17 => 3, 100 => 3;
     find_coordinator: retry 15, [24, 30, 42, 53];
@@ -149,8 +149,8 @@ mod tests {
 
     #[test]
     fn no_number_makes_a_fetch_throw_an_illegal_state() {
-        // 29 and 70 have exceptions and handlers of their own.
-        let handled = [-1, 0, 1, 3, 6, 9, 29, 56, 70, 74, 75, 78, 100, 103];
+        // 29 has an exception of its own. 70, 71 and 106 concern the whole session, which the client then restarts.
+        let handled = [-1, 0, 1, 3, 6, 9, 29, 56, 70, 71, 74, 75, 78, 100, 103, 106];
         assert!((i16::MIN..=i16::MAX).all(|number| handled.contains(&row("Fetch").sent(number))));
     }
 

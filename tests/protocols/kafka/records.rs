@@ -126,6 +126,39 @@ async fn a_fetch_that_waits_during_a_transfer_gets_not_leader() {
     cluster.stop().await.unwrap();
 }
 
+/// Without the leader, Java's consumer sent thousands of fetches to the old one while it waited for metadata.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_names_the_leader_to_clients_that_can_read_its_address() {
+    let cluster = TestCluster::start(3).await.unwrap();
+    let mut client = Client::of(cluster.broker(1).unwrap()).await;
+    let mut request = create("t", 1);
+    request.topics[0].replication_factor = 3;
+    client.call(request).await;
+    let deadline = Instant::now() + super::client::PATIENCE;
+    loop {
+        assert!(Instant::now() < deadline, "no follower names the leader");
+        let known = client.call(metadata::Request::default()).await;
+        let (topic, led) = (&known.topics[0], &known.topics[0].partitions[0]);
+        let mut request = fetch("t", 0, 0);
+        request.topics[0].topic_id = topic.topic_id;
+        let mut follower = Client::of(cluster.broker(if led.leader_id == 1 { 2 } else { 1 }).unwrap()).await;
+        let response = follower.call_in(16, request.clone()).await;
+        let Some(leader) = known.brokers.iter().find(|broker| broker.node_id == led.leader_id) else { continue };
+        let named = &response.responses[0].partitions[0].current_leader;
+        if (named.leader_id, named.leader_epoch) != (led.leader_id, led.leader_epoch) {
+            continue;
+        }
+        assert_eq!(errors(&response), [6]);
+        let endpoints = Vec::from_iter(response.node_endpoints.iter().map(|it| (it.node_id, &it.host, it.port)));
+        assert_eq!(endpoints, [(leader.node_id, &leader.host, leader.port)]);
+        let older = follower.call_in(15, request).await;
+        assert_eq!(older.node_endpoints, []);
+        assert_eq!(partition(older).current_leader.leader_id, -1);
+        break;
+    }
+    cluster.stop().await.unwrap();
+}
+
 /// Java's producer splits a batch after MESSAGE_TOO_LARGE, and drops its records after INVALID_RECORD.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_batch_that_expands_too_far_is_too_large() {

@@ -270,7 +270,7 @@ broker_configs! {
          acknowledged yet.";
     FetchPartitionsMax fetch_partitions_max: u32 =
         "fetch_partitions_max", number(1, 100_000, "partitions"), Some("1000"),
-        "Maximum number of partitions in one fetch stream.";
+        "Maximum number of partitions in one fetch stream or Kafka fetch session.";
     BlockingTasksMax blocking_tasks_max: usize = "blocking_tasks_max", number(1, 256, "tasks"), Some("8"),
         "Maximum number of threads that read from disk or check large batches at the same time.";
     ConnectionsMax connections_max: usize = "connections_max", number(1, 1_000_000, "connections"), Some("10000"),

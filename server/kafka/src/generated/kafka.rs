@@ -900,6 +900,8 @@ pub mod fetch {
             [7..=17] error_code: i16;
             [7..=17] session_id: i32;
             [4..=17] responses: Vec<FetchableTopicResponse>;
+        } + {
+            [0] node_endpoints: Vec<NodeEndpoint>;
         }
         FetchableTopicResponse {
             [4..=12] topic: String;
@@ -915,10 +917,22 @@ pub mod fetch {
             [4..=17] aborted_transactions: Option<Vec<AbortedTransaction>>;
             [11..=17] preferred_read_replica: i32 = -1;
             [4..=17] records: Records;
+        } + {
+            [1] current_leader: LeaderIdAndEpoch;
+        }
+        LeaderIdAndEpoch {
+            [12..=17] leader_id: i32 = -1;
+            [12..=17] leader_epoch: i32 = -1;
         }
         AbortedTransaction {
             [4..=17] producer_id: i64;
             [4..=17] first_offset: i64;
+        }
+        NodeEndpoint {
+            [16..=17] node_id: i32;
+            [16..=17] host: String;
+            [16..=17] port: i32;
+            [16..=17] rack: Option<String>;
         }
     }
 }
