@@ -71,7 +71,8 @@ impl Reading {
         asked: &Asked,
         isolation: IsolationLevel,
     ) -> Result<Self, Refusal> {
-        let (plane, topic) = (&call.node.plane, &asked.name.topic);
+        let plane = &call.node.plane;
+        let topic = &asked.name.topic;
         let topic =
             if call.version < BY_ID { selector(&topic.name)? } else { TopicSelector::Id(TopicId::new(topic.id)) };
         let (partition, permit) = locate::find(plane, &call.access, &topic, partition_id(asked.name.partition))?;

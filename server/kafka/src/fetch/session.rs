@@ -1,7 +1,7 @@
 //! A fetch session (KIP-227): after its first request, requests and responses name only the partitions that changed.
 //!
-//! A session belongs to its connection, so it needs no eviction, and no other client can use it. A client that
-//! reconnects is told that its session is gone, and starts a new one.
+//! A session belongs to its connection, so it needs no eviction, and no other client can use it. After a reconnect, the
+//! broker rejects the old session ID, and the client starts a new session.
 //!
 //! Invariant: between requests, each partition is due or has a watch. Only due partitions are read.
 

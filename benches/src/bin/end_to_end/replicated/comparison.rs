@@ -56,7 +56,8 @@ struct Cluster {
 pub(crate) fn measure(dir: &Path, scale: &Scale, selected: &[String], report: &mut Report) -> Outcome<()> {
     let mut clusters = Vec::new();
     for (number, mut peer) in (0..).zip(peers::installed(dir, "cluster", selected, report)?) {
-        let (dir, first_port) = (tempfile::tempdir_in(dir)?, FIRST_CLUSTER_PORT + number * CLUSTER_PORTS);
+        let dir = tempfile::tempdir_in(dir)?;
+        let first_port = FIRST_CLUSTER_PORT + number * CLUSTER_PORTS;
         let servers = peer.start_cluster(dir.path(), first_port)?;
         clusters.push(Cluster { peer, first_port, servers, dir });
     }
