@@ -13,5 +13,6 @@ pub(crate) mod leader_lease;
 pub(crate) mod leadership;
 mod pre_vote;
 pub(crate) mod progress;
+pub(crate) mod role_changes;
 mod schedule;
 pub(crate) mod situation;

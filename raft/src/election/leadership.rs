@@ -2,14 +2,10 @@
 
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
-use openraft::metrics::RaftServerMetrics;
-use openraft::rt::watch::RecvError;
-use openraft::type_config::alias::WatchReceiverOf;
 use tidelog_proto::ids::{LeaderEpoch, RaftTerm};
 use tidelog_state::ReplicaId;
 use tokio::sync::watch;
 
-use crate::consensus::type_config::TypeConfig;
 use crate::peers::Open;
 use crate::replicated_log::Leadership;
 
@@ -20,15 +16,16 @@ use crate::replicated_log::Leadership;
 /// [`successor`](Open::successor), a replica whose broker claims to lead in a later term.
 pub(crate) async fn follow_leadership(
     open: &Open,
+    mut roles: watch::Receiver<()>,
     sender: watch::Sender<Leadership>,
     won: impl Fn(LeaderEpoch) + Send,
     changed: impl Fn() + Send,
 ) {
     let (raft, replica) = (&open.raft, open.replica);
     let (mut begun_term, mut successor) = (open.log.begun_term.subscribe(), open.successor.subscribe());
-    let mut server = raft.server_metrics();
+    let server = raft.server_metrics();
     loop {
-        let metrics = server.borrow_and_update().clone();
+        let metrics = server.borrow_watched().clone();
         let leadership = {
             let term = metrics.vote.leader_id.term;
             let begun = begun_term.borrow_and_update().map(RaftTerm::get);
@@ -64,7 +61,7 @@ pub(crate) async fn follow_leadership(
         changed();
         let has_ended = tokio::select! {
             biased;
-            changed = state_changed(&mut server, metrics) => changed.is_err(),
+            changed = roles.changed() => changed.is_err(),
             changed = begun_term.changed() => changed.is_err(),
             changed = successor.changed() => changed.is_err(),
         };
@@ -73,20 +70,4 @@ pub(crate) async fn follow_leadership(
         }
     }
     sender.send_modify(|leadership| *leadership = Leadership { leader: None, is_serving: false, ..*leadership });
-}
-
-/// Waits until the metrics differ from `known` in more than the last contact with the leader, which each entry changes.
-async fn state_changed(
-    server: &mut WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
-    mut known: RaftServerMetrics<TypeConfig>,
-) -> Result<(), RecvError> {
-    loop {
-        server.changed().await?;
-        let now = server.borrow_and_update();
-        let has_new_contact = known.last_leader_contact != now.last_leader_contact;
-        known.last_leader_contact = now.last_leader_contact;
-        if !has_new_contact || *now != known {
-            return Ok(());
-        }
-    }
 }

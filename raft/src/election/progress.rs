@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
+use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::consensus::progress::end_of;
@@ -29,16 +30,16 @@ const PATIENCE_MAX: Duration = Duration::from_secs(120);
 
 /// Updates the progress of a replica whenever it leads, until the group stops. Calls `changed` when the replica starts
 /// or ceases to give way.
-pub(crate) async fn follow_progress(open: &Open, changed: impl Fn()) {
-    let mut server = open.raft.server_metrics();
+pub(crate) async fn follow_progress(open: &Open, mut roles: watch::Receiver<()>, changed: impl Fn()) {
+    let server = open.raft.server_metrics();
     loop {
         let (vote, is_leader) = {
-            let metrics = server.borrow_and_update();
+            let metrics = server.borrow_watched();
             (metrics.vote, metrics.current_leader == Some(open.replica))
         };
         let term_ended = async {
-            while server.changed().await.is_ok() {
-                let metrics = server.borrow_and_update();
+            while roles.changed().await.is_ok() {
+                let metrics = server.borrow_watched();
                 if metrics.vote != vote || (metrics.current_leader == Some(open.replica)) != is_leader {
                     return true;
                 }

@@ -1,7 +1,8 @@
 //! Replicates the entries of one group to one follower, with several requests in flight.
 //!
 //! After each commit, openraft offers a request without entries, only to send the commit index. Unless the follower has
-//! readers, that request waits for the next entries, which halves the messages of a steady producer.
+//! readers, that request waits for the next entries, which halves the messages of a steady producer. Small entries also
+//! repeat an earlier commit index for a while, so that such a follower applies many at once.
 //!
 //! openraft takes a response as the answer to all requests that end at the same entry, and renews its lease from the
 //! newest. So a response is reported only if no later request ends there.
@@ -34,16 +35,19 @@ use crate::consensus::entry::LogEntry;
 use crate::consensus::progress::end_of;
 use crate::consensus::replica_log::ReplicaLog;
 use crate::consensus::term_starts::TermStarts;
-use crate::consensus::type_config::TypeConfig;
+use crate::consensus::type_config::{LogId, TypeConfig};
 use crate::peers::rpc_stream::{OpenLane, Slot, bytes_of};
 use crate::replicated_log::batch_observer::ObservedBatch;
 
 /// Maximum number of requests in flight. Each carries up to 1 MiB of entries.
 const IN_FLIGHT_MAX: usize = 8;
 
-/// How long a commit index waits for entries that can carry it. Each of a topic's many partitions may get only a few
-/// entries a second.
+/// How long a commit index waits for entries that can carry it, and how long entries repeat an earlier one. Each of a
+/// topic's many partitions may get only a few entries a second.
 const COMMIT_DELAY: Duration = Duration::from_millis(250);
+
+/// A follower caches entries until it learns of their commit. After this many bytes, it gets the current commit index.
+const UNANNOUNCED_BYTES_MAX: u64 = 64 * 1024;
 
 /// A follower that answers nothing for this long counts as unreachable. Otherwise a hung disk would stop the leader's
 /// retention, which spares entries in flight.
@@ -82,11 +86,20 @@ pub(super) struct Requests {
     end: Arc<AtomicU64>,
     /// The next request, while it waits for room on the stream.
     ready: Option<Append>,
-    /// A request without entries, which waits until `delay` is over.
-    held: Option<Append>,
+    /// Whether the last request had entries, and `delay` has not passed since.
+    expects_entries: bool,
     delay: Pin<Box<Sleep>>,
+    announced: Announced,
     /// What the follower's last response said.
     commit_may_wait: bool,
+}
+
+/// The newest commit index in a request.
+struct Announced {
+    commit: Option<LogId>,
+    at: Instant,
+    /// The size of the entries in later requests.
+    bytes_since: u64,
 }
 
 /// A request in flight.
@@ -237,8 +250,18 @@ impl Replication {
 
 impl Requests {
     pub(super) fn new(log: Arc<ReplicaLog>, first: Append, input: BoxStream<'static, Append>) -> Self {
-        let (end, delay) = (log.tail.lock().cursor(end_after(&first)), Box::pin(sleep(COMMIT_DELAY)));
-        Self { log, input, has_ended: false, end, ready: Some(first), held: None, delay, commit_may_wait: false }
+        let end = log.tail.lock().cursor(end_after(&first));
+        Self {
+            log,
+            input,
+            has_ended: false,
+            end,
+            announced: Announced { commit: first.leader_commit, at: Instant::now(), bytes_since: 0 },
+            ready: Some(first),
+            expects_entries: false,
+            delay: Box::pin(sleep(COMMIT_DELAY)),
+            commit_may_wait: false,
+        }
     }
 
     fn is_done(&self) -> bool {
@@ -247,28 +270,50 @@ impl Requests {
 
     /// Waits until a request is `ready`, or there are no more. `is_idle` says that none is in flight. Cancel-safe.
     async fn prepare(&mut self, is_idle: bool) {
-        while self.ready.is_none() && !self.has_ended {
-            if !is_idle {
-                // A request without entries would delay the report of the response before it.
-                self.log.appended(self.end.load(Ordering::Relaxed)).await;
-            }
+        if self.ready.is_some() || self.has_ended {
+            return;
+        }
+        let end = self.end.load(Ordering::Relaxed);
+        if !is_idle {
+            // A request without entries would delay the report of the response before it.
+            self.log.appended(end).await;
+        } else if self.commit_may_wait && self.expects_entries {
             tokio::select! {
                 biased;
-                append = self.input.next() => match append {
-                    Some(append) if append.entries.is_empty() && is_idle && self.commit_may_wait => {
-                        if self.held.replace(append).is_none() {
-                            self.delay.as_mut().reset(Instant::now() + COMMIT_DELAY);
-                        }
-                    }
-                    Some(append) => {
-                        self.end.store(end_after(&append), Ordering::Relaxed);
-                        (self.ready, self.held) = (Some(append), None);
-                    }
-                    None => (self.ready, self.has_ended) = (self.held.take(), true),
-                },
-                () = &mut self.delay, if self.held.is_some() => self.ready = self.held.take(),
+                () = self.log.appended(end) => {}
+                () = &mut self.delay => self.expects_entries = false,
             }
         }
+        while let Some(append) = self.input.next().await {
+            // On another thread, the log may have entries that openraft is about to offer.
+            let is_needless = append.entries.is_empty() && is_idle && self.commit_may_wait && self.expects_entries;
+            if !is_needless {
+                return self.accept(append);
+            }
+        }
+        self.has_ended = true;
+    }
+
+    /// Makes an offered request the next one.
+    fn accept(&mut self, mut append: Append) {
+        let now = Instant::now();
+        let end = end_after(&append);
+        self.end.store(end, Ordering::Relaxed);
+        self.expects_entries = !append.entries.is_empty();
+        if self.expects_entries {
+            self.delay.as_mut().reset(now + COMMIT_DELAY);
+        }
+        let frames = append.entries.iter().filter_map(LogEntry::frame);
+        self.announced.bytes_since += frames.map(|frame| frame.frame_bytes() as u64).sum::<u64>();
+        // The commit of these entries will cause another request.
+        let has_successor = self.expects_entries && end > end_of(append.leader_commit);
+        let is_recent = now < self.announced.at + COMMIT_DELAY && self.announced.bytes_since < UNANNOUNCED_BYTES_MAX;
+        if self.commit_may_wait && has_successor && is_recent {
+            append.leader_commit = self.announced.commit;
+        } else {
+            self.announced = Announced { commit: append.leader_commit, at: now, bytes_since: 0 };
+        }
+        self.ready = Some(append);
     }
 }
 
@@ -313,7 +358,7 @@ mod tests {
     use super::*;
     use crate::consensus::conformance_tests::{Fixture, open_store};
     use crate::consensus::entry::Payload;
-    use crate::consensus::type_config::{CommittedLeaderId, LogId, Vote};
+    use crate::consensus::type_config::{CommittedLeaderId, Vote};
 
     /// Returns a request with `count` entries after the committed entry `previous`.
     fn append(previous: u64, count: u64) -> Append {
@@ -341,9 +386,36 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_commit_waits_for_entries_unless_the_follower_has_readers() {
-        let offered = || vec![append(1, 0), append(1, 2), append(3, 0)];
-        assert_eq!(sent(&mut offering(offered(), true).1, true).await, [(2, false), (0, true)]);
-        assert_eq!(sent(&mut offering(offered(), false).1, true).await, [(0, false), (2, false), (0, false)]);
+        let without_readers = vec![(2, false), (1, false), (0, true)];
+        let with_readers = vec![(2, false), (0, false), (1, false), (0, false)];
+        for (commit_may_wait, expected) in [(true, without_readers), (false, with_readers)] {
+            let offered = vec![append(1, 2), append(3, 0), append(3, 1), append(4, 0)];
+            let (_fixture, mut requests) = offering(offered, commit_may_wait);
+            requests.log.note_append(5);
+            assert_eq!(sent(&mut requests, true).await, expected);
+        }
+    }
+
+    /// Returns the commit index with which an offered request is sent.
+    fn announced(requests: &mut Requests, append: Append) -> u64 {
+        requests.accept(append);
+        requests.ready.take().unwrap().leader_commit.unwrap().index()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn small_entries_repeat_the_commit_index_for_a_while() {
+        let (_fixture, mut requests) = offering(Vec::new(), true);
+        assert_eq!(announced(&mut requests, append(1, 1)), 0);
+        sleep(COMMIT_DELAY).await;
+        assert_eq!(announced(&mut requests, append(2, 1)), 2);
+        assert_eq!(announced(&mut requests, append(3, 1)), 2);
+        assert_eq!(announced(&mut requests, append(4, 0)), 4, "no entries");
+        let committed = Append { leader_commit: append(5, 0).leader_commit, ..append(4, 1) };
+        assert_eq!(announced(&mut requests, committed), 5, "no later commit would announce it");
+        requests.announced.bytes_since = UNANNOUNCED_BYTES_MAX;
+        assert_eq!(announced(&mut requests, append(6, 1)), 6, "many bytes");
+        requests.commit_may_wait = false;
+        assert_eq!(announced(&mut requests, append(7, 1)), 7, "readers");
     }
 
     #[tokio::test(start_paused = true)]

@@ -298,8 +298,7 @@ impl Session {
         self.peers.liveness().note_requests(self.caller);
         for request in message.requests {
             let bytes = bytes_of(&request);
-            let (peers, caller) = (self.peers.clone(), self.caller);
-            let mut answer = async move { (handle(peers, caller, request).await, bytes) }.boxed();
+            let mut answer = self.start(request, bytes);
             match poll!(&mut answer) {
                 Poll::Ready((answer, _)) => answers.push(answer),
                 Poll::Pending => {
@@ -308,6 +307,24 @@ impl Session {
                 }
             }
         }
+    }
+
+    /// Returns the work for a request of this size. An append gets a much smaller future than the rare requests.
+    fn start(&self, request: peer::Request, bytes: usize) -> BoxFuture<'static, (peer::Answer, usize)> {
+        let peers = self.peers.clone();
+        let Some(Message::Append(append)) = request.message else {
+            return handle(peers, self.caller, request).map(move |answer| (answer, bytes)).boxed();
+        };
+        let request_id = request.request_id;
+        let group = wire::group(&request.topic_id, request.partition);
+        let found = group.and_then(|group| peers.groups().find(group, ReplicaId::from_number(request.to_replica)));
+        Box::pin(async move {
+            let message = match &found {
+                Some((raft, log)) => append::answer(&peers, raft, log, append).await,
+                None => None,
+            };
+            (peer::Answer { request_id, message }, bytes)
+        })
     }
 }
 
@@ -328,10 +345,6 @@ async fn handle(peers: Peers, caller: BrokerId, request: peer::Request) -> peer:
 async fn reply(peers: &Peers, caller: BrokerId, group: LogIdentity, request: peer::Request) -> Option<Reply> {
     let replica = ReplicaId::from_number(request.to_replica);
     match request.message? {
-        Message::Append(append) => {
-            let (raft, log) = peers.groups().find(group, replica)?;
-            append::answer(peers, &raft, &log, append).await
-        }
         Message::Vote(ballot) => {
             let open = opening(peers, group, replica).await?;
             let mut request = eligible(&open, &ballot)?;
@@ -355,8 +368,8 @@ async fn reply(peers: &Peers, caller: BrokerId, group: LogIdentity, request: pee
             let (_, log) = peers.groups().find(group, replica)?;
             super::comparison::answer(&log, &end).await.map(Reply::HasLog)
         }
-        // These are not addressed to a replica, so they are not handled here.
-        Message::Heartbeat(_) | Message::Mark(_) => None,
+        // The callers handle these.
+        Message::Append(_) | Message::Heartbeat(_) | Message::Mark(_) => None,
     }
 }
 

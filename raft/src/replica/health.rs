@@ -15,6 +15,7 @@ use tokio::time::sleep;
 
 use crate::election::leadership::follow_leadership;
 use crate::election::progress::follow_progress;
+use crate::election::role_changes::role_changes;
 use crate::peers::{Open, Peers};
 use crate::replica::Replica;
 use crate::replicated_log::Leadership;
@@ -55,10 +56,14 @@ pub(super) fn monitor(
     let stops = peers.metrics().replicas_stopped.clone();
     let (poison, poisoned) = mpsc::channel(1);
     open.log.reader.on_poison(move |cause| drop(poison.try_send(cause)));
+    let roles = role_changes(&open.raft, peers.supervisor());
     peers.supervisor().spawn(async move {
         let partition = open.log.identity;
         let changed = || changes.add(partition);
-        let followed = join(follow_leadership(&open, leadership, won, changed), follow_progress(&open, changed));
+        let followed = join(
+            follow_leadership(&open, roles.clone(), leadership, won, changed),
+            follow_progress(&open, roles, changed),
+        );
         tokio::select! {
             biased;
             ((), ()) = followed => {}

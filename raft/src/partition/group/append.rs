@@ -112,7 +112,8 @@ impl Group {
         &self,
         waiter: oneshot::Sender<Option<TransactionError>>,
     ) -> WriteResponder<ClientWriteResult<TypeConfig>> {
-        let (partition, log) = (Arc::clone(&self.partition), Arc::clone(&self.replica.log));
+        let partition = Arc::clone(&self.partition);
+        let log = Arc::clone(&self.replica.log);
         WriteResponder::new(move |outcome: ClientWriteResult<TypeConfig>| {
             let rejection = match outcome.map(|response| response.data.outcome) {
                 Ok(Outcome::Transaction(result)) => result.err(),
