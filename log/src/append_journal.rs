@@ -37,7 +37,7 @@ pub(crate) use replay::complete_log_in;
 #[cfg(test)]
 pub(crate) use replay::missing_records;
 
-use crate::checkpoint::JournalKey;
+use crate::checkpoint::{Checkpoint, JournalKey};
 use crate::environment::Environment;
 use crate::identity::LogIdentity;
 
@@ -63,6 +63,13 @@ struct Shared {
     /// The last error that made a group commit sync the segments instead, until it is taken.
     failure: Mutex<Option<io::Error>>,
     written_bytes: Counter,
+}
+
+/// Checks whether the log in `dir` has used the journal of its data directory, and has not been closed cleanly since.
+/// Returns `false` if its checkpoint cannot be read.
+#[must_use]
+pub fn is_used_by(environment: &dyn Environment, dir: &Path) -> bool {
+    Checkpoint::has_journal_key(environment, dir)
 }
 
 impl AppendJournal {

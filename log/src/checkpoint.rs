@@ -107,6 +107,12 @@ impl Checkpoint {
         Self::decode(&payload).ok_or_else(damaged).map(|(checkpoint, _)| Some(checkpoint))
     }
 
+    /// Checks whether `dir` has an intact checkpoint with a journal key, of any partition.
+    pub(crate) fn has_journal_key(environment: &dyn Environment, dir: &Path) -> bool {
+        let payload = small_file::read(environment, &dir.join(CHECKPOINT_FILE), SmallFileKind::Checkpoint);
+        payload.ok().flatten().and_then(|payload| Self::decode(&payload)).is_some_and(|(_, key)| key.is_some())
+    }
+
     fn encode(&self, key: Option<JournalKey>) -> Vec<u8> {
         let nowhere = CleanEnd { last_segment: SegmentName::FIRST, position_bytes: 0 };
         let clean_end = self.clean_end.unwrap_or(nowhere);

@@ -58,6 +58,16 @@ fn records_that_a_power_loss_leaves_only_in_the_append_journal_are_verified_expo
     assert_eq!(Shell::default().json(&format!("log verify {log}"), "log")[0]["records"], 3);
     Shell::default().done(&format!("log export {log} {exported}"));
     assert!(find(&fs::read(&exported).unwrap(), lost).is_some());
+
+    let copy = tempfile::tempdir().unwrap();
+    for file in entries(segment.parent().unwrap()).into_iter().filter(|path| path.is_file()) {
+        fs::copy(&file, copy.path().join(file.file_name().unwrap())).unwrap();
+    }
+    let warns = |line: String| Shell::default().run(&line).stderr.contains("is outside its data directory");
+    assert!(warns(format!("log verify {}", copy.path().display())));
+    assert!(warns(format!("log export {} {exported} --force", copy.path().display())));
+    assert!(!warns(format!("log verify {log}")));
+
     let broker = Broker::again(dir);
     assert_eq!(broker.done("consume t -o :end").lines().collect::<Vec<_>>(), VALUES);
     let (_, _dir) = broker.end(Signal::TERM);

@@ -9,7 +9,7 @@ use serde_json::json;
 use tidelog_log::environment::Environment;
 use tidelog_log::inspect::{self, ExportError, Exported, Overwrite};
 
-use super::log_dirs::{absolute, data_dir_of, with_journal};
+use super::log_dirs::{absolute, data_dir_of, warn_if_detached, with_journal};
 use crate::error::{CommandError, Interrupted};
 use crate::options::{Options, Outcome};
 use crate::session::{Interrupt, running};
@@ -39,6 +39,7 @@ impl Export {
     ) -> Result<Outcome, CommandError> {
         let dir = absolute(&self.dir)?;
         let target = self.target()?;
+        warn_if_detached(environment.as_ref(), &dir);
         let environment = &with_journal(environment, data_dir_of(&dir));
         let total_bytes = inspect::segment_file_bytes(environment, &dir).unwrap_or(0);
         let progress = Progress::new(total_bytes, options.quiet);

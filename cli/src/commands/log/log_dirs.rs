@@ -71,6 +71,18 @@ pub(super) fn with_journal(environment: &Arc<dyn Environment>, data_dir: Option<
     })
 }
 
+/// Warns if a log may need the append journal, but was taken out of its data directory.
+pub(super) fn warn_if_detached(environment: &dyn Environment, log: &Path) {
+    let is_in_data_dir = data_dir_of(log).is_some_and(|data_dir| data_dir.join(LOCK_FILE).is_file());
+    if !is_in_data_dir && append_journal::is_used_by(environment, log) {
+        note(format_args!(
+            "{}: this log had no clean shutdown, and is outside its data directory. After a power loss, only the append \
+             journal there has its newest records",
+            log.display()
+        ));
+    }
+}
+
 fn is_topic(dir: &Path) -> bool {
     let name = dir.file_name().and_then(|name| name.to_str());
     name.is_some_and(|name| name.parse::<TopicId>().is_ok_and(|topic_id| topic_id.to_string() == name))

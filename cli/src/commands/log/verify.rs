@@ -10,7 +10,7 @@ use tidelog_log::inspect::{self, Finding, Observer, Verified, VerifyError};
 use tidelog_proto::ids::Offset;
 
 use super::finding::write_finding;
-use super::log_dirs::{LogDirs, absolute, is_in_use, with_journal};
+use super::log_dirs::{LogDirs, absolute, is_in_use, warn_if_detached, with_journal};
 use crate::error::CommandError;
 use crate::options::{Options, Outcome};
 use crate::terminal::{ByteCount, Counted, Output, Progress};
@@ -27,6 +27,7 @@ impl Verify {
         let LogDirs { logs, data_dir } = LogDirs::find(&dir)?;
         let data_dir = data_dir.as_deref();
         let in_use_before = is_in_use(environment.as_ref(), data_dir);
+        logs.iter().for_each(|log| warn_if_detached(environment.as_ref(), log));
         let environment = &with_journal(environment, data_dir);
         let total_bytes = logs.iter().map(|log| inspect::segment_file_bytes(environment, log).unwrap_or(0)).sum();
         let mut verifying = Verifying {
