@@ -46,6 +46,11 @@ pub trait Environment: fmt::Debug + Send + Sync + 'static {
     /// The thread could not be started.
     fn spawn(&self, name: &str, task: Box<dyn Task>) -> io::Result<Arc<dyn TaskHandle>>;
 
+    /// Returns how many threads can run at the same time.
+    fn processors(&self) -> usize {
+        1
+    }
+
     /// Calls `work` once with each number below `count`, and returns when all calls have. They overlap if the
     /// environment can run them at the same time.
     fn run_together(&self, count: usize, work: &(dyn Fn(usize) + Sync)) {

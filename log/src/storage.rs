@@ -15,6 +15,7 @@
 //! - A synced append completes only after a sync has finished that started after the append was written.
 //! - For small appends, that is one sync of the [append journal](crate::append_journal), whatever their logs.
 //! - Logs are served in turn, a limited amount at a time. Group commits and queues are limited in size too.
+//! - If the writing thread falls behind, further threads write some of the logs.
 //! - Appends with [`Durability::Written`] are flushed to the disk in small pieces while no sync is waiting. They block
 //!   their log only if it has a large backlog of unflushed data.
 //! - Requests other than appends have exclusive access to the log: a truncation waits for the sync in flight.
@@ -27,6 +28,7 @@
 //! | `queues`, `work` | accept or reject requests, and give each log its turn |
 //! | `group_commit` | schedules writes and completions, and prepares jobs for the disk |
 //! | `group_commit/gathered` | closes several logs together, and prepares their first appends together |
+//! | `group_commit/parallel` | shares a backlog of appends among several threads |
 //! | `group_commit/rounds`, `group_commit/generations` | choose between a log's segment and the journal |
 //! | `owned_log` | the state of one log: its writer and waiting appends |
 //! | `sync_job` | selects the next job for the disk and runs it |
@@ -125,7 +127,7 @@ impl Storage {
         let queues = Queues::new(config.queue_bytes_max, config.queue_requests_max);
         let is_reliable = filesystem.flushes_drive() && filesystem.reports_failed_writes();
         let syncfs_files_min = config.syncfs_files_min.filter(|_| is_reliable);
-        let shared = Arc::new(Shared::new(queues, GroupCommit::new(config, disk_bytes)));
+        let shared = Arc::new(Shared::new(queues, GroupCommit::new(config, disk_bytes, environment.processors())));
         let metrics = StorageMetrics::new();
         let parts = TaskParts {
             environment: Arc::clone(&environment),

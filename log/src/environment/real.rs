@@ -73,6 +73,10 @@ impl Environment for RealEnvironment {
         Ok(Arc::new(TaskThread::spawn(name, task)?))
     }
 
+    fn processors(&self) -> usize {
+        std::thread::available_parallelism().map_or(1, usize::from)
+    }
+
     fn run_together(&self, count: usize, work: &(dyn Fn(usize) + Sync)) {
         thread::run_together(count, work);
     }

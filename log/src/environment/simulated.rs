@@ -204,6 +204,11 @@ impl SimulatedEnvironment {
         self.machine.lock().sync_time = time;
     }
 
+    /// Sets the result of [`Environment::processors`](super::Environment::processors), which is 1 after a start.
+    pub fn set_processors(&self, processors: usize) {
+        self.machine.lock().processors = processors;
+    }
+
     /// Sets how many dirty bytes other processes have in the page cache.
     pub fn set_dirty_elsewhere(&self, bytes: u64) {
         self.machine.lock().dirty_elsewhere_bytes = bytes;

@@ -19,7 +19,8 @@ pub struct StorageConfig {
     /// small requests.
     pub queue_requests_max: usize,
     /// Limit on the bytes that are written for the next group commit while a sync runs. A larger value makes syncs
-    /// larger and appends slower. A smaller value leaves the disk idle between two syncs.
+    /// larger and appends slower. A smaller value leaves the disk idle between two syncs. Each 64th of this size
+    /// in the queue adds a writing thread. Together, those threads may exceed the limit by a quarter.
     pub round_bytes_max: u64,
     /// Appends with [`Durability::Written`](super::Durability::Written) are flushed from the page cache to the disk in
     /// the background, in pieces of this many bytes. A sync waits for at most one piece. Small pieces are sufficient to

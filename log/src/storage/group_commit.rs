@@ -1,10 +1,11 @@
 //! Group commit: schedules the writes, selects the logs that are synced together, and collects ready completions.
 //!
-//! `GroupCommit` has no threads or locks of its own. One storage task holds it at a time. That task passes in requests
-//! and finished syncs, and runs the resulting disk jobs and completion callbacks.
+//! One storage task holds the `GroupCommit` at a time. That task passes in requests and finished syncs, and
+//! runs the resulting disk jobs and completion callbacks.
 
 mod gathered;
 mod generations;
+mod parallel;
 mod rounds;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -13,7 +14,7 @@ use std::time::Duration;
 use self::generations::Generations;
 use super::config::StorageConfig;
 use super::owned_log::OwnedLog;
-use super::request::{Append, Completion};
+use super::request::Completion;
 use super::sync_job::{ReadyJobs, SyncJob};
 use super::work::{Effects, LogKey, ReadyCompletion, Work};
 use crate::identity::LogIdentity;
@@ -74,8 +75,8 @@ pub(super) struct GroupCommit {
     /// Requests that had to wait for their log's I/O and can run now.
     unparked: VecDeque<(LogKey, Work)>,
     gathered: gathered::Gathered,
-    /// The write buffer. All logs share it, so that idle logs need no buffer of their own.
-    staging: Staging,
+    /// A write buffer for each writing thread. All logs share them, so that idle logs need no buffer of their own.
+    buffers: Vec<Staging>,
     /// The completion callbacks of finished requests, in the order in which they must run.
     due: Vec<ReadyCompletion>,
     effects: Effects,
@@ -85,7 +86,7 @@ pub(super) struct GroupCommit {
 
 impl GroupCommit {
     /// `disk_bytes` is the size of the file system.
-    pub(super) fn new(config: StorageConfig, disk_bytes: u64) -> Self {
+    pub(super) fn new(config: StorageConfig, disk_bytes: u64, processors: usize) -> Self {
         Self {
             generations: Generations::new(disk_bytes, Duration::from_millis(config.checkpoint_interval_ms)),
             config,
@@ -103,7 +104,7 @@ impl GroupCommit {
             write_outs: VecDeque::new(),
             unparked: VecDeque::new(),
             gathered: gathered::Gathered::default(),
-            staging: Staging::new(),
+            buffers: parallel::write_buffers(processors),
             due: Vec::new(),
             effects: Effects::default(),
             failures: Vec::new(),
@@ -158,17 +159,21 @@ impl GroupCommit {
             log.park(work);
             return;
         }
+        let bytes = work.frame_bytes();
         match work {
-            Work::Appends(appends) => {
-                let bytes: u64 = appends.iter().map(Append::frame_bytes).sum();
-                log.append(appends, &mut self.staging, &mut self.due);
-                self.written_bytes += bytes;
-                self.round_bytes += if log.wants_sync() { bytes } else { 0 };
-            }
+            Work::Appends(appends) => log.append(appends, &mut self.buffers[0], &mut self.due),
             Work::Exclusive(exclusive) => log.exclusive(exclusive),
             Work::Close(completion) => return self.remove(key, completion, OwnedLog::close),
             Work::Abandon(completion) => return self.remove(key, completion, |_| Ok(())),
         }
+        self.end_turn(key, bytes, now);
+    }
+
+    /// Schedules the disk jobs of a log whose work has run, and has written `bytes`.
+    fn end_turn(&mut self, key: LogKey, bytes: u64, now: Duration) {
+        let Some(log) = self.logs.get_mut(&key) else { return };
+        self.written_bytes += bytes;
+        self.round_bytes += if log.wants_sync() { bytes } else { 0 };
         if !log.changed {
             log.changed = true;
             self.changed.push_back((key, now));
@@ -231,7 +236,7 @@ impl GroupCommit {
             self.note_due_checkpoints(now);
             ready.sync = self.begin_checkpoint(now);
         }
-        let has_syncs = !self.round.is_empty() || self.generations.has_late();
+        let has_syncs = !self.round.is_empty() || self.generations.has_late(now);
         if has_syncs && (!may_wait || self.is_round_large()) {
             match &mut ready.sync {
                 None => ready.sync = self.begin_round(now),

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::request::{Request, SubmitError};
-use super::work::{Effects, LogKey, Work};
+use super::work::{Effects, LogKey, TURN_COST, Work};
 
 /// A log may use at most 1 / `LOG_SHARE` of the queue, so that a busy or stuck log leaves room for the others.
 const LOG_SHARE: usize = 4;
@@ -109,9 +109,38 @@ impl Queues {
         Ok(())
     }
 
+    /// Takes requests from the next logs to be served, until they reach the [cost](Work::cost) `cost_min`. Serves at
+    /// least one log if one is ready.
+    pub(super) fn begin_turns(&mut self, cost_min: u64) -> Vec<(LogKey, Work)> {
+        let mut turns = Vec::new();
+        let mut cost = 0;
+        while (turns.is_empty() || cost < cost_min)
+            && let Some((key, work)) = self.begin_turn()
+        {
+            // Other requests may sync, and completions must not wait for many of them.
+            let is_slow = !matches!(work, Work::Appends(_));
+            cost += work.cost();
+            turns.push((key, work));
+            if is_slow {
+                break;
+            }
+        }
+        turns
+    }
+
+    /// Returns how many logs wait to be served.
+    pub(super) fn ready_logs(&self) -> usize {
+        self.ready.len()
+    }
+
+    /// Estimates the [cost](Work::cost) of all queued requests.
+    pub(super) fn cost(&self) -> u64 {
+        self.bytes + TURN_COST * self.ready.len() as u64
+    }
+
     /// Takes requests from the next log to be served. No more are taken from that log until [`Queues::end_turn`] is
     /// called for it.
-    pub(super) fn begin_turn(&mut self) -> Option<(LogKey, Work)> {
+    fn begin_turn(&mut self) -> Option<(LogKey, Work)> {
         let key = self.ready.pop_front()?;
         let log = self.logs.get_mut(&key).expect("a ready log is there");
         let (requests_before, bytes_before) = (log.requests.len(), log.bytes);

@@ -42,7 +42,7 @@ pub struct Append {
     pub frames: Vec<Frame>,
     /// How durable the append must be before its completion runs.
     pub durability: Durability,
-    /// Called when the frames are written, before they are synced. It runs on the storage thread and delays that
+    /// Called when the frames are written, before they are synced. It runs on a writing thread and delays that
     /// thread's work, so it should do no more than record the time.
     pub written: Option<Box<dyn FnOnce() + Send>>,
     /// Receives the outcome.

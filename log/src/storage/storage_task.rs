@@ -50,12 +50,13 @@ enum Part {
     Done,
 }
 
-/// The input of one write step: newly added logs, finished disk jobs, and the requests of one log.
+/// The input of one write step: newly added logs, finished disk jobs, and requests.
 #[derive(Default)]
 struct Input {
     arriving: Vec<(LogKey, Box<LogWriter>)>,
     finished: Vec<SyncJob>,
-    work: Option<(LogKey, Work)>,
+    /// The turn of one log, or with a backlog those of several.
+    work: Vec<(LogKey, Work)>,
 }
 
 impl StorageTask {
@@ -116,7 +117,7 @@ impl StorageTask {
     }
 
     /// Adds the new logs, applies the outcomes of finished disk jobs, and executes the requests in `input`.
-    fn write(&self, mut commit: Box<GroupCommit>, input: Input) -> Part {
+    fn write(&self, mut commit: Box<GroupCommit>, mut input: Input) -> Part {
         for (key, writer) in input.arriving {
             commit.add(key, *writer);
         }
@@ -126,17 +127,22 @@ impl StorageTask {
         // Run the ready completions first, to preserve order: the work below may complete later requests of the same
         // log.
         run_due(&mut commit);
-        let mut has_worked = false;
+        let has_worked = commit.has_unparked() || !input.work.is_empty();
+        commit.append_in_parallel(self.parts.environment.as_ref(), &self.parts.metrics, &mut input.work);
         for (key, work) in commit.take_unparked().into_iter().chain(input.work) {
-            has_worked = true;
             if let Some(work) = commit.gather(key, work) {
                 self.execute(&mut commit, key, work);
             }
+            self.run_gathered(&mut commit, true);
         }
-        for (key, work) in commit.run_gathered(self.parts.environment.as_ref(), has_worked) {
-            self.execute(&mut commit, key, work);
-        }
+        self.run_gathered(&mut commit, has_worked);
         self.after_write(commit)
+    }
+
+    fn run_gathered(&self, commit: &mut GroupCommit, may_wait: bool) {
+        for (key, work) in commit.run_gathered(self.parts.environment.as_ref(), may_wait) {
+            self.execute(commit, key, work);
+        }
     }
 
     fn execute(&self, commit: &mut GroupCommit, key: LogKey, work: Work) {
@@ -238,17 +244,22 @@ impl State {
 }
 
 impl Input {
-    /// Takes the available work, including the queued requests of the next log to be served.
+    /// Takes the available work, including the queued requests of the next logs to be served.
     fn take(state: &mut State, commit: &mut GroupCommit) -> Self {
         commit.note_ready(&state.ready);
         // A new log must be added before its first request.
         let arriving = std::mem::take(&mut state.arriving);
-        let work = if commit.has_room() && !commit.has_unparked() { state.queues.begin_turn() } else { None };
+        let work = match commit.writers_for(state.queues.ready_logs(), state.queues.cost()) {
+            _ if !commit.has_room() || commit.has_unparked() => Vec::new(),
+            1 => state.queues.begin_turns(0),
+            // With a second share for each, the threads end at about the same time.
+            writers => state.queues.begin_turns(2 * writers as u64 * commit.share_cost()),
+        };
         Self { arriving, finished: std::mem::take(&mut state.finished), work }
     }
 
     fn is_some(&self) -> bool {
-        !self.arriving.is_empty() || !self.finished.is_empty() || self.work.is_some()
+        !self.arriving.is_empty() || !self.finished.is_empty() || !self.work.is_empty()
     }
 }
 

@@ -6,6 +6,7 @@ mod closing_tests;
 mod crash_tests;
 mod journal_crash_tests;
 mod journal_tests;
+mod parallel_tests;
 mod plug_tests;
 mod test_logs;
 mod write_out_tests;

@@ -3,6 +3,9 @@
 use super::request::{Append, Completion, Exclusive};
 use crate::writer::{AppendError, Appended, WriteError};
 
+/// The turn of a log takes about as long as to write this many further bytes.
+pub(super) const TURN_COST: u64 = 16 * 1024;
+
 /// Identifies a log of one storage thread. Never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct LogKey(pub(super) u64);
@@ -14,6 +17,20 @@ pub(super) enum Work {
     Exclusive(Exclusive),
     Close(Completion<(), WriteError>),
     Abandon(Completion<(), WriteError>),
+}
+
+impl Work {
+    pub(super) fn frame_bytes(&self) -> u64 {
+        match self {
+            Self::Appends(appends) => appends.iter().map(Append::frame_bytes).sum(),
+            Self::Exclusive(_) | Self::Close(_) | Self::Abandon(_) => 0,
+        }
+    }
+
+    /// Estimates the processor time of the work, as a number of written bytes.
+    pub(super) fn cost(&self) -> u64 {
+        TURN_COST + self.frame_bytes()
+    }
 }
 
 /// Changes to the logs' states. The group commit reports them to the request queues.

@@ -8,8 +8,9 @@ use super::{LogWriter, PendingSync, WriteError};
 use crate::append_journal::{AppendJournal, SegmentRange};
 use crate::checkpoint::{Checkpoint, JournalKey};
 
-/// A segment with this many unsynced bytes is synced itself. So no later sync, such as that of a roll, takes long.
-const UNSYNCED_BYTES_MAX: u64 = 1024 * 1024;
+/// A segment with this many unsynced bytes is synced itself. Appends wait for that sync on all replicas at the same
+/// time, so it must be short.
+const UNSYNCED_BYTES_MAX: u64 = 256 * 1024;
 
 /// How a log uses the append journal.
 #[derive(Debug)]

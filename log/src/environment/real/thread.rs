@@ -1,4 +1,4 @@
-//! Threads: one for each task, and one for each of several syncs that overlap.
+//! Threads: one for each task, and one for each of several syncs or writes that overlap.
 
 use std::io;
 use std::sync::Arc;
@@ -64,7 +64,8 @@ fn step_until_done(task: &mut dyn Task, woken: &AtomicBool) {
 pub(super) fn run_together(count: usize, work: &(dyn Fn(usize) + Sync)) {
     thread::scope(|scope| {
         for number in 0..count {
-            let start = || thread::Builder::new().name("sync".to_owned()).spawn_scoped(scope, move || work(number));
+            let start =
+                || thread::Builder::new().name("storage-io".to_owned()).spawn_scoped(scope, move || work(number));
             if number + 1 == count || start().is_err() {
                 work(number);
             }

@@ -44,6 +44,7 @@ pub(super) struct State {
     pub(super) monotonic: Duration,
     /// How far the sync of a file advances `monotonic`.
     pub(super) sync_time: Duration,
+    pub(super) processors: usize,
     /// Random numbers for the program. Separate from those for faults, so that a fault does not change the program's
     /// choices.
     pub(super) program_rng: Rng,
@@ -67,6 +68,7 @@ impl Machine {
             now_ms,
             monotonic: Duration::ZERO,
             sync_time: Duration::ZERO,
+            processors: 1,
             program_rng: rng.fork(),
             fault_rng: rng.fork(),
             trace: None,

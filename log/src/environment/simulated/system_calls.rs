@@ -47,6 +47,10 @@ impl Environment for SimulatedEnvironment {
         self.machine.lock().monotonic = ended;
     }
 
+    fn processors(&self) -> usize {
+        self.machine.lock().processors
+    }
+
     fn open_file(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn StorageFile>> {
         let mut state = self.machine.lock();
         state.faults.acquire(FaultTarget::Open, Errno::MFILE)?;

@@ -23,12 +23,17 @@ impl GroupCommit {
             Work::Appends(_) => self.logs[&key].is_unclaimed(),
             Work::Exclusive(_) | Work::Abandon(_) => false,
         };
-        self.gathered.turns += usize::from(is_gathered || self.has_gathered());
         if !is_gathered {
+            self.count_turn();
             return Some(work);
         }
         self.gathered.work.push((key, work));
+        self.count_turn();
         None
+    }
+
+    pub(super) fn count_turn(&mut self) {
+        self.gathered.turns += usize::from(self.has_gathered());
     }
 
     pub(in crate::storage) fn has_gathered(&self) -> bool {

@@ -1,8 +1,10 @@
 //! Decides when the files of the append journal take turns, and which segments must be synced before that.
 //!
-//! A generation ends when it is large or old. The segments that have records in it are then synced, a few in each group
-//! commit. Only after those *late syncs* can the next generation end, because the one after it overwrites the records.
-//! If the journal fills up meanwhile, group commits sync the segments instead.
+//! A generation ends when it is large or old. The segments that have records in it are then synced. Only after those
+//! *late syncs* can the next generation end, because the one after it overwrites the records. If the journal fills up
+//! meanwhile, group commits sync the segments instead.
+//!
+//! Appends wait for the late syncs of their group commit, so these are spread over the first half of the next generation.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -18,6 +20,9 @@ const FILE_BYTES_MAX: u64 = 32 * 1024 * 1024;
 
 /// On a small disk, a file holds at most this fraction of it.
 const DISK_SHARE: u64 = 128;
+
+/// After this time without a small append, all late syncs are due.
+const IDLE_AFTER: Duration = Duration::from_secs(1);
 
 /// The newest record of a log in a generation.
 #[derive(Clone, Copy, Debug)]
@@ -43,6 +48,9 @@ pub(super) struct Generations {
     draining: BTreeMap<LogKey, LastRecord>,
     /// The logs of `draining` whose late sync has not been prepared.
     late: VecDeque<LogKey>,
+    /// The length of `late` when the previous generation ended.
+    late_total: usize,
+    last_record_at: Duration,
 }
 
 impl Generations {
@@ -57,6 +65,8 @@ impl Generations {
             live: BTreeMap::new(),
             draining: BTreeMap::new(),
             late: VecDeque::new(),
+            late_total: 0,
+            last_record_at: Duration::ZERO,
         }
     }
 
@@ -76,6 +86,7 @@ impl Generations {
         }
         self.used_bytes += bytes;
         self.begun_at.get_or_insert(now);
+        self.last_record_at = now;
         self.live.insert(log, LastRecord { key: range.key, end_index: range.end_index });
         true
     }
@@ -107,15 +118,29 @@ impl Generations {
         self.has_failed = false;
         self.draining = std::mem::take(&mut self.live);
         self.late = self.draining.keys().copied().collect();
+        self.late_total = self.late.len();
     }
 
-    pub(super) fn has_late(&self) -> bool {
-        !self.late.is_empty()
+    /// Returns whether a late sync is due.
+    pub(super) fn has_late(&self, now: Duration) -> bool {
+        if self.late.is_empty() {
+            return false;
+        }
+        let done = (self.late_total - self.late.len()) as f64 / self.late_total as f64;
+        let age = self.begun_at.map_or(Duration::ZERO, |begun_at| now.saturating_sub(begun_at));
+        let used = age.div_duration_f64(self.age_max).max(self.used_bytes as f64 / self.file_bytes_max as f64);
+        done <= 2.0 * used || now >= self.last_record_at + IDLE_AFTER
     }
 
-    /// Returns the next log that needs a late sync.
-    pub(super) fn take_late(&mut self) -> Option<LogKey> {
-        std::iter::from_fn(|| self.late.pop_front()).find(|log| self.draining.contains_key(log))
+    /// Returns the next log whose late sync is due.
+    pub(super) fn take_late(&mut self, now: Duration) -> Option<LogKey> {
+        while self.has_late(now) {
+            let log = self.late.pop_front()?;
+            if self.draining.contains_key(&log) {
+                return Some(log);
+            }
+        }
+        None
     }
 
     /// Drops the pending late syncs at shutdown, because closing a log syncs it.

@@ -12,7 +12,7 @@ const SMALL_BYTES_MAX: u64 = 32 * 1024;
 
 impl GroupCommit {
     pub(super) fn begin_round(&mut self, now: Duration) -> Option<SyncJob> {
-        self.join_late_syncs();
+        self.join_late_syncs(now);
         let mut round = SyncRound::new(self.generations.current());
         self.add_to(&mut round, now);
         if round.is_finished() {
@@ -27,10 +27,10 @@ impl GroupCommit {
     }
 
     /// Adds the next late syncs to the next group commit.
-    fn join_late_syncs(&mut self) {
+    fn join_late_syncs(&mut self, now: Duration) {
         let mut joined = 0;
         while joined < LOGS_PER_ROUND
-            && let Some(key) = self.generations.take_late()
+            && let Some(key) = self.generations.take_late(now)
         {
             // A poisoned log keeps its records until it is closed.
             let Some(log) = self.logs.get_mut(&key).filter(|log| !log.is_poisoned()) else { continue };

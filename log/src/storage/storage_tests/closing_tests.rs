@@ -51,6 +51,7 @@ fn close_completes_earlier_requests_and_the_next_opening_is_clean() {
 /// Returns how long it takes to close `count` logs, to append to them after that, and to shut down.
 fn times_of_a_restart(count: u32) -> [Duration; 3] {
     let machine = SimulatedEnvironment::new(16);
+    machine.set_processors(8);
     let timed = |work: &mut dyn FnMut()| {
         let begun = machine.monotonic();
         work();
@@ -76,6 +77,7 @@ fn many_logs_close_and_resume_as_quickly_as_one() {
     let of_one = times_of_a_restart(1);
     assert!(of_one.iter().all(|time| !time.is_zero()));
     assert_eq!(times_of_a_restart(50), of_one);
+    assert_eq!(times_of_a_restart(192), of_one.map(|time| 3 * time), "at most 64 threads sync at once");
 }
 
 #[test]

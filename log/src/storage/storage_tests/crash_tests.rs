@@ -87,6 +87,7 @@ impl Case {
             ..StorageConfig::default()
         };
         let count = 1 + u32::try_from(rng.below(4)).unwrap();
+        machine.set_processors(1 + rng.index(3));
         let (storage, logs) = start(&machine, &config, count, SEGMENT_BYTES);
         // Slow syncs overlap.
         machine.set_sync_time(Duration::from_millis(2 * (seed % 2)));

@@ -133,8 +133,11 @@ impl Case {
         let config = StorageConfig {
             syncfs_files_min: [None, None, Some(2)][self.rng.index(3)],
             checkpoint_interval_ms: 100,
+            // With the small limit, two logs with appends are a backlog that several threads write.
+            round_bytes_max: [1 << 20, 1 << 26][self.rng.index(2)],
             ..StorageConfig::default()
         };
+        self.machine.set_processors(4);
         // The size of the disk at the start sets that of the journal.
         let capacity_bytes = self.machine.total_bytes(Path::new(DIR)).ok()?;
         self.machine.set_capacity_bytes(128 * (1000 + self.rng.below(20_000)));

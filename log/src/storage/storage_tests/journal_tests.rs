@@ -122,10 +122,10 @@ fn medium_appends_use_the_journal_only_without_syncfs() {
 }
 
 #[test]
-fn busy_log_syncs_its_segment_for_each_mebibyte() {
+fn busy_log_syncs_its_segment_for_each_256_kibibytes() {
     let broker = Broker::new(1);
     let syncs: usize = (0..250).map(|index| syncs_of(&broker.round(index, 10_000), 0)).sum();
-    assert_eq!(syncs, 2);
+    assert_eq!(syncs, 9);
 }
 
 #[test]
@@ -164,6 +164,19 @@ fn segments_are_synced_late_and_checkpointed_and_then_the_disk_rests() {
     let operations = broker.machine.operations();
     broker.wait();
     assert_eq!(broker.machine.operations(), operations);
+}
+
+#[test]
+fn late_syncs_are_spread_while_appends_wait_for_them() {
+    let broker = Broker::new(40);
+    let mut late_syncs = Vec::new();
+    for index in 0..160 {
+        let trace = broker.round(index, 0);
+        late_syncs.push((0..40).map(|partition| syncs_of(&trace, partition)).sum::<usize>());
+        broker.machine.advance(INTERVAL / 100);
+    }
+    assert_eq!(late_syncs.iter().sum::<usize>(), 40);
+    assert!(late_syncs.iter().all(|syncs| *syncs <= 2), "{late_syncs:?}");
 }
 
 #[test]
