@@ -112,7 +112,7 @@ impl GroupState {
                 self.write_in_background();
                 self.next_segment = None;
             } else if self.next_segment.is_none_or(|start| start <= index) {
-                self.note_segment(index);
+                self.note_segment(index).await;
             }
             let outcome = self.apply_one(&entry, index).await?;
             self.log.history.note_entry(self.applied, &entry);
@@ -190,11 +190,15 @@ impl GroupState {
 
     /// Starts to write a snapshot if the entry at `index` begins a new segment. That entry is the next to be applied,
     /// so the snapshot covers only sealed segments.
-    fn note_segment(&mut self, index: RaftIndex) {
+    async fn note_segment(&mut self, index: RaftIndex) {
+        self.next_segment = self.log.reader.segment_start_after(index);
         if self.segment_behind_applied() == Some(index) {
+            // Compaction waits for the snapshot of the last sealed segment, so a write in progress must not skip it.
+            if self.next_segment.is_none() {
+                self.wait_until_written().await;
+            }
             self.write_in_background();
         }
-        self.next_segment = self.log.reader.segment_start_after(index);
     }
 
     fn snapshot(&self, applied: LogId) -> StoredState {
