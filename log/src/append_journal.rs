@@ -13,6 +13,7 @@
 //! | `record` | the format of records, and the search for them |
 //! | `files` | writes the two files, which take turns |
 //! | `replay` | completes segments |
+//! | `salvage` | chooses the records for a log whose key is lost |
 //! | `overlay` | shows offline tools the completed segments |
 //!
 //! `writer/journaled.rs` has the part of each log, and `storage/group_commit/generations.rs` decides when a file is free.
@@ -21,6 +22,7 @@ mod files;
 mod overlay;
 mod record;
 mod replay;
+mod salvage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -80,7 +80,9 @@ impl Checkpoint {
 
     /// Replaces the checkpoint of the log in `dir`. Durable when it returns.
     pub(crate) fn write(&self, environment: &dyn Environment, dir: &Path, key: Option<JournalKey>) -> io::Result<()> {
-        small_file::write(environment, &dir.join(CHECKPOINT_FILE), SmallFileKind::Checkpoint, &self.encode(key))
+        let version = if key.is_some() { small_file::KEYED_CHECKPOINT_VERSION } else { small_file::VERSION };
+        let path = dir.join(CHECKPOINT_FILE);
+        small_file::write_version(environment, &path, SmallFileKind::Checkpoint, version, &self.encode(key))
     }
 
     /// Reads the checkpoint of the log in `dir`, and its journal key. Returns `None` if it does not exist.

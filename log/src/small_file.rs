@@ -13,8 +13,10 @@ use crate::environment::{Environment, OpenMode, open_if_there};
 use crate::identity::TEMPORARY_ENDING;
 
 const MAGIC: &[u8; 8] = b"TLSMALL1";
-/// The format version, which is the same for all kinds of small files.
-const VERSION: u16 = 1;
+/// The format version of all kinds of small files.
+pub(crate) const VERSION: u16 = 1;
+/// The version of a checkpoint with a journal key. Releases before 0.4.0 then refuse it as too new, not as damaged.
+pub(crate) const KEYED_CHECKPOINT_VERSION: u16 = 2;
 const HEADER_BYTES: usize = 16;
 const CRC_BYTES: usize = 4;
 
@@ -50,13 +52,24 @@ pub enum SmallFileKind {
 /// # Errors
 /// `FileTooLarge` for a payload above [`PAYLOAD_BYTES_MAX`], and I/O errors. A failed sync is not retried.
 pub fn write(environment: &dyn Environment, path: &Path, kind: SmallFileKind, payload: &[u8]) -> io::Result<()> {
+    write_version(environment, path, kind, VERSION, payload)
+}
+
+/// Like [`write()`], with this format version.
+pub(crate) fn write_version(
+    environment: &dyn Environment,
+    path: &Path,
+    kind: SmallFileKind,
+    version: u16,
+    payload: &[u8],
+) -> io::Result<()> {
     if payload.len() > PAYLOAD_BYTES_MAX {
         return Err(io::ErrorKind::FileTooLarge.into());
     }
     let dir = environment.open_dir(path.parent().ok_or(io::ErrorKind::InvalidInput)?)?;
     let temporary = path.with_extension(TEMPORARY_ENDING);
     let file = environment.open_file(&temporary, OpenMode::CreateEmpty)?;
-    file.write_all_at(&encode(kind, payload), 0)?;
+    file.write_all_at(&encode(kind, version, payload), 0)?;
     file.sync_data()?;
     environment.rename(&temporary, path)?;
     dir.sync()
@@ -84,12 +97,12 @@ pub fn read(
     decode(kind, &bytes).map(|payload| Some(payload.to_vec())).map_err(damaged)
 }
 
-fn encode(kind: SmallFileKind, payload: &[u8]) -> Vec<u8> {
+fn encode(kind: SmallFileKind, version: u16, payload: &[u8]) -> Vec<u8> {
     let len = u32::try_from(payload.len()).unwrap_or(u32::MAX);
     let mut bytes = Vec::with_capacity(HEADER_BYTES + payload.len() + CRC_BYTES);
     bytes.put_slice(MAGIC);
     bytes.put_u16_le(kind as u16);
-    bytes.put_u16_le(VERSION);
+    bytes.put_u16_le(version);
     bytes.put_u32_le(len);
     bytes.put_slice(payload);
     bytes.put_u32_le(crc32fast::hash(&bytes));
@@ -106,7 +119,8 @@ fn decode(kind: SmallFileKind, bytes: &[u8]) -> Result<&[u8], SmallFileFault> {
     }
     let (magic, mut fields) = header.split_at(MAGIC.len());
     let found = (fields.get_u16_le(), fields.get_u16_le());
-    if magic != MAGIC || found != (kind as u16, VERSION) {
+    let newest = if kind == SmallFileKind::Checkpoint { KEYED_CHECKPOINT_VERSION } else { VERSION };
+    if magic != MAGIC || found.0 != kind as u16 || !(VERSION..=newest).contains(&found.1) {
         return Err(SmallFileFault::Kind { kind: found.0, version: found.1 });
     }
     if fields.get_u32_le() as usize != payload.len() {
@@ -180,7 +194,7 @@ mod tests {
 
     #[test]
     fn every_flipped_bit_and_every_truncation_is_detected() {
-        let bytes = encode(SmallFileKind::Checkpoint, b"payload");
+        let bytes = encode(SmallFileKind::Checkpoint, VERSION, b"payload");
         assert_eq!(decode(SmallFileKind::Checkpoint, &bytes), Ok(b"payload".as_slice()));
         assert!(decode(SmallFileKind::CompactionManifest, &bytes).is_err(), "another kind");
         for bit in 0..bytes.len() * 8 {

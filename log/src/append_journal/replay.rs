@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use tidelog_proto::ids::RaftIndex;
 
 use super::record::{Marker, Record, find_records};
+use super::salvage;
 use crate::checkpoint::{Checkpoint, JournalKey};
 use crate::environment::shortage::is_passing;
 use crate::environment::{Environment, OpenMode, StorageFile, open_if_there};
@@ -103,11 +104,28 @@ fn complete_log(
     identity: LogIdentity,
     records: &[Record],
 ) -> io::Result<()> {
-    let Some(target) = Target::find(environment, dir, identity)? else { return Ok(()) };
-    let records = target.select(records);
+    let Some(target) = Target::find(environment, dir, identity)? else {
+        return salvage_log(environment, dir, identity, records);
+    };
+    write_records(environment, &target.path, &target.select(records))
+}
+
+/// Completes a log as far as that is possible without its key, if its checkpoint is damaged.
+fn salvage_log(environment: &dyn Environment, dir: &Path, identity: LogIdentity, records: &[Record]) -> io::Result<()> {
+    if !Checkpoint::read(environment, dir, identity).is_err_and(|error| error.is_damage()) {
+        return Ok(());
+    }
+    let Some(last) = last_segment(environment, dir)? else { return Ok(()) };
+    let path = last.path(dir, LOG_ENDING);
+    let Some(file) = open_if_there(environment, &path, OpenMode::Read)? else { return Ok(()) };
+    write_records(environment, &path, &salvage::select(file.as_ref(), last.base_index, records)?)
+}
+
+/// Writes records, which are ordered by position, to the segment at `path`, and syncs it.
+fn write_records(environment: &dyn Environment, path: &Path, records: &[&Record]) -> io::Result<()> {
     let Some(end_bytes) = records.iter().map(|record| record.end_bytes()).max() else { return Ok(()) };
     // The log may be deleted at the same time.
-    let Some(file) = open_if_there(environment, &target.path, OpenMode::ReadWrite)? else { return Ok(()) };
+    let Some(file) = open_if_there(environment, path, OpenMode::ReadWrite)? else { return Ok(()) };
     let len_bytes = file.len_bytes()?;
     if len_bytes < end_bytes {
         file.allocate(len_bytes..end_bytes)?;
@@ -136,8 +154,7 @@ impl Target {
             Ok(_) | Err(SmallFileError::Damaged { .. }) => return Ok(None),
             Err(SmallFileError::Io { error, .. }) => return Err(error),
         };
-        let last = list_files(environment, dir)?.iter().filter_map(|name| SegmentName::parse_log(name)).max();
-        Ok(last.map(|last| Self {
+        Ok(last_segment(environment, dir)?.map(|last| Self {
             path: last.path(dir, LOG_ENDING),
             base_index: last.base_index,
             key,
@@ -154,6 +171,10 @@ impl Target {
         selected.sort_by_key(|record| record.start_bytes());
         selected
     }
+}
+
+fn last_segment(environment: &dyn Environment, dir: &Path) -> io::Result<Option<SegmentName>> {
+    Ok(list_files(environment, dir)?.iter().filter_map(|name| SegmentName::parse_log(name)).max())
 }
 
 fn has_record(file: &dyn StorageFile, record: &Record) -> bool {

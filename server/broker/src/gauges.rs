@@ -25,7 +25,7 @@ use crate::transactions::monitor::Summary;
 pub(crate) fn register(metrics: &Metrics, node: &Arc<Node>) {
     let (storage, replication) = (node.host.storage_metrics(), node.peers().metrics());
     metrics.register("storage_written_bytes", "Bytes written to logs", storage.written_bytes.clone());
-    let journaled = "Bytes of small appends that were also written to the append journal";
+    let journaled = "Bytes of small appends that were also written to the append journal, with its headers";
     metrics.register("storage_journaled_bytes", journaled, node.host.append_journal().written_bytes().clone());
     let write = "Duration of each write to a log. One write stores all batches that wait for it";
     metrics.register("storage_write_seconds", write, storage.write_seconds.clone());

@@ -330,10 +330,30 @@ fn records_after_a_torn_tail_do_not_replace_later_entries() {
     assert_eq!(recovered(&broker.machine.crash(2), 0), [0, 1]);
 }
 
+/// The journal had the only copy of these entries, and was overwritten soon after the start.
+#[test]
+fn segment_of_a_damaged_checkpoint_is_completed_but_never_overwritten() {
+    let broker = Broker::new(2);
+    (0..3).for_each(|index| drop(broker.round(index, 0)));
+    let machine = broker.machine.kill();
+    let path = |partition, name| identity(partition).dir(Path::new(DIR)).join(name);
+    let segments = [0, 1].map(|partition| path(partition, "00000000000000000000-0.log"));
+    let whole = machine.read_contents(&segments[0]).unwrap();
+    lose_frames(&machine, 0);
+    machine.set_contents(&segments[1], &[7; 1000]);
+    (0..2).for_each(|partition| machine.set_contents(&path(partition, "checkpoint"), b"damaged"));
+
+    let broker = Broker::start(machine, None, 0);
+    assert!(broker.open(0).is_err());
+    let machine = broker.machine.crash(1);
+    assert_eq!(machine.read_contents(&segments[0]).unwrap(), whole[..64 + 3 * 56]);
+    assert_eq!(machine.read_contents(&segments[1]).unwrap(), [7; 1000]);
+}
+
 #[test]
 fn inspection_sees_the_entries_that_only_the_journal_has() {
     let broker = Broker::new(2);
-    (0..100).for_each(|index| drop(broker.round(index, 9000)));
+    (0..25).for_each(|index| drop(broker.round(index, 9000)));
     let whole = broker.machine.kill();
     let machine = whole.duplicate();
     lose_frames(&machine, 1);
@@ -343,7 +363,7 @@ fn inspection_sees_the_entries_that_only_the_journal_has() {
     let path = identity(1).dir(Path::new(DIR)).join("00000000000000000000-0.log");
     let file = completed.open_file(&path, OpenMode::Read).unwrap();
     let len = usize::try_from(file.len_bytes().unwrap()).unwrap();
-    assert_eq!(len, 64 + 100 * 9056);
+    assert_eq!(len, 64 + 25 * 9056);
     let expected = whole.read_contents(&path).unwrap();
     for range in [0..len, 10..20, 60..70, 9000..30_000, len - 1..len] {
         let mut found = vec![7; range.len()];

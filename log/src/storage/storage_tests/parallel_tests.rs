@@ -82,11 +82,12 @@ fn real_threads_write_two_logs_at_the_same_time_and_keep_their_order() {
 
     // The write of the first log does not return before that of the second.
     let (second, second_written) = mpsc::channel();
-    let overlap = Record::default();
-    let note_overlap = overlap.note(0);
+    let (overlap, overlapped) = mpsc::channel();
     let patience = Duration::from_secs(if environment.processors() > 1 { 60 } else { 0 });
-    let after_writes: [Box<dyn FnOnce() + Send>; 2] =
-        [Box::new(move || note_overlap(second_written.recv_timeout(patience))), Box::new(move || _ = second.send(()))];
+    let after_writes: [Box<dyn FnOnce() + Send>; 2] = [
+        Box::new(move || overlap.send(second_written.recv_timeout(patience).is_ok()).unwrap()),
+        Box::new(move || _ = second.send(())),
+    ];
     for ((handle, _, completions), written) in logs.iter().zip(after_writes) {
         let append = Append {
             frames: vec![frame(handle.identity(), 0, 0, 0)],
@@ -97,6 +98,7 @@ fn real_threads_write_two_logs_at_the_same_time_and_keep_their_order() {
         handle.submit(Request::Append(append)).unwrap();
     }
     release.send(()).unwrap();
+    assert_eq!(overlapped.recv().unwrap(), environment.processors() > 1);
     for index in 1..ENTRIES {
         for (handle, _, completions) in &logs[..2] {
             let frames = vec![frame(handle.identity(), index, index, 5000)];
@@ -104,7 +106,6 @@ fn real_threads_write_two_logs_at_the_same_time_and_keep_their_order() {
         }
     }
     storage.shutdown().unwrap();
-    assert_eq!(overlap.take(), [(0, environment.processors() > 1)]);
     for (_, reader, completions) in &logs[..2] {
         assert_eq!(completions.take(), Vec::from_iter((0..ENTRIES).map(|index| (index, true))));
         assert_eq!(values(reader).1, Vec::from_iter(0..ENTRIES));
