@@ -88,8 +88,7 @@ pub(super) fn complete_some(
     data_dir: &Path,
     logs: &BTreeSet<LogIdentity>,
 ) -> io::Result<Failures> {
-    let is_gone =
-        |identity: &LogIdentity| matches!(Target::find(environment, &identity.dir(data_dir), *identity), Ok(None));
+    let is_gone = |identity: &LogIdentity| matches!(last_segment(environment, &identity.dir(data_dir)), Ok(None));
     if logs.iter().all(is_gone) {
         return Ok(Failures::new());
     }
@@ -112,8 +111,10 @@ fn complete_log(
 
 /// Completes a log as far as that is possible without its key, if its checkpoint is damaged.
 fn salvage_log(environment: &dyn Environment, dir: &Path, identity: LogIdentity, records: &[Record]) -> io::Result<()> {
-    if !Checkpoint::read(environment, dir, identity).is_err_and(|error| error.is_damage()) {
-        return Ok(());
+    match Checkpoint::read(environment, dir, identity) {
+        Err(SmallFileError::Io { error, .. }) => return Err(error),
+        Err(error) if error.is_damage() => {}
+        Ok(_) | Err(_) => return Ok(()),
     }
     let Some(last) = last_segment(environment, dir)? else { return Ok(()) };
     let path = last.path(dir, LOG_ENDING);

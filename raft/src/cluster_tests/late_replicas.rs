@@ -197,6 +197,7 @@ async fn former_leader_of_a_compacted_topic_keeps_every_record() {
     brokers[follower].within(sent).await;
     reconnect(&brokers);
     reaches(&groups[0], 100).await;
+    reaches(&groups[follower], 100).await;
     assert_eq!(values(&groups[0]), values(&groups[follower]));
 }
 

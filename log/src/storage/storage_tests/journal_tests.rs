@@ -343,11 +343,15 @@ fn segment_of_a_damaged_checkpoint_is_completed_but_never_overwritten() {
     machine.set_contents(&segments[1], &[7; 1000]);
     (0..2).for_each(|partition| machine.set_contents(&path(partition, "checkpoint"), b"damaged"));
 
-    let broker = Broker::start(machine, None, 0);
-    assert!(broker.open(0).is_err());
-    let machine = broker.machine.crash(1);
-    assert_eq!(machine.read_contents(&segments[0]).unwrap(), whole[..64 + 3 * 56]);
-    assert_eq!(machine.read_contents(&segments[1]).unwrap(), [7; 1000]);
+    for failed_syncs in [0, 1] {
+        let machine = machine.duplicate();
+        machine.fail(FaultTarget::Sync, 0..failed_syncs);
+        let broker = Broker::start(machine, None, 0);
+        assert!(broker.open(0).is_err());
+        let machine = broker.machine.crash(1);
+        assert_eq!(machine.read_contents(&segments[0]).unwrap(), whole[..64 + 3 * 56]);
+        assert_eq!(machine.read_contents(&segments[1]).unwrap(), [7; 1000]);
+    }
 }
 
 #[test]

@@ -71,8 +71,8 @@ fn real_threads_write_two_logs_at_the_same_time_and_keep_their_order() {
         (storage.add(log.writer).unwrap(), log.reader, Record::default())
     });
     // The third log holds the storage thread until the others have their first appends.
-    let (hold, held) = mpsc::channel();
-    let (release, released) = mpsc::channel::<()>();
+    let (hold, held) = mpsc::sync_channel(1);
+    let (release, released) = mpsc::sync_channel(1);
     let block = move |_: &mut _| {
         hold.send(()).unwrap();
         released.recv().unwrap();
@@ -81,8 +81,8 @@ fn real_threads_write_two_logs_at_the_same_time_and_keep_their_order() {
     held.recv().unwrap();
 
     // The write of the first log does not return before that of the second.
-    let (second, second_written) = mpsc::channel();
-    let (overlap, overlapped) = mpsc::channel();
+    let (second, second_written) = mpsc::sync_channel(1);
+    let (overlap, overlapped) = mpsc::sync_channel(1);
     let patience = Duration::from_secs(if environment.processors() > 1 { 60 } else { 0 });
     let after_writes: [Box<dyn FnOnce() + Send>; 2] = [
         Box::new(move || overlap.send(second_written.recv_timeout(patience).is_ok()).unwrap()),
