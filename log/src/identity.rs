@@ -1,5 +1,6 @@
 //! The partition that a log belongs to, and the names of its files.
 
+use std::cmp::Ordering;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -10,13 +11,29 @@ use tidelog_proto::segment_header::SegmentHeader;
 
 /// The partition that a log belongs to. Every file stores this identity, so that a file of another partition is
 /// detected.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct LogIdentity {
     /// The ID of the topic. A topic that is recreated under the same name gets a new ID, so it never reads the old
     /// files.
     pub topic_id: TopicId,
     /// The partition of the topic.
     pub partition: PartitionId,
+}
+
+/// Orders by topic, then by partition. Each entry looks up its log in several maps, and the derived order would call
+/// `memcmp` for each key on the way.
+impl Ord for LogIdentity {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        let key = |log: &Self| (u128::from_be_bytes(log.topic_id.get()), log.partition);
+        key(self).cmp(&key(other))
+    }
+}
+
+impl PartialOrd for LogIdentity {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
 }
 
 impl LogIdentity {

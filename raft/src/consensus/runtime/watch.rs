@@ -104,9 +104,11 @@ impl Changes {
         let mut waiters = self.waiters.lock();
         self.is_awaited.store(false, SeqCst);
         self.round.fetch_add(1, SeqCst);
-        let wakers = std::mem::take(&mut waiters.wakers);
+        // The list keeps its memory, so a single waiter costs no allocation.
+        let last = waiters.wakers.pop();
+        let earlier: Vec<_> = waiters.wakers.drain(..).collect();
         drop(waiters);
-        wakers.into_iter().for_each(|(_, waker)| waker.wake());
+        earlier.into_iter().chain(last).for_each(|(_, waker)| waker.wake());
     }
 }
 
