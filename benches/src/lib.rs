@@ -4,6 +4,7 @@
 //! - [`raw`]: the same work without Tidelog
 //! - [`broker_process`], [`cluster_process`], [`process_usage`], [`samples`], [`server_cost`]: broker processes
 //! - [`disk_writes`]: the requests and bytes that reach a disk
+//! - [`kernel_threads`]: the CPU time that the kernel spends in the background
 //! - [`rounds`], [`spread`]: measurements in turns, and their summary
 //! - [`program`], [`interrupt`]: the flags and setup that all programs share, and a clean exit after a signal
 //! - [`machine`], [`report`]: tables, charts and JSON
@@ -20,6 +21,7 @@ pub mod cluster_process;
 pub mod disk_writes;
 pub mod interrupt;
 pub mod json_lines;
+pub mod kernel_threads;
 pub mod machine;
 pub mod process_usage;
 mod processors;

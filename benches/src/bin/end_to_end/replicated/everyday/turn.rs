@@ -5,6 +5,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use tidelog_benches::disk_writes::DiskWrites;
+use tidelog_benches::kernel_threads::KernelThreads;
 use tidelog_benches::raw::{settle, wait_for_space};
 use tidelog_benches::server_cost::ServerCost;
 use tidelog_benches::{Outcome, interrupt};
@@ -15,7 +16,7 @@ use super::route::Route;
 use crate::peers::warm_memory;
 use crate::scale::Scale;
 
-pub(super) const COLUMNS: [&str; 7] = [
+pub(super) const COLUMNS: [&str; 8] = [
     "records/s",
     "p50, ms",
     "p99, ms",
@@ -23,6 +24,7 @@ pub(super) const COLUMNS: [&str; 7] = [
     "disk writes/s",
     "disk bytes/stored byte",
     "JVM JIT, % of CPU",
+    "with kernel threads, CPU µs/record",
 ];
 
 /// The figures of one turn, in the order of [`COLUMNS`].
@@ -40,11 +42,13 @@ pub(super) fn measure(mut route: Route<'_>, load: Load, cluster: &Cluster, dir: 
     settle(dir)?;
 
     let before = DiskWrites::of(dir);
+    let kernel_before = KernelThreads::read()?;
     let (pass, cost) = ServerCost::during(&cluster.process_groups(), || route.run(load))?;
     // The brokers' own late syncs take more requests than a `syncfs` of the same pages, so they come first.
     pause(Duration::from_secs(scale.late_write_seconds))?;
     settle(dir)?;
     let written = DiskWrites::of(dir).zip(before).map(|(now, before)| now.since(before));
+    let kernel_seconds = KernelThreads::read()?.seconds_since(&kernel_before);
     route.close()?;
     wait_for_space(dir)?;
 
@@ -59,6 +63,7 @@ pub(super) fn measure(mut route: Route<'_>, load: Load, cluster: &Cluster, dir: 
         written.map_or(f64::NAN, |written| written.requests as f64 / seconds),
         written.map_or(f64::NAN, |written| written.bytes as f64 / stored_bytes),
         100.0 * cost.compiler_seconds / cost.cpu_seconds,
+        kernel_seconds.map_or(f64::NAN, |seconds| 1e6 * (cost.cpu_seconds + seconds) / pass.records),
     ])
 }
 
