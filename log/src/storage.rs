@@ -26,6 +26,7 @@
 //! |---|---|
 //! | `request`, `handle`, `outcome` | requests and their outcomes |
 //! | `queues`, `work` | accept or reject requests, and give each log its turn |
+//! | `streak` | detects that only one log is busy |
 //! | `group_commit` | schedules writes and completions, and prepares jobs for the disk |
 //! | `group_commit/gathered` | closes several logs together, and prepares their first appends together |
 //! | `group_commit/parallel` | shares a backlog of appends among several threads |
@@ -72,6 +73,7 @@ mod queues;
 mod request;
 mod shared;
 mod storage_task;
+mod streak;
 mod sync_job;
 mod sync_times;
 mod work;
@@ -91,6 +93,7 @@ pub use handle::{LogHandle, Plug};
 pub use metrics::{StorageMetrics, latency_buckets};
 pub use outcome::{Outcome, outcome};
 pub use request::{Append, Completion, Durability, Exclusive, Request, SubmitError};
+pub use streak::Streak;
 pub use sync_times::SyncTimes;
 
 use crate::append_journal::{AppendJournal, JournalFiles};

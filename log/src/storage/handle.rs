@@ -54,7 +54,7 @@ impl LogHandle {
     }
 
     /// Submits a request like [`LogHandle::submit`], but leaves it to a [`Plug`] to wake the storage threads. Returns no
-    /// plug if one exists, if a thread is writing, or if the request is so large that its write should start at once.
+    /// plug if one exists or a thread is writing. A large request starts at once, and so does one to the only busy log.
     ///
     /// # Errors
     /// See [`LogHandle::submit`].
@@ -64,7 +64,12 @@ impl LogHandle {
         }
         let mut state = self.shared.lock();
         state.queues.submit(self.key, request)?;
+        state.streak.note(self.identity);
         if state.is_plugged || state.commit.is_none() {
+            return Ok(None);
+        }
+        if state.streak.is_alone() {
+            self.shared.announce(state);
             return Ok(None);
         }
         state.is_plugged = true;

@@ -6,6 +6,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::group_commit::GroupCommit;
 use super::queues::Queues;
+use super::streak::Streak;
 use super::sync_job::{ReadyJobs, SyncJob};
 use super::work::LogKey;
 use crate::environment::TaskHandle;
@@ -47,6 +48,8 @@ pub(super) struct State {
     pub(super) finished: Vec<SyncJob>,
     /// Whether a [`Plug`](super::Plug) exists, which will wake a thread.
     pub(super) is_plugged: bool,
+    /// The requests that could have been plugged.
+    pub(super) streak: Streak,
     /// Set when one of the threads has ended, which tells the other to end too.
     pub(super) has_ended: bool,
     /// The logs that could not be closed; `None` until the shutdown has tried to close every log.
@@ -72,6 +75,7 @@ impl Shared {
             syncing: None,
             finished: Vec::new(),
             is_plugged: false,
+            streak: Streak::default(),
             has_ended: false,
             closed: None,
         };

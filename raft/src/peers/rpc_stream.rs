@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::{Stream, StreamExt, stream};
 use parking_lot::Mutex;
+use tidelog_log::storage::Streak;
 use tidelog_proto::api::peer::answer::Message as Reply;
 use tidelog_proto::api::peer::peer_client::PeerClient;
 use tidelog_proto::api::peer::request::Message;
@@ -20,9 +21,9 @@ use tonic::codegen::http::Request;
 use tonic::{Status, Streaming};
 use tower::ServiceExt;
 
-use super::Peers;
 use super::connector::ANSWER_BYTES_MAX;
 use super::heartbeat::SILENCE;
+use super::{Peers, wire};
 
 /// Maximum number of requests queued for one stream, across all groups. This is enough to fill a message, yet few
 /// enough that a slow peer soon slows the groups down.
@@ -243,13 +244,14 @@ fn outgoing(
     queue: mpsc::Receiver<peer::Request>,
 ) -> impl Stream<Item = peer::Requests> + Send + 'static {
     let introduction = peer::Requests { introduction: Some(peers.introduction(to)), requests: Vec::new() };
-    let rest = stream::unfold(queue, move |mut queue| {
+    let rest = stream::unfold((queue, Streak::default()), move |(mut queue, mut streak)| {
         let peers = peers.clone();
         async move {
             loop {
                 let mut requests = vec![queue.recv().await?];
                 let mut bytes = bytes_of(&requests[0]);
-                if bytes < LONE_BYTES_MIN {
+                note_group(&mut streak, &requests[0]);
+                if bytes < LONE_BYTES_MIN && !streak.is_alone() {
                     // The groups that are ready to run add their requests meanwhile.
                     tokio::task::yield_now().await;
                 }
@@ -257,15 +259,23 @@ fn outgoing(
                     && let Ok(request) = queue.try_recv()
                 {
                     bytes += bytes_of(&request);
+                    note_group(&mut streak, &request);
                     requests.push(request);
                 }
                 if !peers.cuts().is_cut(to) {
-                    return Some((peer::Requests { introduction: None, requests }, queue));
+                    return Some((peer::Requests { introduction: None, requests }, (queue, streak)));
                 }
             }
         }
     });
     stream::iter([introduction]).chain(rest)
+}
+
+/// Counts a request in the streak of its group, if it has one.
+pub(super) fn note_group(streak: &mut Streak, request: &peer::Request) {
+    if let Some(group) = wire::group(&request.topic_id, request.partition) {
+        streak.note(group);
+    }
 }
 
 /// Estimates how many bytes a request adds to a message.

@@ -14,6 +14,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{VoteRequest, VoteResponse};
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use tidelog_log::LogIdentity;
+use tidelog_log::storage::Streak;
 use tidelog_proto::api::grpc::raw_body;
 use tidelog_proto::api::peer::answer::Message as Reply;
 use tidelog_proto::api::peer::peer_server::{Peer, PeerServer};
@@ -29,7 +30,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::{Open, PEER_MESSAGE_BYTES_MAX, Peers, wire};
 use crate::consensus::history::has_missed_recovery;
 use crate::consensus::type_config::TypeConfig;
-use crate::peers::rpc_stream::bytes_of;
+use crate::peers::rpc_stream::{bytes_of, note_group};
 use crate::peers::segment_transfer::{prefer_own_entries, truncate_diverged};
 use crate::snapshot::format::{StateContent, StoredState};
 use crate::state_machine::StateSnapshot;
@@ -119,8 +120,14 @@ impl Peer for PeerService {
         let first = timeout(INTRODUCTION_TIMEOUT, requests.try_next()).await;
         let first = first.map_err(|_| Status::deadline_exceeded("no handshake from the caller"))??;
         let caller = self.peers.judge(first.as_ref().and_then(|first| first.introduction.as_ref()))?;
-        let session =
-            Session { peers: self.peers.clone(), caller, requests, at_work: FuturesUnordered::new(), at_work_bytes: 0 };
+        let session = Session {
+            peers: self.peers.clone(),
+            caller,
+            requests,
+            at_work: FuturesUnordered::new(),
+            at_work_bytes: 0,
+            streak: Streak::default(),
+        };
         let introduction = Some(self.peers.introduction(caller));
         let introduced = stream::iter([Ok(peer::Answers { introduction, answers: Vec::new() })]);
         let answers = stream::unfold(session, |mut session| async move { Some((session.next().await?, session)) });
@@ -247,6 +254,7 @@ struct Session {
     at_work: FuturesUnordered<BoxFuture<'static, (peer::Answer, usize)>>,
     /// The total size of the requests in progress. At the limit, reading pauses, which slows the caller down.
     at_work_bytes: usize,
+    streak: Streak,
 }
 
 impl Session {
@@ -279,7 +287,7 @@ impl Session {
             {
                 answers.push(self.done(done));
             }
-            if answers.len() == before || self.at_work.is_empty() {
+            if answers.len() == before || self.at_work.is_empty() || self.streak.is_alone() {
                 return;
             }
             before = answers.len();
@@ -297,6 +305,7 @@ impl Session {
     async fn take(&mut self, message: peer::Requests, answers: &mut Vec<peer::Answer>) {
         self.peers.liveness().note_requests(self.caller);
         for request in message.requests {
+            note_group(&mut self.streak, &request);
             let bytes = bytes_of(&request);
             let mut answer = self.start(request, bytes);
             match poll!(&mut answer) {
