@@ -10,6 +10,7 @@ mod late_replicas;
 pub(crate) mod machines;
 mod metadata_voters;
 mod quiet_partitions;
+mod removed_replicas;
 mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet};

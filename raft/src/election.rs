@@ -6,6 +6,7 @@
 //! - `pre_vote`: asks the voters before an election
 //! - `progress`: detects lagging followers, and a leader that cannot commit
 //! - `leader_lease`: renews the leader's lease before a write
+//! - `removed_leader`: deposes a leader that is no longer a member
 //! - `leadership`: publishes the leader of a group, as a replica knows it
 
 pub(crate) mod failure_detector;
@@ -13,6 +14,7 @@ pub(crate) mod leader_lease;
 pub(crate) mod leadership;
 mod pre_vote;
 pub(crate) mod progress;
+pub(crate) mod removed_leader;
 pub(crate) mod role_changes;
 mod schedule;
 pub(crate) mod situation;

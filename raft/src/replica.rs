@@ -21,7 +21,7 @@ use futures_util::future::{BoxFuture, Either, select};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, ForwardReason, RaftError};
 use openraft::raft::ClientWriteResult;
-use openraft::{Config, Raft, ReadPolicy, SnapshotPolicy};
+use openraft::{Config, Raft, ReadPolicy, SnapshotPolicy, StepDownPolicy};
 use parking_lot::Mutex;
 use tidelog_log::environment::Environment;
 use tidelog_log::storage::{Durability, LogHandle, Request};
@@ -439,7 +439,7 @@ async fn standing_state(
 
 /// openraft's minimum and maximum election timeout, in milliseconds. The minimum is the timeout of a vote, and so limits
 /// the round trip between brokers. After hearing from the leader, a replica grants no vote until the maximum has passed.
-const ELECTION_TIMEOUT_MS: (u64, u64) = (1000, 1300);
+pub(crate) const ELECTION_TIMEOUT_MS: (u64, u64) = (1000, 1300);
 
 fn group_config() -> Result<Config, OpenGroupError> {
     let config = Config {
@@ -458,6 +458,8 @@ fn group_config() -> Result<Config, OpenGroupError> {
         enable_pre_vote: Some(true),
         // Require a new election: a restarted leader may have lost unsynced entries, and would reuse their indexes.
         enable_leader_restore: Some(false),
+        // openraft's task for this wakes for each entry of a follower. See `election/removed_leader.rs`.
+        removed_leader_step_down: StepDownPolicy::Never,
         log_stage_capacity: Some(1),
         ..Config::default()
     };

@@ -7,10 +7,15 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::{Instant as _, ReadPolicy};
 use tokio::time::Instant;
 
+use crate::replica::ELECTION_TIMEOUT_MS;
 use crate::state_machine::RaftHandle;
 
-/// The lease is renewed at this age, well before it expires and openraft starts to reject writes.
-const FRESH: Duration = Duration::from_millis(600);
+/// The lease is renewed at this age, 400 ms before it expires and openraft starts to reject writes. A renewal costs a
+/// round trip, which the writes to a partition with few records would otherwise often pay.
+const FRESH: Duration = Duration::from_millis(ELECTION_TIMEOUT_MS.1 - 400);
+
+/// The shortest pause between two renewals.
+const RETRY: Duration = Duration::from_millis(600);
 
 /// Renews the leader's lease when the last acknowledgement from a quorum is too old.
 pub(crate) struct Lease {
@@ -29,7 +34,7 @@ impl Lease {
     pub(crate) async fn renew(&mut self) {
         let acked = self.raft.data_metrics().borrow_watched().last_quorum_acked;
         let is_fresh = acked.is_some_and(|acked| acked.elapsed() < FRESH);
-        if is_fresh || self.asked.is_some_and(|asked| asked.elapsed() < FRESH) {
+        if is_fresh || self.asked.is_some_and(|asked| asked.elapsed() < RETRY) {
             return;
         }
         // Skip the confirmation if this leader is the only voter.

@@ -5,7 +5,7 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join;
+use futures_util::future::join3;
 use openraft::async_runtime::WatchReceiver;
 use tidelog_proto::ids::{BrokerId, LeaderEpoch};
 use tidelog_state::metadata::METADATA_LOG;
@@ -15,6 +15,7 @@ use tokio::time::sleep;
 
 use crate::election::leadership::follow_leadership;
 use crate::election::progress::follow_progress;
+use crate::election::removed_leader::step_down_when_removed;
 use crate::election::role_changes::role_changes;
 use crate::peers::{Open, Peers};
 use crate::replica::Replica;
@@ -60,13 +61,14 @@ pub(super) fn monitor(
     peers.supervisor().spawn(async move {
         let partition = open.log.identity;
         let changed = || changes.add(partition);
-        let followed = join(
+        let followed = join3(
             follow_leadership(&open, roles.clone(), leadership, won, changed),
+            step_down_when_removed(&open, roles.clone(), changed),
             follow_progress(&open, roles, changed),
         );
         tokio::select! {
             biased;
-            ((), ()) = followed => {}
+            ((), (), ()) = followed => {}
             never = stop_when_poisoned(&open, poisoned) => match never {},
         }
         open.progress.note_stopped();
