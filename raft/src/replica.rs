@@ -44,7 +44,7 @@ use crate::consensus::responder::WriteResponder;
 use crate::consensus::storage_requests::end_log;
 use crate::consensus::type_config::{LogId, StoredMembership, TypeConfig};
 use crate::election::failure_detector;
-use crate::election::leader_lease::Lease;
+use crate::election::leader_lease::{ELECTION_TIMEOUT_MS, Lease};
 use crate::journal::JournalHandle;
 use crate::journal::hard_state::HardStates;
 use crate::peers::{GroupNetwork, Open, Peers};
@@ -436,10 +436,6 @@ async fn standing_state(
     let intact = blocking(move || files.first_intact(purged..newest)).await.flatten().map_err(OpenGroupError::Io)?;
     Ok(intact.or(Some(newest)))
 }
-
-/// openraft's minimum and maximum election timeout, in milliseconds. The minimum is the timeout of a vote, and so limits
-/// the round trip between brokers. After hearing from the leader, a replica grants no vote until the maximum has passed.
-pub(crate) const ELECTION_TIMEOUT_MS: (u64, u64) = (1000, 1300);
 
 fn group_config() -> Result<Config, OpenGroupError> {
     let config = Config {

@@ -7,8 +7,11 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::{Instant as _, ReadPolicy};
 use tokio::time::Instant;
 
-use crate::replica::ELECTION_TIMEOUT_MS;
 use crate::state_machine::RaftHandle;
+
+/// openraft's minimum and maximum election timeout, in milliseconds. The minimum is the timeout of a vote, and so limits
+/// the round trip between brokers. After hearing from the leader, a replica grants no vote until the maximum has passed.
+pub(crate) const ELECTION_TIMEOUT_MS: (u64, u64) = (1000, 1300);
 
 /// The lease is renewed at this age, 400 ms before it expires and openraft starts to reject writes. A renewal costs a
 /// round trip, which the writes to a partition with few records would otherwise often pay.
