@@ -25,7 +25,7 @@ async fn members_replace_a_leader_that_is_removed() {
     append_somewhere(&groups[1..], 1, "after").await;
 }
 
-/// A task that keeps a handle of the group until the group stops would keep it running for ever.
+/// A Raft group stops when its last handle is dropped, so detached tasks must not hold one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dropped_replica_stops_its_raft_group() {
     let (_machines, brokers, groups) = three_replicas().await;
