@@ -41,6 +41,9 @@ impl From<v1::Error> for CallError {
 
 /// Converts the error of a failed lookup.
 pub(crate) fn lookup_error(topology: &ClusterSnapshot, error: &LookupError) -> v1::Error {
+    if !topology.is_published() {
+        return v1::Error::new(ErrorCode::NotLeader, "the broker is starting, and has not opened its partitions yet");
+    }
     match error {
         LookupError::TopicId(_) => v1::Error::new(ErrorCode::UnknownTopicId, error.to_string()),
         LookupError::TopicName(_) | LookupError::Partition { .. } => {
@@ -235,4 +238,25 @@ fn expected_sequence(epoch: Option<ProducerEpoch>, error: &SequenceError) -> Opt
         SequenceError::Gap { expected, .. } | SequenceError::Old { expected, .. } => (expected.get(), epoch),
     };
     Some(v1::ExpectedSequence { next_sequence, producer_epoch: u32::from(epoch?.get()) })
+}
+
+#[cfg(test)]
+mod tests {
+    use tidelog_proto::api::TopicSelector;
+    use tidelog_proto::ids::TopicName;
+
+    use super::*;
+    use crate::partitions::table::PartitionTable;
+
+    /// A broker that had just restarted denied an existing topic, and `replay` and `backup` gave up.
+    #[test]
+    fn a_starting_broker_does_not_call_a_topic_missing() {
+        let table = PartitionTable::default();
+        let orders = TopicSelector::Name(TopicName::new("orders").unwrap());
+        let code = || lookup_error(&table.load(), &table.load().topic(&orders).unwrap_err()).known_code();
+        assert_eq!(code(), Some(ErrorCode::NotLeader));
+
+        table.replace(ClusterSnapshot::default());
+        assert_eq!(code(), Some(ErrorCode::UnknownTopicOrPartition));
+    }
 }

@@ -26,6 +26,8 @@ pub struct ClusterSnapshot {
     /// Topic IDs by name. Invariant: as many entries as `topics`.
     ids: SharedMap<TopicName, TopicId>,
     addresses: HashMap<BrokerId, Arc<str>>,
+    /// Set by [`PartitionTable::replace`]. The table of a starting broker is empty, whatever topics exist.
+    is_published: bool,
 }
 
 /// A topic in a [`ClusterSnapshot`].
@@ -64,7 +66,7 @@ impl PartitionTable {
 
     /// Replaces the snapshot. If a local replica is missing from the new snapshot, the sessions that use it end.
     pub fn replace(&self, next: ClusterSnapshot) {
-        let next = Arc::new(next);
+        let next = Arc::new(ClusterSnapshot { is_published: true, ..next });
         let old = self.current.swap(Arc::clone(&next));
         for (_, old) in old.topics.unshared(&next.topics) {
             let new = next.topics.get(&old.id);
@@ -83,6 +85,11 @@ impl PartitionTable {
 }
 
 impl ClusterSnapshot {
+    /// Checks whether the snapshot lists the cluster's topics, so that a missing topic does not exist.
+    pub(crate) fn is_published(&self) -> bool {
+        self.is_published
+    }
+
     /// Adds a topic, or replaces the one with the same ID. If two topics share a name, the last one added wins.
     pub fn put_topic(&mut self, topic: Arc<Topic>) {
         let named = self.ids.get(&topic.name).copied();
