@@ -1,5 +1,7 @@
 //! Selects partitions, and looks up their offsets.
 
+use std::iter::zip;
+
 use tidelog_client::{Admin, IsolationLevel, Offset, OffsetSpec, TopicDescription};
 
 use super::error::RequestError;
@@ -33,52 +35,59 @@ pub(crate) async fn offset_at(
     place: Place,
     isolation: IsolationLevel,
 ) -> Result<Offset, RequestError> {
-    LookUp { admin, topic, partition, isolation }.offset(place).await
+    Ok(offsets_at(admin, topic, &[partition], place, isolation).await?[0])
 }
 
-/// Looks up offsets of one partition.
+/// Resolves a place to its current offset in each of the partitions, in their order.
+///
+/// # Errors
+/// A partition is unknown or has no leader.
+pub(crate) async fn offsets_at(
+    admin: &Admin,
+    topic: &str,
+    partitions: &[u32],
+    place: Place,
+    isolation: IsolationLevel,
+) -> Result<Vec<Offset>, RequestError> {
+    const HIGH_WATERMARK: OffsetSpec = OffsetSpec::Latest(IsolationLevel::ReadUncommitted);
+    let look_up = LookUp { admin, topic, partitions };
+    Ok(match place {
+        Place::Offset(offset) => vec![Offset::new(offset); partitions.len()],
+        Place::Start => look_up.offsets(OffsetSpec::Earliest).await?,
+        Place::End => look_up.offsets(OffsetSpec::Latest(isolation)).await?,
+        Place::AfterStart(count) => {
+            let starts = look_up.offsets(OffsetSpec::Earliest).await?;
+            let ends = look_up.offsets(HIGH_WATERMARK).await?;
+            zip(starts, ends).map(|(start, end)| Offset::new(start.get().saturating_add(count)).min(end)).collect()
+        }
+        Place::BeforeEnd(count) => {
+            let ends = look_up.offsets(OffsetSpec::Latest(isolation)).await?;
+            let starts = look_up.offsets(OffsetSpec::Earliest).await?;
+            zip(starts, ends).map(|(start, end)| Offset::new(end.get().saturating_sub(count)).max(start)).collect()
+        }
+        Place::Time(time) => {
+            // In this order, a record that arrives between the lookups is not skipped.
+            let ends = look_up.offsets(HIGH_WATERMARK).await?;
+            let found = look_up.listed(OffsetSpec::Timestamp(time.ms)).await?;
+            zip(found, ends).map(|(found, end)| found.unwrap_or(end)).collect()
+        }
+    })
+}
+
+/// Looks up the same offset in several partitions of a topic.
 struct LookUp<'a> {
     admin: &'a Admin,
     topic: &'a str,
-    partition: u32,
-    isolation: IsolationLevel,
+    partitions: &'a [u32],
 }
 
 impl LookUp<'_> {
-    async fn offset(&self, place: Place) -> Result<Offset, RequestError> {
-        Ok(match place {
-            Place::Offset(offset) => Offset::new(offset),
-            Place::Start => self.earliest().await?,
-            Place::End => self.latest().await?,
-            Place::AfterStart(count) => {
-                let offset = self.earliest().await?.get().saturating_add(count);
-                Offset::new(offset).min(self.high_watermark().await?)
-            }
-            Place::BeforeEnd(count) => {
-                let offset = self.latest().await?.get().saturating_sub(count);
-                Offset::new(offset).max(self.earliest().await?)
-            }
-            Place::Time(time) => {
-                // In this order, a record that arrives between the lookups is not skipped.
-                let end = self.high_watermark().await?;
-                self.look_up(OffsetSpec::Timestamp(time.ms)).await?.unwrap_or(end)
-            }
-        })
+    async fn offsets(&self, spec: OffsetSpec) -> Result<Vec<Offset>, RequestError> {
+        Ok(self.listed(spec).await?.into_iter().map(|offset| offset.unwrap_or(Offset::ZERO)).collect())
     }
 
-    async fn earliest(&self) -> Result<Offset, RequestError> {
-        Ok(self.look_up(OffsetSpec::Earliest).await?.unwrap_or(Offset::ZERO))
-    }
-
-    async fn latest(&self) -> Result<Offset, RequestError> {
-        Ok(self.look_up(OffsetSpec::Latest(self.isolation)).await?.unwrap_or(Offset::ZERO))
-    }
-
-    async fn high_watermark(&self) -> Result<Offset, RequestError> {
-        Ok(self.look_up(OffsetSpec::Latest(IsolationLevel::ReadUncommitted)).await?.unwrap_or(Offset::ZERO))
-    }
-
-    async fn look_up(&self, spec: OffsetSpec) -> Result<Option<Offset>, RequestError> {
-        Ok(self.admin.list_offset(self.topic, self.partition, spec).await?.offset)
+    async fn listed(&self, spec: OffsetSpec) -> Result<Vec<Option<Offset>>, RequestError> {
+        let queries: Vec<_> = self.partitions.iter().map(|number| (self.topic.to_owned(), *number, spec)).collect();
+        self.admin.list_offsets(queries).await.into_iter().map(|listed| Ok(listed?.offset)).collect()
     }
 }
