@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use futures_util::{StreamExt, TryStreamExt, stream};
 use tidelog_proto::api::IsolationLevel;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{Offset, PartitionId, TopicId};
 
-use super::records::{OffsetSpec, REQUESTS_MAX};
+use super::lookups::{Listed, Lookup, OffsetSpec};
 use super::{Admin, AdminError, Subject, topic_name};
 use crate::{BrokerError, OffsetCheck, OffsetRange};
 
@@ -68,7 +67,14 @@ impl Admin {
     /// # Errors
     /// If the partition does not exist, or its leader does not answer.
     pub async fn offset_range(&self, topic: &str, partition: u32) -> Result<OffsetRange, AdminError> {
-        Ok(self.place_of(topic, partition, IsolationLevel::ReadUncommitted, None).await?.0)
+        self.offset_ranges(&[(topic, partition)]).await.remove(0)
+    }
+
+    /// Like [`Admin::offset_range`] for many partitions, with one call for each leader. Returns the results in order.
+    pub async fn offset_ranges(&self, partitions: &[(&str, u32)]) -> Vec<Result<OffsetRange, AdminError>> {
+        let lookups: Vec<Lookup> =
+            partitions.iter().flat_map(|(topic, partition)| range_lookups(topic, *partition, None)).collect();
+        self.look_up(&lookups).await.chunks(2).map(|listed| Ok(read_range(listed)?.0)).collect()
     }
 
     /// Compares a consumer's offset with the log of the partition's leader. The lag includes the records that an open
@@ -77,12 +83,33 @@ impl Admin {
     /// # Errors
     /// If the partition does not exist, or its leader does not answer.
     pub async fn reader_place(&self, topic: &str, partition: u32, offset: Offset) -> Result<ReaderPlace, AdminError> {
+        self.reader_places(&[(topic, partition, offset)]).await.remove(0)
+    }
+
+    /// Like [`Admin::reader_place`] for many offsets, with two calls for each leader. Returns the results in order.
+    pub async fn reader_places(&self, readers: &[(&str, u32, Offset)]) -> Vec<Result<ReaderPlace, AdminError>> {
+        let lookups: Vec<Lookup> = readers
+            .iter()
+            .flat_map(|(topic, partition, offset)| range_lookups(topic, *partition, Some(*offset)))
+            .collect();
+        let logs: Vec<_> = self.look_up(&lookups).await.chunks(2).map(read_range).collect();
         // In this order, only an open transaction puts the last stable offset before the end of the log.
-        let (log, since_ms) = self.place_of(topic, partition, IsolationLevel::ReadUncommitted, Some(offset)).await?;
-        let (stable, _) = self.place_of(topic, partition, IsolationLevel::ReadCommitted, None).await?;
-        let end = stable.high_watermark.min(log.high_watermark);
-        let lag = log.lag(offset).map(|records| Lag { end, records, since_ms: since_ms.filter(|_| records > 0) });
-        Ok(ReaderPlace { log, check: log.check(offset), lag })
+        let stable = OffsetSpec::Latest(IsolationLevel::ReadCommitted);
+        let lookups: Vec<Lookup> = readers
+            .iter()
+            .zip(&logs)
+            .filter(|(_, log)| log.is_ok())
+            .map(|((topic, partition, _), _)| Lookup::new(*topic, *partition, stable))
+            .collect();
+        let mut stable_ends = self.look_up(&lookups).await.into_iter();
+        let places = readers.iter().zip(logs).map(|(&(_, _, offset), log)| {
+            let (log, since_ms) = log?;
+            let stable_end = stable_ends.next().transpose()?.and_then(|listed| listed.offset);
+            let end = Offset::new(stable_end.unwrap_or_default()).min(log.high_watermark);
+            let lag = log.lag(offset).map(|records| Lag { end, records, since_ms: since_ms.filter(|_| records > 0) });
+            Ok(ReaderPlace { log, check: log.check(offset), lag })
+        });
+        places.collect()
     }
 
     /// Asks the partition's leader for the lag of a consumer at `offset`.
@@ -122,8 +149,10 @@ impl Admin {
                 return Err(AdminError::Refused { subject: Subject::Topic(topic_name(topic)?), error });
             }
         }
-        let checked = offsets.iter().map(|commit| async move {
-            let log = self.offset_range(&commit.topic, commit.partition).await?;
+        let partitions: Vec<_> = offsets.iter().map(|commit| (commit.topic.as_str(), commit.partition)).collect();
+        let logs = self.offset_ranges(&partitions).await;
+        let checked = offsets.iter().zip(logs).map(|(commit, log)| {
+            let log = log?;
             let (offset, deleted) = match log.check(commit.offset) {
                 OffsetCheck::InLog => (commit.offset, 0),
                 OffsetCheck::BelowLogStart { deleted } => (log.log_start_offset, deleted),
@@ -133,29 +162,24 @@ impl Admin {
             };
             Ok(CheckedOffset { commit: OffsetCommit { offset, ..commit.clone() }, deleted })
         });
-        let checked: Vec<_> = checked.collect();
-        stream::iter(checked).buffered(REQUESTS_MAX).try_collect().await
+        checked.collect()
     }
+}
 
-    /// Returns the offsets that are readable with `isolation`, and the append time of the first record at or after the
-    /// consumer's offset `reader`.
-    async fn place_of(
-        &self,
-        topic: &str,
-        partition: u32,
-        isolation: IsolationLevel,
-        reader: Option<Offset>,
-    ) -> Result<(OffsetRange, Option<i64>), AdminError> {
-        let latest = OffsetSpec::Latest(isolation);
-        let specs = [OffsetSpec::Earliest, latest];
-        let listed = self.list(topic, partition, &specs, latest.isolation_level(), reader).await?;
-        let mut listed = listed.into_iter();
-        let mut next = || listed.next().transpose().map(Option::unwrap_or_default);
-        let (start, end) = (next()?, next()?);
-        let offset = |offset: Option<u64>| Offset::new(offset.unwrap_or_default());
-        let log = OffsetRange { log_start_offset: offset(start.offset), high_watermark: offset(end.offset) };
-        Ok((log, end.waiting_since_ms))
-    }
+/// Returns the lookups of a partition's log start offset and high watermark.
+fn range_lookups(topic: &str, partition: u32, reader: Option<Offset>) -> [Lookup; 2] {
+    let mut end = Lookup::new(topic, partition, OffsetSpec::Latest(IsolationLevel::ReadUncommitted));
+    end.reader = reader;
+    [Lookup::new(topic, partition, OffsetSpec::Earliest), end]
+}
+
+/// Reads the two answers to [`range_lookups`]: the range, and the append time of the reader's next record.
+fn read_range(listed: &[Listed]) -> Result<(OffsetRange, Option<i64>), AdminError> {
+    let start = listed[0].clone()?;
+    let end = listed[1].clone()?;
+    let offset = |offset: Option<u64>| Offset::new(offset.unwrap_or_default());
+    let log = OffsetRange { log_start_offset: offset(start.offset), high_watermark: offset(end.offset) };
+    Ok((log, end.waiting_since_ms))
 }
 
 /// Returns the error for an offset beyond the log end.

@@ -8,8 +8,11 @@ use tidelog_proto::api::{self, FieldError, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId, TopicName};
 
-use super::{Admin, AdminError, ConfigEntry, Subject, done, only, topic_name, topic_ref};
+use super::{Admin, AdminError, ConfigEntry, Refusal, Subject, done, is_final, only, topic_name, topic_ref};
 use crate::cluster::Target;
+
+/// How many topics one call describes. With their configs and partitions, these usually fit into one message.
+const DESCRIBED_TOPICS_MAX: usize = 200;
 
 /// A topic to create.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -205,6 +208,48 @@ impl Admin {
         self.describe(topic, Target::Any).await
     }
 
+    /// Describes many topics, with one call for every 200. Returns the results in order.
+    pub async fn describe_topics(&self, topics: &[&str]) -> Vec<Result<TopicDescription, AdminError>> {
+        let mut results = Vec::with_capacity(topics.len());
+        for chunk in topics.chunks(DESCRIBED_TOPICS_MAX) {
+            match self.describe_together(chunk).await {
+                Ok(described) => results.extend(described),
+                Err(error) if error.is_retriable() => {
+                    results.resize(topics.len(), Err(error));
+                    break;
+                }
+                // A name is invalid, or the answer is too large.
+                Err(_) => {
+                    for topic in chunk {
+                        results.push(self.describe_topic(topic).await);
+                    }
+                }
+            }
+        }
+        results
+    }
+
+    async fn describe_together(
+        &self,
+        topics: &[&str],
+    ) -> Result<Vec<Result<TopicDescription, AdminError>>, AdminError> {
+        let names = topics.iter().copied().map(topic_name).collect::<Result<Vec<_>, _>>()?;
+        let request = v1::DescribeTopicsRequest { topics: names.iter().map(topic_ref).collect() };
+        let read = |answer: v1::DescribeTopicsResponse| {
+            if answer.results.len() != names.len() {
+                return Err(FieldError::Missing { field: "results" }.into());
+            }
+            let results = names.iter().zip(answer.results).map(|(name, result)| match read_described(result) {
+                Err(Refusal::Broker(error)) if is_final(&error) => {
+                    Ok(Err(AdminError::Refused { subject: Subject::Topic(name.clone()), error }))
+                }
+                described => described.map(Ok),
+            });
+            results.collect::<Result<Vec<_>, Refusal>>()
+        };
+        self.about(Subject::Cluster, Target::Any, admin_client::DESCRIBE_TOPICS, request, read).await
+    }
+
     /// Describes a topic as `broker` sees it, with that broker's own replicas and the leaders that it knows of.
     ///
     /// # Errors
@@ -238,11 +283,7 @@ impl Admin {
     async fn describe(&self, topic: &str, target: Target<'_>) -> Result<TopicDescription, AdminError> {
         let name = topic_name(topic)?;
         let request = v1::DescribeTopicsRequest { topics: vec![topic_ref(&name)] };
-        let read = |answer: v1::DescribeTopicsResponse| match only(answer.results)?.result {
-            None => Err(FieldError::Missing { field: "results.result" }.into()),
-            Some(v1::describe_topics_result::Result::Error(error)) => Err((*error).into()),
-            Some(v1::describe_topics_result::Result::Topic(topic)) => Ok(described(topic)?),
-        };
+        let read = |answer: v1::DescribeTopicsResponse| read_described(only(answer.results)?);
         self.about(Subject::Topic(name), target, admin_client::DESCRIBE_TOPICS, request, read).await
     }
 
@@ -268,6 +309,14 @@ impl Admin {
         let request = v1::DeleteTopicsRequest { topics: vec![topic_ref(&name)] };
         let read = |answer: v1::DeleteTopicsResponse| done(only(answer.results)?.error);
         self.about(Subject::Topic(name), Target::Any, admin_client::DELETE_TOPICS, request, read).await
+    }
+}
+
+fn read_described(result: v1::DescribeTopicsResult) -> Result<TopicDescription, Refusal> {
+    match result.result {
+        None => Err(FieldError::Missing { field: "results.result" }.into()),
+        Some(v1::describe_topics_result::Result::Error(error)) => Err((*error).into()),
+        Some(v1::describe_topics_result::Result::Topic(topic)) => Ok(described(topic)?),
     }
 }
 

@@ -157,6 +157,15 @@ impl MetadataCache {
         self.request(vec![topic], false, true).await
     }
 
+    /// Like [`Self::find`], for any number of topics.
+    pub(crate) async fn find_all(&self, topics: &[TopicName]) -> Result<Errors, CallError> {
+        let mut errors = Errors::new();
+        for chunk in topics.chunks(SWEEP_REQUEST_TOPICS_MAX) {
+            errors.extend(Arc::unwrap_or_clone(self.request(chunk.to_vec(), false, true).await?));
+        }
+        Ok(errors)
+    }
+
     async fn request(
         &self,
         topics: Vec<TopicName>,
