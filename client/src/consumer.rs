@@ -5,7 +5,7 @@
 //! - `commit`: marks and commits; `pending_input` and `read_ahead` detect commits of unprocessed records
 //! - `worker`: processes records concurrently
 //! - `shared`: state that the consumer shares with its tasks
-//! - `builder`, `position`, `record` and `error` are the public types
+//! - `builder`, `position`, `record`, `state` and `error` are the public types
 
 mod builder;
 mod commit;
@@ -20,6 +20,7 @@ mod position;
 mod read_ahead;
 mod record;
 mod shared;
+mod state;
 mod whole_topic;
 pub(crate) mod worker;
 
@@ -32,6 +33,7 @@ pub use builder::ConsumerBuilder;
 use commit_position::PartitionLease;
 pub use error::{CommitError, ConsumeError, ConsumerConfigError, NotAssigned};
 use fetch::fetcher::{FetchSettings, Fetcher};
+use fetch::monitor::{Monitor, WholeTopics};
 use fetch::partition::{Assignment, Slot};
 use fetch::task::FetchTask;
 use futures_util::Stream;
@@ -43,6 +45,7 @@ pub use position::{OutOfRange, Position};
 use read_ahead::ReadAhead;
 pub use record::{ConsumedBatch, ConsumedRecord, ConsumedRecords};
 use shared::ConsumerShared;
+pub use state::ConsumerState;
 use tidelog_proto::batch::BatchError;
 use tidelog_proto::filter::Filter;
 use tidelog_proto::ids::Offset;
@@ -60,7 +63,7 @@ const TURN: Duration = Duration::from_millis(50);
 /// the next offset. Partitions take turns, batch by batch.
 ///
 /// An error stops only the affected partition; [`Consumer::seek`] restarts it. The stream ends (`None`) when every
-/// partition has reached its end or is stopped.
+/// partition has reached its end or is stopped. [`Consumer::state`] tells why a consumer waits.
 ///
 /// **By default, a group member commits a record once the next one is requested.** Stream adapters that read ahead, such
 /// as `for_each_concurrent`, `buffered` and `chunks`, thus commit unprocessed records. Use a
@@ -104,10 +107,19 @@ impl Consumer {
         rack: Option<Arc<str>>,
         group: Option<GroupSettings>,
         filter: Option<Arc<Filter>>,
+        topics: WholeTopics,
     ) -> Self {
         let fetching = Arc::new(ConsumerShared::new(Fetcher::new(settings, assignments, filter)));
         let member = group.map(|group| MemberHandle::start(Arc::clone(&cluster), Arc::clone(&fetching), group));
-        let task = tokio::spawn(FetchTask::new(cluster, Arc::clone(&fetching), rack).run());
+        let monitor = Monitor { cluster: Arc::clone(&cluster), fetching: Arc::clone(&fetching), topics };
+        let fetch_task = FetchTask::new(cluster, Arc::clone(&fetching), rack);
+        let task = tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                () = fetch_task.run() => {}
+                () = monitor.run() => {}
+            }
+        });
         Self { fetching, current: None, member, turn_ends: TURN, read_ahead: ReadAhead::default(), task: Some(task) }
     }
 
@@ -146,6 +158,14 @@ impl Consumer {
         Ok(())
     }
 
+    /// Moves a partition back to one of its records, so that the record is returned again.
+    ///
+    /// # Errors
+    /// If the partition is not assigned.
+    pub fn seek_to_record(&mut self, record: &ConsumedRecord) -> Result<(), NotAssigned> {
+        self.seek(record.topic.as_str(), record.partition.get(), Position::Offset(record.offset))
+    }
+
     /// Pauses a partition until [`Consumer::resume`], and drops its buffered records.
     ///
     /// # Errors
@@ -173,7 +193,7 @@ impl Consumer {
     }
 
     /// Returns the position of a partition: the offset of the next record to return. `None` until a broker has resolved
-    /// the start position.
+    /// the start position. A finished read is at its end, even if the last offsets have no records.
     ///
     /// # Errors
     /// If the partition is not assigned.

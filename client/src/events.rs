@@ -2,11 +2,19 @@
 //! itself, and the application would otherwise not see.
 
 use std::fmt::Display;
+use std::time::Duration;
 
-use tidelog_proto::ids::TopicName;
-use tracing::{Level, enabled, info, warn};
+use tidelog_proto::ids::{Offset, TopicName};
+use tokio::time::Instant;
+use tracing::{info, warn};
 
 const TARGET: &str = "tidelog_client";
+
+/// How long failures must last to count as an outage. Clients leave a silent leader within this time.
+const OUTAGE_MIN: Duration = Duration::from_secs(10);
+
+/// The time between two warnings of one outage.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Reports that a call has failed, and is repeated.
 pub(crate) fn call_retried(failures: u32, error: &dyn Display) {
@@ -33,7 +41,73 @@ pub(crate) fn read_ahead(topic: &TopicName) {
     warn!(target: TARGET, %topic, "committing records that the application still holds; use a GroupWorker or AutoCommit::Marked");
 }
 
-/// Checks whether the application receives warnings.
-pub(crate) fn has_warnings() -> bool {
-    enabled!(target: TARGET, Level::WARN)
+/// Warns of an assigned topic that was deleted, or that a rule now hides.
+pub(crate) fn assigned_topic_unavailable(topic: &TopicName, error: &dyn Display) {
+    warn!(target: TARGET, %topic, %error, "assigned topic unavailable, waiting for it");
+}
+
+/// Warns that a topic has more partitions than when it was assigned.
+pub(crate) fn partitions_unread(topic: &TopicName, partition_count: u32) {
+    warn!(target: TARGET, %topic, partition_count, "added partitions are not read; use follow instead of assign_topic");
+}
+
+/// Warns of a replay that starts beyond the end of every partition.
+pub(crate) fn replay_beyond_end(topic: &TopicName, start: Offset, end: Offset) {
+    warn!(target: TARGET, %topic, %start, %end, "replay starts beyond the end of every partition, and returns nothing");
+}
+
+/// Turns the failures of a reader into warnings, if they outlast a change of leaders.
+#[derive(Debug, Default)]
+pub(crate) struct Outage(Option<Failures>);
+
+#[derive(Debug)]
+struct Failures {
+    first: Instant,
+    last: Instant,
+    warned: Option<Instant>,
+}
+
+impl Outage {
+    /// Notes that the reader cannot read now. A failure long after the last one starts a new outage.
+    pub(crate) fn note_failure(&mut self, client: &str, cause: &dyn Display) {
+        if let Some(duration) = self.due_warning(Instant::now()) {
+            warn!(target: TARGET, client, seconds = duration.as_secs(), %cause, "cannot read, retrying");
+        }
+    }
+
+    /// Notes that the reader works.
+    pub(crate) fn end(&mut self, client: &str) {
+        if self.0.take().is_some_and(|failures| failures.warned.is_some()) {
+            info!(target: TARGET, client, "reading resumed");
+        }
+    }
+
+    /// Counts a failure, and returns the duration of the outage if a warning is due.
+    fn due_warning(&mut self, now: Instant) -> Option<Duration> {
+        self.0.take_if(|failures| now - failures.last >= OUTAGE_MIN);
+        let failures = self.0.get_or_insert(Failures { first: now, last: now, warned: None });
+        failures.last = now;
+        if now < failures.warned.map_or(failures.first + OUTAGE_MIN, |warned| warned + WARNING_INTERVAL) {
+            return None;
+        }
+        failures.warned = Some(now);
+        Some(now - failures.first)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_lasting_failures_are_warned_of_and_once_a_minute() {
+        let warnings = |step: usize| {
+            let start = Instant::now();
+            let mut outage = Outage::default();
+            let times = (0..100).step_by(step).map(|second| start + Duration::from_secs(second));
+            times.filter_map(|now| outage.due_warning(now)).map(|duration| duration.as_secs()).collect::<Vec<_>>()
+        };
+        assert_eq!(warnings(2), [10, 70]);
+        assert!(warnings(15).is_empty());
+    }
 }

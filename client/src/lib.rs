@@ -88,8 +88,8 @@ pub use connection::backoff::Backoff;
 pub use consumer::worker::{GroupWorker, GroupWorkerError};
 pub use consumer::{
     AssignedPartition, AutoCommit, CommitError, ConsumeError, ConsumedBatch, ConsumedRecord, ConsumedRecords, Consumer,
-    ConsumerBatches, ConsumerBuilder, ConsumerConfigError, NotAssigned, OutOfRange, Position, Rebalance, Rebalances,
-    Revocation,
+    ConsumerBatches, ConsumerBuilder, ConsumerConfigError, ConsumerState, NotAssigned, OutOfRange, Position, Rebalance,
+    Rebalances, Revocation,
 };
 pub use error::broker::{BrokerError, ExceededLimit, InvalidConfig, Leader, OffsetRange};
 pub use error::call::CallError;

@@ -10,11 +10,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use follower::{CHECK_INTERVAL, Follower};
+use futures_util::{Stream, stream};
+use serde::de::DeserializeOwned;
 use tidelog_proto::api::IsolationLevel;
-use tidelog_proto::ids::TopicName;
+use tidelog_proto::ids::{Offset, TopicName};
+use tidelog_proto::value;
 use tokio::sync::broadcast::{self, error::RecvError};
 use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 use crate::{AdminError, Client, ConsumeError, ConsumerConfigError, Position};
 
@@ -47,6 +50,8 @@ pub struct TableChanges {
     table: Table,
     batches: broadcast::Receiver<Vec<TableChange>>,
     current: std::vec::IntoIter<TableChange>,
+    /// When the table is next checked for an error. It is kept here, so that a cancelled call does not put that off.
+    check_at: Instant,
 }
 
 /// A table cannot be opened, or is not current.
@@ -74,6 +79,15 @@ pub enum TableError {
     /// The table has stopped, because compaction may have removed tombstones that it has not read.
     #[error("the table has stopped: it was behind topic {0} for longer than delete_retention_ms; open it again")]
     Expired(TopicName),
+    /// The value of a key does not have the requested type. The table continues.
+    #[error("key \"{}\": {reason}", .key.escape_ascii())]
+    #[non_exhaustive]
+    Value {
+        /// The key.
+        key: Bytes,
+        /// The parser's error.
+        reason: String,
+    },
 }
 
 impl Client {
@@ -82,7 +96,7 @@ impl Client {
     /// # Errors
     /// If the topic does not exist or cannot be read.
     pub async fn table(&self, topic: &str) -> Result<Table, TableError> {
-        let consumer = Box::pin(self.consumer().assign_topic(topic, Position::Start).build());
+        let consumer = Box::pin(self.consumer().follow(topic, Position::Start).build());
         let consumer = consumer.await.map_err(TableError::Open)?;
         let topic = Box::pin(self.admin().describe_topic(topic)).await.map_err(TableError::Lookup)?;
         let follower = Arc::new(Follower::new(self.admin(), topic, self.cluster.request_timeout));
@@ -102,6 +116,43 @@ impl Table {
         Ok(self.follower.current()?.entries.get(key.as_ref()).map(|entry| entry.value.clone()))
     }
 
+    /// Returns the value of a key, parsed as JSON. Skips the frame of a schema registry.
+    ///
+    /// # Errors
+    /// If the table is stale or has stopped, or the value is not the JSON of a `T`.
+    pub fn get_json<T: DeserializeOwned>(&self, key: impl AsRef<[u8]>) -> Result<Option<T>, TableError> {
+        let key = key.as_ref();
+        let parsed = self.get(key)?.map(|bytes| value::json(Some(&bytes))).transpose();
+        parsed.map_err(|error| TableError::Value { key: Bytes::copy_from_slice(key), reason: error.to_string() })
+    }
+
+    /// Returns the number of keys.
+    ///
+    /// # Errors
+    /// If the table is stale or has stopped.
+    pub fn len(&self) -> Result<usize, TableError> {
+        Ok(self.follower.current()?.entries.len())
+    }
+
+    /// Checks whether the table has no keys.
+    ///
+    /// # Errors
+    /// If the table is stale or has stopped.
+    pub fn is_empty(&self) -> Result<bool, TableError> {
+        Ok(self.len()? == 0)
+    }
+
+    /// Returns the offset below which the table has applied all records of a partition; 0 if it knows no such partition.
+    ///
+    /// For a compare-and-set, take the position **before** reading the key, and pass it to
+    /// [`Producer::append_at`](crate::Producer::append_at).
+    ///
+    /// # Errors
+    /// If the table is stale or has stopped.
+    pub fn position(&self, partition: u32) -> Result<Offset, TableError> {
+        Ok(self.follower.current()?.positions.get(partition as usize).copied().unwrap_or(Offset::ZERO))
+    }
+
     /// Returns the keys that start with `prefix`, in ascending order, with their values.
     ///
     /// # Errors
@@ -116,7 +167,12 @@ impl Table {
     /// Returns the changes from now on. To miss none, call it before reading the table.
     #[must_use]
     pub fn changes(&self) -> TableChanges {
-        TableChanges { table: self.clone(), batches: self.follower.changes.subscribe(), current: Default::default() }
+        TableChanges {
+            table: self.clone(),
+            batches: self.follower.changes.subscribe(),
+            current: Default::default(),
+            check_at: Instant::now() + CHECK_INTERVAL,
+        }
     }
 
     /// Waits until the table has all records that were acknowledged before the call. An open transaction holds back
@@ -134,21 +190,34 @@ impl TableChanges {
     ///
     /// # Errors
     /// [`TableError::Lagged`] if the reader is more than 256 record batches behind. While the table is stale or has
-    /// stopped, its error is returned after a wait of 5 s.
+    /// stopped, its error is returned every 5 s.
     pub async fn next(&mut self) -> Result<TableChange, TableError> {
         loop {
             if let Some(change) = self.current.next() {
                 return Ok(change);
             }
-            match timeout(CHECK_INTERVAL, self.batches.recv()).await {
+            match timeout_at(self.check_at, self.batches.recv()).await {
                 Ok(Ok(batch)) => self.current = batch.into_iter(),
                 Ok(Err(RecvError::Lagged(_) | RecvError::Closed)) => {
                     self.batches = self.batches.resubscribe();
                     return Err(TableError::Lagged(self.table.follower.topic.clone()));
                 }
-                Err(_) => drop(self.table.follower.current()?),
+                Err(_) => {
+                    self.check_at = Instant::now() + CHECK_INTERVAL;
+                    drop(self.table.follower.current()?);
+                }
             }
         }
+    }
+
+    /// Converts the changes into a stream. It ends after an error that has stopped the table.
+    pub fn into_stream(self) -> impl Stream<Item = Result<TableChange, TableError>> + Send + Unpin {
+        Box::pin(stream::unfold(Some(self), |changes| async move {
+            let mut changes = changes?;
+            let next = changes.next().await;
+            let goes_on = next.as_ref().err().is_none_or(TableError::is_retriable);
+            Some((next, goes_on.then_some(changes)))
+        }))
     }
 }
 
@@ -160,7 +229,7 @@ impl TableError {
             Self::Open(error) => error.is_retriable(),
             Self::Lookup(error) => error.is_retriable(),
             Self::Stale(..) | Self::Lagged(_) => true,
-            Self::Stopped(_) | Self::Deleted(_) | Self::Expired(_) => false,
+            Self::Stopped(_) | Self::Deleted(_) | Self::Expired(_) | Self::Value { .. } => false,
         }
     }
 }

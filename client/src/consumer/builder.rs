@@ -12,13 +12,16 @@ use tidelog_proto::ids::{Offset, PartitionId, TopicName};
 use tokio::time::Instant;
 
 use super::fetch::fetcher::FetchSettings;
+use super::fetch::monitor::WholeTopics;
 use super::fetch::partition::{Assignment, offset_of};
+use super::group::ends::Ends;
 use super::group::membership::{AutoCommit, GroupSettings};
-use super::whole_topic::WholeTopic;
+use super::whole_topic::{Extent, WholeTopic};
+use crate::admin::lookups::Lookup;
 use crate::cluster::Cluster;
 use crate::cluster::metadata_cache::MetadataError;
 use crate::setters::setters;
-use crate::{Consumer, ConsumerConfigError, OutOfRange, Position};
+use crate::{Admin, Consumer, ConsumerConfigError, OffsetSpec, OutOfRange, Position};
 
 /// The most text that a coordinator stores with an offset.
 const OFFSET_METADATA_BYTES_MAX: u64 = 4096;
@@ -104,7 +107,7 @@ impl ConsumerBuilder {
     }
 
     setters! {
-        /// Sets where a new group starts to read. Default: at the end.
+        /// Sets where a new group starts to read. Default: at the end that the topics have at [`build`](Self::build).
         ///
         /// Applies only to the partitions of the group's first assignment. Partitions that the group gets later are
         /// read from their first record, even if their topic existed before the group subscribed to it.
@@ -167,14 +170,21 @@ impl ConsumerBuilder {
 
     /// Assigns all partitions that a topic has at [`build`](Self::build), with no end offset.
     pub fn assign_topic(mut self, topic: impl Into<String>, start: Position) -> Self {
-        self.whole_topics.push(WholeTopic { topic: topic.into(), start, ends: false });
+        self.whole_topics.push(WholeTopic { topic: topic.into(), start, extent: Extent::CurrentPartitions });
+        self
+    }
+
+    /// Like [`assign_topic`](Self::assign_topic), but also reads the partitions that are added later, from their first
+    /// record. A partition that is also named in [`assign`](Self::assign) starts at the position given there.
+    pub fn follow(mut self, topic: impl Into<String>, start: Position) -> Self {
+        self.whole_topics.push(WholeTopic { topic: topic.into(), start, extent: Extent::Everything });
         self
     }
 
     /// Replays a topic: reads all its partitions from `start` up to the end that they have at [`build`](Self::build).
     /// The stream then ends. An offset as `start` applies to each partition.
     pub fn replay(mut self, topic: impl Into<String>, start: Position) -> Self {
-        self.whole_topics.push(WholeTopic { topic: topic.into(), start, ends: true });
+        self.whole_topics.push(WholeTopic { topic: topic.into(), start, extent: Extent::CurrentRecords });
         self
     }
 
@@ -207,12 +217,13 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Looks up the topics and starts the consumer.
+    /// Looks up the topics and starts the consumer. A consumer that starts at the end gets the records that are sent
+    /// after this call has returned.
     ///
     /// # Errors
     /// If nothing is assigned, a setting is out of range, or a topic or partition does not exist.
     pub async fn build(mut self) -> Result<Consumer, ConsumerConfigError> {
-        let group = self.group_settings()?;
+        let mut group = self.group_settings()?;
         if self.assigned.is_empty() && self.whole_topics.is_empty() && group.is_none() {
             return Err(ConsumerConfigError::NothingAssigned);
         }
@@ -220,9 +231,7 @@ impl ConsumerBuilder {
         let filter = filter.map_err(ConsumerConfigError::Filter)?.map(Arc::new);
         in_range("buffer_bytes", self.fetch.buffer_bytes.into(), 1, i32::MAX.unsigned_abs().into())?;
         let deadline = Instant::now() + self.cluster.request_timeout;
-        for whole in &self.whole_topics {
-            self.assigned.extend(whole.partitions(&self.cluster, self.fetch.isolation, deadline).await?);
-        }
+        let topics = self.assign_whole_topics(deadline).await?;
         let mut seen = HashSet::new();
         let mut assignments = Vec::with_capacity(self.assigned.len());
         for assigned in &self.assigned {
@@ -233,7 +242,49 @@ impl ConsumerBuilder {
             }
             assignments.push(assignment);
         }
-        Ok(Consumer::start(self.cluster, self.fetch, assignments, self.rack, group, filter))
+        self.fix_starts(&mut assignments).await;
+        if let Some(group) = group.as_mut().filter(|group| group.start == Position::End) {
+            group.ends = Ends::look_up(&self.cluster, &group.subscription, self.fetch.isolation).await;
+        }
+        Ok(Consumer::start(self.cluster, self.fetch, assignments, self.rack, group, filter, topics))
+    }
+
+    /// Adds the partitions of whole topics to `assigned`, and returns the topics whose changes concern the consumer.
+    async fn assign_whole_topics(&mut self, deadline: Instant) -> Result<WholeTopics, ConsumerConfigError> {
+        let subscribed = self.subscription.topics.iter().map(|topic| topic_name(topic)).collect::<Result<_, _>>()?;
+        let mut topics = WholeTopics { subscribed, group: self.group_id.clone(), ..WholeTopics::default() };
+        let listed = self.assigned.len();
+        for whole in &self.whole_topics {
+            let mut partitions = whole.partitions(&self.cluster, self.fetch.isolation, deadline).await?;
+            match whole.extent {
+                Extent::CurrentRecords => {}
+                Extent::CurrentPartitions => topics.fixed.push(topic_name(&whole.topic)?),
+                Extent::Everything => {
+                    let of_topic = self.assigned[..listed].iter().filter(|(topic, ..)| *topic == whole.topic);
+                    let named: HashSet<u32> = of_topic.map(|(_, partition, ..)| *partition).collect();
+                    partitions.retain(|(_, partition, ..)| !named.contains(partition));
+                    topics.followed.push(topic_name(&whole.topic)?);
+                }
+            }
+            self.assigned.extend(partitions);
+        }
+        Ok(topics)
+    }
+
+    /// Replaces each start at the end by the current end. An offline partition keeps its start, because the consumer
+    /// must still read the others.
+    async fn fix_starts(&self, assignments: &mut [Assignment]) {
+        let at_end: Vec<&mut Assignment> =
+            assignments.iter_mut().filter(|it| it.next == Position::End.into()).collect();
+        let latest = OffsetSpec::Latest(self.fetch.isolation);
+        let lookups: Vec<_> =
+            at_end.iter().map(|it| Lookup::new(it.topic.as_str(), it.partition.get(), latest)).collect();
+        let answers = Admin::new(Arc::clone(&self.cluster)).ask_leaders(&lookups).await;
+        for (assignment, listed) in at_end.into_iter().zip(answers) {
+            if let Some(end) = listed.and_then(|listed| listed.offset) {
+                assignment.fix_start(Offset::new(end));
+            }
+        }
     }
 
     /// Validates the settings of a group member; `None` without a group.
@@ -269,6 +320,7 @@ impl ConsumerBuilder {
             subscription,
             session_timeout: self.session_timeout,
             start: self.start,
+            ends: None,
             auto_commit: self.auto_commit,
             auto_commit_interval: self.auto_commit_interval.max(Duration::from_millis(1)),
             offset_metadata: self.offset_metadata.clone(),

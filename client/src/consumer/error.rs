@@ -129,7 +129,7 @@ pub enum ConsumeError {
         /// The readable offsets, if reported.
         range: Option<OffsetRange>,
     },
-    /// The broker refused to read the partition, and a retry is pointless.
+    /// The broker refused to read the partition, or its topic was deleted before a bounded read reached its end.
     #[error("{topic}/{partition}: {error}")]
     Refused {
         /// The topic of the partition.

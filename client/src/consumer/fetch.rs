@@ -3,6 +3,7 @@
 
 pub(crate) mod credit;
 pub(crate) mod fetcher;
+pub(crate) mod monitor;
 pub(crate) mod partition;
 pub(crate) mod step;
 pub(crate) mod stream;

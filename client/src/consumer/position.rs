@@ -8,7 +8,8 @@ use tidelog_proto::ids::Offset;
 pub enum Position {
     /// The first record in the log.
     Start,
-    /// The end of the log at the time when the partition is opened.
+    /// The end of the log when the consumer is built. After a seek, or if the leader did not answer then, it is the
+    /// end when the partition is opened.
     End,
     /// The record at this offset. If compaction has removed that record, reading starts at the next existing record.
     Offset(Offset),

@@ -6,6 +6,7 @@ use std::task::Waker;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
+use tidelog_proto::ids::TopicName;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -44,6 +45,12 @@ pub(crate) struct FetchingState {
     pub(crate) is_closed: bool,
     /// Whether the consumer returns nothing yet, because its group has still to store start offsets.
     pub(crate) holds_records_back: bool,
+    /// Whether a group member's last try to reach its coordinator has failed.
+    pub(crate) lacks_coordinator: bool,
+    /// The topics that brokers reported as missing at the last check.
+    pub(crate) missing_topics: Vec<TopicName>,
+    /// The topics that were assigned as a whole, and have gained partitions that the consumer does not read.
+    pub(crate) grown_topics: Vec<TopicName>,
     /// The error that ended the consumer's stream of records, kept until the application receives it.
     pub(crate) failure: Option<ConsumeError>,
     /// The partitions that a group member has lost with uncommitted records, which make closing fail. Cleared when the
@@ -59,6 +66,9 @@ impl ConsumerShared {
                 reader: None,
                 is_closed: false,
                 holds_records_back: false,
+                lacks_coordinator: false,
+                missing_topics: Vec::new(),
+                grown_topics: Vec::new(),
                 failure: None,
                 lost: Vec::new(),
             }),

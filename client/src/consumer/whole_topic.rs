@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use tidelog_proto::api::IsolationLevel;
-use tidelog_proto::ids::{Offset, PartitionId};
+use tidelog_proto::ids::{Offset, TopicName};
 use tokio::time::Instant;
 
 use super::builder::{Assigned, lookup_failed, topic_name};
-use super::fetch::partition::Assignment;
+use super::fetch::monitor::assign_added;
 use crate::cluster::Cluster;
 use crate::cluster::metadata_cache::MetadataError;
 use crate::{Admin, AdminError, Consumer, ConsumerConfigError, OffsetSpec, Position};
@@ -16,8 +16,18 @@ use crate::{Admin, AdminError, Consumer, ConsumerConfigError, OffsetSpec, Positi
 pub(super) struct WholeTopic {
     pub(super) topic: String,
     pub(super) start: Position,
-    /// Whether reading stops at the current end of each partition.
-    pub(super) ends: bool,
+    pub(super) extent: Extent,
+}
+
+/// How much of a topic is read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Extent {
+    /// The current partitions, up to their current ends.
+    CurrentRecords,
+    /// The current partitions, without an end.
+    CurrentPartitions,
+    /// Also the partitions that are added later.
+    Everything,
 }
 
 impl WholeTopic {
@@ -35,8 +45,9 @@ impl WholeTopic {
         let numbers = (0_u32..).take(count);
         let mut assigned: Vec<Assigned> =
             numbers.map(|number| (self.topic.clone(), number, self.start, None)).collect();
+        let is_bounded = self.extent == Extent::CurrentRecords;
         // A record that arrives after the consumer is built must not count as one before the end.
-        if self.ends || self.start == Position::End {
+        if is_bounded || self.start == Position::End {
             let latest = OffsetSpec::Latest(isolation);
             let queries: Vec<_> = assigned.iter().map(|(topic, number, ..)| (topic.clone(), *number, latest)).collect();
             let ends = Admin::new(Arc::clone(cluster)).list_offsets(queries).await;
@@ -49,11 +60,16 @@ impl WholeTopic {
                         unreachable!("the topic's name is valid, and no group is named")
                     }
                 };
-                *end = self.ends.then_some(offset);
+                *end = is_bounded.then_some(offset);
                 if *start == Position::End {
                     *start = Position::Offset(offset);
                 }
             }
+        }
+        if let Position::Offset(start) = self.start
+            && let Some(end) = assigned.iter().filter_map(|(.., end)| *end).max().filter(|end| *end < start)
+        {
+            crate::events::replay_beyond_end(&topic, start, end);
         }
         Ok(assigned)
     }
@@ -62,13 +78,8 @@ impl WholeTopic {
 /// Methods for a consumer that reads one whole topic, batch by batch.
 impl Consumer {
     /// Assigns the partitions that the topic has gained, from their start.
-    pub(crate) fn extend_topic(&self, partition_count: usize) {
-        let fetcher = &mut self.fetching.state.lock().fetcher;
-        for partition in (0..).take(partition_count).skip(fetcher.assignments().len()) {
-            let topic = Arc::clone(&fetcher.assignments()[0].topic);
-            fetcher.assign(Assignment::new(topic, PartitionId::new(partition), Position::Start.into(), None));
-            self.fetching.wake.notify_one();
-        }
+    pub(crate) fn extend_topic(&self, topic: &TopicName, partition_count: usize) {
+        assign_added(&self.fetching, topic, partition_count);
     }
 
     /// Returns the position of each partition; 0 until a broker has resolved its start.

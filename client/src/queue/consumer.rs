@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::pin::pin;
 use std::time::Duration;
 
+use futures_util::{Stream, stream};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -139,6 +140,12 @@ impl QueueConsumer {
                 Err(error) => return Some(Err(error)),
             }
         }
+    }
+
+    /// Returns the results of [`QueueConsumer::next`] as a stream. Each job is settled on its own, so adapters may read
+    /// ahead.
+    pub fn stream(&mut self) -> impl Stream<Item = Result<Job, QueueError>> + Send + Unpin {
+        Box::pin(stream::unfold(self, |consumer| async move { Some((consumer.next().await?, consumer)) }))
     }
 
     /// Waits for one record, and then up to `linger` for more. The batch has at least one record, and is limited by

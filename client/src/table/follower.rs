@@ -1,6 +1,7 @@
 //! Applies the records of a topic to a table, and checks that the table is current.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
@@ -17,14 +18,13 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{TableChange, TableError};
 use crate::{Admin, AdminError, CallError, ConsumeError, ConsumedBatch, Consumer, OffsetSpec, TopicDescription};
 
-/// How often the table is compared with its topic. A consumer reports neither an outage nor added partitions.
+/// How often the table is compared with its topic.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How many batches of changes are kept for a slow reader. The follower yields to other tasks after fewer.
 const CHANGED_BATCHES_MAX: usize = 256;
 
 /// What the handles of a table share with its task.
-#[derive(Debug)]
 pub(super) struct Follower {
     admin: Admin,
     pub(super) topic: TopicName,
@@ -40,7 +40,7 @@ pub(super) struct Follower {
 pub(super) struct State {
     pub(super) entries: BTreeMap<Bytes, Entry>,
     /// For each partition, the offset below which all records are applied.
-    positions: Vec<Offset>,
+    pub(super) positions: Vec<Offset>,
     /// When the table last reached an end that was looked up, or else when it started to load.
     synced_at: Instant,
     /// Why the table has stopped for good.
@@ -142,8 +142,8 @@ impl Follower {
     /// Applies batches until a partition fails.
     async fn read(&self, mut consumer: Consumer) -> ConsumeError {
         let mut partition_count = self.partition_count.subscribe();
+        partition_count.mark_changed();
         loop {
-            consumer.extend_topic(*partition_count.borrow_and_update());
             let next = poll_fn(|context| {
                 let polled = pin!(consumer.next_batch()).poll(context);
                 // Positions also advance without a batch: past aborted records, and past a compacted end.
@@ -158,7 +158,11 @@ impl Follower {
                     Some(Err(error)) => return error,
                     None => return ConsumeError::Cluster(CallError::Closed),
                 },
-                _ = partition_count.changed() => continue,
+                _ = partition_count.changed() => {
+                    // The consumer would find added partitions by itself, but a sync must not wait for that.
+                    consumer.extend_topic(&self.topic, *partition_count.borrow_and_update());
+                    continue;
+                }
             };
             if let Err(error) = self.apply(&batch) {
                 let (topic, partition) = (self.topic.clone(), batch.partition);
@@ -209,6 +213,14 @@ impl Follower {
     /// Returns the time without a sync after which the table is stale.
     fn age_max(&self) -> Duration {
         self.request_timeout.saturating_add(CHECK_INTERVAL)
+    }
+}
+
+/// Leaves out the entries, which may be many, and confidential.
+impl fmt::Debug for Follower {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let keys = self.state.borrow().entries.len();
+        f.debug_struct("Follower").field("topic", &self.topic).field("keys", &keys).finish_non_exhaustive()
     }
 }
 

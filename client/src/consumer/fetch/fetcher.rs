@@ -18,7 +18,7 @@ use crate::connection::backoff::{Backoff, Moment};
 use crate::connection::former_leader::Unanswered;
 use crate::consumer::commit_position::CommitPosition;
 use crate::metadata::Route;
-use crate::{ConsumeError, ConsumedBatch, OutOfRange};
+use crate::{BrokerError, ConsumeError, ConsumedBatch, OutOfRange};
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FetchSettings {
@@ -166,7 +166,7 @@ impl Fetcher {
             Phase::Finished | Phase::Failed | Phase::Revoked => {}
             // A group member opens even a paused partition to resolve its start.
             Phase::Closed if assignment.is_paused && !assignment.lacks_start() => {}
-            Phase::Closed if assignment.is_past_end() => assignment.phase = Phase::Finished,
+            Phase::Closed if assignment.is_past_end() => assignment.finish(),
             Phase::Closed if assignment.retry_at > moment.now && !has_found_route(assignment, streams) => {
                 step.wake_at(assignment.retry_at);
             }
@@ -274,6 +274,7 @@ impl Fetcher {
             }
         }
         assignment.failures = 0;
+        assignment.is_at_fixed_start = false;
         assignment.high_watermark = Some(high_watermark);
         if assignment.is_paused {
             self.stop(slot, Phase::Closed);
@@ -313,6 +314,16 @@ impl Fetcher {
         self.assignments[slot.0].fail(corrupt);
     }
 
+    /// Fails the partitions of a topic that have an end, and have not reached it.
+    pub(crate) fn fail_bounded(&mut self, topic: &TopicName, error: &BrokerError) {
+        for (place, it) in self.assignments.iter_mut().enumerate() {
+            if *it.topic == *topic && it.phase == Phase::Closed && it.end.is_some() && !it.is_past_end() {
+                it.fail(|topic, partition| ConsumeError::Refused { topic, partition, error: error.clone() });
+                self.filled.insert(Slot(place));
+            }
+        }
+    }
+
     /// Stops reading a partition and closes it at its broker.
     fn stop(&mut self, slot: Slot, phase: Phase) {
         if self.assignments[slot.0].phase == Phase::Revoked {
@@ -332,7 +343,7 @@ impl Fetcher {
         let assignment = &mut self.assignments[slot.0];
         let error = match reason {
             CloseReason::EndReached => {
-                assignment.phase = Phase::Finished;
+                assignment.finish();
                 return None;
             }
             // The consumer still needs this partition and did not ask to close it, so it is opened again.
@@ -345,6 +356,8 @@ impl Fetcher {
         assignment.retry_later(Some(&error), settings.backoff, moment);
         if error.code == Some(ErrorCode::OffsetOutOfRange) {
             match settings.out_of_range {
+                // The application has not chosen this offset, and all remaining records are newer.
+                _ if assignment.is_at_fixed_start => assignment.next = Position::Earliest,
                 OutOfRange::Earliest => assignment.next = Position::Earliest,
                 OutOfRange::Latest => assignment.next = Position::Latest,
                 OutOfRange::Error => {
@@ -404,14 +417,7 @@ impl Fetcher {
                 let next = batch.header().next_offset();
                 let end = assignment.end;
                 assignment.position = Some(end.map_or(next, |end| next.min(end)));
-                // Control batches and empty batches are never buffered. So once the buffer is empty, advance the
-                // position past any such batches that the broker has sent since.
-                if assignment.ready.is_empty()
-                    && end.is_none()
-                    && let Some(next) = offset_of(assignment.next)
-                {
-                    assignment.position = Some(next);
-                }
+                assignment.pass_gap();
                 let (topic, partition) = (Arc::clone(&assignment.topic), assignment.partition);
                 let (limits, filter) = (self.settings.decode_limits, self.filter.clone());
                 Some(Ok((Slot(place), ConsumedBatch { topic, partition, batch, from, end, limits, filter })))

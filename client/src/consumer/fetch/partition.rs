@@ -72,6 +72,8 @@ pub(crate) struct Assignment {
     pub(crate) next: Position,
     /// The offset of the next record to return; `None` until a broker has resolved the start position.
     pub(crate) position: Option<Offset>,
+    /// Whether `next` is an end that was looked up for a start at the end, and no broker has opened it yet.
+    pub(crate) is_at_fixed_start: bool,
     pub(crate) phase: Phase,
     /// Incremented by every `seek`, so that batches pushed before the seek can be recognised as stale.
     pub(crate) generation: u32,
@@ -102,6 +104,7 @@ impl Assignment {
             end,
             next: start,
             position: offset_of(start),
+            is_at_fixed_start: false,
             phase: Phase::Closed,
             generation: 0,
             is_paused: false,
@@ -113,6 +116,34 @@ impl Assignment {
             high_watermark: None,
             progress: None,
         }
+    }
+
+    /// Replaces a start at the end by the offset that was looked up for it.
+    pub(crate) fn fix_start(&mut self, end: Offset) {
+        self.next = Position::Offset(end);
+        self.position = Some(end);
+        self.is_at_fixed_start = true;
+        self.progress.iter().for_each(|progress| progress.reset(Some(end)));
+    }
+
+    /// Once the buffer is empty, moves the position past the fetched offsets that have no record for the application:
+    /// aborted, filtered or compacted ones. It stops at `end`.
+    pub(crate) fn pass_gap(&mut self) {
+        let fetched = if self.phase == Phase::Finished { self.end } else { offset_of(self.next) };
+        if let Some(fetched) = fetched.filter(|_| self.ready.is_empty()) {
+            self.position = self.position.max(Some(self.end.map_or(fetched, |end| fetched.min(end))));
+        }
+    }
+
+    /// Notes that the broker has pushed all records below `end`.
+    pub(crate) fn finish(&mut self) {
+        self.phase = Phase::Finished;
+        self.pass_gap();
+    }
+
+    /// Checks whether the consumer wants more records of the partition now.
+    pub(crate) const fn is_wanted(&self) -> bool {
+        matches!(self.phase, Phase::Closed | Phase::Open { .. }) && !self.is_paused
     }
 
     /// Checks whether the next offset to fetch has reached `end`.
@@ -153,10 +184,8 @@ impl Assignment {
         if is_after_end || !has_records {
             if !is_after_end {
                 self.progress.iter().for_each(|progress| progress.pass(next));
-                if self.ready.is_empty() {
-                    self.position = Some(next);
-                }
             }
+            self.pass_gap();
             return false;
         }
         self.progress.iter().for_each(|progress| progress.found(next));
@@ -171,9 +200,7 @@ impl Assignment {
         }
         self.next = Position::Offset(next);
         self.progress.iter().for_each(|progress| progress.pass(next));
-        if self.ready.is_empty() {
-            self.position = Some(next);
-        }
+        self.pass_gap();
     }
 
     /// Checks whether the group has no offset for this partition, and no broker has resolved its start.
@@ -184,6 +211,7 @@ impl Assignment {
     /// Changes the position. The caller drops the buffered batches.
     pub(crate) fn seek(&mut self, to: Position) {
         self.next = to;
+        self.is_at_fixed_start = false;
         self.position = offset_of(to);
         if let Some(progress) = &self.progress {
             progress.reset(self.position);

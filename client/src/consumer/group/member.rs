@@ -160,8 +160,9 @@ impl Member {
             self.last_error = None;
         }
         let mut state = self.fetching.state.lock();
+        state.lacks_coordinator = false;
         let is_first = self.membership.is_empty() && self.leave_until.is_none();
-        let changes = self.membership.take(assignment, &mut state.fetcher, self.settings.start)?;
+        let changes = self.membership.take(assignment, &mut state.fetcher, &self.settings)?;
         if is_first {
             state.holds_records_back = true;
             self.starts_awaited_until = Some(Instant::now() + STARTS_AWAITED);

@@ -9,6 +9,7 @@ use tidelog_proto::api::{self, FieldError, v1};
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{Offset, PartitionId, TopicId, TopicName};
 
+use super::ends::Ends;
 use super::rebalance_events::AssignedPartition;
 use crate::OffsetCommit;
 use crate::Position;
@@ -43,6 +44,8 @@ pub(crate) struct GroupSettings {
     pub(crate) session_timeout: Duration,
     /// Where to start reading a partition that has no committed offset.
     pub(crate) start: Position,
+    /// The offsets that a `start` at the end stands for, if they are known.
+    pub(crate) ends: Option<Ends>,
     pub(crate) auto_commit: AutoCommit,
     pub(crate) auto_commit_interval: Duration,
     /// The text that is committed with each position.
@@ -106,7 +109,7 @@ impl Membership {
         &mut self,
         assignment: &v1::GroupAssignment,
         fetcher: &mut Fetcher,
-        start: Position,
+        settings: &GroupSettings,
     ) -> Result<Changes, FieldError> {
         let mut wanted = BTreeMap::new();
         for topic in &assignment.topics {
@@ -116,7 +119,7 @@ impl Membership {
             let name = Arc::new(name);
             for partition in &topic.partitions {
                 let committed = partition.committed_offset.map(|offset| api::offset("committed_offset", offset));
-                let position = (!partition.from_start).then_some(start);
+                let position = (!partition.from_start).then_some(settings.start);
                 let key = (topic_id, PartitionId::new(partition.partition));
                 wanted.insert(key, (Arc::clone(&name), committed.transpose()?, position));
             }
@@ -131,7 +134,8 @@ impl Membership {
             }
         }
         for (key, (topic, committed, position)) in wanted {
-            let held = Held::start(key, topic, committed, position, fetcher);
+            let end = settings.ends.as_ref().and_then(|ends| ends.of(key));
+            let held = Held::start(key, topic, committed, position, end, fetcher);
             changes.assigned.push(held.named(key));
             self.partitions.insert(key, held);
         }
@@ -245,7 +249,7 @@ impl Membership {
             self.has_changed = true;
             self.has_lost |= held.progress.has_taken_more();
             if held.is_wanted {
-                let again = Held::start(key, held.topic, held.progress.committed(), held.start, fetcher);
+                let again = Held::start(key, held.topic, held.progress.committed(), held.start, None, fetcher);
                 assigned.push(again.named(key));
                 self.partitions.insert(key, again);
             }
@@ -322,18 +326,23 @@ impl Membership {
 }
 
 impl Held {
-    /// Starts to read a partition at its committed offset, or at `start` if it has none.
+    /// Starts to read a partition at its committed offset, or at `start` if it has none. `end` is the end of the
+    /// partition when the member was built.
     fn start(
         key: Key,
         topic: Arc<TopicName>,
         committed: Option<Offset>,
         start: Option<Position>,
+        end: Option<Offset>,
         fetcher: &mut Fetcher,
     ) -> Self {
         let progress = CommitPosition::new(committed);
         let position = committed.map(Position::Offset).or(start).unwrap_or(Position::Start);
         let mut new = Assignment::new(Arc::clone(&topic), key.1, position.into(), None);
         (new.topic_id, new.progress) = (Some(key.0), Some(Arc::clone(&progress)));
+        if let Some(end) = end.filter(|_| position == Position::End) {
+            new.fix_start(end);
+        }
         Self { slot: fetcher.assign(new), topic, progress, start_offset: committed, start, is_wanted: true }
     }
 

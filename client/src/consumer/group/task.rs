@@ -8,7 +8,6 @@ use futures_util::stream;
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::groups_client::GroupsClient;
 use tidelog_proto::error_code::ErrorCode;
-use tidelog_proto::ids::TopicName;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -57,9 +56,6 @@ impl MemberHandle {
         let (auto_commit, request_timeout) = (settings.auto_commit, cluster.request_timeout);
         let addresses = cluster.bootstrap_text().into();
         let commits = Commits { commands: commands.downgrade(), request_timeout, addresses, failure: Arc::default() };
-        if events::has_warnings() && !settings.subscription.topics.is_empty() {
-            tokio::spawn(check_subscribed(Arc::clone(&cluster), settings.subscription.clone()));
-        }
         let admin = Admin::new(Arc::clone(&cluster));
         let task = MemberTask {
             cluster,
@@ -161,6 +157,7 @@ impl MemberTask {
                     error => ConsumeError::Group(error),
                 });
             }
+            self.member.fetching.state.lock().lacks_coordinator = true;
             events::stream_lost("group member", &error);
             let delay =
                 self.cluster.backoff.delay_as_requested(error.requested_delay(failures), failures, fastrand::f64());
@@ -262,14 +259,5 @@ impl MemberTask {
             self.cluster.metadata.take_hint(&topic, partition, leader);
         }
         self.cluster.metadata.refresh_soon(vec![topic]);
-    }
-}
-
-/// Warns of the subscribed topics that the group cannot read.
-async fn check_subscribed(cluster: Arc<Cluster>, subscription: v1::MemberSubscription) {
-    let topics: Vec<TopicName> = subscription.topics.iter().filter_map(|topic| TopicName::new(topic).ok()).collect();
-    let Ok(errors) = cluster.metadata.refresh(topics.clone()).await else { return };
-    for (topic, error) in topics.iter().filter_map(|topic| Some((topic, errors.get(topic)?))) {
-        events::subscribed_topic_unavailable(&subscription.group_id, topic, error);
     }
 }

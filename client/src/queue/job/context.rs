@@ -75,7 +75,7 @@ impl JobContext {
         self.0.record.value.as_deref().unwrap_or_default()
     }
 
-    /// Parses the value as JSON.
+    /// Parses the value as JSON. Outside a handler, call `job.record().json()`, whose error `?` converts like any other.
     ///
     /// # Errors
     /// A [`Failure`] that rejects the record, because another attempt would fail too.

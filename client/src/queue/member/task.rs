@@ -5,6 +5,7 @@
 //! the member reports its locks within one round trip, even if the former leader hangs.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::fmt::Display;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -86,6 +87,7 @@ pub(crate) struct MemberTask {
     retries: BTreeMap<Timer, (u32, Instant)>,
     /// Set while a proxy member waits for the brokers to give back their credit.
     withdrawal: Option<oneshot::Sender<()>>,
+    outage: events::Outage,
     is_stopped: bool,
     is_closing: bool,
 }
@@ -113,6 +115,7 @@ impl MemberTask {
             timers: BTreeMap::new(),
             retries: BTreeMap::new(),
             withdrawal: None,
+            outage: events::Outage::default(),
             is_stopped: false,
             is_closing: false,
         }
@@ -246,6 +249,7 @@ impl MemberTask {
                 self.timers.remove(&Timer::Reconnect(leader));
             }
             if partition.leader.and_then(|leader| snapshot.address(leader)).is_none() {
+                self.note_outage(&format_args!("waiting for the leader of {}/{number}", topic.name));
                 self.back_off(Timer::Retry);
             }
         }
@@ -270,6 +274,13 @@ impl MemberTask {
             }
         }
         Ok(())
+    }
+
+    /// Warns if the failures last. A proxy member does not, because a broker runs thousands of them.
+    fn note_outage(&mut self, cause: &dyn Display) {
+        if self.settings.requested.is_none() {
+            self.outage.note_failure("queue member", cause);
+        }
     }
 
     fn open_stream(&mut self, broker: BrokerId, address: Arc<str>) {
@@ -317,7 +328,10 @@ impl MemberTask {
                 // learned of a new queue yet.
                 if self.leaders.contains(&broker) {
                     match error {
-                        error if error.is_retriable() => self.refresh(None),
+                        error if error.is_retriable() => {
+                            self.note_outage(&error);
+                            self.refresh(None);
+                        }
                         CallError::Refused { error, .. } => return Err(QueueError::Refused(error)),
                         error => return Err(error.into()),
                     }
