@@ -1,10 +1,13 @@
 //! The partitions and offsets that a command reads.
 
+use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
+use std::ops::Range;
 use std::str::FromStr;
 
 use tidelog_client::{
-    Admin, AdminError, Client, ErrorCode, IsolationLevel, NewTopic, Offset, OutOfRange, Position, TopicDescription,
+    Admin, AdminError, Client, ConsumerBuilder, ErrorCode, IsolationLevel, NewTopic, Offset, OutOfRange, Position,
+    TopicDescription,
 };
 use tidelog_proto::text::Basis;
 
@@ -12,7 +15,7 @@ use crate::error::CommandError;
 use crate::terminal::{Counted, LocalTimestamp};
 use crate::views::error::RequestError;
 use crate::views::offsets::{OffsetRange, Place};
-use crate::views::partitions::offset_at;
+use crate::views::partitions::offsets_at;
 
 /// The offsets to read in one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -140,86 +143,206 @@ pub(crate) async fn topic_in_use(
     Ok(admin.describe_topic(topic).await?)
 }
 
-/// Makes a range that starts at `-N` count from the last readable record, if aborted ones follow it.
-pub(crate) async fn from_last_record(
-    client: &Client,
-    (topic, partition): (&str, u32),
-    range: OffsetRange,
-    isolation: IsolationLevel,
-) -> Result<OffsetRange, CommandError> {
-    if isolation != IsolationLevel::ReadCommitted || !matches!(range.from, Place::BeforeEnd(1..)) {
-        return Ok(range);
-    }
-    let admin = client.admin();
-    let start = offset_at(&admin, (topic, partition), Place::Start, isolation).await?.get();
-    let end = offset_at(&admin, (topic, partition), Place::End, isolation).await?.get();
-    let mut searched = end;
-    let mut found = None;
-    while found.is_none() && searched > start {
-        let from = searched.saturating_sub(1 + end - searched).max(start);
-        let builder = client.consumer().out_of_range(OutOfRange::Earliest);
-        let builder =
-            builder.assign_until(topic, partition, Position::Offset(Offset::new(from)), Offset::new(searched));
-        let mut reader = builder.build().await?;
-        while let Some(batch) = reader.next_batch().await.transpose()? {
-            found = Some(batch.next_offset().get());
-        }
-        searched = from;
-    }
-    let gap = found.map_or(0, |found| end.saturating_sub(found));
-    let moved = |place| match place {
-        Place::BeforeEnd(count) => Place::BeforeEnd(count.saturating_add(gap)),
-        place => place,
-    };
-    Ok(OffsetRange { from: moved(range.from), to: range.to.map(moved) })
-}
-
-/// Resolves a range to offsets of a partition; `None` if the range is empty. A bounded range is cut at the current log
-/// end, so reading it always finishes. Offsets missing from the log are recorded in `left_out`.
-pub(crate) async fn resolve(
+/// Resolves a range to offsets in each of the partitions, and leaves out those where it is empty. A bounded range is cut
+/// at the current log end, so reading it always finishes. Offsets missing from the log are recorded in `left_out`.
+pub(crate) async fn resolve_all(
     admin: &Admin,
-    (topic, partition): (&str, u32),
+    topic: &str,
+    partitions: &[u32],
     range: OffsetRange,
     isolation: IsolationLevel,
     left_out: &mut LeftOut,
-) -> Result<Option<PartitionRange>, CommandError> {
-    let at = |place| offset_at(admin, (topic, partition), place, isolation);
-    let (topic, start) = (topic.to_owned(), at(Place::Start).await?);
-    let Some(to) = range.to else {
-        let from = match range.from {
-            Place::Start => Position::Start,
-            Place::End => Position::End,
-            Place::Time(time) => Position::Timestamp(time.ms),
-            Place::Offset(from) => {
-                left_out.deleted += start.get().saturating_sub(from);
-                Position::Offset(start.max(Offset::new(from)))
-            }
-            place => Position::Offset(at(place).await?),
-        };
-        return Ok(Some(PartitionRange { topic, partition, from, end: None }));
-    };
-    // In this order, only an open transaction makes `latest` the smaller one.
-    let stored = offset_at(admin, (&topic, partition), Place::End, IsolationLevel::ReadUncommitted).await?;
-    let latest = at(Place::End).await?;
-    if latest < stored && !matches!(to, Place::Offset(to) if to <= latest.get()) {
-        left_out.held_back.get_or_insert_with(|| (format!("{topic}/{partition}"), latest));
+) -> Result<Vec<PartitionRange>, CommandError> {
+    let logs = Log::look_up(admin, topic, partitions, isolation, range.from).await?;
+    Ok(logs.iter().filter_map(|log| log.resolve(topic, range, left_out)).collect())
+}
+
+/// Like [`resolve_all`], but a range that starts at `-N` counts from the last readable record, if aborted ones follow it.
+pub(crate) async fn resolve_readable(
+    client: &Client,
+    topic: &str,
+    partitions: &[u32],
+    range: OffsetRange,
+    isolation: IsolationLevel,
+    left_out: &mut LeftOut,
+) -> Result<Vec<PartitionRange>, CommandError> {
+    let admin = client.admin();
+    if isolation != IsolationLevel::ReadCommitted || !matches!(range.from, Place::BeforeEnd(1..)) {
+        return resolve_all(&admin, topic, partitions, range, isolation, left_out).await;
     }
-    let from = at(range.from).await?;
-    // If `to` is a time, read to the log end: timestamps may be out of order, so any later offset can still match.
-    let end = if let Place::Time(_) = to { latest } else { at(to).await?.min(latest) };
-    let named = match (range.from, to) {
-        (Place::Offset(from), _) => Some(from),
-        // `:N` asks for all records before offset N. If all of them are deleted, count the deleted offsets from 0.
-        (Place::Start, Place::Offset(_)) if end <= start => Some(0),
-        _ => None,
-    };
-    if let Some(named) = named {
-        left_out.deleted += start.min(end).get().saturating_sub(named);
-        if named > latest.max(stored).get() {
-            left_out.short.get_or_insert_with(|| (format!("{topic}/{partition}"), latest.max(stored)));
+    let mut logs = Log::look_up(&admin, topic, partitions, isolation, range.from).await?;
+    let mut backwards = Backwards::new(topic, &logs, 1);
+    let mut record_ends = BTreeMap::new();
+    while let Some(builder) = backwards.next_round(client.consumer()) {
+        let mut reader = builder.build().await?;
+        while let Some(batch) = reader.next_batch().await.transpose()? {
+            backwards.found(batch.partition().get());
+            record_ends.insert(batch.partition().get(), batch.next_offset());
         }
     }
-    let from = from.max(start);
-    let range = PartitionRange { topic, partition, from: Position::Offset(from), end: Some(end) };
-    Ok((from < end).then_some(range))
+    for log in &mut logs {
+        log.counted_end = record_ends.get(&log.partition).map_or(log.latest, |end| log.latest.min(*end));
+    }
+    Ok(logs.iter().filter_map(|log| log.resolve(topic, range, left_out)).collect())
+}
+
+/// The offsets of a partition by which a range is resolved.
+struct Log {
+    partition: u32,
+    start: Offset,
+    /// The high watermark.
+    stored: Offset,
+    /// The end for the reader's isolation level.
+    latest: Offset,
+    /// The offset from which `-N` counts back.
+    counted_end: Offset,
+    /// The offset of the time at which the range starts, if it starts at one.
+    at_time: Option<Offset>,
+}
+
+impl Log {
+    async fn look_up(
+        admin: &Admin,
+        topic: &str,
+        partitions: &[u32],
+        isolation: IsolationLevel,
+        from: Place,
+    ) -> Result<Vec<Self>, CommandError> {
+        let named: Vec<_> = partitions.iter().map(|partition| (topic, *partition)).collect();
+        // In this order, only an open transaction makes `latest` smaller than `stored`.
+        let ranges = admin.offset_ranges(&named).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+        let latest = offsets_at(admin, topic, partitions, Place::End, isolation).await?;
+        let at_time = match from {
+            Place::Time(_) => offsets_at(admin, topic, partitions, from, isolation).await?,
+            _ => Vec::new(),
+        };
+        let logs = ranges.iter().enumerate().map(|(place, range)| Self {
+            partition: partitions[place],
+            start: range.log_start_offset,
+            stored: range.high_watermark,
+            latest: latest[place],
+            counted_end: latest[place],
+            at_time: at_time.get(place).copied(),
+        });
+        Ok(logs.collect())
+    }
+
+    fn offset(&self, place: Place) -> Offset {
+        match place {
+            Place::Start => self.start,
+            Place::End => self.latest,
+            Place::Offset(offset) => Offset::new(offset),
+            Place::AfterStart(count) => Offset::new(self.start.get().saturating_add(count)).min(self.stored),
+            Place::BeforeEnd(count) => Offset::new(self.counted_end.get().saturating_sub(count)).max(self.start),
+            Place::Time(_) => self.at_time.unwrap_or(self.stored),
+        }
+    }
+
+    /// Returns the offsets of a range; `None` if it is empty.
+    fn resolve(&self, topic: &str, range: OffsetRange, left_out: &mut LeftOut) -> Option<PartitionRange> {
+        let Self { partition, start, stored, latest, .. } = *self;
+        let from = self.offset(range.from).max(start);
+        let Some(to) = range.to else {
+            if let Place::Offset(named) = range.from {
+                left_out.deleted += start.get().saturating_sub(named);
+            }
+            let from = match range.from {
+                Place::Start => Position::Start,
+                Place::End => Position::End,
+                Place::Time(time) => Position::Timestamp(time.ms),
+                _ => Position::Offset(from),
+            };
+            return Some(PartitionRange { topic: topic.to_owned(), partition, from, end: None });
+        };
+        if !matches!(to, Place::Offset(to) if to <= latest.get()) {
+            self.note_held_back(topic, left_out);
+        }
+        // If `to` is a time, read to the log end: timestamps may be out of order, so any later offset can still match.
+        let end = if let Place::Time(_) = to { latest } else { self.offset(to).min(latest) };
+        let named = match (range.from, to) {
+            (Place::Offset(from), _) => Some(from),
+            // `:N` asks for all records before offset N. If all of them are deleted, count the deleted offsets from 0.
+            (Place::Start, Place::Offset(_)) if end <= start => Some(0),
+            _ => None,
+        };
+        if let Some(named) = named {
+            left_out.deleted += start.min(end).get().saturating_sub(named);
+            if named > latest.max(stored).get() {
+                left_out.short.get_or_insert_with(|| (format!("{topic}/{partition}"), latest.max(stored)));
+            }
+        }
+        let range = PartitionRange { topic: topic.to_owned(), partition, from: Position::Offset(from), end: Some(end) };
+        (from < end).then_some(range)
+    }
+
+    fn note_held_back(&self, topic: &str, left_out: &mut LeftOut) {
+        if self.latest < self.stored {
+            left_out.held_back.get_or_insert_with(|| (format!("{topic}/{}", self.partition), self.latest));
+        }
+    }
+}
+
+/// Searches partitions backwards for their last records, in rounds of growing size. One round may not be enough, because
+/// offsets can have gaps and a filter can reject records.
+pub(crate) struct Backwards {
+    topic: String,
+    partitions: BTreeMap<u32, Search>,
+    /// How many offsets of each partition the next round reads.
+    round_offsets: u64,
+    left_out: LeftOut,
+}
+
+/// What is left of the search in one partition.
+struct Search {
+    unread: Range<u64>,
+    missing_records: u64,
+}
+
+impl Backwards {
+    /// Starts a search for `count` records in each partition.
+    pub(crate) async fn start(
+        admin: &Admin,
+        topic: &str,
+        partitions: &[u32],
+        count: u64,
+        isolation: IsolationLevel,
+    ) -> Result<Self, CommandError> {
+        Ok(Self::new(topic, &Log::look_up(admin, topic, partitions, isolation, Place::End).await?, count))
+    }
+
+    fn new(topic: &str, logs: &[Log], count: u64) -> Self {
+        let mut left_out = LeftOut::default();
+        let mut partitions = BTreeMap::new();
+        for log in logs {
+            log.note_held_back(topic, &mut left_out);
+            partitions
+                .insert(log.partition, Search { unread: log.start.get()..log.latest.get(), missing_records: count });
+        }
+        Self { topic: topic.to_owned(), partitions, round_offsets: count, left_out }
+    }
+
+    /// Assigns the offsets of the next round; `None` if the search is over.
+    pub(crate) fn next_round(&mut self, mut builder: ConsumerBuilder) -> Option<ConsumerBuilder> {
+        self.partitions.retain(|_, search| search.missing_records > 0 && !search.unread.is_empty());
+        for (partition, Search { unread, .. }) in &mut self.partitions {
+            let end = Offset::new(unread.end);
+            unread.end = unread.end.saturating_sub(self.round_offsets).max(unread.start);
+            builder = builder.assign_until(&self.topic, *partition, Position::Offset(Offset::new(unread.end)), end);
+        }
+        self.round_offsets = self.round_offsets.saturating_mul(4);
+        // Retention may delete old records meanwhile.
+        (!self.partitions.is_empty()).then(|| builder.out_of_range(OutOfRange::Earliest))
+    }
+
+    /// Counts a record of a partition.
+    pub(crate) fn found(&mut self, partition: u32) {
+        if let Some(search) = self.partitions.get_mut(&partition) {
+            search.missing_records = search.missing_records.saturating_sub(1);
+        }
+    }
+
+    /// Returns what open transactions hide from the search.
+    pub(crate) const fn left_out(&self) -> &LeftOut {
+        &self.left_out
+    }
 }

@@ -9,7 +9,7 @@ use super::listing::{Listing, cell};
 use super::task::{details, put_status, task_id};
 use crate::error::CommandError;
 use crate::flags::values;
-use crate::ranges::{LeftOut, PartitionSpan, numbers, resolve, tell_times};
+use crate::ranges::{LeftOut, PartitionSpan, numbers, resolve_all, tell_times};
 use crate::records::format::record_object;
 use crate::session::Connection;
 use crate::terminal::Output;
@@ -75,18 +75,19 @@ impl Scope {
             (Some(filter), Some(times)) => Some(format!("({filter}) && {times}")),
             (filter, times) => filter.map(str::to_owned).or(times),
         };
-        let (mut selections, mut left_out) = (Vec::new(), LeftOut::default());
-        for partition in chosen(&admin.describe_topic(queue.topic()).await?, &numbers(&self.partitions))? {
-            let place = (queue.topic(), partition);
-            let range = resolve(admin, place, range, IsolationLevel::ReadCommitted, &mut left_out).await?;
-            selections.extend(range.map(|range| RecordSelection {
-                partition: Some(partition),
+        let mut left_out = LeftOut::default();
+        let partitions = chosen(&admin.describe_topic(queue.topic()).await?, &numbers(&self.partitions))?;
+        let isolation = IsolationLevel::ReadCommitted;
+        let mut selections = Vec::new();
+        for range in resolve_all(admin, queue.topic(), &partitions, range, isolation, &mut left_out).await? {
+            selections.push(RecordSelection {
+                partition: Some(range.partition),
                 from: Some(range.from),
                 to: range.end.map(Position::Offset),
                 states: states.to_vec(),
                 filter: filter.clone(),
                 member: None,
-            }));
+            });
         }
         left_out.tell(selections.is_empty());
         Ok(selections)
