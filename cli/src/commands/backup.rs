@@ -15,7 +15,7 @@ mod queues;
 pub(crate) mod restore;
 mod restoring;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -23,10 +23,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use serde_json::json;
-use tidelog_client::{
-    Admin, AdminError, Client, ErrorCode, GroupPartition, IsolationLevel, Offset, OutOfRange, Position,
-    TopicDescription,
-};
+use tidelog_client::{Client, IsolationLevel, Offset, OutOfRange, Position, TopicDescription};
 use tidelog_proto::text::parse_size;
 
 use self::manifest::{AMQP_NOTE, BackedUpPartition, GroupOffsets, Manifest};
@@ -39,9 +36,13 @@ use crate::records::Totals;
 use crate::session::{Connection, Interrupt, running};
 use crate::terminal::{ByteCount, Counted, Output, Progress, note};
 use crate::topic_configs::{Cleanup, Configs, config, own_configs, unfinished_restore};
+use crate::views::groups::committed_in;
 use crate::views::offsets::Place;
-use crate::views::partitions::offset_at;
+use crate::views::partitions::{chosen, offsets_at};
 use crate::views::transactions::{HeldBack, held_back};
+
+/// How many partitions are copied at a time. Each has an open file.
+const PARTITIONS_AT_ONCE: usize = 64;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Backup {
@@ -135,8 +136,9 @@ impl Backup {
     /// Copies each partition up to its end offset (exclusive), and completes the backup.
     async fn write(&self, client: &Client, source: &Source, copied: &mut Copied) -> Result<(), CommandError> {
         let mut partitions = Vec::new();
-        for (number, end) in (0..).zip(&source.ends) {
-            partitions.push(self.copy(client, number, *end, copied).await?);
+        let numbers: Vec<u32> = (0..).take(source.ends.len()).collect();
+        for (numbers, ends) in numbers.chunks(PARTITIONS_AT_ONCE).zip(source.ends.chunks(PARTITIONS_AT_ONCE)) {
+            partitions.extend(self.copy(client, numbers, ends, copied).await?);
         }
         let manifest = Manifest {
             topic: self.topic.clone(),
@@ -165,7 +167,7 @@ impl Backup {
         }
         // Read the groups and queues before the log end offsets: consumers keep committing, and no committed offset in
         // the backup may be beyond the copied records.
-        let groups = match committed(&client.admin(), &topic).await {
+        let groups = match committed_in(&client.admin(), &self.topic).await {
             Ok(groups) => groups,
             Err(error) => {
                 note(format_args!("the backup lacks the committed offsets of consumer groups: {error}"));
@@ -173,10 +175,7 @@ impl Backup {
             }
         };
         let queues = SavedQueues::of(client, &topic).await;
-        let mut ends = Vec::new();
-        for partition in &topic.partitions {
-            ends.push(self.offset(client, partition.partition.get(), Place::End).await?);
-        }
+        let ends = self.offsets(client, &chosen(&topic, &[])?, Place::End).await?;
         for HeldBack { offset, transaction } in held_back(&client.admin(), &topic).await {
             note(format_args!(
                 "the backup of {}/{} ends at offset {offset} or earlier, where a transaction is open",
@@ -187,8 +186,8 @@ impl Backup {
         Ok(Source { topic, groups, queues, omits_amqp, ends })
     }
 
-    async fn offset(&self, client: &Client, partition: u32, place: Place) -> Result<Offset, CommandError> {
-        Ok(offset_at(&client.admin(), (&self.topic, partition), place, IsolationLevel::ReadCommitted).await?)
+    async fn offsets(&self, client: &Client, partitions: &[u32], place: Place) -> Result<Vec<Offset>, CommandError> {
+        Ok(offsets_at(&client.admin(), &self.topic, partitions, place, IsolationLevel::ReadCommitted).await?)
     }
 
     /// Creates the directory of the backup, which only its owner can enter, and its parents. Fails if the directory exists.
@@ -202,31 +201,37 @@ impl Backup {
         })
     }
 
-    /// Copies a partition up to `end` (exclusive) into its files, and makes them durable.
+    /// Copies consecutive partitions up to their `ends` (exclusive) into their files, and makes these durable.
     async fn copy(
         &self,
         client: &Client,
-        number: u32,
-        end: Offset,
+        numbers: &[u32],
+        ends: &[Offset],
         copied: &mut Copied,
-    ) -> Result<BackedUpPartition, CommandError> {
-        let mut files = PartitionFiles::create(&self.dir, number, self.file_size)?;
-        let start = self.offset(client, number, Place::Start).await?.min(end);
-        if start < end {
-            // Retention may delete records during the backup. The backup then continues at the new log start offset.
-            let builder = client.consumer().out_of_range(OutOfRange::Earliest);
-            let builder = builder.assign_until(&self.topic, number, Position::Offset(start), end);
-            let mut consumer = builder.build().await?;
-            while let Some(batch) = consumer.next_batch().await.transpose()? {
-                copied.totals.add_batch(&batch)?;
-                let stored = batch.stored().bytes();
-                files.write(batch.stored().header().base_offset(), stored)?;
-                copied.bytes += stored.len() as u64;
-                copied.progress.advance(stored.len() as u64);
-            }
-            drop(consumer.close().await);
+    ) -> Result<Vec<BackedUpPartition>, CommandError> {
+        let starts = self.offsets(client, numbers, Place::Start).await?;
+        let ranges: Vec<_> = starts.into_iter().zip(ends).map(|(start, end)| start.min(*end)..*end).collect();
+        let mut files = Vec::new();
+        // Retention may delete records during the backup. The backup then continues at the new log start offset.
+        let mut builder = client.consumer().out_of_range(OutOfRange::Earliest);
+        for (number, range) in numbers.iter().zip(&ranges) {
+            files.push(PartitionFiles::create(&self.dir, *number, self.file_size)?);
+            builder = builder.assign_until(&self.topic, *number, Position::Offset(range.start), range.end);
         }
-        Ok(BackedUpPartition { start: start.get(), end: end.get(), next_files: files.finish()? })
+        let mut consumer = builder.build().await?;
+        while let Some(batch) = consumer.next_batch().await.transpose()? {
+            copied.totals.add_batch(&batch)?;
+            let stored = batch.stored().bytes();
+            let place = (batch.partition().get() - numbers[0]) as usize;
+            files[place].write(batch.stored().header().base_offset(), stored)?;
+            copied.bytes += stored.len() as u64;
+            copied.progress.advance(stored.len() as u64);
+        }
+        drop(consumer.close().await);
+        let partitions = ranges.into_iter().zip(files).map(|(range, files)| {
+            Ok(BackedUpPartition { start: range.start.get(), end: range.end.get(), next_files: files.finish()? })
+        });
+        partitions.collect()
     }
 }
 
@@ -257,25 +262,4 @@ fn saved_configs(source: &Source) -> Configs {
         configs.insert(key.to_owned(), hold.to_owned());
     }
     configs
-}
-
-/// Returns the offsets that all groups have committed for a topic.
-async fn committed(admin: &Admin, topic: &TopicDescription) -> Result<GroupOffsets, AdminError> {
-    let mut groups = GroupOffsets::new();
-    for group in admin.list_groups().await? {
-        let partitions = match admin.describe_group(&group.group_id).await {
-            Ok(described) => described.partitions,
-            // The group was deleted after it was listed.
-            Err(AdminError::Refused { error, .. }) if error.code == Some(ErrorCode::GroupIdNotFound) => continue,
-            Err(error) => return Err(error),
-        };
-        let offset =
-            |partition: &GroupPartition| Some((partition.partition.get(), partition.committed.as_ref()?.offset.get()));
-        let offsets: BTreeMap<u32, u64> =
-            partitions.iter().filter(|partition| partition.topic_id == topic.id).filter_map(offset).collect();
-        if !offsets.is_empty() {
-            groups.insert(group.group_id, offsets);
-        }
-    }
-    Ok(groups)
 }

@@ -9,14 +9,16 @@ use super::records::Ranges;
 use super::{Loss, Losses};
 use crate::terminal::{Counted, printable};
 use crate::views::error::RequestError;
-use crate::views::groups::{committed, offsets_of};
+use crate::views::groups::{committed_in, logs_of, offsets_of};
 use crate::views::queues;
 
 /// Describes the deletion of a group.
 pub(crate) async fn of_group(admin: &Admin, name: &str, group: GroupDescription) -> Losses {
     let mut losses = Vec::new();
-    for ((topic, partition), offset) in offsets_of(group) {
-        let records = admin.offset_range(&topic, partition).await.ok().and_then(|log| log.lag(offset));
+    let offsets = offsets_of(group);
+    let logs = logs_of(admin, &offsets).await;
+    for (((topic, partition), offset), log) in offsets.into_iter().zip(logs) {
+        let records = log.ok().and_then(|log| log.lag(offset));
         losses.push(Loss::new(
             format_args!("group {name} loses its offset {offset} in {topic}/{partition}, with {} to read", counted(records)),
             json!({ "group": name, "topic": topic, "partition": partition, "offset": offset.get(), "records": records }),
@@ -75,10 +77,9 @@ pub(crate) fn of_unread(group: &str, topic: &str, records: u64) -> Option<Loss> 
 pub(super) async fn unread(admin: &Admin, topic: &str, ranges: &Ranges) -> Vec<Loss> {
     let listed = async {
         let mut losses = Vec::new();
-        for group in admin.list_groups().await? {
-            let offsets = committed(admin, &group.group_id).await?.into_iter().filter(|((name, _), _)| name == topic);
-            let records = offsets.map(|((_, partition), offset)| count_from(ranges, partition, offset.get())).sum();
-            losses.extend(of_unread(&group.group_id, topic, records));
+        for (group, offsets) in committed_in(admin, topic).await? {
+            let records = offsets.into_iter().map(|(partition, offset)| count_from(ranges, partition, offset)).sum();
+            losses.extend(of_unread(&group, topic, records));
         }
         Ok(losses)
     };

@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::json;
 use tidelog_client::{Admin, AdminError, Client, ClusterConfig, ConfigChange, Offset, TopicDescription};
 
@@ -13,9 +12,6 @@ use super::{Loss, Losses, readers};
 use crate::records::clock::now_ms;
 use crate::terminal::{ByteCount, Counted, listed};
 use crate::topic_configs::{Cleanup, Limit, config, config_key};
-
-/// How many partitions are searched at a time.
-const SEARCHES_MAX: usize = 16;
 
 /// Offsets by partition.
 pub(super) type Ranges = BTreeMap<u32, Range<u64>>;
@@ -133,17 +129,26 @@ fn unknown_partitions(topic: &TopicDescription) -> Vec<Loss> {
 
 /// Finds the records that were appended before a time. Retention goes by that time, not by their timestamps.
 async fn appended_before(admin: &Admin, topic: &TopicDescription, time_ms: i64) -> Result<Ranges, AdminError> {
-    let searches = stored(topic).into_iter().map(|(partition, stored)| async move {
-        let mut undecided = stored.clone();
-        let mut probe = stored.start;
-        while !undecided.is_empty() {
-            match admin.lag(topic.name.as_str(), partition, Offset::new(probe)).await?.since_ms {
-                Some(appended_ms) if appended_ms < time_ms => undecided.start = probe + 1,
-                _ => undecided.end = probe,
-            }
-            probe = undecided.start.midpoint(undecided.end);
+    let mut found = stored(topic);
+    let mut undecided = found.clone();
+    // Each round halves the undecided offsets of every partition.
+    loop {
+        undecided.retain(|_, range| !range.is_empty());
+        if undecided.is_empty() {
+            return Ok(found);
         }
-        Ok((partition, stored.start..undecided.start))
-    });
-    stream::iter(searches).buffer_unordered(SEARCHES_MAX).try_collect().await
+        let middle = |range: &Range<u64>| range.start.midpoint(range.end);
+        let probes: Vec<_> = undecided
+            .iter()
+            .map(|(partition, range)| (topic.name.as_str(), *partition, Offset::new(middle(range))))
+            .collect();
+        let places = admin.reader_places(&probes).await;
+        for ((partition, range), place) in undecided.iter_mut().zip(places) {
+            match place?.lag.and_then(|lag| lag.since_ms) {
+                Some(appended_ms) if appended_ms < time_ms => range.start = middle(range) + 1,
+                _ => range.end = middle(range),
+            }
+            found.entry(*partition).and_modify(|found| found.end = range.start);
+        }
+    }
 }

@@ -4,13 +4,19 @@ mod behind;
 
 use std::collections::BTreeMap;
 
-use tidelog_client::{Admin, AdminError, ErrorCode, GroupDescription, IsolationLevel, Offset, OffsetCommit};
+use futures_util::{StreamExt as _, stream};
+use tidelog_client::{
+    Admin, AdminError, ErrorCode, GroupDescription, IsolationLevel, Offset, OffsetCommit, OffsetRange,
+};
 
 pub(crate) use self::behind::{Behind, look_up_all};
 use super::error::RequestError;
 use super::offsets::Place;
-use super::partitions::{chosen, offset_at};
+use super::partitions::{chosen, offsets_at};
 use super::routes::with_marks;
+
+/// How many groups are described at a time. Brokers have no call that describes several.
+const DESCRIBED_AT_ONCE: usize = 32;
 
 /// Offsets by topic and partition.
 pub(crate) type Offsets = BTreeMap<(String, u32), Offset>;
@@ -27,31 +33,62 @@ pub(crate) async fn places(
     numbers: &[u32],
     place: Place,
 ) -> Result<Offsets, RequestError> {
-    let mut partitions: Vec<(String, u32)> = before.keys().cloned().collect();
-    if !topics.is_empty() {
-        partitions.clear();
-        for topic in topics {
-            let numbers = chosen(&admin.describe_topic(topic).await?, numbers)?;
-            partitions.extend(numbers.into_iter().map(|number| (topic.clone(), number)));
-        }
+    let mut partitions = BTreeMap::<&str, Vec<u32>>::new();
+    for (topic, number) in before.keys().filter(|_| topics.is_empty()) {
+        partitions.entry(topic).or_default().push(*number);
+    }
+    for topic in topics {
+        partitions.insert(topic, chosen(&admin.describe_topic(topic).await?, numbers)?);
     }
     let mut targets = Offsets::new();
-    for partition in partitions {
-        let place = match (place, before.get(&partition)) {
-            (Place::AfterStart(count), Some(at)) => Place::Offset(at.get().saturating_add(count)),
-            (Place::BeforeEnd(count), Some(at)) => Place::Offset(at.get().saturating_sub(count)),
+    for (topic, numbers) in partitions {
+        let keys = numbers.iter().map(|number| (topic.to_owned(), *number));
+        match place {
             // +N and -N are relative to the committed offset, so skip a partition that has none.
-            (Place::AfterStart(_) | Place::BeforeEnd(_), None) => continue,
-            (place, _) => place,
-        };
-        let at = |place, isolation| offset_at(admin, (&partition.0, partition.1), place, isolation);
-        let start = at(Place::Start, IsolationLevel::ReadUncommitted).await?;
-        let end = at(Place::End, IsolationLevel::ReadUncommitted).await?;
-        // The end stops before an open transaction, so that the group misses none of its records.
-        let offset = at(place, IsolationLevel::ReadCommitted).await?.clamp(start, end);
-        targets.insert(partition, offset);
+            Place::AfterStart(count) | Place::BeforeEnd(count) => {
+                let moved = if place == Place::AfterStart(count) { u64::saturating_add } else { u64::saturating_sub };
+                let committed = keys.filter_map(|key| before.get_key_value(&key));
+                targets.extend(committed.map(|(key, at)| (key.clone(), Offset::new(moved(at.get(), count)))));
+            }
+            _ => {
+                // The end stops before an open transaction, so that the group misses none of its records.
+                let offsets = offsets_at(admin, topic, &numbers, place, IsolationLevel::ReadCommitted).await?;
+                targets.extend(keys.zip(offsets));
+            }
+        }
+    }
+    let logs = logs_of(admin, &targets).await;
+    for (target, log) in targets.values_mut().zip(logs) {
+        let log = log?;
+        *target = log.high_watermark.min(*target).max(log.log_start_offset);
     }
     Ok(targets)
+}
+
+/// Looks up the readable range of the partition of each offset, in their order.
+pub(crate) async fn logs_of(admin: &Admin, offsets: &Offsets) -> Vec<Result<OffsetRange, AdminError>> {
+    let partitions: Vec<_> = offsets.keys().map(|(topic, partition)| (topic.as_str(), *partition)).collect();
+    admin.offset_ranges(&partitions).await
+}
+
+/// Returns the committed offsets of all groups that have some in a topic, by group and partition.
+///
+/// # Errors
+/// The groups cannot be listed, or one of them cannot be described.
+pub(crate) async fn committed_in(
+    admin: &Admin,
+    topic: &str,
+) -> Result<BTreeMap<String, BTreeMap<u32, u64>>, RequestError> {
+    let listed = admin.list_groups().await?.into_iter().filter(|group| group.offset_count > 0);
+    let lookups = listed.map(|group| async move { (committed(admin, &group.group_id).await, group.group_id) });
+    let mut answers = stream::iter(lookups).buffer_unordered(DESCRIBED_AT_ONCE);
+    let mut groups = BTreeMap::<_, BTreeMap<_, _>>::new();
+    while let Some((offsets, group)) = answers.next().await {
+        for ((_, partition), offset) in offsets?.into_iter().filter(|((name, _), _)| name == topic) {
+            groups.entry(group.clone()).or_default().insert(partition, offset.get());
+        }
+    }
+    Ok(groups)
 }
 
 /// Commits offsets for a group, after the same checks as `group seek`.

@@ -15,6 +15,7 @@ use tokio::time::timeout;
 
 pub(crate) use self::replication::{Group, Replication, some_of};
 use super::brokers::ANSWER_TIMEOUT;
+use super::partitions::describe_listed;
 use super::text::{ByteCount, Counted, listed};
 use crate::records::clock::now_ms;
 
@@ -225,8 +226,8 @@ async fn check_topics(admin: &Admin, findings: &mut Findings, replication: &mut 
         }
     };
     let mut is_complete = true;
-    for topic in topics {
-        match admin.describe_topic(topic.name.as_str()).await {
+    for (topic, described) in topics.iter().zip(describe_listed(admin, &topics).await) {
+        match described {
             Ok(described) => {
                 findings.partition_count += described.partitions.len();
                 for partition in described.partitions {

@@ -2,7 +2,7 @@
 
 use std::iter::zip;
 
-use tidelog_client::{Admin, IsolationLevel, Offset, OffsetSpec, TopicDescription};
+use tidelog_client::{Admin, AdminError, IsolationLevel, Offset, OffsetSpec, TopicDescription, TopicListing};
 
 use super::error::RequestError;
 use super::offsets::Place;
@@ -23,6 +23,15 @@ pub(crate) fn chosen(topic: &TopicDescription, asked: &[u32]) -> Result<Vec<u32>
     numbers.sort_unstable();
     numbers.dedup();
     Ok(numbers)
+}
+
+/// Describes listed topics, in their order.
+pub(crate) async fn describe_listed(
+    admin: &Admin,
+    topics: &[TopicListing],
+) -> Vec<Result<TopicDescription, AdminError>> {
+    let names: Vec<&str> = topics.iter().map(|topic| topic.name.as_str()).collect();
+    admin.describe_topics(&names).await
 }
 
 /// Resolves a place to its current offset.

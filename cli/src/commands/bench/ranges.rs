@@ -1,10 +1,12 @@
 //! The offsets that the consumers of a benchmark read.
 
-use tidelog_client::{Client, Consumer, IsolationLevel, Offset, OffsetSpec, Position};
+use tidelog_client::{Client, Consumer, IsolationLevel, Position};
 
 use super::clients::{Range, shares};
 use super::load::BenchTopic;
 use crate::error::CommandError;
+use crate::views::offsets::Place;
+use crate::views::partitions::offsets_at;
 
 /// Lists the partitions that have records.
 pub(super) async fn filled(topic: &BenchTopic) -> Result<Vec<Range>, CommandError> {
@@ -30,14 +32,10 @@ pub(super) async fn consumers(readers: &[Client], topic: &BenchTopic) -> Result<
 
 /// Returns the current range of each partition.
 async fn ranges(topic: &BenchTopic) -> Result<Vec<Range>, CommandError> {
+    let partitions: Vec<_> = (0..topic.partition_count()).collect();
     let admin = topic.client.admin();
-    let mut ranges = Vec::new();
-    for partition in 0..topic.partition_count() {
-        let offset = async |spec| -> Result<Offset, CommandError> {
-            Ok(admin.list_offset(topic.name(), partition, spec).await?.offset.unwrap_or(Offset::ZERO))
-        };
-        let latest = OffsetSpec::Latest(IsolationLevel::ReadCommitted);
-        ranges.push((partition, offset(OffsetSpec::Earliest).await?, offset(latest).await?));
-    }
-    Ok(ranges)
+    let at = |place| offsets_at(&admin, topic.name(), &partitions, place, IsolationLevel::ReadCommitted);
+    let starts = at(Place::Start).await?;
+    let ends = at(Place::End).await?;
+    Ok((0..).zip(starts).zip(ends).map(|((partition, start), end)| (partition, start, end)).collect())
 }

@@ -15,6 +15,7 @@ use crate::terminal::{Output, Table};
 use crate::topic_configs::own_configs;
 use crate::views::error::UNIMPLEMENTED;
 use crate::views::health::is_deleted;
+use crate::views::partitions::describe_listed;
 use crate::views::text::listed;
 
 /// The only config of a cluster that is no default of topics.
@@ -111,8 +112,9 @@ async fn losses(client: &Client, before: &[ClusterConfig], changed: &[ClusterCon
         let text = format!("groups lose their offsets after {minutes} min without members");
         losses.push(Loss::new(text, json!({ "records": null })));
     }
-    for topic in client.admin().list_topics(false).await? {
-        let own = match client.admin().describe_topic(topic.name.as_str()).await {
+    let topics = client.admin().list_topics(false).await?;
+    for (topic, described) in topics.iter().zip(describe_listed(&client.admin(), &topics).await) {
+        let own = match described {
             Err(error) if is_deleted(&error) => continue,
             described => own_configs(&described?),
         };

@@ -7,6 +7,7 @@ use crate::error::{CommandError, UsageError};
 use crate::session::ANSWER_TIMEOUT;
 use crate::views::error::RequestError;
 use crate::views::health::is_deleted;
+use crate::views::partitions::describe_listed;
 
 /// Parses a partition written as `topic/number`.
 pub(crate) fn named_partition(text: &str) -> Result<(&str, u32), UsageError> {
@@ -52,9 +53,9 @@ pub(super) async fn answers(admin: &Admin, broker: BrokerId) -> bool {
 /// Lists all partitions, each with the name of its topic.
 pub(super) async fn partitions(admin: &Admin) -> Result<Vec<(String, PartitionDescription)>, AdminError> {
     let mut all = Vec::new();
-    for topic in admin.list_topics(true).await? {
-        match admin.describe_topic(topic.name.as_str()).await {
-            Ok(described) => all.extend(described.partitions.into_iter().map(|it| (topic.name.to_string(), it))),
+    for described in describe_listed(admin, &admin.list_topics(true).await?).await {
+        match described {
+            Ok(topic) => all.extend(topic.partitions.into_iter().map(|it| (topic.name.to_string(), it))),
             Err(error) if is_deleted(&error) => {}
             Err(error) => return Err(error),
         }

@@ -19,6 +19,7 @@ use crate::error::CommandError;
 use crate::options::{Options, Outcome};
 use crate::session::{ANSWER_TIMEOUT, Brokers, Connection, Interrupt, running};
 use crate::terminal::{ByteCount, Output, OutputFormat, Table, or_dash};
+use crate::views::partitions::describe_listed;
 use crate::views::queues::{Queues, Summary};
 
 /// Outside full-screen mode, the tables of topics, groups and queues each show at most this many rows.
@@ -102,11 +103,9 @@ impl Snapshot {
         let admin = client.admin();
         let brokers = Brokers::ask(&admin, ANSWER_TIMEOUT).await?;
         let brokers_at = Instant::now();
-        let mut topics = Vec::new();
-        for topic in admin.list_topics(false).await? {
-            // Ignore errors, because the topic may have been deleted since it was listed.
-            topics.extend(admin.describe_topic(topic.name.as_str()).await.ok());
-        }
+        let described = describe_listed(&admin, &admin.list_topics(false).await?).await;
+        // Ignore errors, because a topic may have been deleted since it was listed.
+        let topics: Vec<_> = described.into_iter().flatten().collect();
         let latest = OffsetSpec::Latest(IsolationLevel::ReadUncommitted);
         let partitions = topics.iter().flat_map(|topic| {
             topic.partitions.iter().map(|partition| (topic.name.to_string(), partition.partition.get()))

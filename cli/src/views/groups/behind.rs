@@ -2,15 +2,11 @@
 
 use std::fmt;
 
-use futures_util::{StreamExt, stream};
 use tidelog_client::{Admin, AdminError, GroupDescription, GroupPartition, Lag, Offset, OffsetCheck, ReaderPlace};
 
 use crate::records::clock::now_ms;
 use crate::views::error::Resume;
 use crate::views::text::Counted;
-
-/// The maximum number of partitions whose lag is looked up in parallel.
-const LOOKUPS_MAX: usize = 16;
 
 /// The lag counts as steady if it changes by at most this many milliseconds.
 const STEADY_MS: u64 = 1_000;
@@ -30,24 +26,25 @@ pub(crate) struct Behind {
 /// Looks up the lag for each entry of `group.partitions`, in the same order. The lag is `None` for a partition without
 /// a committed offset.
 pub(crate) async fn look_up_all(admin: &Admin, group: &GroupDescription) -> Vec<Result<Option<Behind>, AdminError>> {
-    let lookups: Vec<_> = group.partitions.iter().map(|partition| look_up(admin, partition)).collect();
-    stream::iter(lookups).buffered(LOOKUPS_MAX).collect().await
-}
-
-async fn look_up(admin: &Admin, partition: &GroupPartition) -> Result<Option<Behind>, AdminError> {
-    let (Some(topic), Some(committed)) = (&partition.topic, &partition.committed) else { return Ok(None) };
-    let number = partition.partition.get();
-    let place = admin.reader_place(topic.as_str(), number, committed.offset).await?;
+    let readers: Vec<_> = group.partitions.iter().flat_map(readers_of).collect();
+    let mut places = admin.reader_places(&readers).await.into_iter();
     let age =
         |lag: Lag, at_ms: i64| lag.since_ms.map_or(0, |since_ms| at_ms.saturating_sub(since_ms).max(0).unsigned_abs());
-    let earlier_ms = match partition.earlier {
-        Some((offset, time_ms)) => {
-            let earlier = admin.reader_place(topic.as_str(), number, offset).await?;
-            earlier.lag.map(|lag| age(lag, time_ms))
-        }
-        None => None,
-    };
-    Ok(Some(Behind { place, behind_ms: place.lag.map(|lag| age(lag, now_ms())), earlier_ms }))
+    let lags = group.partitions.iter().map(|partition| {
+        let own: Vec<_> = places.by_ref().take(readers_of(partition).len()).collect();
+        let own = own.into_iter().collect::<Result<Vec<_>, AdminError>>()?;
+        let earlier = own.get(1).and_then(|place| place.lag).zip(partition.earlier);
+        let earlier_ms = earlier.map(|(lag, (_, time_ms))| age(lag, time_ms));
+        Ok(own.first().map(|&place| Behind { place, behind_ms: place.lag.map(|lag| age(lag, now_ms())), earlier_ms }))
+    });
+    lags.collect()
+}
+
+/// Returns the committed offset of a partition and then the earlier one, as far as they are known.
+fn readers_of(partition: &GroupPartition) -> Vec<(&str, u32, Offset)> {
+    let (Some(topic), Some(committed)) = (&partition.topic, &partition.committed) else { return Vec::new() };
+    let offsets = std::iter::once(committed.offset).chain(partition.earlier.map(|(offset, _)| offset));
+    offsets.map(|offset| (topic.as_str(), partition.partition.get(), offset)).collect()
 }
 
 impl Behind {

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::unsettled;
 use crate::records::clock::clock;
 use crate::views::error::RequestError;
-use crate::views::groups::{Offsets, places};
+use crate::views::groups::{Offsets, logs_of, places};
 use crate::views::offsets::Place;
 
 /// Parses the position at which a new queue starts reading its topic.
@@ -65,8 +65,11 @@ pub(crate) async fn plan(
     let before: Offsets = partitions.iter().map(|it| (key(it), Offset::new(it.first_unsettled_offset))).collect();
     let mut targets = places(admin, &before, &[], &[], to).await?;
     // A purge includes the records behind an open transaction, so the broker waits for that one.
-    for ((topic, partition), target) in targets.iter_mut().filter(|_| to == Place::End) {
-        *target = admin.offset_range(topic, *partition).await?.high_watermark;
+    if to == Place::End {
+        let logs = logs_of(admin, &targets).await;
+        for (target, log) in targets.values_mut().zip(logs) {
+            *target = log?.high_watermark;
+        }
     }
     let planned = |partition: &QueuePartition| {
         let to = targets.get(&key(partition))?.get();
