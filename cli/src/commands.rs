@@ -26,6 +26,7 @@ use clap::Subcommand;
 use crate::error::CommandError;
 use crate::options::{Options, Outcome};
 use crate::session::Connection;
+use crate::terminal::warnings::show_client_warnings;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -158,6 +159,9 @@ pub(crate) enum Command {
 impl Command {
     /// Runs the command. `program` returns the definition of the whole command line.
     pub(crate) fn run(self, options: Options, program: fn() -> clap::Command) -> Result<Outcome, CommandError> {
+        if matches!(self, Self::Consume(_) | Self::Replay(_) | Self::Route(_) | Self::Backup(_) | Self::Queue(_)) {
+            show_client_warnings();
+        }
         match self {
             Self::Demo(command) => command.run(options),
             Self::Dev(command) => command.run(options),

@@ -7,6 +7,7 @@ pub(crate) mod output;
 mod progress;
 mod table;
 pub(crate) mod unoptimised;
+pub(crate) mod warnings;
 
 pub(crate) use self::exit_status::ExitStatus;
 pub(crate) use self::local_time::LocalTimestamp;
