@@ -1,0 +1,19 @@
+//! Errors of `tidelog amqp`.
+
+use std::io;
+use std::path::PathBuf;
+
+/// The error of a command for AMQP.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AmqpError {
+    /// A file of definitions cannot be imported.
+    #[error("{path}: {problem}; nothing was changed")]
+    Definitions { path: PathBuf, problem: String },
+    #[error("no answer to AMQP at {address}: {error}; check that the broker runs, and that its config amqp is on")]
+    Unreachable { address: String, error: io::Error },
+    /// The broker has refused a request.
+    #[error("{reason}")]
+    Refused { reason: String },
+    #[error("the import has stopped at {place}: {error}; what came before is imported, and the command can be repeated")]
+    Stopped { place: String, error: Box<Self> },
+}
