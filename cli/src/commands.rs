@@ -89,7 +89,7 @@ pub(crate) enum Command {
     /// Manage queues, consume their records one by one, submit tasks, and redrive dead letters.
     #[command(subcommand)]
     Queue(Box<queue::QueueCommand>),
-    /// List the exchanges, queues and bindings of AMQP (RabbitMQ) clients.
+    /// Manage the definitions, policies and connections of AMQP (RabbitMQ) clients.
     #[command(subcommand)]
     Amqp(Box<amqp::AmqpCommand>),
     /// List and describe transactions, and end those that hold back consumers.

@@ -1,5 +1,6 @@
 //! Errors of commands, with their remedies.
 
+mod amqp;
 mod backup;
 mod cluster;
 mod context;
@@ -27,6 +28,7 @@ use tidelog_proto::text::Counted;
 use tidelog_server::BrokerError;
 use tidelog_server::config::ConfigError;
 
+pub(crate) use self::amqp::AmqpError;
 pub(crate) use self::backup::BackupError;
 pub(crate) use self::cluster::ClusterError;
 pub(crate) use self::context::ContextError;
@@ -113,6 +115,8 @@ pub(crate) enum CommandError {
     QueueCommand(#[from] QueueCommandError),
     #[error("{0}")]
     Backup(#[from] BackupError),
+    #[error("{0}")]
+    Amqp(#[from] AmqpError),
     #[error("topic {topic} has no records; to produce some, run: tidelog bench produce --topic {topic} --keep")]
     NothingToRead { topic: String },
     #[error("{} not stored; the first error: {error}", Counted(*.failed, "record was", "records were"))]
