@@ -6,22 +6,20 @@ use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use clap::Args;
-use tidelog_client::{
-    AutoCommit, Client, Consumer, ConsumerBuilder, Filter, IsolationLevel, Offset, OutOfRange, Position,
-};
+use tidelog_client::{AutoCommit, Client, Consumer, ConsumerBuilder, Filter, IsolationLevel, OutOfRange, Position};
 
 use self::copying::{Copying, End, Last};
 use crate::error::{CommandError, Interrupted, UsageError};
 use crate::flags::values;
 use crate::options::{Options, Outcome};
-use crate::ranges::{LeftOut, PartitionSpan, from_last_record, numbers, resolve, tell_times};
+use crate::ranges::{Backwards, LeftOut, PartitionSpan, numbers, resolve_readable, tell_times};
 use crate::records::RunError;
 use crate::records::format::{FormatParts, OutputRecord};
 use crate::records::output::RecordOutput;
 use crate::session::{Connection, Interrupt, running};
 use crate::terminal::{Counted, output_record};
 use crate::views::offsets::{OffsetRange, Place};
-use crate::views::partitions::{chosen, offset_at};
+use crate::views::partitions::chosen;
 
 /// The largest value of `--last`. It is limited because the records stay in memory until all partitions are read.
 const LAST_MAX: i64 = 100_000;
@@ -178,38 +176,28 @@ impl Consume {
     /// Writes the `count` newest records, counted across all selected partitions.
     async fn write_last(&self, client: &Client, count: u32, output: &mut RecordOutput) -> Result<(), CommandError> {
         let mut last = Last::new(count as usize);
-        for topic in &self.topics {
-            let described = client.admin().describe_topic(topic).await?;
-            for partition in chosen(&described, &numbers(&self.partitions))? {
-                self.read_last(client, (topic, partition), count, &mut last).await?;
+        let admin = client.admin();
+        for topic in self.distinct_topics() {
+            let partitions = chosen(&admin.describe_topic(topic).await?, &numbers(&self.partitions))?;
+            let mut backwards =
+                Backwards::start(&admin, topic, &partitions, u64::from(count), self.isolation()).await?;
+            let builder = || self.filtered(client.consumer().isolation_level(self.isolation()), None);
+            // One round may not be enough, because offsets can have gaps and the filter can reject records.
+            while let Some(builder) = backwards.next_round(builder()) {
+                let mut consumer = builder.build().await?;
+                while let Some(record) = consumer.next().await.transpose()? {
+                    backwards.found(record.partition.get());
+                    last.add(record);
+                }
             }
+            backwards.left_out().tell(false);
         }
         Ok(last.write(output)?)
     }
 
-    /// Reads a partition backwards from its end in offset ranges of growing size. One range may not be enough, because
-    /// offsets can have gaps and the filter can reject records.
-    async fn read_last(
-        &self,
-        client: &Client,
-        (topic, partition): (&str, u32),
-        count: u32,
-        last: &mut Last,
-    ) -> Result<(), CommandError> {
-        let admin = client.admin();
-        let at = |place| offset_at(&admin, (topic, partition), place, self.isolation());
-        let (start, mut end) = (at(Place::Start).await?.get(), at(Place::End).await?.get());
-        let (mut piece, mut found) = (u64::from(count), 0);
-        while start < end && found < count as usize {
-            let from = end.saturating_sub(piece).max(start);
-            let builder = self.filtered(client.consumer().isolation_level(self.isolation()), None);
-            let builder = builder.assign_until(topic, partition, Position::Offset(Offset::new(from)), Offset::new(end));
-            // Retention may delete old records meanwhile.
-            found += last.read(builder.out_of_range(OutOfRange::Earliest).build().await?).await?;
-            (end, piece) = (from, piece.saturating_mul(4));
-        }
-        last.keep_newest();
-        Ok(())
+    fn distinct_topics(&self) -> impl Iterator<Item = &str> {
+        let topics = self.topics.iter().enumerate().filter(|(place, topic)| !self.topics[..*place].contains(topic));
+        topics.map(|(_, topic)| topic.as_str())
     }
 
     const fn isolation(&self) -> IsolationLevel {
@@ -225,18 +213,19 @@ impl Consume {
         let admin = client.admin();
         let builder = client.consumer().isolation_level(isolation);
         let mut builder = self.filtered(builder, self.offsets.time_filter());
-        let (mut is_empty, mut left_out) = (true, LeftOut::default());
-        let topics = self.topics.iter().enumerate().filter(|(place, topic)| !self.topics[..*place].contains(topic));
-        for (_, topic) in topics {
-            for partition in chosen(&admin.describe_topic(topic).await?, &numbers(&self.partitions))? {
-                let offsets = from_last_record(client, (topic, partition), self.offsets, isolation).await?;
-                let range = resolve(&admin, (topic, partition), offsets, isolation, &mut left_out).await?;
-                let Some(range) = range else { continue };
+        let mut is_empty = true;
+        let mut left_out = LeftOut::default();
+        for topic in self.distinct_topics() {
+            let partitions = chosen(&admin.describe_topic(topic).await?, &numbers(&self.partitions))?;
+            for range in resolve_readable(client, topic, &partitions, self.offsets, isolation, &mut left_out).await? {
                 is_empty = false;
                 builder = match range.end {
                     Some(end) => builder.assign_until(range.topic, range.partition, range.from, end),
                     None => builder.assign([(range.topic, range.partition, range.from)]),
                 };
+            }
+            if self.offsets.to.is_none() && self.partitions.is_empty() {
+                builder = builder.follow(topic, Position::Start);
             }
         }
         left_out.tell(is_empty);

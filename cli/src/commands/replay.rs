@@ -21,7 +21,7 @@ use self::replaying::{Break, Merge, Pacer, PartitionState, Rate, ReplayState, Re
 use crate::error::{CommandError, ReplayError, UsageError};
 use crate::flags::values;
 use crate::options::{Options, Outcome};
-use crate::ranges::{LeftOut, PartitionSpan, numbers, resolve, tell_times};
+use crate::ranges::{LeftOut, PartitionSpan, numbers, resolve_all, tell_times};
 use crate::records::Totals;
 use crate::records::format::FormatParts;
 use crate::records::output::closed;
@@ -192,14 +192,13 @@ impl Replay {
             }
             return Ok(state);
         }
-        let (mut partitions, mut left_out) = (Vec::new(), LeftOut::default());
-        for partition in chosen(&topic, &asked)? {
-            let isolation = IsolationLevel::ReadCommitted;
-            let range = resolve(&admin, (&self.topic, partition), range, isolation, &mut left_out).await?;
-            if let Some(range) = range
-                && let (Position::Offset(next), Some(end)) = (range.from, range.end)
-            {
-                partitions.push(PartitionState { partition, next, end, copied: None });
+        let mut partitions = Vec::new();
+        let mut left_out = LeftOut::default();
+        let isolation = IsolationLevel::ReadCommitted;
+        for range in resolve_all(&admin, &self.topic, &chosen(&topic, &asked)?, range, isolation, &mut left_out).await?
+        {
+            if let (Position::Offset(next), Some(end)) = (range.from, range.end) {
+                partitions.push(PartitionState { partition: range.partition, next, end, copied: None });
             }
         }
         left_out.tell(partitions.is_empty());

@@ -14,12 +14,16 @@ pub(super) struct End {
 
 /// Returns the ends of all partitions, including the records of open transactions.
 pub(super) async fn list(admin: &Admin, topics: &[TopicListing]) -> Result<Vec<End>, AdminError> {
-    let (mut ends, latest) = (Vec::new(), OffsetSpec::Latest(IsolationLevel::ReadUncommitted));
+    let mut ends = Vec::new();
     for topic in topics {
         for partition in 0..topic.partition_count {
-            let offset = admin.list_offset(topic.name.as_str(), partition, latest).await?.offset;
-            ends.push(End { topic: topic.name.clone(), topic_id: topic.id, partition, offset });
+            ends.push(End { topic: topic.name.clone(), topic_id: topic.id, partition, offset: None });
         }
+    }
+    let latest = OffsetSpec::Latest(IsolationLevel::ReadUncommitted);
+    let queries: Vec<_> = ends.iter().map(|end| (end.topic.to_string(), end.partition, latest)).collect();
+    for (end, listed) in ends.iter_mut().zip(admin.list_offsets(queries).await) {
+        end.offset = listed?.offset;
     }
     Ok(ends)
 }

@@ -41,18 +41,8 @@ impl Resumption<'_> {
             return self.adopt(offsets).await;
         }
         let name = self.route.name.clone();
-        let mut marks = Vec::new();
-        for offset in &offsets {
-            let Some(mark) = RouteMark::parse(&offset.metadata) else { continue };
-            // An offset at the log start skips nothing, whatever it belongs to.
-            if mark.topic_id != self.mark.topic_id
-                && offset.offset
-                    > self.source.admin().offset_range(&offset.topic, offset.partition).await?.log_start_offset
-            {
-                return Err(RouteError::OtherTarget { name, topic: mark.topic, topic_id: mark.topic_id }.into());
-            }
-            marks.push(mark);
-        }
+        self.check_other_targets(&offsets).await?;
+        let marks: Vec<_> = offsets.iter().filter_map(|offset| RouteMark::parse(&offset.metadata)).collect();
         if marks.is_empty() {
             let was_read = offsets.iter().any(|it| it.metadata != UNREAD_GROUP);
             // The caller has checked that any members are processes of this route.
@@ -69,6 +59,22 @@ impl Resumption<'_> {
             note(format_args!(
                 "route {name} had another filter; the new one applies only to records that it has not passed"
             ));
+        }
+        Ok(())
+    }
+
+    /// Refuses offsets that are marked with another target.
+    async fn check_other_targets(&self, offsets: &[OffsetCommit]) -> Result<(), CommandError> {
+        let marked = offsets.iter().filter_map(|offset| Some((offset, RouteMark::parse(&offset.metadata)?)));
+        let others: Vec<_> = marked.filter(|(_, mark)| mark.topic_id != self.mark.topic_id).collect();
+        let partitions: Vec<_> = others.iter().map(|(offset, _)| (offset.topic.as_str(), offset.partition)).collect();
+        let logs = self.source.admin().offset_ranges(&partitions).await;
+        for ((offset, mark), log) in others.into_iter().zip(logs) {
+            // An offset at the log start skips nothing, whatever it belongs to.
+            if offset.offset > log?.log_start_offset {
+                let name = self.route.name.clone();
+                return Err(RouteError::OtherTarget { name, topic: mark.topic, topic_id: mark.topic_id }.into());
+            }
         }
         Ok(())
     }
@@ -93,10 +99,10 @@ impl Resumption<'_> {
         if self.route.skip_existing {
             return Ok(false);
         }
-        let mut logs = Vec::new();
-        for partition in &self.target.partitions {
-            logs.push(self.target_client.admin().offset_range(&self.route.into, partition.partition.get()).await?);
-        }
+        let topic = self.route.into.as_str();
+        let partitions: Vec<_> = self.target.partitions.iter().map(|it| (topic, it.partition.get())).collect();
+        let logs = self.target_client.admin().offset_ranges(&partitions).await;
+        let logs = logs.into_iter().collect::<Result<Vec<_>, _>>()?;
         if logs.iter().all(|log| log.high_watermark == Offset::ZERO) {
             let search = async { self.passed(offsets, u64::MAX).await?.next().await?.ok() };
             return Ok(matches!(timeout(SEARCH_TIMEOUT, search).await, Ok(Some(_))));

@@ -1,6 +1,6 @@
 //! Finds the newest records across several partitions, for `--last`.
 
-use tidelog_client::{ConsumedRecord, Consumer};
+use tidelog_client::ConsumedRecord;
 
 use crate::records::RunError;
 use crate::records::output::RecordOutput;
@@ -18,24 +18,16 @@ impl Last {
         Self { count, records: Vec::new() }
     }
 
-    /// Reads a range of offsets to its end, and returns how many of its newest records were added.
-    ///
-    /// # Errors
-    /// The consumer stops.
-    pub(crate) async fn read(&mut self, mut consumer: Consumer) -> Result<usize, RunError> {
-        let before = self.records.len();
-        while let Some(record) = consumer.next().await {
-            self.records.push(record?);
-            if self.records.len() >= before + 2 * self.count {
-                // Drop the older records to bound memory: a range may hold far more records than were requested.
-                self.records.drain(before..before + self.count);
-            }
+    /// Adds a record, and drops older ones to bound the memory.
+    pub(crate) fn add(&mut self, record: ConsumedRecord) {
+        self.records.push(record);
+        if self.records.len() >= 2 * self.count {
+            self.keep_newest();
         }
-        Ok(self.records.len() - before)
     }
 
     /// Orders the records by timestamp, and drops all but the newest.
-    pub(crate) fn keep_newest(&mut self) {
+    fn keep_newest(&mut self) {
         self.records.sort_by_key(|record| (record.timestamp_ms, record.partition, record.offset));
         self.records.drain(..self.records.len().saturating_sub(self.count));
     }
@@ -44,7 +36,8 @@ impl Last {
     ///
     /// # Errors
     /// The output cannot be written.
-    pub(crate) fn write(&self, output: &mut RecordOutput) -> Result<(), RunError> {
+    pub(crate) fn write(mut self, output: &mut RecordOutput) -> Result<(), RunError> {
+        self.keep_newest();
         self.records.iter().try_for_each(|record| output.write(record))?;
         output.flush()
     }
