@@ -7,6 +7,7 @@ pub(crate) mod broker;
 pub(crate) mod cluster;
 pub(crate) mod consume;
 pub(crate) mod context;
+pub(crate) mod definitions;
 pub(crate) mod demo;
 pub(crate) mod dev;
 pub(crate) mod group;
@@ -63,6 +64,8 @@ pub(crate) enum Command {
     Consume(Box<consume::Consume>),
     Replay(Box<replay::Replay>),
     Route(Box<route::Route>),
+    Export(Box<definitions::Export>),
+    Apply(Box<definitions::Apply>),
     /// Back up a topic to a directory. Clients can keep using the topic.
     ///
     /// The backup ends at the current log end offsets. Each partition is written to a file in Kafka's log format; a
@@ -171,6 +174,8 @@ impl Command {
             Self::Consume(command) => command.run(options),
             Self::Replay(command) => command.run(options),
             Self::Route(command) => command.run(options),
+            Self::Export(command) => command.run(options),
+            Self::Apply(command) => command.run(options),
             Self::Backup(command) => command.run(options),
             Self::Restore(command) => command.run(options),
             Self::Group(command) => command.run(options),

@@ -4,6 +4,7 @@ mod amqp;
 mod backup;
 mod cluster;
 mod context;
+mod definitions;
 mod dev;
 pub(crate) mod interrupted;
 mod queue;
@@ -32,6 +33,7 @@ pub(crate) use self::amqp::AmqpError;
 pub(crate) use self::backup::BackupError;
 pub(crate) use self::cluster::ClusterError;
 pub(crate) use self::context::ContextError;
+pub(crate) use self::definitions::DefinitionsError;
 pub(crate) use self::dev::DevError;
 pub(crate) use self::interrupted::Interrupted;
 pub(crate) use self::queue::QueueCommandError;
@@ -78,6 +80,8 @@ pub(crate) enum CommandError {
     Context(#[from] ContextError),
     #[error("{0}")]
     Dev(#[from] DevError),
+    #[error("{0}")]
+    Definitions(#[from] DefinitionsError),
     #[error("{0}")]
     Cluster(#[from] ClusterError),
     #[error("{0}")]

@@ -23,6 +23,13 @@ pub mod data_plane {
     pub use tidelog_broker::data_plane::{DataPlane, DiskShortage};
 }
 
+/// The brokers' checks of configs and schedules, for commands that check a file before they change anything.
+#[doc(hidden)]
+pub mod definitions {
+    pub use tidelog_broker::schedules::definition::{canonical_schedule, check_task_size, next_ticks};
+    pub use tidelog_raft::metadata::{QueueConfigs, TopicConfigs, canonical_config, canonical_queue_config};
+}
+
 /// The calls that read records and find offsets.
 pub mod fetch {
     pub use tidelog_grpc::services::broker::{fetch as serve, serve_own_records as serve_records};

@@ -14,6 +14,8 @@ pub(crate) enum AmqpError {
     /// The broker has refused a request.
     #[error("{reason}")]
     Refused { reason: String },
-    #[error("the import has stopped at {place}: {error}; what came before is imported, and the command can be repeated")]
+    #[error(
+        "the import has stopped at {place}: {error}; what came before is imported, and the command can be repeated"
+    )]
     Stopped { place: String, error: Box<Self> },
 }

@@ -8,6 +8,7 @@ use tidelog_client::{Admin, Client, GroupDescription, Queue, QueueError};
 use super::records::Ranges;
 use super::{Loss, Losses};
 use crate::terminal::{Counted, printable};
+use crate::topic_configs::Limit;
 use crate::views::error::RequestError;
 use crate::views::groups::{committed_in, logs_of, offsets_of};
 use crate::views::queues;
@@ -100,6 +101,22 @@ pub(super) async fn unsettled(client: &Client, topic: &str, ranges: &Ranges) -> 
         Ok(losses)
     };
     listed.await.unwrap_or_else(|error: QueueError| vec![unknown("queues", topic, error)])
+}
+
+/// Checks whether a queue may expire, drop or skip more records with the new value of a config. An empty value stands for
+/// the default.
+pub(crate) fn may_be_stricter(key: &str, old: &str, new: &str) -> bool {
+    match key {
+        "ttl_ms" | "length_max" | "filter" if new.is_empty() || new == queues::NONE => false,
+        "ttl_ms" | "length_max" | "attempts_max" | "retention_hold_ms" => {
+            Limit::parse(key, new) < Limit::parse(key, old)
+        }
+        "filter" => new != old,
+        "on_expiry" => new != old && new == "drop",
+        "on_overflow" => new != old && old == "refuse",
+        "on_disk_low" => new != old && old == "hold",
+        _ => false,
+    }
 }
 
 pub(crate) fn counted(records: Option<u64>) -> String {

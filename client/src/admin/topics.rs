@@ -293,9 +293,21 @@ impl Admin {
     /// # Errors
     /// If the topic does not exist or already has at least `partition_count` partitions, or no broker answers.
     pub async fn create_partitions(&self, topic: &str, partition_count: u32) -> Result<(), AdminError> {
+        self.grow(topic, partition_count, false).await
+    }
+
+    /// Checks whether partitions can be added, without adding them.
+    ///
+    /// # Errors
+    /// See [`Admin::create_partitions`].
+    pub async fn check_partitions(&self, topic: &str, partition_count: u32) -> Result<(), AdminError> {
+        self.grow(topic, partition_count, true).await
+    }
+
+    async fn grow(&self, topic: &str, partition_count: u32, validate_only: bool) -> Result<(), AdminError> {
         let name = topic_name(topic)?;
         let topics = vec![v1::TopicPartitionCount { topic: Some(topic_ref(&name)), partition_count }];
-        let request = v1::CreatePartitionsRequest { topics, validate_only: false };
+        let request = v1::CreatePartitionsRequest { topics, validate_only };
         let read = |answer: v1::CreatePartitionsResponse| done(only(answer.results)?.error);
         self.about(Subject::Topic(name), Target::Any, admin_client::CREATE_PARTITIONS, request, read).await
     }

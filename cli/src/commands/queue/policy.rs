@@ -12,7 +12,7 @@ use crate::flags::values;
 use crate::losses::{Loss, Losses, Preview, readers};
 use crate::session::Connection;
 use crate::terminal::{Output, listed, printable};
-use crate::topic_configs::{Limit, config_key};
+use crate::topic_configs::config_key;
 use crate::views::queues::{NONE, config, config_text, with_config};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
@@ -122,7 +122,7 @@ impl Policy {
         let flags = self.flag_configs().map(|(key, value)| (key.to_owned(), value));
         let changes = flags.chain(self.config.iter().map(|(key, value)| (config_key(key), value.clone())));
         let changes = changes.chain(self.filter.clone().map(|filter| ("filter".to_owned(), filter)));
-        let stricter = changes.filter(|(key, new)| may_be_stricter(key, config(queue.listing(), key), new));
+        let stricter = changes.filter(|(key, new)| readers::may_be_stricter(key, config(queue.listing(), key), new));
         let mut keys: Vec<_> = stricter.map(|(key, _)| key).collect();
         keys.extend((self.unroutable || !self.binding.is_empty()).then(|| "filter".to_owned()));
         keys.dedup();
@@ -211,22 +211,6 @@ impl Pause {
             format!("queue {name} is resumed")
         };
         output.line(text, || json!({ "type": "queue", "queue": name, "paused": is_paused }))
-    }
-}
-
-/// Checks whether a queue may expire, drop or skip more records with the new value of a config. An empty value stands for
-/// the default.
-fn may_be_stricter(key: &str, old: &str, new: &str) -> bool {
-    match key {
-        "ttl_ms" | "length_max" | "filter" if new.is_empty() || new == NONE => false,
-        "ttl_ms" | "length_max" | "attempts_max" | "retention_hold_ms" => {
-            Limit::parse(key, new) < Limit::parse(key, old)
-        }
-        "filter" => new != old,
-        "on_expiry" => new != old && new == "drop",
-        "on_overflow" => new != old && old == "refuse",
-        "on_disk_low" => new != old && old == "hold",
-        _ => false,
     }
 }
 

@@ -4,13 +4,14 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use tidelog_client::{Queue, Schedule, ScheduleListing};
 use tidelog_proto::text::Timestamp;
+use tidelog_server::definitions::next_ticks;
 
 use super::submit::Content;
 use crate::error::CommandError;
 use crate::losses::{Preview, readers};
 use crate::records::clock::now_ms;
 use crate::session::Connection;
-use crate::terminal::{Output, Table, note, or_dash, printable};
+use crate::terminal::{Output, Table, listed, note, or_dash, printable};
 use crate::views::queues::filter_of;
 use crate::views::text::hex;
 
@@ -113,7 +114,10 @@ impl Create {
         }
         let (name, next) = (&self.name, or_dash(put.next_ms.map(Timestamp)));
         let text = format!("schedule {name} of queue {} is set; its next tick is at {next}", self.queue);
-        output.line(text, || object(&queue, &put))
+        output.line(text, || object(&queue, &put))?;
+        // One tick does not show how often a schedule runs.
+        let later = next_ticks(&self.cron, &self.time_zone, put.next_ms.unwrap_or_else(now_ms), 2);
+        output.heading(format_args!("the ticks after that: {}", listed(later.into_iter().map(Timestamp))))
     }
 }
 

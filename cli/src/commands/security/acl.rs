@@ -134,7 +134,7 @@ impl AclCommand {
 }
 
 /// Warns that rules have no effect yet, if that is so.
-pub(super) async fn note_if_open(admin: &Admin) {
+pub(crate) async fn note_if_open(admin: &Admin) {
     if admin.describe_caller().await.is_ok_and(|caller| caller.mode != AccessMode::Login) {
         note(NOT_ENFORCED);
     }

@@ -27,7 +27,7 @@ pub(super) fn note_short_retention(configs: &[(String, String)]) {
 
 /// Returns a warning if `retention_ms` is a plain number that amounts to less than one hour. The user may have meant
 /// seconds or days instead of milliseconds.
-fn short_retention(configs: &[(String, String)]) -> Option<String> {
+pub(crate) fn short_retention(configs: &[(String, String)]) -> Option<String> {
     configs.iter().filter(|(key, _)| key.replace('.', "_") == "retention_ms").find_map(|(key, value)| {
         let kept = Duration::from_millis(value.parse().ok()?);
         let text =

@@ -2,12 +2,11 @@
 
 use prost::Message as _;
 use tidelog_proto::api::{TopicSelector, v1};
-use tidelog_proto::error_code::ErrorCode;
-use tidelog_proto::queue::{DELIVER_AT, EXPIRES_AT, MESSAGE_ID, ONLY_FOR_QUEUE, PRIORITY, SCHEDULE, SCHEDULED_AT};
 use tidelog_proto::security::{Operation, Resource};
 use tidelog_raft::metadata::{MetadataCommand, MetadataState, Queue, Schedule};
 
-use super::cron::{Cron, CronError};
+use super::cron::Cron;
+use super::definition::{canonical_schedule, check_name, invalid};
 use super::ticker::{new_cursor, partition_of};
 use crate::access::Access;
 use crate::access::permission::{AlterGroup, DescribeGroup, WriteTopic};
@@ -15,11 +14,6 @@ use crate::cluster::{change, describe};
 use crate::queues::calls::definition::permitted;
 use crate::queues::owner;
 use crate::replicas::Node;
-
-const NAME_BYTES_MAX: usize = 64;
-
-/// Headers whose value cannot be the same for all ticks.
-const RESERVED_HEADERS: [&str; 5] = [DELIVER_AT, EXPIRES_AT, MESSAGE_ID, SCHEDULE, SCHEDULED_AT];
 
 pub async fn put(
     node: &Node,
@@ -29,31 +23,16 @@ pub async fn put(
     let (queue, permit) = permitted::<AlterGroup>(node, access, &request.queue).await?;
     let state = node.metadata.state().borrow().clone();
     let (topic, _) = describe::topic::<WriteTopic>(&state, access, &TopicSelector::Id(queue.topic_id))?;
-    let v1::Schedule { name, cron, time_zone, task } = request.schedule.unwrap_or_default();
-    check_name(&name)?;
-    let parsed = Cron::parse(&cron, &time_zone).map_err(|error| {
-        invalid(if matches!(error, CronError::Zone { .. }) { "time_zone" } else { "cron" }, error.to_string())
-    })?;
-    let v1::Record { key, value, headers, .. } = task.unwrap_or_default();
-    if let Some(header) = headers.iter().find(|header| RESERVED_HEADERS.contains(&header.key.as_str())) {
-        return Err(invalid("task", format!("the task of a schedule cannot have the header {}", header.key)));
-    }
-    let is_wrong = |header: &v1::RecordHeader| match (header.key.as_str(), header.value.as_deref()) {
-        (PRIORITY, Some(value)) => !matches!(value.trim_ascii(), [b'0'..=b'9']),
-        (ONLY_FOR_QUEUE, Some(value)) => value != queue.name.as_str().as_bytes(),
-        _ => false,
-    };
-    if headers.iter().any(is_wrong) {
-        return Err(invalid("task", format!("{PRIORITY} must be 0 to 9, and {ONLY_FOR_QUEUE} the name of this queue")));
-    }
+    let v1::Schedule { name, cron, time_zone, task } =
+        canonical_schedule(queue.name.as_str(), request.schedule.unwrap_or_default())?;
+    let task = task.unwrap_or_default();
     let settings = node.defaults().settings(&topic.configs);
-    if key.is_none() && settings.cleanup_policy.compacts() {
+    if task.key.is_none() && settings.cleanup_policy.compacts() {
         return Err(invalid("task", format!("topic {} is compacted, so the task needs a key", topic.name)));
     }
-    let task = v1::Record { key, value, headers, ..v1::Record::default() };
     let schedule = Schedule {
-        cron: cron.split_whitespace().collect::<Vec<_>>().join(" "),
-        time_zone: parsed.zone_name.to_owned(),
+        cron,
+        time_zone,
         task: task.encode_to_vec().into(),
         owner: owner::of_schedule(&state, access, &topic.name),
         cursor: new_cursor(node, partition_of(&name, &task, topic), node.clock().now_ms(), None).await?,
@@ -110,18 +89,4 @@ fn listing(
         suspension: topic.and_then(|topic| owner::schedule_suspension(state, schedule, &topic.name)),
         schedule: Some(v1::Schedule { name: name.to_owned(), cron, time_zone, task }),
     }
-}
-
-fn check_name(name: &str) -> Result<(), v1::Error> {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-    if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed) {
-        return Ok(());
-    }
-    let message =
-        format!("the name of a schedule has 1 to {NAME_BYTES_MAX} letters, digits, dots, hyphens and underscores");
-    Err(invalid("name", message))
-}
-
-fn invalid(field: &str, message: String) -> v1::Error {
-    v1::Error { field: Some(field.to_owned()), ..v1::Error::new(ErrorCode::InvalidRequest, message) }
 }

@@ -1,0 +1,13 @@
+//! Errors of `apply` and `export`.
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DefinitionsError {
+    /// Each problem starts with its place in the file.
+    #[error("{}\nnothing was changed", .problems.join("\n"))]
+    Invalid { problems: Vec<String> },
+    #[error("{place}: {cause}\n{done} of {planned} changes were made; to make the others, run the command again")]
+    Incomplete { place: String, cause: String, done: usize, planned: usize },
+    /// The caller can see a topic or a schedule, but not its definition.
+    #[error("to read {what}, you need the permission {permission}")]
+    Hidden { what: String, permission: String },
+}
