@@ -7,6 +7,7 @@ mod conveniences;
 mod group_workers;
 mod groups;
 mod queues;
+mod readers;
 mod records;
 mod restarts;
 mod tables;

@@ -1,5 +1,7 @@
 //! `topic`: creating, changing and deleting topics.
 
+mod calls;
+mod definitions;
 mod losses;
 
 use serde_json::json;

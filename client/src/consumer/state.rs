@@ -38,10 +38,13 @@ impl Consumer {
         let state = self.fetching.state.lock();
         let assignments = state.fetcher.assignments();
         let is_open = |phase| matches!(phase, Phase::Open { is_confirmed: true, .. });
+        // A topic may be back since the last check.
+        let mut missing = state.missing_topics.clone();
+        missing.retain(|topic| !assignments.iter().any(|it| *it.topic == *topic && is_open(it.phase)));
         if state.is_closed || (state.fetcher.is_finished() && self.current.is_none()) {
             ConsumerState::Ended
-        } else if !state.missing_topics.is_empty() {
-            ConsumerState::TopicsMissing(state.missing_topics.clone())
+        } else if !missing.is_empty() {
+            ConsumerState::TopicsMissing(missing)
         } else if let Some(unavailable) = state.unavailable() {
             unavailable
         } else if assignments.iter().all(|it| it.phase == Phase::Revoked) {

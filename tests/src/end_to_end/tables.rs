@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
 use tidelog_client::{IsolationLevel, NewTopic, Offset, Position, Record, Table, TableError};
 use tokio::time::{sleep, timeout};
 
@@ -95,6 +96,27 @@ async fn a_table_stops_when_its_topic_is_deleted() {
     create(&client, "t", 1).await;
     let results = (table.sync().await, table.get("a"));
     assert!(matches!(results, (Err(TableError::Deleted(_)), Err(TableError::Deleted(_)))), "{results:?}");
+
+    // Regression: each call started its wait again, so a reader in `select!` never got the error.
+    tokio::time::pause();
+    let mut changes = table.changes();
+    let mut errors = Vec::new();
+    for _ in 0..7 {
+        errors.extend(timeout(Duration::from_secs(1), changes.next()).await);
+    }
+    assert!(matches!(errors[..], [Err(TableError::Deleted(_))]), "{errors:?}");
+    assert_eq!(changes.into_stream().take(2).count().await, 1);
+}
+
+#[tokio::test]
+async fn a_table_counts_and_parses_its_values_and_does_not_print_them() {
+    let (_running, client) = Running::with_topic("t", 1).await;
+    send(&client, [set("a", "7"), set("b", "secret")]).await;
+    let table = client.table("t").await.unwrap();
+    assert_eq!(table.len(), Ok(2));
+    assert_eq!(["a", "c"].map(|key| table.get_json::<u8>(key)), [Ok(Some(7)), Ok(None)]);
+    assert!(table.get_json::<u8>("b").unwrap_err().to_string().starts_with(r#"key "b": invalid JSON"#));
+    assert!(!format!("{table:?}").contains("secret"));
 }
 
 #[tokio::test]

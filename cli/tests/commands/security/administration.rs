@@ -152,3 +152,23 @@ fn reset_admin_needs_only_the_data_directory() {
         }
     }
 }
+
+#[test]
+fn apply_and_export_need_only_the_permissions_of_their_parts_and_name_missing_ones() {
+    let (broker, admin) = secured("");
+    let ana = broker.shell(&format!("token={}", token(&admin, "ana")));
+    admin.done("acl allow ana all topic:shop.*");
+    let topics = "[topics.'shop.orders']\n";
+    ana.run_with_input("apply -", format!("{topics}[topics.salaries]")).is_refused("line 2: topic salaries: ");
+    let file = format!("{topics}[queues.'shop.mail']\ntopic = 'shop.orders'");
+    let stopped = ana.run_with_input("apply -", &file);
+    assert!(stopped.code == 1 && stopped.stderr.contains("1 of 2 changes were made"), "{stopped:?}");
+    admin.done("acl allow ana all group:shop.*");
+    assert!(ana.run_with_input("apply -", &file).stdout.ends_with("1 change made\n"));
+
+    ana.refuses("export", "--only topics,queues");
+    assert!(ana.done("export --only topics,queues").contains("shop.mail"));
+    admin.done("acl deny ana describe-configs topic:shop.orders");
+    ana.refuses("export --only topics", "describe-configs on topic:shop.orders");
+    ana.run_with_input("apply -", format!("{topics}configs.retention_ms = '1h'")).is_refused("describe-configs");
+}
