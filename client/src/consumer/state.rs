@@ -65,7 +65,7 @@ impl FetchingState {
         if self.lacks_coordinator {
             return Some(ConsumerState::CoordinatorUnavailable);
         }
-        let failing = self.fetcher.assignments().iter().filter(|it| it.is_wanted() && it.failures > 0);
+        let failing = self.fetcher.assignments().iter().filter(|it| it.is_failing());
         let partitions: Vec<_> = failing
             .filter(|it| !self.missing_topics.contains(&it.topic))
             .map(|it| AssignedPartition { topic: Arc::clone(&it.topic), partition: it.partition })

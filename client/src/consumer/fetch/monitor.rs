@@ -7,7 +7,7 @@ use std::time::Duration;
 use tidelog_proto::api::Position;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{PartitionId, TopicName};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::partition::{Assignment, Phase};
 use crate::BrokerError;
@@ -18,6 +18,9 @@ use crate::metadata::Errors;
 
 /// The time between two checks. A check of a consumer that reads all its listed partitions calls no broker.
 const CHECK_INTERVAL: Duration = Duration::from_millis(2500);
+
+/// How long a check waits for metadata. Silent brokers must not delay the warning about them.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The topics that a consumer reads as a whole.
 #[derive(Debug, Default)]
@@ -46,7 +49,7 @@ impl Monitor {
         loop {
             sleep(CHECK_INTERVAL).await;
             let topics = self.to_look_up();
-            if let Ok(errors) = self.cluster.metadata.find_all(&topics).await {
+            if let Ok(Ok(errors)) = timeout(LOOKUP_TIMEOUT, self.cluster.metadata.find_all(&topics)).await {
                 self.report_missing(&topics, &errors);
                 self.check_partition_counts();
             }
@@ -66,7 +69,7 @@ impl Monitor {
             assignments.iter().filter(|it| it.phase != Phase::Revoked).map(|it| &*it.topic).collect();
         let mut topics: BTreeSet<&TopicName> = self.topics.followed.iter().chain(&self.topics.fixed).collect();
         topics.extend(self.topics.subscribed.iter().filter(|topic| !assigned.contains(topic)));
-        topics.extend(assignments.iter().filter(|it| it.is_wanted() && it.failures > 0).map(|it| &*it.topic));
+        topics.extend(assignments.iter().filter(|it| it.is_failing()).map(|it| &*it.topic));
         topics.into_iter().cloned().collect()
     }
 

@@ -146,6 +146,12 @@ impl Assignment {
         matches!(self.phase, Phase::Closed | Phase::Open { .. }) && !self.is_paused
     }
 
+    /// Checks whether the partition is wanted, and the last try to read it has failed. The first try of a group member
+    /// does not count, because it only starts the lookup of the leader.
+    pub(crate) const fn is_failing(&self) -> bool {
+        self.is_wanted() && (self.failures > 1 || (self.failures == 1 && self.broker.is_some()))
+    }
+
     /// Checks whether the next offset to fetch has reached `end`.
     pub(crate) fn is_past_end(&self) -> bool {
         offset_of(self.next).zip(self.end).is_some_and(|(next, end)| next >= end)
