@@ -83,7 +83,7 @@ impl Current {
         client: &Client,
         is_selected: impl Fn(&str) -> bool,
     ) -> Result<(), CommandError> {
-        let lookups = client.queues().await?.into_iter().map(async |listing| {
+        let lookups = client.queues().await.map_err(QueueError::Call)?.into_iter().map(async |listing| {
             let mut schedules = Vec::new();
             if is_selected(&listing.name) {
                 schedules = client.listed_queue(listing.clone())?.schedules().await?;

@@ -130,7 +130,7 @@ fn compare_topics(
         old if old.unwrap_or(NONE) == letters => {}
         Some(old) => plan.refuse(&subject, format!("it keeps its dead-letter topic {old} until that topic is deleted")),
         None if subject.name.ends_with(DLQ_SUFFIX) => {
-            plan.refuse(&subject, "a queue of dead letters has none of its own")
+            plan.refuse(&subject, "a queue of dead letters has none of its own");
         }
         None => {
             add_dead_letters(&subject, &existing.topic, letters, current, plan);
