@@ -3,7 +3,7 @@
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DefinitionsError {
     /// Each problem starts with its place in the file.
-    #[error("{}\nnothing was changed", .problems.join("\n"))]
+    #[error("the file is refused, and nothing was changed\n{}", .problems.join("\n"))]
     Invalid { problems: Vec<String> },
     #[error("{place}: {cause}\n{done} of {planned} changes were made; to make the others, run the command again")]
     Incomplete { place: String, cause: String, done: usize, planned: usize },
