@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use super::pattern::fault;
 use super::{BYTES_MAX, DEPTH_MAX, PARTS_MAX};
 use crate::text::TimeError;
 
@@ -39,7 +40,7 @@ pub enum FilterError {
         error: TimeError,
     },
     /// A regular expression is invalid or takes too much memory.
-    #[error("the filter has {pattern:?} at {at}, which is not a valid regular expression")]
+    #[error("the filter has {pattern:?} at {at}, which {}", fault(.pattern))]
     Pattern {
         /// The position of the regular expression in bytes.
         at: usize,
@@ -58,16 +59,14 @@ fn fmt_expected(what: &str, at: &usize, rest: &str, f: &mut fmt::Formatter<'_>) 
 
 /// Returns a hint if the syntax error looks like another query language, such as SQL's `LIKE`.
 fn advice(rest: &str, at: usize) -> Option<&'static str> {
-    const FORMS: [(&[&str], &str); 10] = [
-        (&["'", "‘", "’", "“", "”", "„"], "write texts in straight double quotes: \"eu\""),
+    const FORMS: [(&[&str], &str); 8] = [
+        (&["‘", "’", "“", "”", "„"], "write texts in straight double quotes: \"eu\""),
+        (&["=~"], "write ~ to match a pattern"),
         (&["="], "write == to compare"),
         (&[">"], "write != for unequal"),
-        (&["contains ", "like ", "LIKE ", "matches "], "write ~ to search for a text: value ~ \"error\""),
-        (&["in ", "IN "], "compare with each: key == \"a\" || key == \"b\""),
-        (&["and ", "AND "], "write && for and"),
-        (&["or ", "OR "], "write || for or"),
-        (&["not ", "NOT "], "write ! for not"),
-        (&["["], "write list indexes after a dot: value.items.0"),
+        (&["like ", "LIKE ", "matches "], "write ~ to search for a text: value ~ \"error\""),
+        (&["is ", "IS "], "write == null or != null"),
+        (&["key."], "keys have no fields, so write key ~ \"text\""),
         (&["headers"], "write header.NAME"),
     ];
     let known = FORMS.iter().find(|(starts, _)| starts.iter().any(|start| rest.starts_with(start)));

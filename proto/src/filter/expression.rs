@@ -1,0 +1,208 @@
+//! The tree of a filter, and its evaluation.
+
+use std::cmp::Ordering;
+use std::fmt;
+
+use regex::bytes::Regex;
+
+use super::json_part::json_part;
+use crate::batch::RecordView;
+
+/// The part of a record that cannot be read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Unknown {
+    JsonFields,
+    Value,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Expression {
+    All(Vec<Expression>),
+    Any(Vec<Expression>),
+    Not(Box<Expression>),
+    Has(Field),
+    Compare(Field, Comparison, Literal),
+    Matches(Field, Regex),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Field {
+    Key,
+    /// The part of the record's JSON value at this path, or the whole value if the path is empty.
+    Value(Vec<String>),
+    Timestamp,
+    Header(String),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Comparison {
+    Equal,
+    NotEqual,
+    Less,
+    AtMost,
+    More,
+    AtLeast,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Literal {
+    Text(String),
+    Number(Number),
+    /// A quoted number after `<`, `<=`, `>` or `>=`. It is compared numerically if the field is a number, otherwise as
+    /// text.
+    QuotedNumber(String, Number),
+}
+
+/// A number in a comparison. Integers are not converted to floats, so that 64-bit ids compare exactly.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Number {
+    Integer(i128),
+    Float(f64),
+}
+
+impl Number {
+    pub(super) fn read(text: &str) -> Option<Self> {
+        let float = || text.parse().ok().filter(|number: &f64| number.is_finite()).map(Self::Float);
+        text.parse().ok().map(Self::Integer).or_else(float)
+    }
+
+    fn order(self, other: Self) -> Option<Ordering> {
+        match (self, other) {
+            (Self::Integer(one), Self::Integer(other)) => Some(one.cmp(&other)),
+            (one, other) => one.float().partial_cmp(&other.float()),
+        }
+    }
+
+    #[expect(clippy::cast_precision_loss, reason = "the other number is not exact either")]
+    fn float(self) -> f64 {
+        match self {
+            Self::Integer(number) => number as f64,
+            Self::Float(number) => number,
+        }
+    }
+}
+
+impl Expression {
+    pub(super) fn matches(&self, record: &RecordView<'_>) -> bool {
+        match self {
+            Self::All(parts) => parts.iter().all(|part| part.matches(record)),
+            Self::Any(parts) => parts.iter().any(|part| part.matches(record)),
+            Self::Not(part) => !part.matches(record),
+            Self::Has(field) => field.any(record, |_| true),
+            Self::Matches(field, pattern) => field.any(record, |value| pattern.is_match(value)),
+            Self::Compare(field, Comparison::NotEqual, literal) => !field.compares(record, Comparison::Equal, literal),
+            Self::Compare(field, comparison, literal) => field.compares(record, *comparison, literal),
+        }
+    }
+
+    /// Evaluates the expression without a part of the record. Returns `None` if the result depends on that part.
+    pub(super) fn verdict(&self, record: &RecordView<'_>, unknown: Unknown) -> Option<bool> {
+        match self {
+            Self::All(parts) | Self::Any(parts) => {
+                let decisive = matches!(self, Self::Any(_));
+                let mut is_known = true;
+                for part in parts {
+                    match part.verdict(record, unknown) {
+                        Some(verdict) if verdict == decisive => return Some(decisive),
+                        Some(_) => {}
+                        None => is_known = false,
+                    }
+                }
+                is_known.then_some(!decisive)
+            }
+            Self::Not(part) => part.verdict(record, unknown).map(|verdict| !verdict),
+            // A tombstone is known to have no fields.
+            _ if record.value.is_none() => Some(self.matches(record)),
+            Self::Has(field) | Self::Compare(field, ..) | Self::Matches(field, _) if field.is_json() => None,
+            Self::Compare(Field::Value(_), ..) | Self::Matches(Field::Value(_), _) if unknown == Unknown::Value => None,
+            _ => Some(self.matches(record)),
+        }
+    }
+
+    /// Returns the first field of the expression that satisfies `is_wanted`.
+    pub(super) fn find(&self, is_wanted: fn(&Field) -> bool) -> Option<&Field> {
+        match self {
+            Self::All(parts) | Self::Any(parts) => parts.iter().find_map(|part| part.find(is_wanted)),
+            Self::Not(part) => part.find(is_wanted),
+            Self::Has(field) | Self::Compare(field, ..) | Self::Matches(field, _) => is_wanted(field).then_some(field),
+        }
+    }
+}
+
+impl Field {
+    pub(super) fn is_json(&self) -> bool {
+        matches!(self, Self::Value(path) if !path.is_empty())
+    }
+
+    /// Checks whether one of the field's values in the record satisfies `is_wanted`.
+    fn any(&self, record: &RecordView<'_>, is_wanted: impl Fn(&[u8]) -> bool) -> bool {
+        match self {
+            Self::Key => record.key.is_some_and(is_wanted),
+            Self::Value(path) if path.is_empty() => record.value.is_some_and(is_wanted),
+            Self::Value(path) => {
+                let part = record.value.and_then(|value| json_part(crate::value::unframed(value), path));
+                part.is_some_and(|part| is_wanted(part.as_bytes()))
+            }
+            Self::Timestamp => is_wanted(record.timestamp.to_string().as_bytes()),
+            Self::Header(name) => record
+                .headers
+                .clone()
+                .filter(|header| header.key == name)
+                .any(|header| is_wanted(header.value.unwrap_or_default())),
+        }
+    }
+
+    fn compares(&self, record: &RecordView<'_>, comparison: Comparison, literal: &Literal) -> bool {
+        match (self, literal) {
+            (_, Literal::Text(text)) => self.any(record, |value| comparison.holds(Some(value.cmp(text.as_bytes())))),
+            (_, Literal::QuotedNumber(text, number)) => self.any(record, |value| {
+                let parsed = std::str::from_utf8(value).ok().and_then(Number::read);
+                let order = parsed.map_or_else(|| Some(value.cmp(text.as_bytes())), |parsed| parsed.order(*number));
+                comparison.holds(order)
+            }),
+            (_, Literal::Number(number)) => self.any(record, |value| {
+                let parsed = std::str::from_utf8(value).ok().and_then(Number::read);
+                comparison.holds(parsed.and_then(|parsed| parsed.order(*number)))
+            }),
+        }
+    }
+}
+
+impl Comparison {
+    fn holds(self, order: Option<Ordering>) -> bool {
+        order.is_some_and(|order| match self {
+            Self::Equal => order.is_eq(),
+            Self::NotEqual => order.is_ne(),
+            Self::Less => order.is_lt(),
+            Self::AtMost => order.is_le(),
+            Self::More => order.is_gt(),
+            Self::AtLeast => order.is_ge(),
+        })
+    }
+}
+
+/// Writes the field as brokers of every release read it.
+impl fmt::Display for Field {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let is_word = |name: &String| {
+            !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte))
+        };
+        let (root, names) = match self {
+            Self::Key => return f.write_str("key"),
+            Self::Timestamp => return f.write_str("timestamp"),
+            Self::Value(path) => ("value", path.as_slice()),
+            Self::Header(name) => ("header", std::slice::from_ref(name)),
+        };
+        f.write_str(root)?;
+        if names.iter().all(is_word) {
+            names.iter().try_for_each(|name| write!(f, ".{name}"))
+        } else {
+            names.iter().try_for_each(|name| write!(f, "[{}]", quoted(name)))
+        }
+    }
+}
+
+/// Returns a text as a literal in double quotes.
+pub(super) fn quoted(text: &str) -> String {
+    format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
+}
