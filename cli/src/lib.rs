@@ -1,7 +1,7 @@
 //! The commands of `tidelog`.
 //!
 //! - `commands`: one file or folder for each; `flags`, `options`, `session`, `terminal`, `error`: what they share
-//! - `records`: reads, writes and copies records in the formats of users
+//! - `records`: reads, writes and copies records in the formats of users; `schemas`: Avro and Protobuf
 //! - `console`: the web pages of a broker; `views`: what these and the commands both show
 
 #![forbid(unsafe_code)]
@@ -14,6 +14,7 @@ mod losses;
 mod options;
 mod ranges;
 mod records;
+mod schemas;
 mod session;
 mod terminal;
 mod topic_configs;

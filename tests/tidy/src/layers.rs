@@ -23,7 +23,7 @@ const LAYERS: [(&str, &str, &str); 23] = [
         "proto log state raft broker port grpc kafka link amqp web client tokio tonic hyper prost",
     ),
     ("client", "tidelog-client", "proto tokio tonic hyper prost"),
-    ("cli", "tidelog", "proto log server client prove tokio"),
+    ("cli", "tidelog", "proto log server client prove tokio prost"),
     ("tests", "tidelog-tests", EVERYTHING),
     // The checker depends on no crate of the product, so that it does not share their bugs.
     ("tests/checker", "tidelog-checker", ""),

@@ -1,0 +1,89 @@
+//! Avro. The library reads and writes the bytes; the conversions to and from JSON are here.
+
+mod from_json;
+mod linker;
+mod to_json;
+
+use std::error::Error as _;
+use std::io;
+use std::sync::Once;
+
+use apache_avro::error::Details;
+use apache_avro::reader::datum::GenericDatumReader;
+use apache_avro::schema::ResolvedSchema;
+use apache_avro::util::{max_allocation_bytes, max_decode_recursion_depth};
+use apache_avro::validator::{RecordFieldNameValidator, set_record_field_name_validator};
+use apache_avro::writer::datum::GenericDatumWriter;
+use apache_avro::{AvroResult, Schema};
+use serde_json::value::RawValue;
+use tidelog_proto::text::Counted;
+
+use self::linker::{Load, invalid, link};
+use super::error::{EncodeError, SchemaFault, ValueFault};
+use super::limits::{VALUE_BYTES_MAX, VALUE_DEPTH_MAX};
+
+/// The most digits of a decimal, which is PostgreSQL's limit too. Converting one takes quadratic time.
+const DIGITS_MAX: usize = 1000;
+
+#[derive(Debug)]
+pub(super) struct AvroSchema {
+    schema: Schema,
+}
+
+impl AvroSchema {
+    pub(super) fn compile(text: &str, load: Load<'_>) -> Result<Self, SchemaFault> {
+        configure_library();
+        let schema = Schema::parse(link(text, load)?).map_err(invalid)?;
+        ResolvedSchema::new(&schema).map_err(invalid)?;
+        Ok(Self { schema })
+    }
+
+    pub(super) fn decode(&self, mut bytes: &[u8]) -> Result<String, ValueFault> {
+        let resolved = ResolvedSchema::new(&self.schema).map_err(fault)?;
+        let reader = GenericDatumReader::builder(&self.schema).resolved_writer_schemata(resolved.clone()).build();
+        let value = reader.and_then(|reader| reader.read_value(&mut bytes)).map_err(fault)?;
+        if !bytes.is_empty() {
+            let left = Counted(bytes.len() as u64, "byte is", "bytes are");
+            return Err(ValueFault::mismatch(format_args!("{left} left over")));
+        }
+        to_json::convert(value, &self.schema, resolved.get_names())
+    }
+
+    pub(super) fn encode(&self, json: &RawValue, to: &mut Vec<u8>) -> Result<(), EncodeError> {
+        let resolved = ResolvedSchema::new(&self.schema).map_err(EncodeError::mismatch)?;
+        let value = from_json::convert(json, &self.schema, resolved.get_names())?;
+        // The conversion has checked the value.
+        let writer = GenericDatumWriter::builder(&self.schema).resolved_schemata(resolved).validate(false).build();
+        writer.and_then(|writer| writer.write_value_ref(to, &value)).map(drop).map_err(EncodeError::mismatch)
+    }
+}
+
+/// Accepts names such as `user-id`, which Python's serializers write.
+struct AnyFieldName;
+
+impl RecordFieldNameValidator for AnyFieldName {
+    fn validate(&self, _: &str) -> AvroResult<()> {
+        Ok(())
+    }
+}
+
+/// Sets the limits and checks that the library keeps for the whole process.
+fn configure_library() {
+    static CONFIGURED: Once = Once::new();
+    CONFIGURED.call_once(|| {
+        max_allocation_bytes(VALUE_BYTES_MAX);
+        max_decode_recursion_depth(VALUE_DEPTH_MAX);
+        drop(set_record_field_name_validator(Box::new(AnyFieldName)));
+    });
+}
+
+fn fault(error: apache_avro::Error) -> ValueFault {
+    match error.details() {
+        Details::DecodeRecursionLimit { .. } => ValueFault::TooDeep,
+        Details::MemoryAllocation { .. } => ValueFault::TooLarge,
+        details if details.source().is_some_and(<dyn std::error::Error>::is::<io::Error>) => {
+            ValueFault::mismatch("it ends too early")
+        }
+        details => ValueFault::mismatch(details),
+    }
+}

@@ -1,0 +1,86 @@
+//! Encodes JSON by one schema.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use prost_reflect::MessageDescriptor;
+use serde_json::value::RawValue;
+
+use super::avro::AvroSchema;
+use super::error::{EncodeError, SchemaError, SchemaFault};
+use super::limits::VALUE_BYTES_MAX;
+use super::registry::Registry;
+use super::schema::Schema;
+use super::{file, protobuf};
+
+/// Encodes the JSON that a decoder writes. For Protobuf, it takes the first message unless one is named.
+#[derive(Clone, Debug)]
+pub(crate) struct Encoder {
+    target: Target,
+    /// What precedes each value; empty without a schema ID.
+    frame: Vec<u8>,
+}
+
+#[derive(Clone, Debug)]
+enum Target {
+    Avro(Arc<AvroSchema>),
+    Protobuf(MessageDescriptor),
+}
+
+impl Encoder {
+    /// Encodes by a file. Values get a frame only with `schema_id`. Blocks on the disk.
+    pub(crate) fn from_file(path: &Path, message: Option<&str>, schema_id: Option<u32>) -> Result<Self, SchemaError> {
+        let encoder = file::compile(path).and_then(|schema| Self::new(schema, message, schema_id));
+        encoder.map_err(|fault| fault.of(path.display()))
+    }
+
+    /// Encodes by the version of a subject that is the latest now.
+    pub(crate) async fn from_subject(
+        registry: &Registry,
+        subject: &str,
+        message: Option<&str>,
+    ) -> Result<Self, SchemaError> {
+        let found = registry.latest(subject).await?;
+        Self::new(found.schema, message, Some(found.id)).map_err(|fault| fault.of(format_args!("subject {subject}")))
+    }
+
+    pub(crate) async fn from_id(registry: &Registry, id: u32, message: Option<&str>) -> Result<Self, SchemaError> {
+        let found = registry.by_id(id).await?;
+        Self::new(found.schema, message, Some(id)).map_err(|fault| fault.of(format_args!("schema {id}")))
+    }
+
+    pub(crate) fn encode(&self, json: &[u8]) -> Result<Vec<u8>, EncodeError> {
+        if json.len() > VALUE_BYTES_MAX {
+            return Err(EncodeError::TooLarge);
+        }
+        let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
+        let json: &RawValue = serde_json::from_slice(json).map_err(EncodeError::NotJson)?;
+        let mut bytes = self.frame.clone();
+        match &self.target {
+            Target::Avro(schema) => schema.encode(json, &mut bytes)?,
+            Target::Protobuf(message) => protobuf::encode(message, json, &mut bytes)?,
+        }
+        Ok(bytes)
+    }
+
+    fn new(schema: Schema, message: Option<&str>, schema_id: Option<u32>) -> Result<Self, SchemaFault> {
+        let message = schema.message(message)?;
+        let mut frame = Vec::new();
+        if let Some(id) = schema_id {
+            frame.push(0);
+            frame.extend(id.to_be_bytes());
+        }
+        let target = match schema {
+            Schema::Avro(schema) => Target::Avro(schema.into()),
+            Schema::Protobuf(schema) => {
+                let message = message.or_else(|| schema.at(&[0]).ok()).ok_or(SchemaFault::NoMessage)?;
+                if schema_id.is_some() {
+                    schema.write_indexes(&message, &mut frame)?;
+                }
+                Target::Protobuf(message)
+            }
+            Schema::Json => return Err(SchemaFault::OtherType { name: "JSON".to_owned() }),
+        };
+        Ok(Self { target, frame })
+    }
+}

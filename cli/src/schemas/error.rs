@@ -1,0 +1,181 @@
+//! The errors of schemas, registries and values.
+
+use std::io;
+use std::path::PathBuf;
+
+use reqwest::StatusCode;
+use tidelog_proto::security::SecretFileError;
+
+use super::limits::{
+    ALL_SCHEMA_BYTES_MAX, NAME_BYTES_MAX, REFERENCES_MAX, SCHEMA_BYTES_MAX, SCHEMA_DEPTH_MAX, VALUE_BYTES_MAX,
+    VALUE_DEPTH_MAX,
+};
+
+/// A schema cannot be obtained.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SchemaError {
+    /// The message leaves out the address, which may hold a password.
+    #[error("the address of the schema registry is not such as http://localhost:8081: {cause}")]
+    Address { cause: String },
+    #[error("{0}")]
+    LoginFile(#[from] SecretFileError),
+    #[error("{path}: a login is one line, with USER:PASSWORD or a token")]
+    Login { path: PathBuf },
+    #[error("cannot set up the connection to the schema registry: {0}")]
+    Connection(io::Error),
+    #[error("{0}")]
+    Registry(#[from] RegistryError),
+    #[error("the schema registry has no {what}")]
+    NotFound { what: String },
+    #[error("{origin}: {fault}")]
+    Invalid { origin: String, fault: SchemaFault },
+}
+
+/// What is wrong with a schema.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum SchemaFault {
+    #[error("{cause}")]
+    Unreadable { cause: String },
+    #[error("the schema is not valid Avro: {cause}")]
+    Avro { cause: String },
+    #[error("the schema is not valid Protobuf: {cause}")]
+    Protobuf { cause: String },
+    #[error("the schema is nested too deeply: the limits are {SCHEMA_DEPTH_MAX} levels of types, and 127 of JSON")]
+    TooDeep,
+    #[error(
+        "the schema has more than {SCHEMA_BYTES_MAX} bytes, or more than {ALL_SCHEMA_BYTES_MAX} with its references"
+    )]
+    TooLarge,
+    #[error("the schema has too many fields for the depth at which they are nested")]
+    TooManyFields,
+    #[error("the schema has more than {REFERENCES_MAX} references")]
+    TooManyReferences,
+    #[error("the schema has a name of more than {NAME_BYTES_MAX} bytes")]
+    LongName,
+    #[error("the schema refers to {name:?}, which cannot be found")]
+    Missing { name: String },
+    #[error("{name}: {fault}")]
+    Reference { name: String, fault: Box<Self> },
+    #[error("the schema has no message {name:?}; it has {known}")]
+    UnknownMessage { name: String, known: String },
+    #[error("the schema has no message")]
+    NoMessage,
+    #[error("only a Protobuf schema has messages to choose from")]
+    NotProtobuf,
+    #[error("the schema has the type {name}, not Avro or Protobuf")]
+    OtherType { name: String },
+}
+
+/// A registry has given no usable answer. That says nothing about a value.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum RegistryError {
+    #[error("cannot reach the schema registry at {url}: {cause}")]
+    Unreachable { url: String, cause: String },
+    #[error("the schema registry at {url} answers {status}{}", advice(*.status))]
+    Refused { url: String, status: StatusCode },
+    #[error("{url} does not answer like a schema registry: {cause}")]
+    Foreign { url: String, cause: String },
+}
+
+/// A value was not decoded.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum DecodeError {
+    #[error("{0}")]
+    Value(#[from] ValueFault),
+    #[error("{0}")]
+    Registry(#[from] RegistryError),
+}
+
+/// Why a value is unreadable.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ValueFault {
+    #[error("it does not start with a schema ID")]
+    NoFrame,
+    #[error("it is not JSON")]
+    NotJson,
+    #[error("it fits the schema both with and without a schema ID at its start")]
+    AmbiguousFrame,
+    #[error("it does not name its message, and the schema has several: {known}")]
+    AmbiguousMessage { known: String },
+    #[error("{cause}")]
+    NoSchema { cause: String },
+    #[error("it does not fit its schema: {cause}")]
+    Mismatch { cause: String },
+    #[error("it is nested more than {VALUE_DEPTH_MAX} levels deep")]
+    TooDeep,
+    #[error("it takes more than {VALUE_BYTES_MAX} bytes when it is decoded")]
+    TooLarge,
+}
+
+/// A text was not encoded.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum EncodeError {
+    #[error("it is not JSON: {0}")]
+    NotJson(serde_json::Error),
+    /// `path` leads to the field, and is empty for the whole value.
+    #[error("{}: {cause}", place(.path))]
+    Mismatch { path: Vec<String>, cause: String },
+    #[error("an object fits both {first} and {second}; name its type, as in {{\"{first}\": {{...}}}}")]
+    Ambiguous { first: String, second: String },
+    #[error("it is nested more than {VALUE_DEPTH_MAX} levels deep")]
+    TooDeep,
+    #[error("it is too large, or has too many nested unions")]
+    TooLarge,
+}
+
+impl SchemaFault {
+    pub(super) fn of(self, origin: impl ToString) -> SchemaError {
+        SchemaError::Invalid { origin: origin.to_string(), fault: self }
+    }
+
+    pub(super) fn in_reference(self, name: &str) -> Self {
+        Self::Reference { name: name.to_owned(), fault: Box::new(self) }
+    }
+}
+
+impl RegistryError {
+    pub(crate) fn is_retriable(&self) -> bool {
+        match self {
+            Self::Unreachable { .. } => true,
+            Self::Refused { status, .. } => {
+                status.is_server_error()
+                    || [StatusCode::TOO_MANY_REQUESTS, StatusCode::REQUEST_TIMEOUT].contains(status)
+            }
+            Self::Foreign { .. } => false,
+        }
+    }
+}
+
+impl ValueFault {
+    pub(super) fn mismatch(cause: impl ToString) -> Self {
+        Self::Mismatch { cause: cause.to_string() }
+    }
+}
+
+impl EncodeError {
+    pub(super) fn mismatch(cause: impl ToString) -> Self {
+        Self::Mismatch { path: Vec::new(), cause: cause.to_string() }
+    }
+
+    /// Notes the field or index in which the error has occurred.
+    pub(super) fn within(mut self, step: impl ToString) -> Self {
+        if let Self::Mismatch { path, .. } = &mut self {
+            path.insert(0, step.to_string());
+        }
+        self
+    }
+}
+
+fn place(path: &[String]) -> String {
+    if path.is_empty() { "it does not fit the schema".to_owned() } else { format!("field {}", path.join(".")) }
+}
+
+fn advice(status: StatusCode) -> &'static str {
+    match status {
+        StatusCode::UNAUTHORIZED => "; the login is missing or wrong",
+        StatusCode::FORBIDDEN => "; the login may not read this schema",
+        StatusCode::NOT_FOUND => "; check the port and the path of the address",
+        _ if status.is_redirection() => "; redirects are not followed, so name the final address",
+        _ => "",
+    }
+}

@@ -1,0 +1,212 @@
+//! Tests of both formats, by schema files. The tests of commands cover registries.
+
+use std::fs;
+
+use futures_util::FutureExt as _;
+use prost_reflect::prost::Message as _;
+use prost_reflect::prost_types::{Any, FileDescriptorSet};
+use serde_json::json;
+
+use super::*;
+
+#[derive(Debug)]
+struct Codec {
+    decoder: Decoder,
+    encoder: Encoder,
+}
+
+impl Codec {
+    fn of(schema: impl AsRef<[u8]>) -> Result<Self, String> {
+        Self::with(&[("schema", schema.as_ref())])
+    }
+
+    /// Compiles the first of these files.
+    fn with(files: &[(&str, &[u8])]) -> Result<Self, String> {
+        let dir = tempfile::tempdir().unwrap();
+        for (name, bytes) in files {
+            let path = dir.path().join(name);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, bytes).unwrap();
+        }
+        let path = dir.path().join(files[0].0);
+        let decoder = Decoder::from_file(&path, None).map_err(|error| error.to_string())?;
+        Ok(Self { decoder, encoder: Encoder::from_file(&path, None, None).unwrap() })
+    }
+
+    fn encode(&self, json: &str) -> Result<Vec<u8>, String> {
+        self.encoder.encode(json.as_bytes()).map_err(|error| error.to_string())
+    }
+
+    fn decode(&self, bytes: &[u8]) -> Result<String, String> {
+        self.decoder.decode(bytes).now_or_never().unwrap().map(|it| it.json).map_err(|error| error.to_string())
+    }
+
+    fn round_trip(&self, json: &str) -> String {
+        self.decode(&self.encode(json).unwrap()).unwrap()
+    }
+}
+
+fn record(name: &str, fields: &str) -> String {
+    format!(r#"{{"type": "record", "name": "{name}", "fields": [{fields}]}}"#)
+}
+
+fn proto(text: &str) -> Result<Codec, String> {
+    Codec::of(format!("syntax = \"proto3\";\n{text}"))
+}
+
+#[track_caller]
+fn fails<T>(result: Result<T, String>, cause: &str) {
+    let error = result.err().expect("an error");
+    assert!(error.contains(cause), "{error}");
+}
+
+const DECIMAL: &str = r#"{"type": "bytes", "logicalType": "decimal", "precision": 22, "scale": 2}"#;
+
+#[test]
+fn avro_types_have_one_json_form() {
+    for (schema, json, bytes) in [
+        (r#"["null", "string"]"#, r#""a""#, &b"\x02\x02a"[..]),
+        (r#"["int", "bytes", "string"]"#, r#""1234""#, b"\x04\x081234"),
+        (r#""long""#, "-9223372036854775808", b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01"),
+        (r#""float""#, "0.1", b"\xcd\xcc\xcc\x3d"),
+        (r#""float""#, r#""NaN""#, b"\0\0\xc0\x7f"),
+        (r#""bytes""#, r#""/w==""#, b"\x02\xff"),
+        (DECIMAL, r#""-0.05""#, b"\x02\xfb"),
+        (
+            r#"{"type": "fixed", "name": "F", "size": 2, "logicalType": "decimal", "precision": 4}"#,
+            r#""-1""#,
+            b"\xff\xff",
+        ),
+        (r#"{"type": "long", "logicalType": "timestamp-millis"}"#, "1", b"\x02"),
+        (r#"{"type": "enum", "name": "E", "symbols": ["A", "B"]}"#, r#""B""#, b"\x02"),
+        (
+            r#"{"type": "map", "values": {"type": "array", "items": "boolean"}}"#,
+            r#"{"a":[true,false]}"#,
+            b"\x02\x02a\x04\x01\0\0\0",
+        ),
+    ] {
+        let codec = Codec::of(schema).unwrap();
+        assert_eq!(codec.decode(bytes).unwrap(), json);
+        assert_eq!(codec.encode(json).unwrap(), bytes, "{json}");
+    }
+    assert_eq!(Codec::of(DECIMAL).unwrap().round_trip("12345678901234567890.1"), r#""12345678901234567890.10""#);
+}
+
+#[test]
+fn json_that_avro_would_change_is_refused_with_its_field() {
+    let item = record(
+        "Item",
+        &format!(r#"{{"name": "price", "type": {DECIMAL}}}, {{"name": "n", "type": "int", "default": 1}}"#),
+    );
+    let codec = Codec::of(format!(r#"{{"type": "array", "items": ["null", {item}]}}"#)).unwrap();
+    assert_eq!(codec.round_trip(r#"[{"price": 1}]"#), r#"[{"price":"1.00","n":1}]"#);
+    fails(codec.encode(r#"[null, {"price": 1.005}]"#), "field 1.price: expected a decimal");
+    fails(codec.encode(r#"[{"price": 1e999999999}]"#), "field 0.price");
+    fails(codec.encode(r#"[{"price": 1, "n": 2147483648}]"#), "field 0.n: expected int");
+    fails(codec.encode(r#"[{"price": 1, "m": 2}]"#), "field 0.m: the schema has no such field");
+    fails(codec.encode("[{}]"), "field 0.price: it is missing");
+}
+
+#[test]
+fn nothing_is_guessed_if_two_readings_fit() {
+    let id = r#"{"name": "id", "type": "int"}"#;
+    let events = Codec::of(format!("[{}, {}]", record("a.Made", id), record("a.Gone", id))).unwrap();
+    fails(events.encode(r#"{"id": 1}"#), "fits both a.Made and a.Gone");
+    assert_eq!(events.encode(r#"{"a.Gone": {"id": 1}}"#).unwrap(), b"\x02\x02");
+    fails(events.decode(b"\x02\x02\x02"), "1 byte is left over");
+    fails(events.decode(b"\x02"), "ends too early");
+
+    let mut codec = Codec::of(r#"[{"type": "fixed", "name": "F", "size": 5}, "null"]"#).unwrap();
+    fails(codec.decode(b"\0\0\0\0\x01\x02"), "both with and without");
+    codec.decoder = codec.decoder.with_frame(Some(Frame::Id));
+    let decoded = codec.decoder.decode(b"\0\0\0\0\x01\x02").now_or_never().unwrap().unwrap();
+    assert_eq!(decoded, Decoded { json: "null".to_owned(), format: Format::Avro, schema_id: Some(1) });
+    fails(proto("message A {} message B {}").unwrap().decode(b""), "has several: A, B");
+}
+
+#[test]
+fn avro_schemas_are_read_as_other_programs_save_them() {
+    let root =
+        record("my-db.Row", r#"{"name": "a-b", "type": "Part", "default": 7}, {"name": "c", "type": "my-db.Part"}"#);
+    let utf16: Vec<u8> = format!("\u{feff}{root}\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let part = record("my-db.Part", r#"{"name": "b", "type": "bytes", "default": "\u00ff"}"#);
+    let codec = Codec::with(&[("row.avsc", &utf16), ("Part.avsc", part.as_bytes())]).unwrap();
+    assert_eq!(codec.round_trip(r#"{"a-b": {}, "c": {"b": ""}}"#), r#"{"a-b":{"b":"/w=="},"c":{"b":""}}"#);
+    fails(Codec::of(root), "refers to \"Part\"");
+    fails(Codec::of("{\n\"type\": \"int\",}"), "at line 2");
+}
+
+#[test]
+fn protobuf_has_its_own_names_and_defaults_and_shows_unknown_fields() {
+    let order = br#"syntax = "proto3"; import "shop/kind.proto"; import "google/protobuf/timestamp.proto";
+        message Order { int64 order_id = 1; Kind kind = 2; optional bool paid = 3; map<int32, bytes> tags = 4;
+                        google.protobuf.Timestamp at = 5; }"#;
+    let codec = Codec::with(&[
+        ("shop/order.proto", order),
+        ("shop/kind.proto", br#"syntax = "proto3"; enum Kind { NEW = 0; }"#),
+    ])
+    .unwrap();
+    let full = r#"{"order_id":9007199254740993,"kind":7,"paid":false,"tags":{"1":"","2":"/w==","10":""},"at":"2026-03-01T06:38:00Z"}"#;
+    assert_eq!(codec.round_trip(full), full);
+    assert_eq!(
+        codec.decode(b"\x08\x01\x48\x01").unwrap(),
+        r#"{"order_id":1,"kind":"NEW","tags":{},"@unknown":"SAE="}"#
+    );
+    fails(codec.decode(b"\x48\x01"), "only fields that Order lacks");
+    fails(codec.encode(r#"{"id": 1}"#), "'id'");
+    fails(proto("message A { B b = 1; }"), "schema:2:13");
+    fails(Codec::of("message A { required int32 n = 1; }").unwrap().encode("{}"), "field n: it is required");
+}
+
+#[test]
+fn descriptor_sets_and_spelled_out_maps_are_read() {
+    let text = "syntax = 'proto3'; message A { repeated MEntry m = 1;
+        message MEntry { option map_entry = true; string key = 1; int32 value = 2; } }";
+    let set = FileDescriptorSet { file: vec![protobuf::parse("a.proto", text).unwrap()] };
+    assert_eq!(Codec::of(set.encode_to_vec()).unwrap().round_trip(r#"{"m":{"a":1}}"#), r#"{"m":{"a":1}}"#);
+    fails(Codec::of(text.replace("string key", "float key")), "not the key and the value");
+}
+
+#[test]
+fn deep_and_large_schemas_are_refused() {
+    let arrays = |depth| format!("{}\"int\"{}", r#"{"type":"array","items":"#.repeat(depth), "}".repeat(depth));
+    assert!(Codec::of(arrays(63)).is_ok());
+    fails(Codec::of(arrays(64)), "nested");
+    fails(Codec::of(arrays(30_000)), "nested");
+    fails(Codec::of(arrays(50_000)), "more than 1048576 bytes");
+    let chain = |count| {
+        let link = |n: usize| record(&format!("R{n}"), &format!(r#"{{"name": "f", "type": "R{}"}}"#, (n + 1) % count));
+        Codec::of(format!("[{}]", (0..count).map(link).collect::<Vec<_>>().join(",")))
+    };
+    assert!(chain(62).is_ok());
+    fails(chain(1000), "nested");
+    fails(proto(&"message A {".repeat(50_000)), "nested");
+    fails(proto(&format!("package {};", "a".repeat(600))), "a name of more");
+    fails(proto("import 'schema';"), "imports itself");
+    assert!(proto(&format!("message A {{ option (x) = {{{}}}; }}", "a <".repeat(20_000))).is_ok());
+}
+
+/// Tests run with the 2 MiB of stack that the console has too.
+#[test]
+fn deep_and_expanding_values_are_refused() {
+    let list = Codec::of(record("L", r#"{"name": "n", "type": ["null", "L"]}"#)).unwrap();
+    let nested = |depth| format!("{}null{}", r#"{"n":"#.repeat(depth), "}".repeat(depth));
+    assert_eq!(list.round_trip(&nested(32)), nested(32));
+    fails(list.decode(&[2; 10_000]), "nested");
+    fails(list.encode(&nested(1000)), "nested");
+    let nulls = Codec::of(json!({ "type": "array", "items": "null" }).to_string()).unwrap();
+    fails(nulls.decode(b"\xfe\xff\xff\x07\0"), "when it is decoded");
+
+    let tree = proto(
+        "import 'google/protobuf/any.proto'; message T { google.protobuf.Any a = 1; repeated T t = 2; T n = 3; }",
+    )
+    .unwrap();
+    assert!(tree.round_trip(&nested(100)).starts_with(r#"{"t":[],"n":{"#));
+    fails(tree.decode(&tree.encode(&nested(101)).unwrap()), "nested");
+    fails(tree.encode(&nested(1000)), "recursion limit");
+    fails(tree.decode(&b"\x12\0".repeat(200_000)), "when it is decoded");
+    let wrap =
+        |value, _| [vec![0x0a], Any { type_url: "x/T".to_owned(), value }.encode_length_delimited_to_vec()].concat();
+    assert_eq!(tree.decode(&wrap(Vec::new(), 0)).unwrap(), r#"{"a":{"@type":"x/T","t":[]},"t":[]}"#);
+    fails(tree.decode(&(0..2000).fold(Vec::new(), wrap)), "nested");
+}
