@@ -3,15 +3,22 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 use tidelog_client::{GroupDescription, OffsetCommit};
 
 const PREFIX: &str = "tidelog-route";
+
+/// The characters that are percent-encoded in the text of a filter.
+const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%');
+
+/// A longer filter is left out of the mark, because each commit repeats the mark for each partition.
+const FILTER_BYTES_MAX: usize = 256;
 
 /// The metadata of the offsets with which an operator creates a group. A route may take them, because no application has
 /// read with them. It is valid Base64, for clients that decode the metadata of their offsets.
 pub(crate) const UNREAD_GROUP: &str = "TidelogSeek1";
 
-/// The metadata of a route's offset: `tidelog-route TOPIC TOPIC_ID FILTER`. Readers ignore further words.
+/// The metadata of a route's offset: `tidelog-route TOPIC TOPIC_ID FILTER [TEXT]`. Readers ignore further words.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RouteMark {
     /// The name of the target.
@@ -20,19 +27,24 @@ pub(crate) struct RouteMark {
     pub topic_id: String,
     /// A checksum of the filter.
     pub filter: u32,
+    /// The filter, for display; `None` without one, or if it was too long to be stored.
+    pub filter_text: Option<String>,
 }
 
 impl RouteMark {
     /// Returns `None` if the metadata is not that of a route.
     pub(crate) fn parse(metadata: &str) -> Option<Self> {
         let [PREFIX, topic, topic_id, filter, ..] = metadata.split(' ').collect::<Vec<_>>()[..] else { return None };
-        Some(Self { topic: topic.to_owned(), topic_id: topic_id.to_owned(), filter: filter.parse().ok()? })
+        let filter_text = metadata.split(' ').nth(4).map(|text| percent_decode_str(text).decode_utf8_lossy().into());
+        Some(Self { topic: topic.to_owned(), topic_id: topic_id.to_owned(), filter: filter.parse().ok()?, filter_text })
     }
 }
 
 impl fmt::Display for RouteMark {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{PREFIX} {} {} {}", self.topic, self.topic_id, self.filter)
+        write!(f, "{PREFIX} {} {} {}", self.topic, self.topic_id, self.filter)?;
+        let text = self.filter_text.as_ref().map(|text| utf8_percent_encode(text, ESCAPED).to_string());
+        text.filter(|text| text.len() <= FILTER_BYTES_MAX).map_or(Ok(()), |text| write!(f, " {text}"))
     }
 }
 

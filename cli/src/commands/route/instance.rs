@@ -85,6 +85,7 @@ impl<'a> Instance<'a> {
             topic: route.into.clone(),
             topic_id: target.id.to_string(),
             filter: filter.map_or(0, checksum),
+            filter_text: filter.map(str::to_owned),
         };
         Self {
             route,
