@@ -46,7 +46,11 @@ const STATUS: [&str; 12] = [
 /// If the line is not a record.
 pub fn read(line: &[u8], keeps_partition: bool, clock: fn() -> Clock) -> Result<JsonRecord, JsonError> {
     let mut object: Members<'_> = serde_json::from_slice(line).map_err(|error| refused(line, &error))?;
-    if !object.0.iter().any(|(name, _)| name == "value_hex" || VALUE.contains(&name.as_str())) {
+    if !object
+        .0
+        .iter()
+        .any(|(name, json)| name == "value_hex" && json.get() != "null" || VALUE.contains(&name.as_str()))
+    {
         return Err(JsonError::NoValue);
     }
     let (key, key_hex) = (object.take(&["key"])?, object.take(&["key_hex"])?);
@@ -182,7 +186,7 @@ const fn field(field: &'static str, expected: &'static str) -> JsonError {
 
 /// Returns the bytes of the key or value `name`. Prefers `hex` if present, because it preserves invalid UTF-8.
 fn bytes(name: &'static str, plain: Option<&RawValue>, hex: Option<&RawValue>) -> Result<Option<Bytes>, JsonError> {
-    if let Some(hex) = hex {
+    if let Some(hex) = hex.filter(|hex| hex.get() != "null") {
         let bytes = serde_json::from_str::<String>(hex.get()).ok().and_then(|hex| read_hex(hex.as_bytes()));
         return bytes.map(|bytes| Some(bytes.into())).ok_or(field(name, "two hexadecimal digits for each byte"));
     }
@@ -204,15 +208,15 @@ fn timestamp(member: Option<(&str, &RawValue)>, clock: fn() -> Clock) -> Result<
     let wrong = field("timestamp", "milliseconds since 1970, or a time such as 2026-03-01T06:38:00Z");
     let time = match member {
         None => return Ok(None),
+        Some((_, time)) if time.get() == "null" => return Ok(None),
         Some(("timestamp", time)) => time.get(),
         Some((name, number)) => {
             let number: i64 = serde_json::from_str(number.get()).map_err(|_| wrong)?;
             return Ok(Some(if name == "ts" && SECONDS.contains(&number) { number * 1000 } else { number }));
         }
     };
-    let ms = match serde_json::from_str::<Option<String>>(time) {
-        Ok(None) => return Ok(None),
-        Ok(Some(text)) => parse_time(&text, &clock()).ok().map(|time| time.ms),
+    let ms = match serde_json::from_str::<String>(time) {
+        Ok(text) => parse_time(&text, &clock()).ok().map(|time| time.ms),
         Err(_) => record_timestamp(time, &clock()),
     };
     ms.map(Some).ok_or(wrong)

@@ -77,6 +77,13 @@ mod tests {
         assert_eq!(read(br#"{"value":{"n":1}}"#, true).unwrap().value, some(r#"{"n":1}"#));
     }
 
+    #[test]
+    fn null_stands_for_an_absent_field() {
+        let line = br#"{"value":"v","value_hex":null,"key_hex":null,"timestamp_ms":null}"#;
+        assert_eq!(read(line, false), Ok(InputRecord { value: some("v"), ..InputRecord::default() }));
+        assert_eq!(read(br#"{"value_hex":null}"#, false), Err(InputError::NoValue));
+    }
+
     /// Regression test: `ts` in seconds became a time in January 1970.
     #[test]
     fn a_time_in_seconds_is_recognized_unless_the_field_names_its_unit() {
