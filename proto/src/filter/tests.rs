@@ -73,7 +73,7 @@ fn invalid_expressions_are_refused_with_their_position() {
         ("key == “eu”", "straight double quotes"),
         (r#"key ~ "a(?=b)""#, "look-around"),
         (r#"key ~ "\w{500}""#, "is too large"),
-        (r#"key ~ "\p{Greek}""#, "Unicode property not found"),
+        (r#"key ~ "\p{Nothing}""#, "Unicode property not found"),
         ("value.paid > true", "expected a number, or a text"),
         ("value.paid is null", "write == null"),
         ("key in ('a' 'b')", "a comma"),

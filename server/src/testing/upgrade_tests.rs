@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tidelog_broker::cluster::extra_listeners::warnings;
 use tidelog_broker::config::Settings;
+use tidelog_client::{Client, NewTopic};
 use tidelog_log::environment::RealEnvironment;
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::admin_client::AdminClient;
@@ -27,12 +28,12 @@ fn other(boot_counter: u64, cluster_version_max: ClusterVersion) -> MetadataComm
     MetadataCommand::RegisterBroker(RegisterBroker { address, boot_counter, cluster_version_max, ..first })
 }
 
-/// Creates a data directory as the first release did.
-async fn begin_at_first_version(dir: &Path) {
+/// Creates a data directory as an earlier release did.
+async fn begin_at(cluster_version: ClusterVersion, dir: &Path) {
     let environment = Arc::new(RealEnvironment::new());
     let host = Host::open(environment, dir, BrokerId::new(1), HostConfig::default()).unwrap();
     let metadata = host.open_metadata().await.unwrap();
-    let (cluster_id, cluster_version) = (host.me().identity.cluster_id, ClusterVersion::FIRST);
+    let cluster_id = host.me().identity.cluster_id;
     metadata.propose(&MetadataCommand::FormatCluster { cluster_id, cluster_version }).await.unwrap();
     metadata.close().await.unwrap();
     tokio::task::spawn_blocking(move || host.shutdown()).await.unwrap().unwrap();
@@ -56,7 +57,7 @@ async fn versions(admin: &mut AdminClient<Channel>) -> (u32, u32) {
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_keeps_its_version_until_it_is_upgraded() {
     let dir = tempfile::tempdir().unwrap();
-    begin_at_first_version(dir.path()).await;
+    begin_at(ClusterVersion::FIRST, dir.path()).await;
     let broker = start(dir.path()).await;
     let endpoint = Endpoint::from_shared(format!("http://{}", broker.address())).unwrap();
     let mut admin = AdminClient::new(endpoint.connect().await.unwrap());
@@ -95,5 +96,24 @@ async fn new_cluster_has_the_newest_version() {
     let broker = start(dir.path()).await;
     let newest = broker.node().metadata().state().borrow().cluster_version();
     assert_eq!(newest, Some(ClusterVersion::NEWEST));
+    broker.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn queues_store_only_filters_that_all_brokers_read() {
+    let dir = tempfile::tempdir().unwrap();
+    begin_at(ClusterVersion::THIRD, dir.path()).await;
+    let broker = start(dir.path()).await;
+    let client = Client::connect(broker.address().to_string()).await.unwrap();
+    client.admin().create_topic(NewTopic::new("t")).await.unwrap();
+    let put = |filter| client.queue("q").topic("t").filter(filter).open();
+
+    let queue = put("value.paid == true and key ~ '(?i-u)a'").await.unwrap();
+    let stored = queue.listing().configs.iter().find(|config| config.key == "filter").unwrap();
+    assert_eq!(stored.value.as_deref(), Some(r#"value.paid == "true" && key ~ "(?i-u)a""#));
+    let refused = put("key ~ '(?i)a'").await.unwrap_err().to_string();
+    assert!(refused.contains("needs cluster version 4"), "{refused}");
+    client.admin().upgrade_cluster().await.unwrap();
+    put("key ~ '(?i)a'").await.unwrap();
     broker.stop().await.unwrap();
 }

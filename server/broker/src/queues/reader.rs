@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -43,6 +44,8 @@ pub(crate) struct RecordReader {
     pub(super) queue: GroupId,
     pub(super) policy: Arc<QueuePolicy>,
     pub(super) sightings: Arc<Mutex<Sightings>>,
+    /// How often the clones of this reader have excluded a value that the filter cannot read. It spaces the warnings.
+    pub(super) unreadable_count: Arc<AtomicU64>,
 }
 
 /// Consecutive records, and where the next read starts.
@@ -236,6 +239,25 @@ impl RecordReader {
         }
     }
 
+    /// Logs the 1st, 10th, 100th and so on of the excluded values that are not JSON, if the filter needs their fields.
+    fn warn_if_unreadable(&self, record: &Record) {
+        let Some(filter) = self.policy.filter.as_ref().filter(|filter| filter.reads_json()) else { return };
+        // What looks like a whole object is not parsed once more.
+        if matches!(record.value.as_deref(), Some([b'{', .., b'}'])) || filter.try_matches(&record.view()).is_some() {
+            return;
+        }
+        let count = self.unreadable_count.fetch_add(1, Ordering::Relaxed) + 1;
+        if count == 10_u64.pow(count.ilog10()) {
+            tracing::warn!(
+                queue = %self.queue,
+                partition = %self.hosted.log().identity().partition,
+                offset = %record.offset,
+                count,
+                "queue filter skipped a value that is not JSON"
+            );
+        }
+    }
+
     fn queued(&self, open: &mut OpenBatch, mut record: Record) -> QueuedRecord {
         let append_ms = || open.appended.get_or_insert_with(|| self.append_time(&open.batch)).latest_ms;
         let mut terms = Terms::of(&record, self.queue.as_str(), &self.policy, append_ms);
@@ -244,7 +266,9 @@ impl RecordReader {
             terms.message_id = None;
         }
         let header = open.batch.header();
-        if !terms.is_excluded {
+        if terms.is_excluded {
+            self.warn_if_unreadable(&record);
+        } else {
             // Copy the key and value, so that one record does not keep its whole batch in memory.
             [record.key, record.value] =
                 [record.key, record.value].map(|part| part.as_deref().map(Bytes::copy_from_slice));

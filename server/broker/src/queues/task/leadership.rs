@@ -168,6 +168,7 @@ impl QueueTask {
                 queue: self.queue.name.clone(),
                 policy: Arc::clone(&self.policy),
                 sightings: Arc::default(),
+                unreadable_count: Arc::default(),
             },
             last_stable_offset,
             retained_from: Offset::ZERO,
