@@ -6,4 +6,5 @@ mod help_tests;
 pub(crate) mod position;
 #[cfg(test)]
 mod promises_tests;
+pub(crate) mod schemas;
 pub(crate) mod values;

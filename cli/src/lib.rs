@@ -31,6 +31,7 @@ use tidelog_server::config::{ConfigError, Source};
 use commands::Command;
 use error::CommandError;
 use options::{Options, Outcome};
+use records::RunError;
 use terminal::ExitStatus;
 
 /// Partitioned, replicated commit log with durable acknowledgements.
@@ -93,9 +94,9 @@ fn complain(error: &CommandError) {
 /// Returns the exit status for an error. If only the command line is at fault, this is the usage error status.
 const fn exit_status(error: &CommandError) -> ExitStatus {
     match error {
-        CommandError::Usage(_) | CommandError::Config(ConfigError::Value { source: Source::Flag(_), .. }) => {
-            ExitStatus::WrongUsage
-        }
+        CommandError::Usage(_)
+        | CommandError::Run(RunError::NoSchemas)
+        | CommandError::Config(ConfigError::Value { source: Source::Flag(_), .. }) => ExitStatus::WrongUsage,
         _ => ExitStatus::Failed,
     }
 }

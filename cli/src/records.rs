@@ -3,12 +3,15 @@
 pub(crate) mod clock;
 pub(crate) mod copy;
 pub(crate) mod deliveries;
+pub(crate) mod encoders;
+pub(crate) mod ends;
 mod error;
 pub(crate) mod format;
 pub(crate) mod input;
 pub(crate) mod output;
 mod progress;
 pub(crate) mod runtime;
+pub(crate) mod selector;
 pub(crate) mod text;
 pub(crate) mod totals;
 

@@ -6,16 +6,20 @@ use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use clap::Args;
+use futures_util::FutureExt as _;
+use futures_util::future::pending;
 use tidelog_client::{AutoCommit, Client, Consumer, ConsumerBuilder, Filter, IsolationLevel, OutOfRange, Position};
 
-use self::copying::{Copying, End, Last};
+use self::copying::{Copying, End, GroupEnd, Last};
 use crate::error::{CommandError, Interrupted, UsageError};
+use crate::flags::schemas::Decoding;
 use crate::flags::values;
 use crate::options::{Options, Outcome};
 use crate::ranges::{Backwards, LeftOut, PartitionSpan, numbers, resolve_readable, tell_times};
-use crate::records::RunError;
 use crate::records::format::{FormatParts, OutputRecord};
 use crate::records::output::RecordOutput;
+use crate::records::selector::Selector;
+use crate::records::{RunError, ends};
 use crate::session::{Connection, Interrupt, running};
 use crate::terminal::{Counted, output_record};
 use crate::views::offsets::{OffsetRange, Place};
@@ -26,6 +30,9 @@ const LAST_MAX: i64 = 100_000;
 
 /// How often a group member commits the offsets of the records that it has printed.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often `--exit-at-end` looks at the offsets of the group.
+const END_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Consume records and write them to standard output.
 ///
@@ -53,6 +60,9 @@ pub(crate) struct Consume {
     /// Continue at the log start offset if retention has deleted records that the group has not read.
     #[arg(long, requires = "group")]
     skip_deleted: bool,
+    /// Exit when the group has passed all records that can be read now. Without a group, use --offsets :end.
+    #[arg(long, requires = "group", conflicts_with_all = ["partitions", "last"])]
+    exit_at_end: bool,
     /// Where to start in each partition: `start`, `end`, an offset N, +N (N after the log start), -N (N before the log
     /// end) or @TIME. You can also give a range FROM:TO, such as 5:10, -100:end or @-2h:-1h.
     ///
@@ -78,13 +88,16 @@ pub(crate) struct Consume {
     #[arg(short = 'n', long, value_name = "N")]
     count: Option<u64>,
     /// Output format of a record: %k key, %v value, %t topic, %p partition, %o offset, %T timestamp in milliseconds
-    /// since 1970, %h{name} header, \n line break. To encode the key or value, append {hex}, {base64} or {json}, as in
-    /// %v{hex}. The default is `%v\n`. No line break is added unless the format has a \n.
+    /// since 1970, %T{iso} in RFC 3339, %h{name} header, \n line break. To encode the key or value, append {hex},
+    /// {base64} or {json}, as in %v{hex}. The default is `%v\n`. No line break is added unless the format has a \n.
     #[arg(short, long, conflicts_with = "meta_only")]
     format: Option<FormatParts>,
     /// Read only the records that match this expression, such as 'key == "u7"'. The fields are key, value, timestamp,
-    /// header.NAME, and value.NAME for a field of a JSON value. Compare them with == != < <= > >= or ~ (pattern match).
-    /// Combine conditions with && || ! and parentheses.
+    /// header.NAME, and value.NAME or value["any name"] for a field of a JSON, Avro or Protobuf value.
+    ///
+    /// Compare them with a text, a number, true, false or null by == != < <= > >= or in (A, B). Search them with
+    /// contains "text", or with a regular expression, as in ~ "(?i)error". Combine conditions with && || ! and
+    /// parentheses.
     #[arg(long, value_name = "EXPR", value_parser = values::filter)]
     filter: Option<Filter>,
     /// Also read the records of open and aborted transactions. Without this flag, an open transaction holds back the
@@ -95,10 +108,19 @@ pub(crate) struct Consume {
     #[arg(long, hide = true, conflicts_with = "read_uncommitted")]
     read_committed: bool,
     /// Print only the position, timestamp and size of each record, not its key and value.
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["decode", "decode_key"])]
     meta_only: bool,
     #[command(flatten)]
+    decoding: Decoding,
+    #[command(flatten)]
     connection: Connection,
+}
+
+/// A read that is ready for its first record.
+struct Started {
+    consumer: Consumer,
+    selector: Selector,
+    group_end: GroupEnd,
 }
 
 impl Consume {
@@ -119,29 +141,33 @@ impl Consume {
     ) -> Result<Outcome, CommandError> {
         let mut output = RecordOutput::new(format);
         let started = async {
+            let selector = self.decoding.selector(self.filter.as_ref()).await?;
             let client = self.connection.connect().await?;
-            match self.last {
-                Some(count) => self.write_last(&client, count, &mut output).await.map(|()| None),
-                None => self.consumer(&client).await,
+            if let Some(count) = self.last {
+                return self.write_last(&client, &selector, count, &mut output).await.map(|()| None);
             }
+            let group_end = self.group_end(&client).await?;
+            let consumer = self.consumer(&client, &selector).await?;
+            Ok(consumer.map(|consumer| Started { consumer, selector, group_end }))
         };
-        let consumer = tokio::select! {
+        let started = tokio::select! {
             // An interrupt is the normal way to end an unbounded read, but an error for a bounded one.
             () = interrupt.asked() => {
                 let before = Interrupted::before("any record was written");
                 return if self.is_bounded() { Err(before.into()) } else { Ok(Outcome::Done) };
             }
-            consumer = started => consumer?,
+            started = started => started?,
         };
-        let Some(mut consumer) = consumer else { return Ok(Outcome::Done) };
+        let Some(Started { mut consumer, selector, group_end }) = started else { return Ok(Outcome::Done) };
         self.explain(options);
-        let mut copying = Copying { output, interrupt, count: self.count, written: 0 };
+        let mut copying = Copying { output, selector, interrupt, group_end, count: self.count, written: 0 };
         let ended = copying.run(&mut consumer, self.group.is_some()).await.map_err(|error| match error {
             RunError::Consume(error) => CommandError::consume(error, self.group.as_deref()),
             error => error.into(),
         });
         // Even after a failure, flush the records read so far and leave the consumer group.
         let flushed = copying.output.flush().map_err(CommandError::from);
+        copying.selector.report();
         // All records are read, so closing matters only for the commit of a group.
         let committed = match (consumer.close().await, &self.group) {
             (Err(error), Some(group)) => Err(CommandError::NotCommitted { group: group.clone(), error }),
@@ -156,10 +182,9 @@ impl Consume {
         }
     }
 
-    /// Checks whether --count, --last or an offset range limits the read, so that the command ends without an
-    /// interrupt.
+    /// Checks whether a flag limits the read, so that the command ends without an interrupt.
     const fn is_bounded(&self) -> bool {
-        self.count.is_some() || self.last.is_some() || self.offsets.to.is_some()
+        self.count.is_some() || self.last.is_some() || self.offsets.to.is_some() || self.exit_at_end
     }
 
     /// At a terminal, prints a note on what the command reads and why there may be no output yet.
@@ -174,25 +199,34 @@ impl Consume {
     }
 
     /// Writes the `count` newest records, counted across all selected partitions.
-    async fn write_last(&self, client: &Client, count: u32, output: &mut RecordOutput) -> Result<(), CommandError> {
+    async fn write_last(
+        &self,
+        client: &Client,
+        selector: &Selector,
+        count: u32,
+        output: &mut RecordOutput,
+    ) -> Result<(), CommandError> {
         let mut last = Last::new(count as usize);
         let admin = client.admin();
         for topic in self.distinct_topics() {
             let partitions = chosen(&admin.describe_topic(topic).await?, &numbers(&self.partitions))?;
             let mut backwards =
                 Backwards::start(&admin, topic, &partitions, u64::from(count), self.isolation()).await?;
-            let builder = || self.filtered(client.consumer().isolation_level(self.isolation()), None);
             // One round may not be enough, because offsets can have gaps and the filter can reject records.
-            while let Some(builder) = backwards.next_round(builder()) {
+            while let Some(builder) = backwards.next_round(self.builder(client, selector)) {
                 let mut consumer = builder.build().await?;
-                while let Some(record) = consumer.next().await.transpose()? {
-                    backwards.found(record.partition.get());
-                    last.add(record);
+                while let Some(mut record) = consumer.next().await.transpose()? {
+                    if selector.select(&mut record).await.map_err(RunError::from)? {
+                        backwards.found(record.partition.get());
+                        last.add(record);
+                    }
                 }
             }
             backwards.left_out().tell(false);
         }
-        Ok(last.write(output)?)
+        last.write(output)?;
+        selector.report();
+        Ok(())
     }
 
     fn distinct_topics(&self) -> impl Iterator<Item = &str> {
@@ -205,14 +239,13 @@ impl Consume {
     }
 
     /// Starts a consumer; `None` if there is nothing to read.
-    async fn consumer(&self, client: &Client) -> Result<Option<Consumer>, CommandError> {
+    async fn consumer(&self, client: &Client, selector: &Selector) -> Result<Option<Consumer>, CommandError> {
         let isolation = self.isolation();
+        let mut builder = self.builder(client, selector);
         if let Some(group) = &self.group {
-            return self.member(client, group, isolation).await;
+            return self.member(client, group, builder).await;
         }
         let admin = client.admin();
-        let builder = client.consumer().isolation_level(isolation);
-        let mut builder = self.filtered(builder, self.offsets.time_filter());
         let mut is_empty = true;
         let mut left_out = LeftOut::default();
         for topic in self.distinct_topics() {
@@ -235,15 +268,29 @@ impl Consume {
         Ok(Some(builder.build().await?))
     }
 
-    /// Sets the filter that brokers apply for this consumer. It combines --filter with `range`, a condition on
-    /// timestamps.
-    fn filtered(&self, builder: ConsumerBuilder, range: Option<String>) -> ConsumerBuilder {
-        match (&self.filter, range) {
-            (None, None) => builder,
-            (Some(filter), None) => builder.filter(filter.as_str()),
-            (None, Some(range)) => builder.filter(range),
-            (Some(filter), Some(range)) => builder.filter(format!("({filter}) && {range}", filter = filter.as_str())),
-        }
+    /// Returns a builder with the isolation level, and with the conditions that brokers apply.
+    fn builder(&self, client: &Client, selector: &Selector) -> ConsumerBuilder {
+        let times = self.offsets.time_filter().filter(|_| self.group.is_none());
+        let builder = client.consumer().isolation_level(self.isolation());
+        selector.consumer_filter(times.as_deref()).into_iter().fold(builder, ConsumerBuilder::filter)
+    }
+
+    /// Looks up the ends for `--exit-at-end`.
+    async fn group_end(&self, client: &Client) -> Result<GroupEnd, CommandError> {
+        let Some(group) = self.group.clone().filter(|_| self.exit_at_end) else { return Ok(pending().boxed_local()) };
+        let admin = client.admin();
+        let mut topics = admin.list_topics(true).await?;
+        topics.retain(|topic| self.topics.iter().any(|name| name == topic.name.as_str()));
+        let mut ends = ends::list(&admin, &topics, self.isolation()).await?;
+        Ok(Box::pin(async move {
+            while !ends.is_empty() {
+                tokio::time::sleep(END_INTERVAL).await;
+                if let Some(deleted) = ends::retain_pending(&mut ends, &admin, &group).await.pop() {
+                    return Err(RunError::DeletedBeforeEnd(deleted.topic));
+                }
+            }
+            Ok(())
+        }))
     }
 
     /// Starts a consumer as a member of a group.
@@ -251,7 +298,7 @@ impl Consume {
         &self,
         client: &Client,
         group: &str,
-        isolation: IsolationLevel,
+        builder: ConsumerBuilder,
     ) -> Result<Option<Consumer>, CommandError> {
         let start = match self.offsets {
             OffsetRange { from: Place::Start, to: None } => Position::Start,
@@ -266,7 +313,6 @@ impl Consume {
         if self.count == Some(0) {
             return Ok(None);
         }
-        let builder = self.filtered(client.consumer().isolation_level(isolation), None);
         let builder = if self.skip_deleted { builder.out_of_range(OutOfRange::Earliest) } else { builder };
         let builder = builder.group(group).subscribe(&self.topics).start(start);
         // Commit only records that were written to the output, so that the group reads any unwritten ones again.

@@ -14,10 +14,12 @@ use tokio::time::timeout;
 
 use self::production::Production;
 use crate::error::{CommandError, Interrupted, UsageError};
+use crate::flags::schemas::Encoding;
 use crate::flags::values;
 use crate::options::{Options, Outcome};
 use crate::ranges::topic_in_use;
 use crate::records::RunError;
+use crate::records::encoders::Encoders;
 use crate::records::input::{CsvOptions, RecordFormat};
 use crate::session::{ANSWER_TIMEOUT, Connection, Interrupt, ProducerOptions, running};
 use crate::terminal::{ByteCount, Counted, Progress};
@@ -129,6 +131,8 @@ pub(crate) struct Produce {
     #[command(flatten)]
     producer: ProducerOptions,
     #[command(flatten)]
+    encoding: Encoding,
+    #[command(flatten)]
     connection: Connection,
 }
 
@@ -205,6 +209,8 @@ impl Produce {
 
     async fn produce(&self, options: Options, mut interrupt: Interrupt) -> Result<Outcome, CommandError> {
         let started = Instant::now();
+        let encoders = async { self.encoding.encoders(self.topic()).await.map_err(CommandError::from) };
+        let production = self.production(interrupt.cancels(unread(), encoders).await?, options);
         let start = async {
             let client = self.connection.connect().await?;
             let topic = topic_in_use(&client, self.topic(), None).await?;
@@ -212,10 +218,10 @@ impl Produce {
         };
         let (builder, client, topic) = interrupt.cancels(unread(), start).await?;
         let (records, bytes) = if self.atomic {
-            self.produce_atomically(builder, (&client, &topic), options, &mut interrupt).await
+            self.produce_atomically(&production, builder, (&client, &topic), options, &mut interrupt).await
         } else {
             let (producer, progress) = (builder.build().await?, self.progress(options));
-            let sent = self.production(options).send(producer, &progress, &mut interrupt).await;
+            let sent = production.send(producer, &progress, &mut interrupt).await;
             progress.finish();
             sent.map_err(CommandError::from)
         }
@@ -225,6 +231,7 @@ impl Produce {
 
     async fn produce_atomically(
         &self,
+        production: &Production<'_>,
         builder: ProducerBuilder,
         (client, topic): (&Client, &TopicDescription),
         options: Options,
@@ -249,8 +256,8 @@ impl Produce {
                 Err(error) => Some(error.to_string()),
             }
         });
-        let (transaction, production, progress) =
-            (producer.begin().await?, self.production(options), self.progress(options));
+        let transaction = producer.begin().await?;
+        let progress = self.progress(options);
         let sent =
             production.send_atomically(transaction, self.transaction_timeout, objection, &progress, interrupt).await;
         progress.finish();
@@ -274,7 +281,7 @@ impl Produce {
         Progress::input(self.input_bytes(), options.quiet || is_typed)
     }
 
-    fn production(&self, options: Options) -> Production<'_> {
+    fn production(&self, encoders: Encoders, options: Options) -> Production<'_> {
         Production {
             topic: self.topic(),
             values: &self.value,
@@ -297,6 +304,7 @@ impl Produce {
             null: self.null,
             partition: self.partition,
             traceparent: self.traceparent,
+            encoders,
         }
     }
 

@@ -13,20 +13,22 @@ use std::time::Duration;
 
 use clap::Args;
 use serde_json::json;
-use tidelog_client::{Client, IsolationLevel, Position};
+use tidelog_client::{Client, Filter, IsolationLevel, Position};
 use tokio::time::Instant;
 
 use self::into::Into;
 use self::replaying::{Break, Merge, Pacer, PartitionState, Rate, ReplayState, Replaying, Speed, Target};
 use crate::error::{CommandError, ReplayError, UsageError};
+use crate::flags::schemas::Decoding;
 use crate::flags::values;
 use crate::options::{Options, Outcome};
 use crate::ranges::{LeftOut, PartitionSpan, numbers, resolve_all, tell_times};
-use crate::records::Totals;
 use crate::records::format::FormatParts;
 use crate::records::output::closed;
+use crate::records::selector::Selector;
+use crate::records::{RunError, Totals};
 use crate::session::{Connection, Interrupt, running, state_file};
-use crate::terminal::{ByteCount, Counted, Progress, output_record};
+use crate::terminal::{ByteCount, Counted, OutputFormat, Progress, output_record};
 use crate::views::offsets::{OffsetRange, OffsetsError, Place};
 use crate::views::partitions::chosen;
 
@@ -55,6 +57,9 @@ pub(crate) struct Replay {
     /// Partitions to replay, such as 0,1 or 0-2; all by default. Their records are merged by timestamp.
     #[arg(short, long, value_name = "N,...", value_delimiter = ',')]
     partitions: Vec<PartitionSpan>,
+    /// Replay only the records that match; see `tidelog consume --help` for the syntax.
+    #[arg(long, value_name = "EXPR", value_parser = values::filter)]
+    filter: Option<Filter>,
     /// Speed of the replay: 1x keeps the original time between records, 10x is ten times as fast, max does not wait.
     #[arg(long, default_value = "max")]
     speed: Speed,
@@ -80,6 +85,8 @@ pub(crate) struct Replay {
     /// have different partition counts, or records were deleted from the target topic.
     #[arg(long, value_name = "FILE", value_parser = values::path())]
     state: Option<PathBuf>,
+    #[command(flatten)]
+    decoding: Decoding,
     #[command(flatten)]
     connection: Connection,
 }
@@ -115,29 +122,41 @@ impl Replay {
         mut interrupt: Interrupt,
     ) -> Result<Outcome, CommandError> {
         let state_path = self.state.clone().or_else(|| self.into.default_state());
-        let start = self.start(range, options, state_path.as_ref());
         // An interrupt during startup reports 0 records, since nothing has been replayed yet.
-        let interrupted = ReplayError::Interrupted { records: 0, state: None };
-        let (state, target, merge) = interrupt.cancels(interrupted, start).await?;
+        let interrupted = || ReplayError::Interrupted { records: 0, state: None };
+        let selector = async { self.decoding.selector(self.filter.as_ref()).await.map_err(CommandError::from) };
+        let selector = interrupt.cancels(interrupted(), selector).await?;
+        let start = self.start(range, &selector, options, state_path.as_ref());
+        let (state, target, merge) = interrupt.cancels(interrupted(), start).await?;
         let progress = Progress::records(state.left(), options.quiet);
         let mut replaying = Replaying {
             state,
             merge,
+            selector,
             target,
             pacer: Pacer::new(self.speed, self.rate, self.max_wait),
             started: Instant::now(),
             reader_left: if self.into == Into::Stdout { Box::pin(closed()) } else { Box::pin(pending()) },
             is_resumable: state_path.is_some(),
             is_quiet: options.quiet,
+            warns_of_line_breaks: matches!(self.into, Into::File(_))
+                && self.format.is_none()
+                && options.output == OutputFormat::Text,
         };
         loop {
             match replaying.run(&progress, &mut interrupt).await? {
                 Break::NoteDue => note(&mut replaying.target, &mut replaying.state, state_path.as_ref()).await?,
                 Break::Ended => break,
+                Break::Unselectable(error) => {
+                    replaying.target.make_durable().await?;
+                    note(&mut replaying.target, &mut replaying.state, state_path.as_ref()).await?;
+                    return Err(RunError::Select(error).into());
+                }
                 Break::Closed => return Ok(Outcome::Done),
             }
         }
         drop(progress);
+        replaying.selector.report();
         let Replaying { mut state, mut target, .. } = replaying;
         target.make_durable().await?;
         if interrupt.is_asked() {
@@ -154,14 +173,15 @@ impl Replay {
     async fn start(
         &self,
         range: OffsetRange,
+        selector: &Selector,
         options: Options,
         state_path: Option<&PathBuf>,
     ) -> Result<(ReplayState, Target, Merge), CommandError> {
         let client = self.connection.connect().await?;
-        let mut state = self.initial_state(&client, range, options, state_path).await?;
+        let mut state = self.initial_state(&client, range, selector, options, state_path).await?;
         let format = output_record(self.format.as_ref(), false, options.output)?;
         let partition_count = client.admin().describe_topic(&self.topic).await?.partitions.len();
-        let merge = Merge::start(&client, &self.topic, &state).await?;
+        let merge = Merge::start(&client, &self.topic, &state, selector).await?;
         // Open the target after the source, so that a failure to open the source leaves no empty output file behind.
         let mut target = self.into.open(format, &client, partition_count, &state).await?;
         note(&mut target, &mut state, state_path).await?;
@@ -173,6 +193,7 @@ impl Replay {
         &self,
         client: &Client,
         range: OffsetRange,
+        selector: &Selector,
         options: Options,
         path: Option<&PathBuf>,
     ) -> Result<ReplayState, CommandError> {
@@ -184,6 +205,8 @@ impl Replay {
             // Include the format, so that a resumed replay cannot append to the file in a different format.
             identity = format!("{identity} {:?} {:?}", self.format, options.output);
         }
+        identity.extend(self.filter.iter().map(|filter| format!(" {}", filter.as_str())));
+        identity.push_str(&selector.signature());
         if let Some(path) = path
             && let Some(state) = state::load(path)?
         {

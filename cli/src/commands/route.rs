@@ -1,30 +1,32 @@
 //! `tidelog route`: copies records from topics into a topic as they arrive. It is a consumer group and a producer.
 
-mod ends;
 mod instance;
 mod mirror;
 mod offsets;
 mod router;
 mod topics;
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
 use regex::Regex;
 use serde_json::json;
-use tidelog_client::{Client, ClientBuilder, Filter};
+use tidelog_client::{Client, ClientBuilder, Filter, IsolationLevel};
 use tokio::time::{Instant, sleep, timeout};
 
-use self::ends::End;
 use self::instance::{Failure, Instance};
 use self::mirror::Needs;
 use self::router::{Router, Sink};
 use crate::error::{CommandError, RouteError, UsageError};
+use crate::flags::schemas::Decoding;
 use crate::flags::values;
 use crate::options::{Options, Outcome};
+use crate::records::ends::{self, End};
 use crate::session::{Connection, Interrupt, running};
 use crate::terminal::{Counted, note};
 
@@ -43,7 +45,7 @@ const SILENT_ROUNDS: u32 = 10;
 /// Copy records from topics into a topic as they arrive, or mirror them into another cluster.
 ///
 /// Within a cluster, each record is copied exactly once, in transactions. Into another cluster, it is copied at least
-/// once, and keeps its partition. Keys, values, headers and timestamps do not change.
+/// once, and keeps its partition. Keys, values, headers and timestamps do not change, unless they are decoded.
 ///
 /// A mirror creates a missing target like its source, and follows added partitions and longer retention.
 ///
@@ -92,6 +94,8 @@ pub(crate) struct Route {
     #[arg(long, value_name = "NAME")]
     instance: Option<String>,
     #[command(flatten)]
+    decoding: Decoding,
+    #[command(flatten)]
     connection: Connection,
 }
 
@@ -128,6 +132,7 @@ impl Route {
             }
         };
         instance.delete_own_id().await;
+        instance.selector.report();
         ended.map_err(|failure| failure.error)?;
         options.print_line(
             format_args!("{} routed into topic {}", Counted(records, "record", "records"), self.into),
@@ -137,6 +142,7 @@ impl Route {
 
     /// Connects to the clusters, and checks the topics.
     async fn start(&self) -> Result<(Instance<'_>, Vec<End>), CommandError> {
+        let selector = self.decoding.selector(self.filter.as_ref()).await?;
         let source = self.connection.connect_with(with_fresh_metadata).await?;
         let mirror = self.other_cluster().await?.filter(|target| target.cluster_id() != source.cluster_id());
         if mirror.is_none() && (self.names(&self.into) || self.matches(&self.into)) {
@@ -156,8 +162,12 @@ impl Route {
         if mirror.is_none() {
             self.check_dead_letters(&source, &topics.iter().map(|it| it.name.as_str()).collect::<Vec<_>>()).await?;
         }
-        let ends = if self.exit_at_end { ends::list(&source.admin(), &topics).await? } else { Vec::new() };
-        let instance = Instance::new(self, source, mirror, &target, needs);
+        let ends = if self.exit_at_end {
+            ends::list(&source.admin(), &topics, IsolationLevel::ReadUncommitted).await?
+        } else {
+            Vec::new()
+        };
+        let instance = Instance::new(self, source, mirror, &target, needs, selector);
         instance.check_group(&topics, &target).await?;
         Ok((instance, ends))
     }
@@ -186,11 +196,12 @@ impl Route {
     ) -> Result<(), Failure> {
         instance.check_joined().await.map_err(|error| Failure::new(false, error))?;
         let (mut seen, mut idle_rounds) = (BTreeSet::new(), 0);
+        let is_storing = Rc::clone(&router.is_storing);
         while !interrupt.is_asked() {
             let started = Instant::now();
             let round = tokio::select! {
                 round = router.round(sink) => round,
-                never = self.explain_wait(interrupt.clone()) => match never {},
+                never = self.explain_wait(instance, &is_storing, interrupt.clone()) => match never {},
             };
             let count = round.map_err(|error| instance.failure(error, router, started.elapsed()))?;
             if count > 0 {
@@ -203,7 +214,11 @@ impl Route {
                 self.check_dead_letters(&instance.source, &new).await.map_err(|error| Failure::new(false, error))?;
             }
             if self.exit_at_end {
-                ends::retain_pending(ends, &instance.source.admin(), &self.name).await;
+                for End { topic, partition, .. } in
+                    ends::retain_pending(ends, &instance.source.admin(), &self.name).await
+                {
+                    note(format_args!("{topic}/{partition} was deleted before the route reached its end"));
+                }
                 let Some(End { topic, partition, .. }) = ends.first() else {
                     return instance.check_target().await.map(drop);
                 };
@@ -220,8 +235,28 @@ impl Route {
     }
 
     /// Prints what a round waits for if it takes long, or delays a shutdown.
-    async fn explain_wait(&self, mut interrupt: Interrupt) -> Infallible {
-        let what = || format!("waiting for topic {} to store records, or for the group to commit", self.into);
+    async fn explain_wait(
+        &self,
+        instance: &Instance<'_>,
+        is_storing: &Cell<bool>,
+        mut interrupt: Interrupt,
+    ) -> Infallible {
+        let Self { name, into, .. } = self;
+        let what = || match self
+            .into_context
+            .as_ref()
+            .or(self.into_bootstrap.as_ref())
+            .filter(|_| instance.mirror.is_some())
+        {
+            None => format!("waiting for topic {into} to store records, or for the group to commit"),
+            Some(target) if is_storing.get() => {
+                format!("waiting for the target's cluster {target} to store records in topic {into}")
+            }
+            Some(_) => {
+                let source = self.connection.cluster().map(|cluster| cluster.addresses).unwrap_or_default();
+                format!("waiting for the source's cluster {source} to commit the offsets of group {name}")
+            }
+        };
         if timeout(SILENCE, interrupt.asked()).await.is_err() {
             note(format_args!("{}", what()));
             interrupt.asked().await;

@@ -2,6 +2,8 @@
 
 use tidelog_client::{AbortCause, CallError, CommitError, ConsumeError, ErrorCode, SendError, TransactionError};
 
+use crate::records::selector::SelectError;
+
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RouteError {
     #[error("{0}")]
@@ -73,6 +75,9 @@ pub(crate) enum RoundError {
     /// The source cannot be read.
     #[error("{0}")]
     Consume(#[from] ConsumeError),
+    /// A record cannot be decoded or filtered.
+    #[error("{0}")]
+    Select(#[from] SelectError),
     /// The transaction has failed.
     #[error("{0}")]
     Transaction(#[from] TransactionError),
@@ -93,6 +98,7 @@ impl RoundError {
             Self::Send(error) => {
                 error.failed_records().map_or(error.is_retriable(), |it| it.first_error.is_retriable())
             }
+            Self::Select(error) => matches!(error, SelectError::Registry(error) if error.is_retriable()),
             Self::Commit(error) => error.is_retriable(),
         }
     }

@@ -3,10 +3,12 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use tidelog_client::{AdminError, ConsumeError, ConsumerConfigError, QueueError, SendError};
+use tidelog_client::{AdminError, ConsumeError, ConsumerConfigError, QueueError, SendError, TopicName};
 use tidelog_proto::batch::BatchError;
 
 use super::deliveries::DeliveryCounts;
+use super::selector::SelectError;
+use crate::schemas::SchemaError;
 
 /// The error that ends a running command.
 #[derive(Debug, thiserror::Error)]
@@ -38,6 +40,18 @@ pub(crate) enum RunError {
     /// A consumed batch cannot be decoded.
     #[error("{0}")]
     Batch(#[from] BatchError),
+    /// The flags ask for a conversion, but name no schemas.
+    #[error("decoding and encoding need --registry URL, TIDELOG_REGISTRY, or --schema FILE")]
+    NoSchemas,
+    /// A schema cannot be obtained.
+    #[error("{0}")]
+    Schema(#[from] SchemaError),
+    /// A record cannot be decoded or filtered.
+    #[error("{0}")]
+    Select(#[from] SelectError),
+    /// A group cannot reach the end of this topic any more.
+    #[error("topic {0} was deleted before the group reached its end")]
+    DeletedBeforeEnd(TopicName),
     /// A queue consumer has stopped.
     #[error("{0}")]
     Queue(#[from] QueueError),

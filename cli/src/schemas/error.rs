@@ -7,8 +7,7 @@ use reqwest::StatusCode;
 use tidelog_proto::security::SecretFileError;
 
 use super::limits::{
-    ALL_SCHEMA_BYTES_MAX, NAME_BYTES_MAX, REFERENCES_MAX, SCHEMA_BYTES_MAX, SCHEMA_DEPTH_MAX, VALUE_BYTES_MAX,
-    VALUE_DEPTH_MAX,
+    ALL_SCHEMA_BYTES_MAX, NAME_BYTES_MAX, REFERENCES_MAX, SCHEMA_BYTES_MAX, SCHEMA_DEPTH_MAX, VALUE_DEPTH_MAX,
 };
 
 /// A schema cannot be obtained.
@@ -103,7 +102,7 @@ pub(crate) enum ValueFault {
     Mismatch { cause: String },
     #[error("it is nested more than {VALUE_DEPTH_MAX} levels deep")]
     TooDeep,
-    #[error("it takes more than {VALUE_BYTES_MAX} bytes when it is decoded")]
+    #[error("it is too large when it is decoded")]
     TooLarge,
 }
 

@@ -1,5 +1,8 @@
 //! `produce` and `consume`.
 
+mod schemas;
+mod selection;
+
 use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::process::Stdio;

@@ -5,6 +5,7 @@ mod last;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use futures_util::future::LocalBoxFuture;
 use futures_util::{FutureExt, StreamExt as _, stream};
 use tidelog_client::{ConsumedRecord, Consumer, PartitionId, Rebalance, TopicName};
 
@@ -12,9 +13,10 @@ pub(super) use self::last::Last;
 use crate::records::RunError;
 use crate::records::output::{RecordOutput, closed};
 use crate::records::runtime::Interrupt;
+use crate::records::selector::Selector;
 use crate::terminal::note;
 
-/// The maximum number of records that a group member prints before it flushes standard output.
+/// The maximum number of records that a group member reads before it flushes standard output.
 const WRITTEN_TOGETHER: u64 = 10_000;
 
 /// The reason, other than an error, why the command stopped writing records.
@@ -26,11 +28,17 @@ pub(super) enum End {
     Interrupted,
 }
 
+/// Completes when the group has committed the ends of `--exit-at-end`; never without that flag.
+pub(super) type GroupEnd = LocalBoxFuture<'static, Result<(), RunError>>;
+
 /// Copies records from a consumer to the standard output.
-#[derive(Debug)]
 pub(super) struct Copying {
     /// The output, which the caller flushes at the end.
     pub output: RecordOutput,
+    /// Decodes and filters the records.
+    pub selector: Selector,
+    /// Ends the copying of a group member.
+    pub group_end: GroupEnd,
     /// Ends the copying.
     pub interrupt: Interrupt,
     /// The value of `--count`.
@@ -55,6 +63,7 @@ impl Copying {
     /// Writes records, and marks them for the next commit. Stops after --count records, or when the output is closed.
     async fn copy_as_member(&mut self, consumer: &mut Consumer) -> Result<End, RunError> {
         let mut unwritten = Unwritten::default();
+        let mut read_count = 0_u64;
         // An unread event holds its revoked partitions, so events are read only while all records are marked.
         let mut rebalances = stream::iter(consumer.rebalances().await).flatten().inspect(note_loss);
         while self.count.is_none_or(|count| self.written < count) && !self.output.is_closed() {
@@ -69,16 +78,25 @@ impl Copying {
                     tokio::select! {
                         () = self.interrupt.asked() => return Ok(End::Interrupted),
                         Some(_) = rebalances.next() => continue,
+                        reached = &mut self.group_end => return reached.map(|()| End::Complete),
                         next = consumer.next() => next,
                     }
                 }
             };
             let Some(record) = next else { break };
-            let record = record?;
-            self.output.write(&record)?;
+            let mut record = record?;
+            match self.selector.select(&mut record).await {
+                Ok(true) => self.write(&record)?,
+                Ok(false) => {}
+                Err(error) => {
+                    // The group resumes at this record.
+                    unwritten.finish(consumer, &mut self.output)?;
+                    return Err(error.into());
+                }
+            }
             unwritten.add(record);
-            self.written += 1;
-            if self.written.is_multiple_of(WRITTEN_TOGETHER) {
+            read_count += 1;
+            if read_count.is_multiple_of(WRITTEN_TOGETHER) {
                 unwritten.finish(consumer, &mut self.output)?;
                 while let Some(Some(_)) = rebalances.next().now_or_never() {}
             }
@@ -104,13 +122,23 @@ impl Copying {
                 }
             };
             let Some(batch) = next else { break };
-            let left = usize::try_from(most - self.written).unwrap_or(usize::MAX);
-            for record in batch?.records()?.take(left) {
-                self.output.write(&record?)?;
-                self.written += 1;
+            for record in batch?.records()? {
+                let mut record = record?;
+                if self.selector.is_idle() || self.selector.select(&mut record).await? {
+                    self.write(&record)?;
+                }
+                if self.written == most {
+                    break;
+                }
             }
         }
         Ok(End::Complete)
+    }
+
+    fn write(&mut self, record: &ConsumedRecord) -> Result<(), RunError> {
+        self.output.write(record)?;
+        self.written += 1;
+        Ok(())
     }
 }
 

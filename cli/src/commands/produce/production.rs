@@ -15,6 +15,7 @@ use tokio::sync::mpsc;
 
 use crate::records::copy::new_record;
 use crate::records::deliveries::{Deliveries, DeliveryCounts};
+use crate::records::encoders::{Encoders, NotEncoded};
 use crate::records::input::csv::{CsvColumns, CsvOptions};
 use crate::records::input::csv_rows::CsvRows;
 use crate::records::input::input_format::{InputFormat, InputRecord};
@@ -23,6 +24,10 @@ use crate::records::input::text_input::looks_like_utf16;
 use crate::records::input::{self, Chunk, Origin, ReadRecord, Source};
 use crate::records::runtime::Interrupt;
 use crate::records::{Progress, RunError};
+
+/// The error for JSON that would be cut into lines.
+const INDENTED: &str = "the input looks like indented JSON, of which each line would become a record; convert an array \
+    with jq -c '.[]' FILE, store a file as one record with --whole-files, or store its lines with --format %v";
 
 /// Where records come from, and what is added to each.
 #[derive(Debug)]
@@ -59,6 +64,8 @@ pub(super) struct Production<'a> {
     pub partition: Option<u32>,
     /// The trace context of all records.
     pub traceparent: Option<TraceContext>,
+    /// The schemas of keys and values.
+    pub encoders: Encoders,
 }
 
 impl Production<'_> {
@@ -92,7 +99,7 @@ impl Production<'_> {
             next: None,
             may_be_csv: self.parser().may_misread_csv(),
             may_be_utf16: !self.is_whole,
-            may_be_split: self.values.is_empty() && self.format.is_none() && self.csv.is_none(),
+            may_be_split: self.values.is_empty() && self.format.is_none() && self.csv.is_none() && !self.is_whole,
             has_warned_of_quotes: false,
             first_sent_at: None,
         }
@@ -139,15 +146,14 @@ impl Production<'_> {
             sending.progress.aside(&|| eprintln!("note: {}: {note}", chunk.source.name()));
         }
         for (number, read) in (chunk.first..).zip(chunk.records) {
-            if sending.may_be_csv || read.record.has_spaced_quote {
-                sending.warn_of_quotes(&read.record, || origin(number));
-            }
-            if sending.may_be_utf16 {
-                sending.warn_of_encoding(&read.record, || origin(number));
-            }
+            let record = match self.checked(read.record, sink, sending, number, &chunk.source) {
+                Ok(Some(record)) => record,
+                Ok(None) => continue,
+                Err(cause) => return Some(stop(origin(number), &cause)),
+            };
             let sent = match sink {
                 Sink::Producer(producer) => {
-                    let mut send = pin!(producer.send(self.record(read.record)));
+                    let mut send = pin!(producer.send(record));
                     // Most records are accepted at once, which needs no `select!`.
                     match send.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
                         Poll::Ready(sent) => sent,
@@ -161,7 +167,7 @@ impl Production<'_> {
                 }
                 Sink::Transaction(transaction) => tokio::select! {
                     biased;
-                    sent = transaction.send_with_delivery(self.record(read.record)) => {
+                    sent = transaction.send_with_delivery(record) => {
                         sent.map_err(|error| error.to_string())
                     }
                     () = interrupt.asked() => return Some(Stop { first: sending.next.take(), cause: None }),
@@ -180,6 +186,35 @@ impl Production<'_> {
         sending.progress.advance(sending.bytes - bytes_before);
         sending.deliveries.collect_ready();
         chunk.failure.map(|(origin, error)| stop(origin, &error))
+    }
+
+    /// Builds a record, and warns if the input seems misread. Returns `None` for an empty line between JSON values.
+    fn checked(
+        &self,
+        input: InputRecord,
+        sink: Sink<'_>,
+        sending: &mut Sending<'_>,
+        number: u64,
+        source: &Source,
+    ) -> Result<Option<Record>, String> {
+        let origin = || Origin { source: source.clone(), number };
+        let is_encoded = self.encoders.value.is_some();
+        if sending.may_be_split && (is_encoded || matches!(sink, Sink::Transaction(_))) {
+            let line = input.value.as_deref().unwrap_or_default();
+            if number == 1 && opens_json(line) {
+                return Err(INDENTED.to_owned());
+            }
+            if is_encoded && !self.null && line.trim_ascii().is_empty() {
+                return Ok(None);
+            }
+        }
+        if sending.may_be_csv || input.has_spaced_quote {
+            sending.warn_of_quotes(&input, origin);
+        }
+        if sending.may_be_utf16 && !is_encoded {
+            sending.warn_of_encoding(&input, origin);
+        }
+        self.record(input).map(Some).map_err(|error| error.to_string())
     }
 
     fn parser(&self) -> RecordParser {
@@ -221,9 +256,11 @@ impl Production<'_> {
         Ok(receiver)
     }
 
-    fn record(&self, input: InputRecord) -> Record {
+    fn record(&self, input: InputRecord) -> Result<Record, NotEncoded> {
         let key = input.key.or_else(|| self.key.map(|key| Bytes::copy_from_slice(key.as_bytes())));
         let value = input.value.filter(|value| !(self.null && value.is_empty()));
+        let key = key.map(|key| self.encoders.key(key)).transpose()?;
+        let value = value.map(|value| self.encoders.value(value)).transpose()?;
         let headers = self.headers.iter().map(|(name, value)| (name.clone(), Some(value.clone().into())));
         let mut record = new_record(self.topic, key, value, headers.chain(input.headers));
         if let Some(partition) = input.partition.or(self.partition) {
@@ -235,8 +272,13 @@ impl Production<'_> {
         if let Some(context) = self.traceparent {
             record = record.trace(context);
         }
-        record
+        Ok(record)
     }
+}
+
+/// Checks whether a line is like the first one of indented JSON.
+fn opens_json(line: &[u8]) -> bool {
+    matches!(line.trim_ascii(), b"{" | b"[" | b"[{" | b"[ {")
 }
 
 /// Where the records go.
@@ -344,11 +386,11 @@ impl Sending<'_> {
         let Some(value) = record.value.as_deref().filter(|_| std::mem::take(&mut self.may_be_utf16)) else { return };
         let advice = if looks_like_utf16(value) {
             "every second byte is 0, as in UTF-16, and is stored too; convert text with iconv -f UTF-16LE -t UTF-8"
-        } else if self.may_be_split
-            && (matches!(value, b"{" | b"[") || value.contains(&0) || str::from_utf8(value).is_err())
-        {
+        } else if self.may_be_split && (opens_json(value) || value.contains(&0) || str::from_utf8(value).is_err()) {
             "each line becomes a record, although the input looks like indented JSON or is not UTF-8 text; to store a \
              file as one record, add --whole-files"
+        } else if self.may_be_split && value.starts_with(b"[{") && value.ends_with(b"}]") {
+            "this JSON array becomes one record; to store each of its objects, convert it with jq -c '.[]' FILE"
         } else {
             return;
         };

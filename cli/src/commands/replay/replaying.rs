@@ -9,6 +9,7 @@ mod target;
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
+use tidelog_client::ConsumedRecord;
 use tidelog_proto::text::{DurationText, Timestamp};
 use tokio::time::{Instant, sleep_until};
 
@@ -18,6 +19,7 @@ pub(super) use self::pacing::{Pacer, Rate, Speed};
 pub(super) use self::state::{PartitionState, ReplayState};
 pub(super) use self::target::Target;
 use crate::records::runtime::Interrupt;
+use crate::records::selector::{SelectError, Selector};
 use crate::records::totals::bytes_of;
 use crate::records::{Progress, RunError};
 
@@ -39,6 +41,8 @@ pub(super) struct Replaying {
     pub state: ReplayState,
     /// The source of the records.
     pub merge: Merge,
+    /// Decodes and filters the records.
+    pub selector: Selector,
     /// The destination of the records.
     pub target: Target,
     /// Computes when each record is due, counted from `started`.
@@ -51,10 +55,12 @@ pub(super) struct Replaying {
     pub is_resumable: bool,
     /// Whether long waits are not announced.
     pub is_quiet: bool,
+    /// Whether the target is a file with a value in each line, and no value has had a line break yet.
+    pub warns_of_line_breaks: bool,
 }
 
 /// The reason why [`Replaying::run`] has returned.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(super) enum Break {
     /// The caller should store the progress, and continue.
     NoteDue,
@@ -62,6 +68,8 @@ pub(super) enum Break {
     Ended,
     /// The reader has closed the standard output.
     Closed,
+    /// The next record cannot be decoded or filtered. The replay can resume there.
+    Unselectable(SelectError),
 }
 
 impl Replaying {
@@ -71,7 +79,17 @@ impl Replaying {
     /// A record cannot be read or written.
     pub(super) async fn run(&mut self, progress: &dyn Progress, interrupt: &mut Interrupt) -> Result<Break, RunError> {
         let (noted, mut unshown) = (Instant::now(), 0);
-        while let Some(record) = self.merge.next(interrupt).await? {
+        while let Some(mut record) = self.merge.next(interrupt).await? {
+            match self.selector.select(&mut record).await {
+                Ok(true) => self.warn_of_line_break(&record, progress),
+                Ok(false) if interrupt.is_asked() => break,
+                Ok(false) => {
+                    self.state.pass(&record);
+                    progress.advance(1);
+                    continue;
+                }
+                Err(error) => return Ok(Break::Unselectable(error)),
+            }
             let due = self.started + self.pacer.due(record.timestamp_ms, bytes_of(&record));
             let wait = due.saturating_duration_since(Instant::now());
             if wait >= WAIT_MIN || unshown == SHOWN_TOGETHER {
@@ -103,6 +121,19 @@ impl Replaying {
             }
         }
         Ok(Break::Ended)
+    }
+
+    fn warn_of_line_break(&mut self, record: &ConsumedRecord, progress: &dyn Progress) {
+        let ConsumedRecord { topic, partition, offset, value, .. } = record;
+        if self.warns_of_line_breaks && value.as_ref().is_some_and(|value| value.contains(&b'\n')) {
+            self.warns_of_line_breaks = false;
+            progress.aside(&|| {
+                eprintln!(
+                    "warning: {topic}/{partition} offset {offset}: the value has a line break, so the file cannot be \
+                     split into its records again; for an exact copy, use --output json"
+                );
+            });
+        }
     }
 }
 

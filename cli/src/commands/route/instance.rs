@@ -1,6 +1,7 @@
 //! One process of a route: its membership in the group, its producer and its transactional id.
 
 use std::cell::{Cell, RefCell};
+use std::rc::Rc;
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -15,6 +16,7 @@ use super::mirror::Needs;
 use super::offsets::Resumption;
 use super::router::{Router, Sink};
 use crate::error::{CommandError, RoundError, RouteError};
+use crate::records::selector::Selector;
 use crate::terminal::note;
 use crate::topic_configs::config;
 use crate::views::groups::existing;
@@ -43,9 +45,11 @@ pub(super) struct Instance<'a> {
     pub(super) source: Client,
     /// The cluster of the target, if it is another one.
     pub(super) mirror: Option<Client>,
+    /// Decodes and filters the records.
+    pub(super) selector: Rc<Selector>,
     /// The transactional id.
     id: String,
-    /// A checksum of the target and the filter.
+    /// A checksum of the target, the filter and the decoding.
     signature: String,
     /// The client id in the group: `id`, a random number that tells the processes of an instance apart, and `signature`.
     client_id: String,
@@ -74,13 +78,15 @@ impl<'a> Instance<'a> {
         mirror: Option<Client>,
         target: &TopicDescription,
         needs: Needs,
+        selector: Selector,
     ) -> Self {
         let id = match &route.instance {
             Some(instance) => format!("route-{}@{instance}", route.name),
             None => format!("{}{:016x}", unnamed_prefix(route), fastrand::u64(..)),
         };
         let (cluster, filter) = (mirror.as_ref().map(Client::cluster_id), route.filter.as_ref().map(Filter::as_str));
-        let signature = format!("#{:08x}", checksum(&json!([cluster, route.into, filter]).to_string()));
+        let work = json!([cluster, route.into, filter]).to_string() + &selector.signature();
+        let signature = format!("#{:08x}", checksum(&work));
         let mark = RouteMark {
             topic: route.into.clone(),
             topic_id: target.id.to_string(),
@@ -91,6 +97,7 @@ impl<'a> Instance<'a> {
             route,
             source,
             mirror,
+            selector: Rc::new(selector),
             client_id: format!("{id}/{:08x}{signature}", fastrand::u32(..)),
             has_joined: Cell::new(false),
             id,
@@ -110,8 +117,8 @@ impl<'a> Instance<'a> {
     ) -> Result<(), CommandError> {
         let Some(group) = existing(&self.source.admin(), &self.route.name).await? else { return Ok(()) };
         self.check_members(&group)?;
-        let Self { route, source, mark, .. } = self;
-        Resumption { route, source, target_client: self.target_client(), target, mark }.check(&group).await?;
+        let Self { route, source, mark, selector, .. } = self;
+        Resumption { route, source, target_client: self.target_client(), target, mark, selector }.check(&group).await?;
         let committed: Vec<_> = group.partitions.iter().filter(|it| it.committed.is_some()).collect();
         let is_new = |topic: &&TopicListing| committed.iter().all(|it| it.topic_id != topic.id);
         let (name, new) = (&self.route.name, sources.iter().filter(is_new).map(|it| it.name.as_str()));
@@ -229,17 +236,18 @@ impl<'a> Instance<'a> {
             })?))
         };
         let (topic, partition_count) = (self.route.into.clone(), target.partitions.len().try_into().unwrap_or(1));
-        Ok((Router::new(self.consumer().await?, topic, partition_count), sink))
+        Ok((Router::new(self.consumer().await?, Rc::clone(&self.selector), topic, partition_count), sink))
     }
 
     async fn consumer(&self) -> Result<Consumer, Failure> {
-        let Route { name, from, from_pattern, filter, instance, skip_existing, .. } = self.route;
+        let Route { name, from, from_pattern, instance, skip_existing, .. } = self.route;
         let builder = self.source.consumer().group(name).client_id(&self.client_id).subscribe(from);
         let builder = builder.session_timeout(TIMEOUT).auto_commit(AutoCommit::Off, TIMEOUT);
         let builder = builder.offset_metadata(self.mark.to_string());
         let builder = builder.start(if *skip_existing { Position::End } else { Position::Start });
         let builder = from_pattern.iter().fold(builder, |builder, it| builder.subscribe_pattern(it.as_str()));
-        let builder = filter.iter().fold(builder, |builder, it| builder.filter(it.as_str()));
+        let builder =
+            self.selector.consumer_filter(None).iter().fold(builder, |builder, it| builder.filter(it.as_str()));
         let builder = instance.iter().fold(builder, tidelog_client::ConsumerBuilder::instance_id);
         builder.build().await.map_err(|error| Failure::new(error.is_retriable(), error))
     }

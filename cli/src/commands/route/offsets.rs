@@ -7,13 +7,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tidelog_client::{
-    Client, ConsumedRecord, Consumer, GroupDescription, IsolationLevel, Offset, OffsetCommit, OutOfRange, Position,
-    TopicDescription,
+    Client, ConsumeError, ConsumedRecord, Consumer, GroupDescription, IsolationLevel, Offset, OffsetCommit, OutOfRange,
+    Position, TopicDescription,
 };
 use tokio::time::timeout;
 
 use super::Route;
 use crate::error::{CommandError, RouteError};
+use crate::records::selector::Selector;
 use crate::terminal::note;
 use crate::topic_configs::config;
 use crate::views::routes::{RouteMark, UNREAD_GROUP};
@@ -31,6 +32,7 @@ pub(super) struct Resumption<'a> {
     pub(super) target_client: &'a Client,
     pub(super) target: &'a TopicDescription,
     pub(super) mark: &'a RouteMark,
+    pub(super) selector: &'a Selector,
 }
 
 impl Resumption<'_> {
@@ -104,7 +106,7 @@ impl Resumption<'_> {
         let logs = self.target_client.admin().offset_ranges(&partitions).await;
         let logs = logs.into_iter().collect::<Result<Vec<_>, _>>()?;
         if logs.iter().all(|log| log.high_watermark == Offset::ZERO) {
-            let search = async { self.passed(offsets, u64::MAX).await?.next().await?.ok() };
+            let search = async { self.next_copied(&mut self.passed(offsets, u64::MAX).await?).await.ok()? };
             return Ok(matches!(timeout(SEARCH_TIMEOUT, search).await, Ok(Some(_))));
         }
         let is_searchable = logs.iter().all(|log| log.log_start_offset == Offset::ZERO)
@@ -114,10 +116,11 @@ impl Resumption<'_> {
         Ok(is_searchable && timeout(SEARCH_TIMEOUT, search).await == Ok(Some(false)))
     }
 
-    /// Reads the matching records among the `count` offsets before each committed one.
+    /// Reads the `count` offsets before each committed one.
     async fn passed(&self, offsets: &[OffsetCommit], count: u64) -> Option<Consumer> {
         let builder = self.source.consumer().out_of_range(OutOfRange::Earliest);
-        let builder = self.route.filter.iter().fold(builder, |builder, it| builder.filter(it.as_str()));
+        let builder =
+            self.selector.consumer_filter(None).iter().fold(builder, |builder, it| builder.filter(it.as_str()));
         let builder = offsets.iter().fold(builder, |builder, it| {
             let start = Offset::new(it.offset.get().saturating_sub(count));
             builder.assign_until(&it.topic, it.partition, Position::Offset(start), it.offset)
@@ -125,11 +128,21 @@ impl Resumption<'_> {
         builder.build().await.ok()
     }
 
+    /// Returns the next record that this route would certainly have copied, in the form of its copy.
+    async fn next_copied(&self, consumer: &mut Consumer) -> Result<Option<ConsumedRecord>, ConsumeError> {
+        while let Some(mut record) = consumer.next().await.transpose()? {
+            if matches!(self.selector.try_select(&mut record).await, Ok(true)) {
+                return Ok(Some(record));
+            }
+        }
+        Ok(None)
+    }
+
     /// Returns the newest matching record shortly before the offsets; `None` if none can be read.
     async fn newest_passed(&self, offsets: &[OffsetCommit]) -> Option<ConsumedRecord> {
         let mut consumer = self.passed(offsets, SAMPLE_OFFSETS).await?;
         let mut newest = None;
-        while let Some(record) = consumer.next().await.transpose().ok()? {
+        while let Some(record) = self.next_copied(&mut consumer).await.ok()? {
             newest = newest.into_iter().chain([record]).max_by_key(|it| it.timestamp_ms);
         }
         newest

@@ -1,6 +1,8 @@
 //! Copies the records of `tidelog route` in rounds. A round ends with a commit of the source offsets.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +15,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::error::RoundError;
 use crate::records::copy::copy;
+use crate::records::selector::Selector;
 use crate::records::totals::bytes_of;
 
 /// How long a round waits for its first record. A round without records commits the offsets that the filter has passed.
@@ -45,6 +48,12 @@ pub(super) enum Sink {
 pub(super) struct Router {
     /// A group member with `AutoCommit::Off`.
     pub consumer: Consumer,
+    /// Shared with the instance, which outlives its routers.
+    selector: Rc<Selector>,
+    /// The selector's count of unreadable records at the last commit. Later ones are read again after a failure.
+    unreadable_count: u64,
+    /// Whether a mirror waits for its target, and not for its source. It is read while a round runs.
+    pub is_storing: Rc<Cell<bool>>,
     /// The name of the target topic.
     topic: String,
     /// The partition count of the target topic.
@@ -66,8 +75,18 @@ enum Writer<'a> {
 
 impl Router {
     /// Returns a router into `topic`, which starts with small rounds.
-    pub(super) const fn new(consumer: Consumer, topic: String, partition_count: u32) -> Self {
-        Self { consumer, topic, partition_count, sent: BTreeMap::new(), bytes: 0, bytes_max: ROUND_BYTES_MIN }
+    pub(super) fn new(consumer: Consumer, selector: Rc<Selector>, topic: String, partition_count: u32) -> Self {
+        Self {
+            consumer,
+            unreadable_count: selector.unreadable_count.get(),
+            selector,
+            is_storing: Rc::default(),
+            topic,
+            partition_count,
+            sent: BTreeMap::new(),
+            bytes: 0,
+            bytes_max: ROUND_BYTES_MIN,
+        }
     }
 
     /// Runs a round, and returns the number of records that it has stored.
@@ -79,9 +98,11 @@ impl Router {
         self.bytes = 0;
         let started = Instant::now();
         let count = match sink {
-            Sink::Local(producer) => self.transact(producer).await?,
-            Sink::Mirror(producer) => self.mirror(producer).await?,
+            Sink::Local(producer) => self.transact(producer).await,
+            Sink::Mirror(producer) => self.mirror(producer).await,
         };
+        self.selector.unreadable_count.set(self.unreadable_count);
+        let count = count?;
         if self.bytes >= self.bytes_max || started.elapsed() > ROUND_TIME_MAX {
             self.bytes_max = next_round_bytes(self.bytes.min(self.bytes_max), started.elapsed());
         }
@@ -101,15 +122,21 @@ impl Router {
             sent => sent?,
         }
         transaction.commit().await?;
+        self.unreadable_count = self.selector.unreadable_count.get();
         Ok(count)
     }
 
     async fn mirror(&mut self, producer: &Producer) -> Result<u64, RoundError> {
+        self.is_storing.set(true);
         let count = self.send(Writer::Mirror(producer)).await?;
         producer.flush().await?;
+        self.is_storing.set(false);
         match self.consumer.commit().await {
             // The next owner of a moved partition repeats its records. The next round commits the other partitions.
-            Ok(()) | Err(CommitError::Fenced) => Ok(count),
+            Ok(()) | Err(CommitError::Fenced) => {
+                self.unreadable_count = self.selector.unreadable_count.get();
+                Ok(count)
+            }
             Err(error) => Err(error.into()),
         }
     }
@@ -121,10 +148,13 @@ impl Router {
         while self.bytes < self.bytes_max
             && let Ok(Some(record)) = timeout_at(deadline, self.consumer.next()).await
         {
+            let mut record = record?;
+            if !self.selector.select(&mut record).await? {
+                continue;
+            }
             if count == 0 {
                 deadline = Instant::now() + ROUND;
             }
-            let record = record?;
             let range = self.sent.entry((Arc::clone(&record.topic), record.partition));
             range.or_insert((record.offset, record.offset)).1 = record.offset;
             match writer {

@@ -23,6 +23,8 @@ pub(crate) enum Field {
     Offset,
     /// Milliseconds since 1970.
     Timestamp,
+    /// The timestamp in RFC 3339, in UTC.
+    IsoTimestamp,
     Header(String),
 }
 
@@ -126,7 +128,13 @@ fn field(rest: &mut &str) -> Result<Field, FormatError> {
         return Err(FormatError::Field { text: letter.map_or_else(String::new, String::from) });
     };
     *rest = &rest[1..];
-    // Only %k, %v and %h take an argument in braces. After any other field, a brace is literal text.
+    if letter == 'T'
+        && let Some(after) = rest.strip_prefix("{iso}")
+    {
+        *rest = after;
+        return Ok(Field::IsoTimestamp);
+    }
+    // Otherwise, only %k, %v and %h take an argument in braces. After any other field, a brace is literal text.
     let option = if matches!(letter, 'k' | 'v' | 'h') { braces(rest)? } else { None };
     Ok(match letter {
         'k' => Field::Key(encoding(option)?),

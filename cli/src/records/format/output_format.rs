@@ -114,6 +114,7 @@ fn write_field(field: &Field, record: &ConsumedRecord, to: &mut Vec<u8>) {
         Field::Partition => to.extend_from_slice(record.partition.to_string().as_bytes()),
         Field::Offset => to.extend_from_slice(record.offset.to_string().as_bytes()),
         Field::Timestamp => to.extend_from_slice(record.timestamp_ms.to_string().as_bytes()),
+        Field::IsoTimestamp => to.extend_from_slice(Timestamp(record.timestamp_ms).to_string().as_bytes()),
         Field::Header(name) => {
             // If several headers have this name, use the last one.
             let value =
@@ -185,6 +186,7 @@ mod tests {
         let nothing = record(None, None);
         for (format, of, expected) in [
             ("%t/%p/%o %T", &full, &b"orders/3/42 1700000000123"[..]),
+            ("%T{iso}", &full, b"2023-11-14T22:13:20.123Z"),
             ("%k=%v\\n", &full, b"k1=a\"\xff\n"),
             ("%v{hex} %v{base64} %v{json}", &full, "6122ff YSL/ \"a\\\"\u{fffd}\"".as_bytes()),
             ("%k{hex}%h{missing}|%h{a}|%h{none}", &full, b"6b31|2|"),

@@ -191,7 +191,7 @@ impl InputRecord {
                 let partition = str::from_utf8(&text).ok().and_then(|text| text.trim().parse().ok());
                 self.partition = Some(partition.ok_or(refused("partition", "a whole number"))?);
             }
-            Field::Timestamp => {
+            Field::Timestamp | Field::IsoTimestamp => {
                 let at = str::from_utf8(&text).ok().and_then(|text| record_timestamp(text, &clock()));
                 let expected = "a time such as 1772347080000 (milliseconds since 1970) or 2026-03-01T06:38:00Z";
                 self.timestamp_ms = Some(at.ok_or(refused("timestamp", expected))?);
@@ -264,7 +264,7 @@ impl InputFormat {
             Field::Key(_) => "%k",
             Field::Value(_) => "%v",
             Field::Partition => "%p",
-            Field::Timestamp => "%T",
+            Field::Timestamp | Field::IsoTimestamp => "%T",
         };
         let same = |(other, _): &(Field, Vec<u8>)| std::mem::discriminant(other) == std::mem::discriminant(field);
         if self.fields.iter().any(same) { Err(FormatError::Twice { field: name }) } else { Ok(()) }

@@ -8,6 +8,7 @@ use tidelog_client::{Client, ConsumedRecord, Consumer, Position};
 use super::state::ReplayState;
 use crate::records::RunError;
 use crate::records::runtime::Interrupt;
+use crate::records::selector::Selector;
 
 /// The total fetch buffer, which is divided among the partitions. Each partition gets at least
 /// `PARTITION_BUFFER_BYTES_MIN`.
@@ -31,15 +32,21 @@ impl Merge {
     ///
     /// # Errors
     /// A consumer cannot be built.
-    pub(crate) async fn start(client: &Client, topic: &str, state: &ReplayState) -> Result<Self, RunError> {
+    pub(crate) async fn start(
+        client: &Client,
+        topic: &str,
+        state: &ReplayState,
+        selector: &Selector,
+    ) -> Result<Self, RunError> {
         let left: Vec<_> = state.partitions.iter().filter(|partition| partition.next < partition.end).collect();
         let count = u32::try_from(left.len()).unwrap_or(u32::MAX).max(1);
         let buffer_bytes = (BUFFER_BYTES / count).max(PARTITION_BUFFER_BYTES_MIN);
         let mut sources = Vec::with_capacity(left.len());
+        let filter = selector.consumer_filter(state.filter.as_deref());
         for partition in left {
             let from = Position::Offset(partition.next);
             let mut builder = client.consumer().buffer_bytes(buffer_bytes);
-            if let Some(filter) = &state.filter {
+            if let Some(filter) = &filter {
                 builder = builder.filter(filter.as_str());
             }
             let builder = builder.assign_until(topic, partition.partition, from, partition.end);

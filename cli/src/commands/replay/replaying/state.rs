@@ -40,6 +40,11 @@ impl ReplayState {
     /// Adds a replayed record to the totals, and moves its partition's position past it.
     pub(super) fn advance(&mut self, record: &ConsumedRecord) {
         self.totals.add(record);
+        self.pass(record);
+    }
+
+    /// Moves a partition's position past a record.
+    pub(super) fn pass(&mut self, record: &ConsumedRecord) {
         if let Ok(at) = self.partitions.binary_search_by_key(&record.partition.get(), |state| state.partition) {
             self.partitions[at].next = record.offset.next();
         }

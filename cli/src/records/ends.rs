@@ -1,26 +1,28 @@
-//! The offsets at which a route with `--exit-at-end` exits.
+//! The offsets at which a group member with `--exit-at-end` exits.
 
 use tidelog_client::{Admin, AdminError, IsolationLevel, Offset, OffsetSpec, TopicId, TopicListing, TopicName};
 
-use crate::terminal::note;
-
-/// The end of a source partition at the start of the route.
-pub(super) struct End {
-    pub(super) topic: TopicName,
+/// The end of a partition at the start of the command.
+pub(crate) struct End {
+    pub(crate) topic: TopicName,
     topic_id: TopicId,
-    pub(super) partition: u32,
+    pub(crate) partition: u32,
     offset: Option<Offset>,
 }
 
-/// Returns the ends of all partitions, including the records of open transactions.
-pub(super) async fn list(admin: &Admin, topics: &[TopicListing]) -> Result<Vec<End>, AdminError> {
+/// Returns the ends of all partitions.
+pub(crate) async fn list(
+    admin: &Admin,
+    topics: &[TopicListing],
+    isolation: IsolationLevel,
+) -> Result<Vec<End>, AdminError> {
     let mut ends = Vec::new();
     for topic in topics {
         for partition in 0..topic.partition_count {
             ends.push(End { topic: topic.name.clone(), topic_id: topic.id, partition, offset: None });
         }
     }
-    let latest = OffsetSpec::Latest(IsolationLevel::ReadUncommitted);
+    let latest = OffsetSpec::Latest(isolation);
     let queries: Vec<_> = ends.iter().map(|end| (end.topic.to_string(), end.partition, latest)).collect();
     for (end, listed) in ends.iter_mut().zip(admin.list_offsets(queries).await) {
         end.offset = listed?.offset;
@@ -28,9 +30,9 @@ pub(super) async fn list(admin: &Admin, topics: &[TopicListing]) -> Result<Vec<E
     Ok(ends)
 }
 
-/// Removes the ends that the group is known to have committed, and those of deleted topics.
-pub(super) async fn retain_pending(ends: &mut Vec<End>, admin: &Admin, group: &str) {
-    let Ok(group) = admin.describe_group(group).await else { return };
+/// Removes the ends that the group is known to have committed, and those of deleted topics. Returns the latter.
+pub(crate) async fn retain_pending(ends: &mut Vec<End>, admin: &Admin, group: &str) -> Vec<End> {
+    let Ok(group) = admin.describe_group(group).await else { return Vec::new() };
     let find = |end: &End| {
         group.partitions.iter().find(|it| it.topic_id == end.topic_id && it.partition.get() == end.partition)
     };
@@ -39,9 +41,7 @@ pub(super) async fn retain_pending(ends: &mut Vec<End>, admin: &Admin, group: &s
     if ends.iter().any(is_unknown)
         && let Ok(topics) = admin.list_topics(true).await
     {
-        let deleted = ends.extract_if(.., |end| is_unknown(end) && topics.iter().all(|it| it.id != end.topic_id));
-        for End { topic, partition, .. } in deleted {
-            note(format_args!("{topic}/{partition} was deleted before the route reached its end"));
-        }
+        return ends.extract_if(.., |end| is_unknown(end) && topics.iter().all(|it| it.id != end.topic_id)).collect();
     }
+    Vec::new()
 }

@@ -1,0 +1,202 @@
+//! Decodes and filters consumed records, and accounts for those that cannot be read.
+
+use std::cell::Cell;
+use std::fmt;
+use std::io::{self, Write as _};
+
+use bytes::Bytes;
+use clap::ValueEnum;
+use tidelog_client::{ConsumedRecord, Filter, RecordView};
+use tidelog_proto::text::Counted;
+use tidelog_proto::value::schema_id;
+
+use super::text::Quoted;
+use crate::schemas::{DecodeError, Decoded, Decoder, RegistryError, ValueFault};
+
+/// The first unreadable records are all named. After them, the 10th, the 100th and so on are.
+const NAMED_FIRST: u64 = 3;
+
+/// How many bytes of an unreadable key or value are shown.
+const SHOWN_BYTES_MAX: usize = 32;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum OnUnreadable {
+    /// Stop before the record.
+    Fail,
+    /// Leave the record out, and warn.
+    Skip,
+    /// Pass the record on with its bytes, and warn.
+    Keep,
+}
+
+/// Selects among the records of a consumer that has [`Selector::consumer_filter`].
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Selector {
+    pub filter: Option<Filter>,
+    pub decoder: Option<Decoder>,
+    /// Whether selected records get their value as JSON.
+    pub converts_values: bool,
+    pub converts_keys: bool,
+    /// With `None`, the fields of an unreadable value count as missing, as they do for brokers.
+    pub on_unreadable: Option<OnUnreadable>,
+    /// The unreadable records so far. A caller that reads records again sets it back.
+    pub unreadable_count: Cell<u64>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SelectError {
+    #[error("{0}; to continue past such records, add --on-unreadable skip or keep")]
+    Unreadable(Box<Unreadable>),
+    #[error("{0}")]
+    Registry(RegistryError),
+}
+
+/// A record that cannot be decoded or filtered.
+#[derive(Debug)]
+pub(crate) struct Unreadable {
+    record: ConsumedRecord,
+    part: Part,
+    fault: ValueFault,
+    has_decoder: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Part {
+    Key,
+    Value,
+}
+
+impl Selector {
+    /// Returns the filter that brokers can apply without hiding an unreadable record, joined with `times`, a condition
+    /// on timestamps.
+    pub(crate) fn consumer_filter(&self, times: Option<&str>) -> Option<String> {
+        let needs_decoder = |filter: &&Filter| self.converts_keys || self.decoder.is_some() && filter.reads_value();
+        let filter =
+            self.filter.as_ref().filter(|filter| !needs_decoder(filter)).and_then(Filter::including_unreadable);
+        match (filter, times) {
+            (Some(filter), Some(times)) => Some(format!("({}) && {times}", filter.as_str())),
+            (Some(filter), None) => Some(filter.as_str().to_owned()),
+            (None, times) => times.map(str::to_owned),
+        }
+    }
+
+    /// Checks whether every record is selected unchanged.
+    pub(crate) const fn is_idle(&self) -> bool {
+        self.filter.is_none() && self.decoder.is_none()
+    }
+
+    /// Checks whether a record is selected, and converts it if so. Reports an unreadable one.
+    pub(crate) async fn select(&self, record: &mut ConsumedRecord) -> Result<bool, SelectError> {
+        let unreadable = match self.try_select(record).await {
+            Err(SelectError::Unreadable(it)) if self.on_unreadable != Some(OnUnreadable::Fail) => it,
+            selected => return selected,
+        };
+        let count = self.unreadable_count.get() + 1;
+        self.unreadable_count.set(count);
+        if count <= NAMED_FIRST {
+            warn(format_args!("{unreadable}"));
+        } else if count == 10_u64.pow(count.ilog10()) {
+            warn(format_args!("{unreadable} ({count} such records so far)"));
+        }
+        Ok(match self.on_unreadable {
+            Some(action) => action == OnUnreadable::Keep,
+            None => self.filter.as_ref().is_none_or(|filter| filter.matches_view(&view(record))),
+        })
+    }
+
+    /// Like [`Selector::select`], but fails for every unreadable record, which stays unchanged.
+    pub(crate) async fn try_select(&self, record: &mut ConsumedRecord) -> Result<bool, SelectError> {
+        let Some(decoder) = &self.decoder else {
+            let verdict = self.filter.as_ref().map_or(Some(true), |filter| filter.try_matches(&view(record)));
+            return verdict.ok_or_else(|| self.error(record, Part::Value, ValueFault::NotJson.into()));
+        };
+        let mut decoded = record.clone();
+        if self.converts_keys {
+            decode(decoder, &mut decoded.key).await.map_err(|error| self.error(record, Part::Key, error))?;
+        }
+        let verdict = self.filter.as_ref().map_or(Some(true), |filter| filter.matches_without_value(&view(&decoded)));
+        if verdict.is_none_or(|is_selected| is_selected && self.converts_values) {
+            decode(decoder, &mut decoded.value).await.map_err(|error| self.error(record, Part::Value, error))?;
+        }
+        let is_selected = verdict.unwrap_or_else(|| self.filter.iter().all(|it| it.matches_view(&view(&decoded))));
+        record.key = decoded.key;
+        if self.converts_values {
+            record.value = decoded.value;
+        }
+        Ok(is_selected)
+    }
+
+    /// Describes the decoding, so that runs which continue each other's work can compare it. Empty without a decoder.
+    pub(crate) fn signature(&self) -> String {
+        let parts =
+            [(self.decoder.is_some(), " schemas"), (self.converts_values, " values"), (self.converts_keys, " keys")];
+        parts.into_iter().filter_map(|(is_set, word)| is_set.then_some(word)).collect()
+    }
+
+    /// Prints how many records were unreadable, if any.
+    pub(crate) fn report(&self) {
+        let outcome = match self.on_unreadable {
+            _ if self.unreadable_count.get() == 0 => return,
+            Some(OnUnreadable::Keep) => "passed on unchanged",
+            Some(_) => "left out",
+            None => "filtered as if the fields were missing; to stop at such a record, add --on-unreadable fail",
+        };
+        let records = Counted(self.unreadable_count.get(), "unreadable record was", "unreadable records were");
+        warn(format_args!("{records} {outcome}"));
+    }
+
+    fn error(&self, record: &ConsumedRecord, part: Part, error: DecodeError) -> SelectError {
+        match error {
+            DecodeError::Registry(error) => SelectError::Registry(error),
+            DecodeError::Value(fault) => {
+                let has_decoder = self.decoder.is_some();
+                SelectError::Unreadable(Box::new(Unreadable { record: record.clone(), part, fault, has_decoder }))
+            }
+        }
+    }
+}
+
+impl fmt::Display for Unreadable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ConsumedRecord { topic, partition, offset, key, value, .. } = &self.record;
+        let (part, bytes) = match self.part {
+            Part::Key => ("key", key.as_deref().unwrap_or_default()),
+            Part::Value => ("value", value.as_deref().unwrap_or_default()),
+        };
+        let start = Quoted(bytes.get(..SHOWN_BYTES_MAX).or(Some(bytes)));
+        let rest = if bytes.len() > SHOWN_BYTES_MAX { "..." } else { "" };
+        write!(f, "{topic}/{partition} offset {offset}: cannot read the {part} {start}{rest}: {}", self.fault)?;
+        f.write_str(match self.fault {
+            ValueFault::AmbiguousFrame => "; add --frame id or --frame none",
+            ValueFault::AmbiguousMessage { .. } => "; add --message NAME",
+            _ if !self.has_decoder && schema_id(bytes).is_some() => {
+                "; for Avro and Protobuf, add --registry or --schema"
+            }
+            _ => "",
+        })
+    }
+}
+
+/// Replaces a key or value with its JSON. Null stays null.
+async fn decode(decoder: &Decoder, part: &mut Option<Bytes>) -> Result<(), DecodeError> {
+    if let Some(bytes) = part {
+        let Decoded { json, .. } = decoder.decode(bytes).await?;
+        *bytes = json.into();
+    }
+    Ok(())
+}
+
+fn view(record: &ConsumedRecord) -> RecordView<'_> {
+    RecordView {
+        offset: record.offset,
+        timestamp: record.timestamp_ms,
+        key: record.key.as_deref(),
+        value: record.value.as_deref(),
+        headers: record.headers.iter(),
+    }
+}
+
+fn warn(text: fmt::Arguments<'_>) {
+    // A closed standard error does not end the command.
+    drop(writeln!(io::stderr(), "warning: {text}"));
+}

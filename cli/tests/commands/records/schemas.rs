@@ -1,0 +1,142 @@
+//! Avro and Protobuf in commands. `tests/interop/kafka/serializers.py` compares them with Confluent's serializers.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpListener;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+
+use serde_json::{Value, json};
+
+use crate::broker::{Broker, free_addresses};
+
+const MEALS: &str = "{\"dish\":\"soup\",\"amount\":1500}\n{\"dish\":\"tea\",\"amount\":3}\n";
+const SOUP: &str = "{\"dish\":\"soup\",\"amount\":1500}\n";
+const MEAL: &str = r#"{"type": "record", "name": "Meal",
+    "fields": [{"name": "dish", "type": "string"}, {"name": "amount", "type": "int"}]}"#;
+
+/// Serves a registry until the tests end, and returns its address with the login. `answer` maps a path to a status and
+/// a body.
+fn registry(answer: impl Fn(&str) -> (u16, Value) + Send + 'static) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://ann:s%2Fcret@{}", listener.local_addr().unwrap());
+    thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+            let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+            let has_login = head.iter().any(|line| line == "authorization: Basic YW5uOnMvY3JldA==");
+            let (status, body) =
+                if has_login { answer(head[0].split([' ', '?']).nth(1).unwrap()) } else { (401, json!({})) };
+            drop(stream.write_all(format!("HTTP/1.1 {status} -\r\nconnection: close\r\n\r\n{body}").as_bytes()));
+        }
+    });
+    url
+}
+
+fn schemas(path: &str) -> (u16, Value) {
+    let refers = |name, subject| json!([{ "name": name, "subject": subject, "version": 1 }]);
+    let protobuf =
+        "syntax = 'proto3'; import 'd.proto'; message A {} message Meal { Dish dish = 1; int32 amount = 2; }";
+    let body = match path {
+        "/schemas/ids/1" | "/subjects/t-value/versions/latest" => {
+            json!({ "id": 1, "schema": "\"Meal\"", "references": refers("meal.avsc", "a/meal") })
+        }
+        "/subjects/a%2Fmeal/versions/1" => json!({ "schema": MEAL }),
+        "/schemas/ids/2" => {
+            json!({ "schemaType": "PROTOBUF", "schema": protobuf, "references": refers("d.proto", "d") })
+        }
+        "/subjects/d/versions/1" => json!({ "schema": "syntax = 'proto3'; enum Dish { tea = 0; soup = 1; }" }),
+        "/schemas/ids/3" | "/subjects/t-key/versions/latest" => json!({ "id": 3, "schema": "\"string\"" }),
+        _ => return (404, json!({ "error_code": 40403 })),
+    };
+    (200, body)
+}
+
+fn with_topics() -> Broker {
+    let broker = Broker::start();
+    broker.done("topic create t -p 1");
+    broker.done("topic create out -p 1");
+    broker
+}
+
+#[test]
+fn one_filter_selects_the_same_records_in_avro_protobuf_and_json() {
+    let broker = with_topics();
+    let shell = broker.shell(&format!("registry={}", registry(schemas)));
+    shell.produce("t --encode --encode-key --key-field dish", MEALS);
+    shell.produce("t --encode --schema-id 2 --message Meal", format!("\n{MEALS}\r\n"));
+    shell.produce("t", MEALS);
+    shell.done("produce t --encode -v '' --null");
+    let filter = "--filter 'value.amount > 1000'";
+    for command in ["consume t -o :end", "consume t --last 3", "consume t -g g -o start -n 3", "replay t"] {
+        assert_eq!(shell.done(&format!("{command} --decode {filter}")), SOUP.repeat(3), "{command}");
+    }
+    assert_eq!(shell.done("consume t -o :2 --decode-key -f %k"), "\"soup\"\"tea\"");
+    shell.done(&format!("route bytes --from t --into out --exit-at-end {filter}"));
+    assert_eq!(shell.done("consume out -o :2 -f %v{hex},"), "000000000108736f7570b817,00000000020202080110dc0b,");
+    shell.done(&format!("route json --from t --into out --exit-at-end --decode {filter}"));
+    assert_eq!(shell.done("consume out -o 3:end"), SOUP.repeat(3));
+}
+
+#[test]
+fn groups_and_replays_resume_at_the_unreadable_record() {
+    let broker = with_topics();
+    let schema = format!("--schema {}", broker.file("meal.avsc", MEAL));
+    broker.produce(&format!("t --encode {schema}"), MEALS);
+    broker.produce("t", "text\n");
+    let run = broker.run_with_input(&format!("produce t --encode --schema-id 7 {schema}"), format!("{SOUP}{{}}"));
+    run.is_refused("record 2 of standard input: cannot encode the value: field dish: it is missing");
+
+    let consume = format!("consume t -g g -o start --decode {schema}");
+    let run = broker.run(&consume);
+    assert!(run.code == 1 && run.stdout == MEALS && run.stderr.contains("offset 2"), "{run:?}");
+    assert_eq!(broker.run(&format!("{consume} -n 2 --on-unreadable keep")).stdout, format!("text\n{SOUP}"));
+
+    let replay = format!("replay t --into file:{} --decode {schema}", broker.path("copy"));
+    broker.refuses(&replay, "offset 2");
+    assert!(broker.run(&format!("{replay} --on-unreadable skip")).stderr.contains("1 unreadable record was left out"));
+    assert_eq!(std::fs::read_to_string(broker.path("copy")).unwrap(), format!("{MEALS}{SOUP}"));
+}
+
+#[test]
+fn a_fault_of_the_registry_skips_no_record() {
+    let broker = with_topics();
+    let url = registry(schemas);
+    broker.produce(&format!("t --encode --registry {url}"), MEALS);
+    let [closed] = free_addresses();
+    let consume = |url: &str| broker.run(&format!("consume t -o :end --decode --on-unreadable skip --registry {url}"));
+    for (url, cause) in [
+        (format!("http://ann:secret@{closed}"), "Connection refused"),
+        (url.replace("ann", "bob"), "the login is missing or wrong"),
+        (url.replace("%2F", "/"), "is not such as"),
+        (registry(|_| (404, json!("no such page"))), "check the port and the path"),
+        (registry(|_| (200, json!({}))), "does not answer like a schema registry"),
+    ] {
+        let run = consume(&url);
+        run.is_refused(cause);
+        assert!(!run.stderr.contains("cret"), "{run:?}");
+    }
+    assert_eq!(consume(&format!("http://{closed},{url}")).stdout, MEALS);
+
+    let is_down = AtomicBool::new(true);
+    let url = registry(move |path| {
+        if path.contains("/ids/") && is_down.swap(false, Ordering::Relaxed) { (503, json!({})) } else { schemas(path) }
+    });
+    let run = broker.run(&format!("route r --from t --into out --exit-at-end --decode --registry {url}"));
+    assert!(run.stderr.contains("will retry") && run.stdout.starts_with("2 records"), "{run:?}");
+}
+
+#[test]
+fn endless_schemas_and_useless_flags_are_refused_before_the_cluster_is_needed() {
+    let [closed] = free_addresses();
+    let shell = crate::shell::Shell::at(&closed);
+    let endless = registry(|path| {
+        let next = "a".repeat(path.len());
+        (200, json!({ "id": 1, "schema": "", "references": [{ "name": next, "subject": next, "version": 1 }] }))
+    });
+    shell.refuses(&format!("produce t -v 1 --encode --registry {endless}"), "more than 100 references");
+    let large = registry(|_| (200, json!({ "id": 1, "schema": " ".repeat(4 << 20) })));
+    shell.refuses(&format!("produce t -v 1 --encode --registry {large}"), "more than 1048576 bytes");
+    for line in ["consume t --decode", "consume t --schema a.avsc", "produce t -v 1 --schema a.avsc"] {
+        assert_eq!(shell.run(line).code, 2, "{line}");
+    }
+}
