@@ -1,0 +1,14 @@
+"""Exchanges Avro and Protobuf values with the serializers of confluent-kafka: serializers.py TIDELOG
+
+The registry is the small one of serializers_registry.py, with TLS, a client certificate and a login. Needs openssl.
+"""
+
+import subprocess
+import sys
+
+from cluster import HERE, python
+
+if len(sys.argv) != 2:
+    sys.exit(__doc__)
+program = python("grpcio-tools==1.86.0", "confluent-kafka[avro,protobuf]==2.16.2")
+sys.exit(subprocess.run([program, "-B", HERE / "serializers_checks.py", sys.argv[1]], check=False).returncode)
