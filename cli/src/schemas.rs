@@ -16,7 +16,7 @@ mod schema;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use self::decoder::{Decoded, Decoder, Format, Frame};
+pub(crate) use self::decoder::{Decoded, Decoder, Frame};
 pub(crate) use self::encoder::Encoder;
 pub(crate) use self::error::{DecodeError, EncodeError, RegistryError, SchemaError, ValueFault};
 pub(crate) use self::registry::{Registry, RegistrySettings};

@@ -7,6 +7,7 @@ use prost_reflect::prost::Message as _;
 use prost_reflect::prost_types::{Any, FileDescriptorSet};
 use serde_json::json;
 
+use super::decoder::Format;
 use super::*;
 
 #[derive(Debug)]

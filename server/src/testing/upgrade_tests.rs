@@ -109,8 +109,7 @@ async fn queues_store_only_filters_that_all_brokers_read() {
     let put = |filter| client.queue("q").topic("t").filter(filter).open();
 
     let queue = put("value.paid == true and key ~ '(?i-u)a'").await.unwrap();
-    let stored = queue.listing().configs.iter().find(|config| config.key == "filter").unwrap();
-    assert_eq!(stored.value.as_deref(), Some(r#"value.paid == "true" && key ~ "(?i-u)a""#));
+    assert_eq!(queue.listing().config("filter"), Some(r#"value.paid == "true" && key ~ "(?i-u)a""#));
     let refused = put("key ~ '(?i)a'").await.unwrap_err().to_string();
     assert!(refused.contains("needs cluster version 4"), "{refused}");
     client.admin().upgrade_cluster().await.unwrap();

@@ -1,5 +1,6 @@
 //! Avro and Protobuf in commands. `tests/interop/kafka/serializers.py` compares them with Confluent's serializers.
 
+use std::fmt::Display;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,7 +17,7 @@ const MEAL: &str = r#"{"type": "record", "name": "Meal",
 
 /// Serves a registry until the tests end, and returns its address with the login. `answer` maps a path to a status and
 /// a body.
-fn registry(answer: impl Fn(&str) -> (u16, Value) + Send + 'static) -> String {
+fn registry<B: Display + Default>(answer: impl Fn(&str) -> (u16, B) + Send + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://ann:s%2Fcret@{}", listener.local_addr().unwrap());
     thread::spawn(move || {
@@ -25,7 +26,7 @@ fn registry(answer: impl Fn(&str) -> (u16, Value) + Send + 'static) -> String {
             let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
             let has_login = head.iter().any(|line| line == "authorization: Basic YW5uOnMvY3JldA==");
             let (status, body) =
-                if has_login { answer(head[0].split([' ', '?']).nth(1).unwrap()) } else { (401, json!({})) };
+                if has_login { answer(head[0].split([' ', '?']).nth(1).unwrap()) } else { (401, B::default()) };
             drop(stream.write_all(format!("HTTP/1.1 {status} -\r\nconnection: close\r\n\r\n{body}").as_bytes()));
         }
     });
@@ -134,7 +135,7 @@ fn endless_schemas_and_useless_flags_are_refused_before_the_cluster_is_needed() 
         (200, json!({ "id": 1, "schema": "", "references": [{ "name": next, "subject": next, "version": 1 }] }))
     });
     shell.refuses(&format!("produce t -v 1 --encode --registry {endless}"), "more than 100 references");
-    let large = registry(|_| (200, json!({ "id": 1, "schema": " ".repeat(4 << 20) })));
+    let large = registry(|_| (200, " ".repeat(4 << 20)));
     shell.refuses(&format!("produce t -v 1 --encode --registry {large}"), "more than 1048576 bytes");
     for line in ["consume t --decode", "consume t --schema a.avsc", "produce t -v 1 --schema a.avsc"] {
         assert_eq!(shell.run(line).code, 2, "{line}");
