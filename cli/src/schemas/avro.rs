@@ -25,6 +25,10 @@ use super::limits::{VALUE_BYTES_MAX, VALUE_DEPTH_MAX};
 /// The most digits of a decimal, which is PostgreSQL's limit too. Converting one takes quadratic time.
 const DIGITS_MAX: usize = 1000;
 
+/// The nesting up to which values are decoded. Without optimisation, the library takes 33 KB of stack for each level,
+/// and a thread has 2 MiB.
+const DECODED_DEPTH_MAX: usize = if cfg!(debug_assertions) { 40 } else { VALUE_DEPTH_MAX };
+
 #[derive(Debug)]
 pub(super) struct AvroSchema {
     schema: Schema,
@@ -72,14 +76,14 @@ fn configure_library() {
     static CONFIGURED: Once = Once::new();
     CONFIGURED.call_once(|| {
         max_allocation_bytes(VALUE_BYTES_MAX);
-        max_decode_recursion_depth(VALUE_DEPTH_MAX);
+        max_decode_recursion_depth(DECODED_DEPTH_MAX);
         drop(set_record_field_name_validator(Box::new(AnyFieldName)));
     });
 }
 
 fn fault(error: apache_avro::Error) -> ValueFault {
     match error.details() {
-        Details::DecodeRecursionLimit { .. } => ValueFault::TooDeep,
+        Details::DecodeRecursionLimit { .. } => ValueFault::TooDeep { depth_max: DECODED_DEPTH_MAX },
         Details::MemoryAllocation { .. } => ValueFault::TooLarge,
         details if details.source().is_some_and(<dyn std::error::Error>::is::<io::Error>) => {
             ValueFault::mismatch("it ends too early")

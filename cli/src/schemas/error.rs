@@ -100,8 +100,8 @@ pub(crate) enum ValueFault {
     NoSchema { cause: String },
     #[error("it does not fit its schema: {cause}")]
     Mismatch { cause: String },
-    #[error("it is nested more than {VALUE_DEPTH_MAX} levels deep")]
-    TooDeep,
+    #[error("it is nested more than {depth_max} levels deep")]
+    TooDeep { depth_max: usize },
     #[error("it is too large when it is decoded")]
     TooLarge,
 }

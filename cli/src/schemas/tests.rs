@@ -147,7 +147,10 @@ fn protobuf_has_its_own_names_and_defaults_and_shows_unknown_fields() {
         ("shop/kind.proto", br#"syntax = "proto3"; enum Kind { NEW = 0; }"#),
     ])
     .unwrap();
-    let full = r#"{"order_id":9007199254740993,"kind":7,"paid":false,"tags":{"1":"","2":"/w==","10":""},"at":"2026-03-01T06:38:00Z"}"#;
+    let full = concat!(
+        r#"{"order_id":9007199254740993,"kind":7,"paid":false,"#,
+        r#""tags":{"1":"","2":"/w==","10":""},"at":"2026-03-01T06:38:00Z"}"#
+    );
     assert_eq!(codec.round_trip(full), full);
     assert_eq!(
         codec.decode(b"\x08\x01\x48\x01").unwrap(),
@@ -192,7 +195,8 @@ fn deep_and_large_schemas_are_refused() {
 fn deep_and_expanding_values_are_refused() {
     let list = Codec::of(record("L", r#"{"name": "n", "type": ["null", "L"]}"#)).unwrap();
     let nested = |depth| format!("{}null{}", r#"{"n":"#.repeat(depth), "}".repeat(depth));
-    assert_eq!(list.round_trip(&nested(32)), nested(32));
+    assert_eq!(list.round_trip(&nested(13)), nested(13));
+    assert!(list.encode(&nested(32)).is_ok());
     fails(list.decode(&[2; 10_000]), "nested");
     fails(list.encode(&nested(1000)), "nested");
     let nulls = Codec::of(json!({ "type": "array", "items": "null" }).to_string()).unwrap();

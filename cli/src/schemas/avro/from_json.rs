@@ -174,7 +174,7 @@ impl<'a> Conversion<'a> {
     }
 }
 
-/// Returns the branch that changes a value least. Two records that fit equally are different events, so none is guessed.
+/// Returns the branch that changes a value least. Fails if two records fit equally: they are different events.
 fn best(mut fits: Vec<Fit<'_>>, member_count: usize) -> Result<Option<Fit<'_>>, EncodeError> {
     let rank = |fit: &Fit<'_>| match fit.schema {
         Schema::Record(record) if record.fields.len() == member_count => 0,

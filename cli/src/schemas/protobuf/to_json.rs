@@ -70,7 +70,7 @@ impl Conversion {
         depth: usize,
     ) -> Result<(), ValueFault> {
         if depth > VALUE_DEPTH_MAX {
-            return Err(ValueFault::TooDeep);
+            return Err(ValueFault::TooDeep { depth_max: VALUE_DEPTH_MAX });
         }
         self.memory_bytes += MESSAGE_BYTES;
         while !bytes.is_empty() && self.memory_bytes <= MEMORY_BYTES_MAX {
