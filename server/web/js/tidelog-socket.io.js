@@ -1,0 +1,373 @@
+// An adapter with which Socket.IO servers share their rooms through a Tidelog topic. The guide is docs/BROWSERS.md.
+//
+// All servers write and follow one key. A value is a JSON array of the library's cluster messages. A long array is
+// split over several records, with the headers `part` (from 0) and `parts`. The header `server` names the writer.
+
+import { Buffer } from "node:buffer";
+import { randomUUID } from "node:crypto";
+import { setTimeout as delay } from "node:timers/promises";
+import { ClusterAdapterWithHeartbeat, MessageType } from "socket.io-adapter";
+
+/**
+ * @import { Namespace } from "socket.io"
+ * @import { Adapter, BroadcastOptions, ClusterMessage, ClusterResponse } from "socket.io-adapter"
+ * @import { StoredRecord, Stream, Tidelog } from "./tidelog.js"
+ */
+
+/**
+ * @typedef {object} AdapterOptions
+ * @property {string} [topic] Default: `socket.io`.
+ * @property {string} [key] Servers with the same key share their rooms. Default: `socket.io`.
+ * @property {number} [heartbeatInterval] The milliseconds between a server's signs of life. Default: 5,000.
+ * @property {number} [heartbeatTimeout] After this many without one, others stop waiting for it. Default: 10,000.
+ * @property {(error: Error) => void} [onError] Reports messages that are lost or delayed. Default: the console.
+ */
+
+/** A character takes at most three bytes, so such a record fits a command and a batch of 1 MiB. */
+const RECORD_CHARACTERS_MAX = 256 * 1024;
+/** Bounds the messages that wait for a broker, and thereby each single one. */
+const QUEUE_CHARACTERS_MAX = 64 * 1024 * 1024;
+/** How long the first parts of a message wait for the next. No writer tries longer. */
+const PART_TIMEOUT_MS = 1_800_000;
+/** The pause after an error that only an operator can end, such as a missing topic. */
+const FOLLOW_AGAIN_MS = 2000;
+/** How long `io.close()` waits for the last messages to be stored. */
+const CLOSE_TIMEOUT_MS = 5000;
+
+/** Binary data is a string of Base64 after this mark. A text that starts with the mark gets a second one. */
+const MARK = "~";
+
+/** @type {Required<AdapterOptions>} */
+const DEFAULTS = {
+  topic: "socket.io",
+  key: "socket.io",
+  heartbeatInterval: 5000,
+  heartbeatTimeout: 10_000,
+  onError: (error) => console.error(`tidelog: ${error.message}`),
+};
+
+/**
+ * Returns the value for the option `adapter` of a Socket.IO server. Close the client after the server.
+ * @param {Tidelog} tidelog
+ * @param {AdapterOptions} [options]
+ * @returns {(namespace: Namespace) => Adapter}
+ */
+export function createAdapter(tidelog, options = {}) {
+  if (typeof tidelog?.follow !== "function") throw new TypeError("the first argument must be a Tidelog client");
+  const given = Object.entries(options).filter(([, value]) => value !== undefined);
+  for (const [name] of given) {
+    if (!(name in DEFAULTS)) throw new TypeError(`${name} is unknown; expected { ${Object.keys(DEFAULTS).join(", ")} }`);
+  }
+  const settings = { ...DEFAULTS, ...Object.fromEntries(given) };
+  /** @type {WeakMap<object, Bus>} By server. */
+  const buses = new WeakMap();
+  // Socket.IO calls this with `new`, which an arrow function does not allow.
+  return function (namespace) {
+    if (namespace.server._opts.connectionStateRecovery) {
+      throw new TypeError("the Tidelog adapter does not support connectionStateRecovery");
+    }
+    const bus = buses.get(namespace.server) ?? new Bus(tidelog, settings);
+    buses.set(namespace.server, bus);
+    return new TidelogAdapter(namespace, bus, settings);
+  };
+}
+
+/**
+ * The adapter of one namespace.
+ *
+ * The base class acts on a server's own sockets only after it has published. This class acts at once, so that a socket
+ * gets a broadcast that precedes its `leave` or `disconnect`, and so that local rooms work without brokers.
+ */
+class TidelogAdapter extends ClusterAdapterWithHeartbeat {
+  #bus;
+
+  /**
+   * @param {Namespace} namespace
+   * @param {Bus} bus
+   * @param {Required<AdapterOptions>} settings
+   */
+  constructor(namespace, bus, { heartbeatInterval, heartbeatTimeout }) {
+    super(namespace, { heartbeatInterval, heartbeatTimeout });
+    this.#bus = bus;
+    bus.add(this);
+  }
+
+  /**
+   * @param {unknown} packet
+   * @param {BroadcastOptions} options
+   */
+  broadcast(packet, options) {
+    return super.broadcast(packet, this.#forward(MessageType.BROADCAST, options, { packet }));
+  }
+
+  /**
+   * @param {BroadcastOptions} options
+   * @param {string[]} rooms
+   */
+  addSockets(options, rooms) {
+    return super.addSockets(this.#forward(MessageType.SOCKETS_JOIN, options, { rooms }), rooms);
+  }
+
+  /**
+   * @param {BroadcastOptions} options
+   * @param {string[]} rooms
+   */
+  delSockets(options, rooms) {
+    return super.delSockets(this.#forward(MessageType.SOCKETS_LEAVE, options, { rooms }), rooms);
+  }
+
+  /**
+   * @param {BroadcastOptions} options
+   * @param {boolean} close
+   */
+  disconnectSockets(options, close) {
+    return super.disconnectSockets(this.#forward(MessageType.DISCONNECT_SOCKETS, options, { close }), close);
+  }
+
+  async close() {
+    super.close();
+    await this.#bus.remove(this);
+  }
+
+  /**
+   * Returns no offset, which only the recovery of connections would use.
+   * @param {ClusterMessage} message
+   */
+  async doPublish(message) {
+    this.#bus.send(message);
+    return "";
+  }
+
+  /**
+   * All servers get a response, and ignore it unless they know its request.
+   * @param {string} _requester
+   * @param {ClusterResponse} response
+   */
+  async doPublishResponse(_requester, response) {
+    this.#bus.send(response);
+  }
+
+  /**
+   * Sends an operation to the other servers, and returns the options for its local part.
+   * @param {MessageType} type
+   * @param {BroadcastOptions} options
+   * @param {object} fields
+   */
+  #forward(type, options, fields) {
+    const { rooms, except = [], flags } = options;
+    const opts = { rooms: [...rooms], except: [...except], flags };
+    if (!flags?.local) this.publish(/** @type {ClusterMessage} */ ({ type, data: { ...fields, opts } }));
+    return { ...options, flags: { ...flags, local: true } };
+  }
+}
+
+/** Carries the messages of all namespaces of one server, in their order. */
+class Bus {
+  #tidelog;
+  #settings;
+  #server = randomUUID();
+  /** @type {Map<string, TidelogAdapter>} By namespace. */
+  #adapters = new Map();
+  /** @type {Stream | undefined} */
+  #stream;
+  /** @type {NodeJS.Timeout | undefined} */
+  #followTimer;
+  /** @type {Promise<unknown>} Ends after all batches. The first waits for the stream, which must get its answers. */
+  #written;
+  /** @type {{ messages: string[], characters: number } | undefined} The batch that still takes messages. */
+  #batch;
+  #queuedCharacters = 0;
+  /** @type {Map<string, { parts: string[], timer: NodeJS.Timeout }>} The incomplete value of each other server. */
+  #incomplete = new Map();
+
+  /**
+   * @param {Tidelog} tidelog
+   * @param {Required<AdapterOptions>} settings
+   */
+  constructor(tidelog, settings) {
+    this.#tidelog = tidelog;
+    this.#settings = settings;
+    this.#written = new Promise((resolve) => this.#follow("end", () => resolve(undefined)));
+  }
+
+  /** @param {TidelogAdapter} adapter */
+  add(adapter) {
+    this.#adapters.set(adapter.nsp.name, adapter);
+  }
+
+  /**
+   * Stops the messages to an adapter. After the last adapter, waits for the writes, and ends the stream.
+   * @param {TidelogAdapter} adapter
+   */
+  async remove(adapter) {
+    if (this.#adapters.get(adapter.nsp.name) !== adapter) return;
+    this.#adapters.delete(adapter.nsp.name);
+    if (this.#adapters.size > 0) return;
+    const done = new AbortController();
+    const isLate = await Promise.race([this.#written, delay(CLOSE_TIMEOUT_MS, true, { signal: done.signal })]);
+    done.abort();
+    clearTimeout(this.#followTimer);
+    this.#stream?.close();
+    if (isLate) this.#report("the last messages may not reach the other servers", "no broker has confirmed them");
+  }
+
+  /**
+   * Queues a message. Those that arrive during a write share the next record, and so its sync.
+   * @param {ClusterMessage | ClusterResponse} message
+   */
+  send(message) {
+    let text;
+    try {
+      text = JSON.stringify(message, markBinary);
+      if (this.#queuedCharacters + text.length > QUEUE_CHARACTERS_MAX) throw new Error("the queue of 64 MiB is full");
+    } catch (error) {
+      return this.#report("a message is not sent to the other servers", error);
+    }
+    const characters = text.length + ",".length;
+    if (!this.#batch || this.#batch.characters + characters >= RECORD_CHARACTERS_MAX) this.#batch = this.#nextBatch();
+    this.#batch.messages.push(text);
+    this.#batch.characters += characters;
+    this.#queuedCharacters += characters;
+  }
+
+  /** Returns an empty batch, which is written after the earlier ones. */
+  #nextBatch() {
+    const batch = { messages: [], characters: 0 };
+    this.#written = this.#written.then(async () => {
+      if (this.#batch === batch) this.#batch = undefined;
+      try {
+        await this.#write(`[${batch.messages.join(",")}]`);
+      } catch (error) {
+        this.#report(`${batch.messages.length} messages may not reach the other servers`, error);
+      }
+      this.#queuedCharacters -= batch.characters;
+    });
+    return batch;
+  }
+
+  /** @param {string} text */
+  async #write(text) {
+    const { topic, key } = this.#settings;
+    const parts = split(text);
+    for (const [part, value] of parts.entries()) {
+      const headers = { server: this.#server, part: String(part), parts: String(parts.length) };
+      await this.#tidelog.publish(topic, { key, value, headers });
+    }
+  }
+
+  /**
+   * @param {string} from
+   * @param {() => void} onLive
+   */
+  #follow(from, onLive) {
+    const { topic, key } = this.#settings;
+    /** @param {unknown} error */
+    const report = (error) => this.#report(`cannot follow topic ${topic}`, error);
+    try {
+      this.#stream = this.#tidelog.follow(topic, {
+        key,
+        from,
+        onLive,
+        onRecord: (record) => this.#receive(record),
+        onReset: (error) => this.#report("messages of other servers are lost", error),
+        onRetry: report,
+        onError: (error) => {
+          this.#followTimer = setTimeout(() => this.#follow(this.#stream?.cursor ?? from, onLive), FOLLOW_AGAIN_MS);
+          report(error);
+        },
+      });
+    } catch (error) {
+      report(error);
+    }
+  }
+
+  /** @param {StoredRecord} record */
+  #receive(record) {
+    const what = `cannot handle the record at offset ${record.offset} of partition ${record.partition}`;
+    /** @type {ClusterMessage[]} */
+    let messages;
+    try {
+      messages = [...JSON.parse(this.#assemble(record) ?? "[]", restoreBinary)];
+    } catch (error) {
+      return this.#report(what, error);
+    }
+    for (const message of messages) {
+      try {
+        this.#adapters.get(message.nsp)?.onMessage(message);
+      } catch (error) {
+        this.#report(what, error);
+      }
+    }
+  }
+
+  /**
+   * Returns another server's value, if this record completes it.
+   * @param {StoredRecord} record
+   */
+  #assemble({ headers, value }) {
+    const { server, part, parts: count } = Object.fromEntries(headers.map((header) => [header.key, header.value]));
+    const partsMax = QUEUE_CHARACTERS_MAX / RECORD_CHARACTERS_MAX + 1;
+    if (!server || value === null || !(Number(count) <= partsMax)) throw new Error("no adapter has written it");
+    if (server === this.#server) return undefined;
+    const earlier = this.#incomplete.get(server);
+    clearTimeout(earlier?.timer);
+    this.#incomplete.delete(server);
+    const parts = part === "0" ? [] : earlier?.parts;
+    // The value began before this server followed the topic, or before a gap that has been reported.
+    if (parts?.length !== Number(part)) return undefined;
+    parts.push(value);
+    if (parts.length >= Number(count)) return parts.join("");
+    const timer = setTimeout(() => this.#incomplete.delete(server), PART_TIMEOUT_MS).unref();
+    this.#incomplete.set(server, { parts, timer });
+    return undefined;
+  }
+
+  /**
+   * Calls the handler later, so that its exception cannot end the chain of writes.
+   * @param {string} what
+   * @param {unknown} cause
+   */
+  #report(what, cause) {
+    const error = new Error(`${what}: ${cause instanceof Error ? cause.message : cause}`, { cause });
+    queueMicrotask(() => this.#settings.onError(error));
+  }
+}
+
+/**
+ * Cuts a text into the values of records, never within a surrogate pair.
+ * @param {string} text
+ */
+function split(text) {
+  const parts = [];
+  let start = 0;
+  while (start < text.length) {
+    let end = start + RECORD_CHARACTERS_MAX;
+    if ((text.codePointAt(end - 1) ?? 0) > 0xffff) end += 1;
+    parts.push(text.slice(start, end));
+    start = end;
+  }
+  return parts;
+}
+
+/**
+ * @this {Record<string, unknown>}
+ * @param {string} name
+ * @param {unknown} value The result of `toJSON`, which a `Buffer` has too.
+ */
+function markBinary(name, value) {
+  if (typeof value === "string") return value.startsWith(MARK) ? MARK + value : value;
+  const original = Buffer.isBuffer(this[name]) ? this[name] : value;
+  const view = original instanceof ArrayBuffer ? new Uint8Array(original) : original;
+  if (!ArrayBuffer.isView(view)) return value;
+  return MARK + Buffer.from(view.buffer, view.byteOffset, view.byteLength).toString("base64");
+}
+
+/**
+ * @param {string} _name
+ * @param {unknown} value
+ */
+function restoreBinary(_name, value) {
+  if (typeof value !== "string" || !value.startsWith(MARK)) return value;
+  const rest = value.slice(MARK.length);
+  return rest.startsWith(MARK) ? rest : Buffer.from(rest, "base64");
+}
