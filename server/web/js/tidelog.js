@@ -258,7 +258,7 @@ class Subscription {
   }
 
   resume() {
-    if (this.#backoff.isWaiting) return;
+    this.#backoff.cancel();
     const { from, last, onPresence } = this.#options;
     const start = this.#cursor ? { from: this.#cursor } : { from, last };
     this.#id = this.#connection.nextId();
@@ -390,10 +390,11 @@ class Outbox {
   }
 
   resume() {
+    this.#backoff.cancel();
     // Timers stop while a device sleeps. Brokers may have forgotten the write meanwhile, and would store it again.
     while (this.#writes[0] && this.#writes[0].deadlineMs <= Date.now()) this.#settle(this.#timedOut());
     const write = this.#writes[0];
-    if (write && !this.#backoff.isWaiting && this.#connection.send(write.command)) write.unknownOutcomes += 1;
+    if (write && this.#connection.send(write.command)) write.unknownOutcomes += 1;
   }
 
   /** @param {BrokerEvent} event */
@@ -471,6 +472,8 @@ class Connection {
     checkRange("silenceMs", this.#silenceMs, 3_600_000);
     this.#onStatus = options.onStatus ?? ((status) => status.connected || warn(status.error));
     const { signal } = this.#closing;
+    // Each open request listens to this signal, and Node.js would take more than ten for a leak.
+    Reflect.get(globalThis, "process")?.getBuiltinModule?.("events").setMaxListeners(0, signal);
     this.#login = new Login(options, signal);
     globalThis.addEventListener?.("online", () => this.#wake(), { signal });
     globalThis.document?.addEventListener("visibilitychange", () => document.hidden || this.#wake(), { signal });
@@ -794,9 +797,13 @@ class Backoff {
     return delayMs;
   }
 
-  reset() {
+  cancel() {
     clearTimeout(this.#timer);
     this.#timer = undefined;
+  }
+
+  reset() {
+    this.cancel();
     this.#attempts = 0;
   }
 }
