@@ -1,6 +1,7 @@
-"""Tests the HTTP API and the chat in Chromium: browser.py TIDELOG [chat|silence|tickets|http1|http2|origins]...
+"""Tests the HTTP API and the chat in Chromium: browser.py TIDELOG [chat|silence|sleep|tickets|http1|http2|origins]...
 
 CHROMIUM names the browser, and SCREENSHOT a file for a picture of the chat. The ports start at WEB_INTEROP_PORT.
+WEB_INTEROP_MEGABYTES is how much other rooms write while the page of `sleep` sleeps (default: 1000).
 """
 
 import json
@@ -9,9 +10,11 @@ import re
 import shutil
 import signal
 import sys
+import time
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
+from statistics import median
 from subprocess import PIPE, Popen
 from urllib.request import urlopen
 
@@ -22,13 +25,14 @@ MARKUP = "</script><img src=x onerror=fail()>\n\nevent: closed\ndata: Ã©\u2028ðŸ
 
 # Runs before the scripts of a page, and records the events of its sockets as the broker has sent them.
 RECORDER = """
+Math.random = () => 0; // Every page starts at the first broker.
 Object.assign(window, { sockets: [], events: [] });
 window.WebSocket = class extends WebSocket {
   constructor(url) {
     sockets.push(super(url));
     this.addEventListener("message", (message) => {
       events.push(JSON.parse(message.data));
-      if (!window.losesAnswer || events.at(-1).event !== "ok" || events.at(-1).id === "typing") return;
+      if (!window.losesAnswer || events.at(-1).event !== "ok" || events.at(-1).id === "volatile") return;
       window.losesAnswer = false;
       message.stopImmediatePropagation();
       this.close();
@@ -63,6 +67,21 @@ WRITES = """async (broker) => {
   socket.onopen = () => socket.send(JSON.stringify({ type: "publish", id: "1", topic: "t", record }));
   await Promise.race([event(socket, "message"), event(socket, "close")]);
   window.beacon = url("beacon");
+}"""
+
+# Imports the module from the broker, and reads the last 50 records of a room five times.
+LAST_50 = """async ([brokers, key]) => {
+  const { Tidelog } = await import(`${brokers}/v1/tidelog.js`);
+  const tidelog = new Tidelog({ brokers, ticket: () => fetch("/ticket", { method: "POST", body: "bob" }) });
+  await tidelog.renewTicket();
+  const reads = [];
+  while (reads.length < 5) {
+    const started = performance.now();
+    const { records } = await tidelog.history("chat", { key, last: 50 });
+    reads.push({ ms: performance.now() - started, values: records.map((record) => record.value) });
+  }
+  tidelog.close();
+  return reads;
 }"""
 
 
@@ -137,16 +156,16 @@ def chat():
         say(ada, "@bob the secret is under the mat")
         shows(bob, notices := ["ada@bob the secret is under the mat"], "#notices")
 
-        # A lost answer stores a message twice. The same text with another ID, or ID with another sender, is no repeat.
+        # A message whose answer is lost is stored once. The same text again is no repeat.
         bob.evaluate("losesAnswer = true")
         for text in "Ahoy", "Ahoy", "When is high tide?":
             say(bob, text)
             lines.append(f"bob{text}")
         shows(ada, lines)
-        assert len(copies := [it for it in events(ada, "message") if it["value"] == "Ahoy"]) == 3, copies
-        taken = next(it["value"] for it in copies[0]["headers"] if it["key"] == "id")
+        assert len(copies := [it for it in events(ada, "message") if it["value"] == "Ahoy"]) == 2, copies
+        assert any(it.get("duplicate") for it in events(bob, "ok"))
         room = "/v1/topics/chat/records?key=room-lobby"
-        urlopen(f"{BROKER}{room}&header=id={taken}&ticket={ticket_of(eve, 'eve')}", b"At six")
+        say(eve, "At six")
         shows(eve, lines := [*lines, "eveAt six"])
         assert "secret" not in str(eve.evaluate("events"))
         if path := os.environ.get("SCREENSHOT"):
@@ -190,6 +209,41 @@ def silence():
         os.kill(pids[broker_of(ada)], signal.SIGSTOP)
         say(ada, "Hello")
         shows(ada, ["adaHello"])
+
+
+def sleep():
+    megabytes = int(os.environ.get("WEB_INTEROP_MEGABYTES", 1000))
+    with Brokers(sys.argv[1], 1, web_origins=PAGE) as cluster, site(BROKER) as (visit, _):
+        for topic in "chat", "chat-typing":
+            cluster.tidelog("topic", "create", topic, "-p", 12)
+        values = [str(number) for number in range(100)]
+        cluster.tidelog("produce", "chat", "-k", "room-quiet", input="\n".join(values))
+        ada = visit("ada")
+        # As in a closed laptop, the connection ends and no script runs.
+        ada.on("dialog", lambda _: None)
+        with ada.expect_event("dialog") as asleep:
+            ada.evaluate("setTimeout(() => { sockets[0].close(); alert(); })")
+        others = "".join(f"room-{number}={os.urandom(500).hex()}\n" for number in range(megabytes * 10))
+        for value in values:
+            cluster.tidelog("produce", "chat", "-f", "%k=%v", input=f"room-lobby={value}\n{others}")
+        woken = time.monotonic()
+        asleep.value.accept()
+        shows(ada, lines := [f"(server){value}" for value in values])
+        report = [f"all 100 records behind {megabytes} MB of other rooms after {time.monotonic() - woken:.1f} s"]
+        wait_for(ada, "live", 6)
+        assert not events(ada, "reset") and ada.evaluate("sockets.length") == 2
+
+        for key, where in ("room-lobby", "spread over the newer half"), ("room-quiet", "older than all others"):
+            reads = visit().evaluate(LAST_50, [BROKER, key])
+            assert all(read["values"] == values[50:] for read in reads), reads
+            times = [read["ms"] for read in reads]
+            report.append(f"the last 50, {where}: {times[0]:.0f} ms at first, median {median(times):.0f} ms")
+
+        bob = visit("bob")
+        shows(bob, lines[50:])
+        bob.click("#older")
+        expect(bob.locator("#messages p")).to_have_text(lines)
+        return "\n  ".join(report)
 
 
 def tickets():
@@ -283,7 +337,7 @@ if __name__ == "__main__":
         flags = ["--disable-gpu", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.0.0.1"]
         program = shutil.which(os.environ.get("CHROMIUM", "chromium"))
         browser = playwright.chromium.launch(executable_path=program, args=flags)
-        checks = {it.__name__: it for it in (chat, silence, tickets, origins)}
+        checks = {it.__name__: it for it in (chat, silence, sleep, tickets, origins)}
         checks["http1"] = partial(resumes, "http", "http/1.1")
         checks["http2"] = partial(resumes, "https", "h2", tls="optional")
         each(checks, sys.argv[2:])

@@ -19,7 +19,7 @@ from urllib.request import Request, urlopen
 
 
 def issue_ticket(user):
-    """Returns a status and a body, from the first broker that issues a ticket."""
+    """Returns a status and a body."""
     grants = [
         {"topic": "chat", "prefix": "room-", "read": True, "write": True, "presence": True},
         {"topic": "chat-typing", "prefix": "room-", "read": True, "write": True},
@@ -30,21 +30,34 @@ def issue_ticket(user):
     body = json.dumps({"subject": user, "lifetime": f"{options.lifetime}s", "grants": grants}).encode()
     token = options.brokers and os.environ.get("TIDELOG_TOKEN")
     headers = {"Authorization": f"Bearer {token}"} if token else {}
+    return ask_brokers("/v1/tickets", body, headers)
+
+
+def ask_brokers(path, body, headers):
+    """Returns a status and a body, from the first broker at which the request succeeds."""
     for broker in brokers:
         try:
-            with urlopen(Request(f"{broker}/v1/tickets", body, headers), timeout=2) as response:
-                ticket = json.load(response)["ticket"]
-            return 200, json.dumps({"ticket": ticket, "brokers": brokers, "lifetime_ms": options.lifetime * 1000})
+            with urlopen(Request(broker + path, body, headers), timeout=2) as response:
+                return 200, response.read().decode()
         except OSError as error:
             print(f"{broker}: {error.read().decode() if isinstance(error, HTTPError) else error}", file=sys.stderr)
-    return 502, "no broker has issued a ticket; see the output of server.py"
+    return 502, f"no broker has served {path}; see the output of server.py"
 
 
 class Handler(BaseHTTPRequestHandler):
     def do_GET(self):
-        if self.path.partition("?")[0] != "/":
-            return self.answer(404, "the chat is at /")
-        self.answer(200, Path(__file__).with_name("index.html").read_text("utf-8"), "text/html")
+        path = self.path.partition("?")[0]
+        if path == "/":
+            self.answer(200, Path(__file__).with_name("index.html").read_text("utf-8"), "text/html")
+        elif path == "/chat.js":
+            self.answer(200, Path(__file__).with_name("chat.js").read_text("utf-8"), "text/javascript")
+        elif path == "/tidelog.js":
+            # A page that imported the module from one broker would not load while that broker is down.
+            self.answer(*ask_brokers("/v1/tidelog.js", None, {}), "text/javascript")
+        elif path == "/brokers":
+            self.answer(200, json.dumps(brokers), "application/json")
+        else:
+            self.answer(404, "the chat is at /")
 
     def do_POST(self):
         # This example trusts the name that the page sends. A real application takes it from its own login.
@@ -59,6 +72,7 @@ class Handler(BaseHTTPRequestHandler):
     def answer(self, status, text, media_type="text/plain"):
         self.send_response_only(status)
         self.send_header("Content-Type", f"{media_type}; charset=utf-8")
+        self.send_header("Date", self.date_time_string())
         self.end_headers()
         self.wfile.write(text.encode())
 
