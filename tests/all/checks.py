@@ -47,6 +47,7 @@ RUST_TESTS = "compiler openssl sqlite3 strace"
 CHECKS = [
     Check("lint/format", 10, "cargo fmt --all --check", "cargo"),
     *(Check(f"lint/{tool}", 10, f".ci/lint-scripts {tool}", "PYTHON") for tool in ("ruff", "mypy", "shellcheck")),
+    *(Check(f"lint/{tool}", 10, f".ci/lint-scripts {tool}", NODE) for tool in ("eslint", "tsc")),
     Check("lint/workflows", 5, "actionlint", "go actionlint PYTHON"),
     Check("lint/table", 5, "tests/all/guard.py"),
     Check("lint/readme", 1, "grep --line-regexp 'cargo test --workspace' README.md"),
@@ -122,6 +123,7 @@ CHECKS = [
     interop("amqp/faults", 40, "amqp/faults.py --minutes 10"),
 
     interop("web/schema", 20, "web/schema.py"),
+    Check("web/node", 15, 'tests/interop/web/node/run "$TIDELOG"', NODE),
     interop("web/browser", 30, "web/browser.py", "chromium"),
     *(Check(f"web/streams-{part}", 20, f'python3 tests/interop/web/streams.py {part} "$TIDELOG"')
       for part in ("once", "faults")),

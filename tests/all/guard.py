@@ -36,6 +36,7 @@ STARTED_BY = {
     "tests/interop/amqp/faults.py": ["tests/interop/amqp/faults_clients.py"],
     "tests/interop/kafka/clients.py": ["tests/interop/kafka/driver.*"],
     "tests/interop/web/browser.py": ["server/web/examples/chat/server.py"],
+    "tests/interop/web/node/run": ["tests/interop/web/node/install", "tests/interop/web/node/*.mjs"],
     "tests/interop/web/schema.py": ["tests/interop/web/schema_hooks.py"],
     "tests/prove/accounts": ["tests/prove/drivers/*"],
 }

@@ -1,0 +1,220 @@
+import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
+import { once } from "node:events";
+import { createServer } from "node:http";
+import { after, describe, it } from "node:test";
+import { Server } from "socket.io";
+import { io as connectPage } from "socket.io-client";
+import { Cluster, numbers, until } from "./cluster.mjs";
+import { Relay } from "./relay.mjs";
+import { createAdapter } from "./source/tidelog-socket.io.js";
+import { Tidelog } from "./source/tidelog.js";
+
+const PATIENCE_MS = 60_000;
+const cluster = await Cluster.open(3);
+
+/** Starts a Socket.IO server that passes on what a page says to the room. */
+async function serve(t, options, tidelog = new Tidelog({ brokers: cluster.urls })) {
+  const errors = [];
+  const onError = (error) => errors.push(error.message);
+  const http = createServer();
+  const io = new Server(http, { adapter: createAdapter(tidelog, { heartbeatTimeout: 600_000, onError, ...options }) });
+  io.on("connection", (socket) => {
+    socket.data.name = socket.handshake.auth.name;
+    socket.join(socket.handshake.auth.room);
+    socket.on("say", (text) => socket.to(socket.handshake.auth.room).emit("said", text));
+  });
+  await once(http.listen(0, "127.0.0.1"), "listening");
+  t.after(async () => {
+    await io.close();
+    tidelog.close();
+  });
+  return Object.assign(io, { errors, url: `http://127.0.0.1:${http.address().port}` });
+}
+
+async function meet(...servers) {
+  for (const io of servers) await until(async () => (await io.of("/").adapter.serverCount()) === servers.length);
+  return servers;
+}
+
+async function twoServers(t) {
+  const topic = await cluster.topic();
+  return meet(await serve(t, { topic }), await serve(t, { topic }));
+}
+
+/** Connects a client of Socket.IO, which collects what it has `heard`. */
+async function visit(t, url, name, room = "lobby") {
+  const page = connectPage(url, { auth: { name, room }, transports: ["websocket"], forceNew: true });
+  t.after(() => page.close());
+  page.heard = [];
+  page.on("said", (value) => page.heard.push(value));
+  page.on("who", (answer) => answer(Buffer.from(name)));
+  await once(page, "connect");
+  return page;
+}
+
+async function hears(page, values) {
+  await until(() => page.heard.length >= values.length);
+  assert.deepEqual(page.heard, values);
+}
+
+/** Returns a client that knows all brokers, and has chosen this one. */
+async function clientAt(url) {
+  return until(async () => {
+    let client;
+    const status = await new Promise((onStatus) => (client = new Tidelog({ brokers: cluster.urls, onStatus })));
+    return status.broker === url ? client : client.close();
+  });
+}
+
+function broadcasts() {
+  it("reach only their rooms, namespaces and applications", async (t) => {
+    const topic = await cluster.topic();
+    const [one, two] = await meet(await serve(t, { topic }), await serve(t, { topic }));
+    const foreign = await serve(t, { topic, key: "another application" });
+    two.of(/^\/team-\d+$/);
+    const bob = await visit(t, two.url, "bob");
+    const eve = await visit(t, two.url, "eve", "beach");
+    const team = await visit(t, `${two.url}/team-1`, "team");
+    foreign.emit("said", "foreign");
+    await foreign.close();
+    one.to("lobby").emit("said", "room");
+    one.except("lobby").emit("said", "others");
+    one.local.emit("said", "local");
+    one.to(bob.id).emit("said", "direct");
+    one.of("/team-1").emit("said", "team");
+    one.emit("said", "all");
+    await hears(bob, ["room", "direct", "all"]);
+    await hears(eve, ["others", "all"]);
+    await hears(team, ["team"]);
+  });
+
+  it("have the same values at both servers, also binary ones and those above the size of a record", async (t) => {
+    const [one, two] = await twoServers(t);
+    const ada = await visit(t, one.url, "ada");
+    const bob = await visit(t, two.url, "bob");
+    const values = [
+      { files: [Buffer.from([0, 255]), Buffer.alloc(0), Uint16Array.of(1, 2, 3).subarray(1), new ArrayBuffer(2)] },
+      ["~", "~~", "~AAAA", "\0", "🌊".slice(0, 1), null, new Date(0), { type: "Buffer", data: [1] }],
+      randomBytes(1_100_000),
+      "🌊".repeat(140_000),
+      `x${"🌊".repeat(140_000)}`,
+      "€".repeat(400_000),
+    ];
+    for (const value of values) one.emit("said", value);
+    await until(() => ada.heard.length === values.length);
+    await hears(bob, ada.heard);
+  });
+
+  it("keep their order with joins, leaves and disconnects at both servers", async (t) => {
+    const [one, two] = await twoServers(t);
+    const pages = [await visit(t, one.url, "ada"), await visit(t, two.url, "bob")];
+    one.in("lobby").socketsJoin("game");
+    one.to("game").emit("said", "joined");
+    one.socketsLeave("game");
+    one.to("game").emit("said", "left");
+    one.emit("said", "goodbye");
+    one.of("/").sockets.get(pages[0].id).disconnect();
+    one.disconnectSockets();
+    await until(() => pages.every((page) => page.disconnected));
+    for (const page of pages) assert.deepEqual(page.heard, ["joined", "goodbye"]);
+  });
+}
+
+function requests() {
+  it("collect acknowledgements, sockets and the answers of servers", async (t) => {
+    const [one, two] = await twoServers(t);
+    await visit(t, one.url, "ada");
+    const bob = await visit(t, two.url, "bob");
+    await visit(t, two.url, "eve", "beach");
+    const lobby = one.in("lobby").timeout(PATIENCE_MS);
+    assert.deepEqual((await lobby.emitWithAck("who")).sort(), [Buffer.from("ada"), Buffer.from("bob")]);
+    const sockets = await lobby.fetchSockets();
+    assert.deepEqual(sockets.map(({ data }) => data.name), ["ada", "bob"]);
+    assert.deepEqual(sockets[1].rooms, new Set([bob.id, "lobby"]));
+    two.on("double", (number, answer) => answer(2 * number));
+    // The library allows this call only 5 s.
+    assert.deepEqual(await until(() => one.serverSideEmitWithAck("double", 21).catch(() => false)), [42]);
+    one.serverSideEmit("news", "high tide");
+    assert.deepEqual(await new Promise((resolve) => two.on("news", resolve)), "high tide");
+    await two.close();
+    await meet(one);
+  });
+}
+
+function faults() {
+  it("of all brokers delay only what goes to other servers", async (t) => {
+    const topic = await cluster.topic();
+    const relay = await Relay.start(t, cluster.urls[0]);
+    const one = await serve(t, { topic }, new Tidelog({ brokers: relay.url, onStatus() {} }));
+    const [, two] = await meet(one, await serve(t, { topic }));
+    const ada = await visit(t, one.url, "ada");
+    const bob = await visit(t, two.url, "bob");
+    relay.goDown();
+    one.emit("said", "one");
+    two.emit("said", "two");
+    await hears(ada, ["one"]);
+    relay.isDown = false;
+    await hears(ada, ["one", "two"]);
+    await hears(bob, ["two", "one"]);
+    await one.close();
+  });
+
+  it("of the topic and of single messages are reported, and pass", async (t) => {
+    const topic = "created-late";
+    const one = await serve(t, { topic });
+    const two = await serve(t, { topic });
+    const reports = (pattern) => until(() => one.errors.some((error) => pattern.test(error)));
+    await reports(/tidelog topic create created-late/);
+    await cluster.topic({ name: topic });
+    await meet(one, two);
+    await cluster.write(topic, "socket.io", ["stray"]);
+    await reports(/no adapter has written it/);
+    one.serverSideEmit("count", 1n);
+    await reports(/not sent.*BigInt/);
+    one.serverSideEmit("dump", "x".repeat(64 * 1024 * 1024));
+    await reports(/not sent.*64 MiB/);
+    const bob = await visit(t, two.url, "bob");
+    one.emit("said", "fine");
+    await hears(bob, ["fine"]);
+  });
+
+  it("in the options are refused", (t) => {
+    const tidelog = new Tidelog({ brokers: cluster.urls });
+    t.after(() => tidelog.close());
+    assert.throws(() => createAdapter({}), /must be a Tidelog client/);
+    assert.throws(() => createAdapter(tidelog, { requestsTimeout: 1 }), /requestsTimeout is unknown/);
+    const adapter = createAdapter(tidelog);
+    assert.throws(() => new Server({ adapter, connectionStateRecovery: {} }), /does not support/);
+  });
+}
+
+describe("the Socket.IO adapter", () => {
+  after(() => cluster.stop());
+
+  for (const group of [broadcasts, requests, faults]) describe(group.name, { concurrency: true }, group);
+
+  it("loses and repeats nothing when the leader is killed, to which one of two servers is connected", async (t) => {
+    const topic = await cluster.topic();
+    const victim = await until(async () => {
+      const [{ leader }] = await cluster.objects("partition", "topic", "describe", topic);
+      return cluster.brokers.find(({ id }) => id === leader);
+    });
+    const one = await serve(t, { topic }, await clientAt(victim.url));
+    const two = await serve(t, { topic }, await clientAt(cluster.urls.find((url) => url !== victim.url)));
+    await meet(one, two);
+    const pages = [await visit(t, one.url, "ada"), await visit(t, two.url, "bob")];
+    // Each page says its next number when it hears one, so 100 are in flight at the kill.
+    for (const page of pages) {
+      const unsaid = numbers(0, 1000);
+      for (const number of unsaid.splice(0, 50)) page.emit("say", number);
+      page.on("said", (number) => {
+        if (unsaid.length > 0) page.emit("say", unsaid.shift());
+        if (number === "333") victim.child.kill("SIGKILL");
+      });
+    }
+    for (const page of pages) await hears(page, numbers(0, 1000));
+    assert.equal(victim.child.signalCode, "SIGKILL");
+    assert.equal((await one.timeout(PATIENCE_MS).fetchSockets()).length, 2);
+  });
+});
