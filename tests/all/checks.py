@@ -109,6 +109,7 @@ CHECKS = [
     interop("kafka/consumers", 30, "kafka/consumers.py", f"go {JAVA}"),
     interop("kafka/rolling", 45, "kafka/rolling.py 3", f"go {JAVA} {NODE}"),
     interop("kafka/tools", 60, "kafka/tools.py", f"kcat postgresql {JAVA}"),
+    interop("kafka/serializers", 10, "kafka/serializers.py", "openssl"),
     interop("kafka/mirror-maker", 45, "kafka/mirror.py", JAVA),
     interop("kafka/transactions", 90, "kafka/transactions.py", f"go {JAVA}"),
     interop("kafka/verifiable", 20, "kafka/suites.py verifiable", JAVA),
@@ -152,12 +153,13 @@ CHECKS = [
     Check("idle/streams", 20, 'python3 tests/interop/web/streams.py idle "$TIDELOG"'),
     Check("idle/soak", 45, '"$BENCHES/soak"'),
 
-    # These need checkouts of other projects, so no workflow runs them.
+    # These need checkouts or servers of other projects, so no workflow runs them.
     *(interop(f"upstream/{suite}", 60, f"kafka/suites.py {suite}", "KAFKA_INTEROP_SOURCES")
       for suite in ("kafka-python", "confluent-kafka", "confluent-kafka-848")),
     *(interop(f"upstream/{suite}", 60, f"amqp/suites.py {suite}", "AMQP_INTEROP_SOURCES")
       for suite in ("pika", "aio-pika", "kombu", "amqp091-go")),
     interop("upstream/amqplib", 60, "amqp/suites.py amqplib", f"AMQP_INTEROP_SOURCES {NODE}"),
+    interop("upstream/rabbitmq", 15, "amqp/moving.py", "AMQP_INTEROP_RABBITMQ"),
     page("upstream/karapace", "SCHEMAS", "karapace curl venv"),
 
     Check("planted/mistakes", 330, "tests/planted/run", f"{RUST_TESTS} valgrind"),

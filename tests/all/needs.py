@@ -55,6 +55,7 @@ CONDITIONS = {
     "karapace": "needs Karapace: see docs/SCHEMAS.md",
     "namespaces": "needs network namespaces",
     "root": "needs root",
+    "AMQP_INTEROP_RABBITMQ": "needs AMQP_INTEROP_RABBITMQ: the conda prefix of RabbitMQ, as benches/peers installs it",
     "AMQP_INTEROP_SOURCES": "needs AMQP_INTEROP_SOURCES: see tests/interop/amqp/README.md",
     "KAFKA_INTEROP_SOURCES": "needs KAFKA_INTEROP_SOURCES: see tests/interop/kafka/suites.py",
 }
@@ -145,7 +146,7 @@ class Provider:
                 return os.geteuid() == 0
             case "postgresql":
                 return self.has("initdb") or bool(glob.glob("/usr/lib/postgresql/*/bin/initdb"))
-            case "AMQP_INTEROP_SOURCES" | "KAFKA_INTEROP_SOURCES":
+            case "AMQP_INTEROP_RABBITMQ" | "AMQP_INTEROP_SOURCES" | "KAFKA_INTEROP_SOURCES":
                 return tool in os.environ
             case "chromium":
                 tool = os.environ.get("CHROMIUM", tool)
