@@ -90,7 +90,11 @@ class TidelogAdapter extends ClusterAdapterWithHeartbeat {
     super(namespace, { heartbeatInterval, heartbeatTimeout });
     this.#bus = bus;
     bus.add(this);
+    super.init();
   }
+
+  /** Does nothing. The constructor starts the heartbeats, because Socket.IO 4.8.0 never calls this. */
+  init() {}
 
   /**
    * @param {unknown} packet
