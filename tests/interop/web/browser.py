@@ -233,16 +233,23 @@ def sleep():
         wait_for(ada, "live", 6)
         assert not events(ada, "reset") and ada.evaluate("sockets.length") == 2
 
-        for key, where in ("room-lobby", "spread over the newer half"), ("room-quiet", "older than all others"):
+        def time_last_50(key, where):
             reads = visit().evaluate(LAST_50, [BROKER, key])
             assert all(read["values"] == values[50:] for read in reads), reads
             times = [read["ms"] for read in reads]
             report.append(f"the last 50, {where}: {times[0]:.0f} ms at first, median {median(times):.0f} ms")
 
+        # The stream has shown the broker where each key is.
+        time_last_50("room-lobby", "spread over the newer half")
+        time_last_50("room-quiet", "older than all others")
         bob = visit("bob")
         shows(bob, lines[50:])
         bob.click("#older")
         expect(bob.locator("#messages p")).to_have_text(lines)
+        for page in ada, bob:
+            page.close()
+        cluster.restart(1)
+        time_last_50("room-quiet", "older than all others, after a restart of the broker")
         return "\n  ".join(report)
 
 

@@ -94,6 +94,20 @@ function streams() {
     assert.equal(retries[0], data.code);
   });
 
+  it("say when a transaction holds their records back", async (t) => {
+    const topic = await cluster.topic();
+    const relay = await Relay.start(t, broker);
+    const changes = [];
+    await follow(connect(t, { brokers: relay.url }), topic, { onHeld: (held) => changes.push(held) });
+    relay.onEvent = (event) => (event.event === "message" ? { ...event, event: "held", data: { held: true } } : event);
+    await cluster.write(topic, "room", ["a"]);
+    await until(() => changes.length === 1);
+    // The next broker never saw the transaction, and so does not report its end.
+    relay.cut();
+    await until(() => changes.length === 2);
+    assert.deepEqual(changes, [true, false]);
+  });
+
   it("list the subjects in a room", async (t) => {
     const topic = await cluster.topic();
     const lists = {};

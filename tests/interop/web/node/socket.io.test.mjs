@@ -5,6 +5,7 @@ import { createServer } from "node:http";
 import { after, describe, it } from "node:test";
 import { Server } from "socket.io";
 import { io as connectPage } from "socket.io-client";
+import { Server as OldestServer } from "socket.io-oldest";
 import { Cluster, numbers, until } from "./cluster.mjs";
 import { Relay } from "./relay.mjs";
 import { createAdapter } from "./source/tidelog-socket.io.js";
@@ -14,11 +15,11 @@ const PATIENCE_MS = 60_000;
 const cluster = await Cluster.open(3);
 
 /** Starts a Socket.IO server that passes on what a page says to the room. */
-async function serve(t, options, tidelog = new Tidelog({ brokers: cluster.urls })) {
+async function serve(t, { Library = Server, ...options }, tidelog = new Tidelog({ brokers: cluster.urls })) {
   const errors = [];
   const onError = (error) => errors.push(error.message);
   const http = createServer();
-  const io = new Server(http, { adapter: createAdapter(tidelog, { heartbeatTimeout: 600_000, onError, ...options }) });
+  const io = new Library(http, { adapter: createAdapter(tidelog, { heartbeatTimeout: 600_000, onError, ...options }) });
   io.on("connection", (socket) => {
     socket.data.name = socket.handshake.auth.name;
     socket.join(socket.handshake.auth.room);
@@ -122,6 +123,13 @@ function broadcasts() {
 }
 
 function requests() {
+  it("reach idle servers of the oldest supported version", async (t) => {
+    const options = { topic: await cluster.topic(), Library: OldestServer };
+    const [one, two] = await meet(await serve(t, options), await serve(t, options));
+    await visit(t, two.url, "bob");
+    assert.equal((await one.timeout(PATIENCE_MS).fetchSockets()).length, 1);
+  });
+
   it("collect acknowledgements, sockets and the answers of servers", async (t) => {
     const [one, two] = await twoServers(t);
     await visit(t, one.url, "ada");
