@@ -187,7 +187,8 @@ broker.node.spawn(reach::run(Arc::clone(&broker.node), broker.process.cut_off_re
     /// Returns what a console in this process needs to call the cluster.
     #[must_use]
     pub fn local_link(&self) -> LocalLink {
-        LocalLink { gate: Arc::clone(&self.node.plane.gate), dialer: self.dialer.clone() }
+        let connections = Arc::clone(self.node.plane.extensions.get_or_init(Arc::default));
+        LocalLink { gate: Arc::clone(&self.node.plane.gate), dialer: self.dialer.clone(), connections }
     }
 
     /// Reads the certificates and the keys for JWTs again, without waiting for the next periodic check.

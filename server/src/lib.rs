@@ -43,6 +43,7 @@ mod web_client;
 pub use tidelog_amqp::listing as amqp_listing;
 
 pub use tidelog_broker::connections::ByteStream;
+pub use tidelog_broker::connections::directory::OpenConnection;
 
 pub use broker::local_link::LocalLink;
 pub use released::*;

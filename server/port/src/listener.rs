@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures_util::{Stream, StreamExt, stream};
 use tidelog_broker::access::gate::Requirement;
+use tidelog_broker::connections::directory::Directory;
 use tidelog_broker::connections::extra_listener::ExtraListener;
 use tidelog_broker::connections::origin::Origin;
 use tidelog_broker::connections::places::{Limit, Places};
@@ -110,6 +111,7 @@ async fn recognise(((mut stream, socket), client, extra): Accepted, plane: Arc<D
     origin.listener = extra;
     let caller =
         Caller { origin: Arc::new(origin), budget: plane.in_flight_budget(), receive_budget: ReceiveBudget::default() };
+    plane.extensions.get_or_init(Arc::<Directory>::default).add(&caller.origin, &head);
     let connection = Rewound { head: head.into(), stream, attached: caller.clone() };
     let Some(listener) = listener else { return Some(connection) };
     listener.accept(Box::new(connection), caller).await;

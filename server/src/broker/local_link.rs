@@ -9,6 +9,7 @@ use tidelog_broker::access::gate::Gate;
 use tidelog_broker::access::tokens::{Holder, Session};
 use tidelog_broker::clock::now_ms;
 use tidelog_broker::connections::ByteStream;
+use tidelog_broker::connections::directory::{Directory, OpenConnection};
 use tidelog_port::tls::dialer::Dialer;
 use tidelog_proto::security::Secret;
 
@@ -19,12 +20,19 @@ const HOUR_MS: i64 = 60 * 60 * 1000;
 pub struct LocalLink {
     pub(super) gate: Arc<Gate>,
     pub(super) dialer: Dialer,
+    pub(super) connections: Arc<Directory>,
 }
 
 impl LocalLink {
     /// Connects to the broker at `host:port`, with TLS if this broker uses it. The connection grants no permission.
     pub fn connect(&self, address: String) -> impl Future<Output = io::Result<Box<dyn ByteStream>>> + Send + use<> {
         self.dialer.clone().connect(address)
+    }
+
+    /// Lists the connections of clients and other brokers to this broker. The caller checks its visitor's permissions.
+    #[must_use]
+    pub fn connections(&self) -> Vec<OpenConnection> {
+        self.connections.list()
     }
 
     /// Returns a token with the role `monitor`, which changes once an hour. Returns `None` unless all brokers are known

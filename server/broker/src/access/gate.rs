@@ -242,6 +242,9 @@ impl Gate {
             }
         };
         origin.admit();
+        if authenticated.identity != Identity::Anonymous {
+            origin.user.get_or_init(|| authenticated.identity.to_string());
+        }
         Ok(authenticated)
     }
 

@@ -185,6 +185,9 @@ broker_configs! {
         "Host names under which the console can be opened. IP addresses, localhost and names without a dot always \
          work. A name with a dot, such as that of a reverse proxy, must be listed here. The broker's own \
          certificate is also valid for these names. Until logins are required, the list also applies to the HTTP API.";
+    ConsoleSchemas console_schemas: Option<PathBuf> = "console_schemas", (Kind::File, None), None,
+        "TOML file that names the schema registry and the schema files with which the console reads and writes Avro \
+         and Protobuf. It is read when the broker starts.";
     DiskReserveBytes disk_reserve_bytes: u64 = "disk_reserve_bytes", bytes(0, 1024 * GIB), Some("1073741824"),
         "The broker rejects records when the disk has less free space than this.";
     AlertWebhook alert_webhook: Option<WebhookUrl> = "alert_webhook", (Kind::WebhookUrl, None), None,

@@ -22,6 +22,8 @@ pub struct Origin {
     pub socket: Option<Arc<Socket>>,
     /// The listener that has accepted the connection; `None` for the main port.
     pub listener: Option<Arc<ExtraListener>>,
+    /// The first user that has authenticated. It is only displayed: each call has its own identity.
+    pub(crate) user: OnceLock<String>,
     /// The transcript of a broker's authentication, between its two calls.
     pub transcript: Mutex<Option<[u8; 32]>>,
     /// The `user-agent` of the broker that has authenticated. It is random for each connection. A proxy may send the
@@ -41,7 +43,8 @@ impl Origin {
     pub fn new(address: IpAddr, is_encrypted: bool, certificate: Option<ClientCertificate>) -> Self {
         let address = address.to_canonical();
         let (certificate_fault, socket, listener, transcript, broker_agent) = Default::default();
-        Self { address, is_encrypted, certificate, certificate_fault, socket, listener, transcript, broker_agent }
+        let user = OnceLock::new();
+        Self { address, is_encrypted, certificate, certificate_fault, socket, listener, user, transcript, broker_agent }
     }
 
     /// Returns the origin of a connection that a port has accepted, before any TLS handshake.
