@@ -2,3 +2,4 @@
 
 pub mod hosted;
 pub mod table;
+pub mod write_ids;

@@ -4,12 +4,14 @@
 //! - `partition_queue`: the batches of one partition within a stream, in order
 //! - `ack_order`, `failed_producers`, `retry_delay`: the rules for their order, without I/O
 //! - `admission`: validates and appends a batch
+//! - `once`: appends the batch of an idempotent write, unless the partition has it
 //! - `reserve`: which batches a full disk still takes
 //! - `plain_records`: `ProduceRecords`, for clients that do not encode batches
 
 mod ack_order;
 pub mod admission;
 mod failed_producers;
+mod once;
 mod partition_queue;
 pub mod plain_records;
 pub(crate) mod reserve;

@@ -7,6 +7,7 @@
 #![forbid(unsafe_code)]
 #![allow(missing_docs, clippy::missing_errors_doc, clippy::missing_panics_doc, reason = "an internal crate")]
 
+mod batches;
 mod client;
 pub mod headers;
 mod home;
@@ -14,6 +15,7 @@ mod link;
 mod metrics;
 mod producer;
 
+pub use batches::BatchSender;
 pub use client::{MemberPermits, Needs, OwnClient, OwnRequest};
 pub use home::{Home, Running};
 pub use metrics::Counted;

@@ -15,6 +15,7 @@ use tidelog_raft::metadata::TopicSettings;
 use tokio::sync::watch;
 
 use crate::metrics::TopicTraffic;
+use crate::partitions::write_ids::WriteIds;
 
 /// A replica on this broker, with the topic configs that apply to it.
 #[derive(Debug)]
@@ -27,6 +28,8 @@ pub struct HostedPartition {
     removed: watch::Sender<bool>,
     traffic: TopicTraffic,
     end_limits: Mutex<Vec<Weak<EndLimit>>>,
+    /// `None` without recent idempotent writes. Each such write holds the lock from its check until it is queued.
+    pub(crate) write_ids: tokio::sync::Mutex<Option<Box<WriteIds>>>,
 }
 
 /// Makes a partition refuse batches once its log has reached an offset. Applies until it is dropped.
@@ -48,7 +51,7 @@ impl HostedPartition {
     #[must_use]
     pub fn new(log: Arc<dyn ReplicatedLog>, settings: Arc<TopicSettings>, traffic: TopicTraffic) -> Self {
         let (settings, removed) = (ArcSwap::new(settings), watch::Sender::new(false));
-        Self { log, settings, removed, traffic, end_limits: Mutex::default() }
+        Self { log, settings, removed, traffic, end_limits: Mutex::default(), write_ids: Default::default() }
     }
 
     /// Adds a limit for a queue, which has no effect until it is set.

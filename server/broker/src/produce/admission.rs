@@ -13,13 +13,15 @@ use tidelog_proto::ids::{BrokerId, Offset};
 use tidelog_raft::transactions::{Begin, ProducerIdAndEpoch};
 use tidelog_raft::{AppendCondition, BatchObserver, Pending, ProduceError};
 
-use super::reserve;
+use super::{once, reserve};
 use crate::access::Access;
+use crate::access::identity::Identity;
 use crate::blocking_pool::BlockingPool;
 use crate::data_plane::{DataPlane, DiskShortage};
 use crate::limits::BATCH_BYTES_CEILING;
 use crate::participation::{self, Joining, Transaction};
 use crate::partitions::hosted::HostedPartition;
+use crate::partitions::write_ids::WriteId;
 use crate::reply_error;
 
 /// Batches above this size are validated on the blocking pool. For smaller ones, waking another thread costs more than
@@ -54,6 +56,8 @@ pub(crate) enum Terms {
     Transaction(Transaction, Joining),
     /// The batch must get this offset.
     AtOffset(Offset),
+    /// The batch belongs to an idempotent write of the HTTP API.
+    Once(WriteId),
 }
 
 impl Terms {
@@ -69,6 +73,10 @@ impl Terms {
         let terms = match (&fields.transactional_id, fields.expected_offset, header.producer()) {
             (None, ..) if header.is_transactional() => {
                 return refused(ErrorCode::InvalidTxnState, "the batch is transactional, but has no transactional id");
+            }
+            // In the batch of a client, an ID is only a header that it has copied.
+            (None, None, None) if *access.identity() == Identity::Broker || access.is_of_unproven_broker() => {
+                return Ok(WriteId::of(batch).map(|id| Box::new(Self::Once(id))));
             }
             (None, None, _) => return Ok(None),
             (None, Some(offset), _) => {
@@ -96,6 +104,7 @@ impl Terms {
     /// Adds the partition to the batch's transaction if necessary, and returns what is left to the log.
     async fn meet(&self, plane: &DataPlane, partition: &HostedPartition) -> Result<Remaining, v1::Error> {
         match self {
+            Self::Once(id) => Ok(Remaining::Once(*id)),
             Self::AtOffset(offset) => {
                 plane.check_third_version("an expected offset")?;
                 Ok(Remaining::Condition(AppendCondition::AtOffset(*offset)))
@@ -119,6 +128,8 @@ enum Remaining {
     Condition(AppendCondition),
     /// The batch opens this transaction.
     Begin(Begin),
+    /// No earlier batch has this ID.
+    Once(WriteId),
 }
 
 /// Why a batch was rejected.
@@ -240,6 +251,9 @@ pub(crate) async fn append(
     };
     let log = partition.log();
     let appended = match remaining {
+        Remaining::Once(id) => {
+            return Box::pin(once::append(plane, partition, id, batch)).await.map_err(Refusal::Terms);
+        }
         Remaining::Begin(begin) => log.begin_with(begin, batch, watcher),
         Remaining::Condition(condition) => log.append_if(batch, condition, watcher),
         // librdkafka takes the success of a batch for the success of all earlier ones, so a batch must not overtake them.

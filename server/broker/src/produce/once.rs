@@ -1,0 +1,185 @@
+//! Appends the batch of an idempotent write, unless the partition has it.
+//!
+//! The log is the only stored state: each such batch carries its ID. Before its first idempotent write, a leader loads
+//! the recent IDs from the log. It serves only after it has applied all batches of earlier leaders, so it misses none.
+
+use std::ops::Range;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::Shared;
+use tidelog_log::{LogReader, ReadError};
+use tidelog_proto::api::v1;
+use tidelog_proto::batch::RecordBatch;
+use tidelog_proto::error_code::ErrorCode;
+use tidelog_proto::ids::{LeaderEpoch, Offset};
+use tidelog_raft::{AppendedBatch, Pending, ProduceError};
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+
+use crate::clock::after;
+use crate::data_plane::DataPlane;
+use crate::fetch::locate::{ending, log_error, read_error};
+use crate::partitions::hosted::HostedPartition;
+use crate::partitions::write_ids::{InFlight, Total, WINDOW, WriteId, WriteIds};
+
+/// A leader loads the IDs of only as many segments as hold this much.
+const LOADED_BYTES: u64 = 1024 * 1024 * 1024;
+
+/// What a leader reads at once while it loads IDs.
+const STEP_BYTES: u64 = 8 * 1024 * 1024;
+
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The result of one step of loading.
+struct Loaded {
+    /// Each ID with the base offset of its batch.
+    writes: Vec<(WriteId, Offset)>,
+    rest: Range<Offset>,
+}
+
+/// Appends a valid batch, or returns the outcome of an earlier one with its ID. Cancel safe.
+///
+/// # Errors
+/// `DUPLICATE_SEQUENCE` if the name of the ID was used for other records.
+pub(super) async fn append(
+    plane: &DataPlane,
+    partition: &Arc<HostedPartition>,
+    id: WriteId,
+    batch: RecordBatch,
+) -> Result<Pending, Box<v1::Error>> {
+    let mut slot = partition.write_ids.lock().await;
+    let ids = current_ids(plane, partition, &mut slot).await?;
+    let (answer, answered) = oneshot::channel();
+    if let Some(stored) = ids.find(id.name) {
+        check_content(id, stored.content)?;
+        drop(answer.send(Ok(AppendedBatch { base_offset: stored.base_offset, is_duplicate: true })));
+    } else if let Some(first) = ids.in_flight.get(&id.name) {
+        check_content(id, first.content)?;
+        let outcome = first.outcome.clone();
+        tokio::spawn(async move {
+            drop(answer.send(outcome.await.map(|first| AppendedBatch { is_duplicate: true, ..first })));
+        });
+    } else {
+        let pending = partition.log().append(batch).await.map_err(|error| log_error(plane, partition, &error))?;
+        let outcome = pending.shared();
+        ids.in_flight.insert(id.name, InFlight { content: id.content, outcome: outcome.clone() });
+        let settled = settle(Arc::downgrade(partition), ids.epoch, id, outcome);
+        tokio::spawn(async move { drop(answer.send(settled.await)) });
+    }
+    Ok(answered.into())
+}
+
+fn check_content(id: WriteId, first: u64) -> Result<(), Box<v1::Error>> {
+    if id.content == first {
+        return Ok(());
+    }
+    Err(Box::new(v1::Error::new(ErrorCode::DuplicateSequence, "the idempotency key was used for other records")))
+}
+
+/// Returns the IDs, once they are complete for the current epoch. If this is cancelled, the next call continues.
+async fn current_ids<'a>(
+    plane: &DataPlane,
+    partition: &Arc<HostedPartition>,
+    slot: &'a mut Option<Box<WriteIds>>,
+) -> Result<&'a mut WriteIds, Box<v1::Error>> {
+    let empty = |epoch| WriteIds::new(epoch, plane.extensions.get_or_init(Total::default).clone());
+    let ids = slot.get_or_insert_with(|| {
+        tokio::spawn(expire(Arc::downgrade(partition)));
+        Box::new(empty(partition.log().leadership().borrow().epoch))
+    });
+    loop {
+        let leadership = *partition.log().leadership().borrow();
+        if !leadership.is_serving {
+            return Err(log_error(plane, partition, &ProduceError::NotLeader(leadership)));
+        }
+        if ids.epoch != leadership.epoch {
+            **ids = empty(leadership.epoch);
+        }
+        if ids.unloaded.as_ref().is_some_and(Range::is_empty) {
+            return Ok(ids);
+        }
+        let reader = partition.log().reader().clone();
+        let end = *partition.log().high_watermark().borrow();
+        let now_ms = plane.now_ms();
+        let unloaded = ids.unloaded.clone();
+        let step = move || match unloaded {
+            Some(offsets) => load(&reader, offsets),
+            None => Ok(Loaded { writes: Vec::new(), rest: window_start(&reader, end, now_ms)?..end }),
+        };
+        let loaded = plane.blocking.run(step).await.ok_or_else(ending)?;
+        // After an error, the next call starts over, because the window may have passed a damaged batch.
+        ids.unloaded = None;
+        let loaded = loaded.map_err(|error| read_error(plane, partition, end, &error))?;
+        for (id, base_offset) in loaded.writes {
+            ids.remember(id, base_offset);
+        }
+        ids.unloaded = Some(loaded.rest);
+    }
+}
+
+/// Returns the first offset whose writes a leader loads.
+fn window_start(reader: &LogReader, end: Offset, now_ms: i64) -> Result<Offset, ReadError> {
+    let mut low = reader.log_start_offset().get();
+    let mut bytes = 0;
+    for segment in reader.segments().iter().rev() {
+        bytes += segment.log_bytes;
+        if bytes >= LOADED_BYTES {
+            low = low.max(segment.name.base_offset.get());
+            break;
+        }
+    }
+    let mut high = end.get();
+    while low < high {
+        let middle = low.midpoint(high);
+        if reader.append_time_ms(Offset::new(middle), end)?.is_some_and(|ms| after(ms, WINDOW) < now_ms) {
+            low = middle + 1;
+        } else {
+            high = middle;
+        }
+    }
+    Ok(Offset::new(low))
+}
+
+fn load(reader: &LogReader, offsets: Range<Offset>) -> Result<Loaded, ReadError> {
+    let read = reader.read(offsets.start.max(reader.log_start_offset()), offsets.end, STEP_BYTES)?;
+    let writes = read.batches.iter().filter_map(|batch| Some((WriteId::of(batch)?, batch.header().base_offset())));
+    Ok(Loaded { writes: writes.collect(), rest: read.next_offset..offsets.end })
+}
+
+/// Waits for the outcome of a write, and records it.
+async fn settle(
+    partition: Weak<HostedPartition>,
+    epoch: LeaderEpoch,
+    id: WriteId,
+    outcome: Shared<Pending>,
+) -> Result<AppendedBatch, ProduceError> {
+    let outcome = outcome.await;
+    // A write that may be stored stays in flight, so its retries fail until the next leader has read the log.
+    if outcome != Err(ProduceError::Stopped)
+        && let Some(partition) = partition.upgrade()
+        && let Some(ids) = partition.write_ids.lock().await.as_mut().filter(|ids| ids.epoch == epoch)
+    {
+        ids.in_flight.remove(&id.name);
+        if let Ok(appended) = &outcome {
+            ids.remember(id, appended.base_offset);
+        }
+    }
+    outcome
+}
+
+/// Forgets old writes, until none is left or their epoch has ended.
+async fn expire(partition: Weak<HostedPartition>) {
+    loop {
+        sleep(EXPIRY_INTERVAL).await;
+        let Some(partition) = partition.upgrade() else { return };
+        let mut slot = partition.write_ids.lock().await;
+        let Some(ids) = slot.as_mut() else { return };
+        ids.expire();
+        if ids.is_empty() || ids.epoch != partition.log().leadership().borrow().epoch {
+            *slot = None;
+            return;
+        }
+    }
+}
