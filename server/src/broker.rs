@@ -59,6 +59,7 @@ pub struct Broker {
     node: Arc<Node>,
     address: SocketAddr,
     http_address: SocketAddr,
+    web_address: Option<SocketAddr>,
     /// Exports trace spans; `None` if no trace collector is configured.
     exporter: Option<Exporter>,
     dialer: Dialer,
@@ -90,6 +91,7 @@ impl Broker {
             let extra = extra_addresses(&config, &ports)?;
             let address = ports.grpc.address().map_err(BrokerError::Io)?;
             let http_address = ports.http.address().map_err(BrokerError::Io)?;
+            let web_address = ports.web.as_ref().map(|port| port.address()).transpose().map_err(BrokerError::Io)?;
             let Platform { environment, connector, .. } = machine;
             let plane = Arc::new(DataPlane::new(Arc::clone(&config)));
             let advertised = advertised_address(&config, address)?;
@@ -123,9 +125,10 @@ impl Broker {
             visitors::attach(&node);
             // Start serving before joining: other brokers must be able to reach this one for it to join the cluster.
             let kafka = KafkaServer::start(&node);
-            ports.grpc = extra_ports::joined(&node, ports.grpc, std::mem::take(&mut ports.extra), &extra);
+            let named = std::mem::take(&mut ports.extra);
+            ports.grpc = extra_ports::joined(&node, ports.grpc, ports.web.take(), named, &extra);
             let process = Process::start(ports, (routes, health), plane, environment);
-            let broker = Self { process, kafka, amqp, web, node, address, http_address, exporter, dialer };
+            let broker = Self { process, kafka, amqp, web, node, address, http_address, web_address, exporter, dialer };
             let joined = tokio::select! {
                 joined = broker.node.join_or_found(first_admin) => joined,
                 () = broker.failed() => Err(broker.node.supervisor().panic().map_or(StartError::Stopped, StartError::Panic)),
@@ -161,6 +164,12 @@ broker.node.spawn(reach::run(Arc::clone(&broker.node), broker.process.cut_off_re
     #[must_use]
     pub fn http_address(&self) -> SocketAddr {
         self.http_address
+    }
+
+    /// Returns the bound address of the port for pages; `None` without the config `web_listen`.
+    #[must_use]
+    pub fn web_address(&self) -> Option<SocketAddr> {
+        self.web_address
     }
 
     /// Returns a function that renders the metrics as the HTTP port serves them. That function returns an empty string

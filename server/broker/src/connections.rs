@@ -53,6 +53,11 @@ pub trait Listener: fmt::Debug + Send + Sync {
     /// is dropped. The port drops the future when it closes.
     fn accept(&self, stream: Box<dyn ByteStream>, caller: Caller) -> BoxFuture<'_, ()>;
 
+    /// Checks whether the port for pages serves this protocol too.
+    fn serves_pages(&self) -> bool {
+        false
+    }
+
     /// Returns a warning, with its remedy, if a rule allows more in this protocol than it seems to.
     fn rules_warning(&self) -> Option<String> {
         None

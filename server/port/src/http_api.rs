@@ -9,6 +9,7 @@ use futures_util::future::{BoxFuture, Either, FutureExt};
 use http::{HeaderMap, header};
 use http::{Request, Response};
 use tidelog_broker::access::gate::{Gate, Requirement};
+use tidelog_broker::connections::Caller;
 use tidelog_broker::data_plane::DataPlane;
 use tonic::body::Body;
 use tower::Service;
@@ -33,7 +34,10 @@ impl<S: Service<Request<Body>, Response = Response<Body>, Error: 'static>> Servi
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        match request.uri().path().starts_with(PATH).then(|| self.0.extensions.get::<HttpApi>()).flatten() {
+        // No request at the port for pages reaches gRPC. A broker has that port only with the API.
+        let is_for_api = request.uri().path().starts_with(PATH)
+            || request.extensions().get::<Caller>().is_some_and(|caller| caller.origin.is_of_page_port);
+        match is_for_api.then(|| self.0.extensions.get::<HttpApi>()).flatten() {
             Some(HttpApi(serve)) => Either::Right(serve(request).map(Ok).boxed()),
             None => Either::Left(self.1.call(request)),
         }

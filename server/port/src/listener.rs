@@ -11,7 +11,6 @@ use std::time::Duration;
 use futures_util::{Stream, StreamExt, stream};
 use tidelog_broker::access::gate::Requirement;
 use tidelog_broker::connections::directory::Directory;
-use tidelog_broker::connections::extra_listener::ExtraListener;
 use tidelog_broker::connections::origin::Origin;
 use tidelog_broker::connections::places::{Limit, Places};
 use tidelog_broker::connections::receive_budget::ReceiveBudget;
@@ -24,7 +23,7 @@ use tonic::transport::server::Connected;
 
 use crate::listener::peer_connection::read_settings;
 use crate::listener::rewound::Rewound;
-use crate::platform::Port;
+use crate::platform::{Entrance, Port};
 use crate::tls::acceptor::{Acceptor, Service};
 
 /// The bytes that every HTTP/2 client sends first.
@@ -42,9 +41,8 @@ const OPEN_FILES: &str = "open_files";
 /// A connection of a client. Its first bytes are read again.
 pub type Connection = Rewound<Caller>;
 
-/// An accepted connection, which counts towards the limits until its stream is dropped, its address and its extra
-/// listener.
-type Accepted = ((Box<dyn ByteStream>, Arc<Socket>), SocketAddr, Option<Arc<ExtraListener>>);
+/// An accepted connection, which counts towards the limits until its stream is dropped, its address and its port.
+type Accepted = ((Box<dyn ByteStream>, Arc<Socket>), SocketAddr, Entrance);
 
 /// The connections that have given way to new ones.
 #[derive(Debug, Default)]
@@ -73,8 +71,10 @@ pub fn connections(
 
 /// Reads the preface of a connection, after the TLS handshake if there is one. Returns the connection if its protocol
 /// is HTTP/2, and otherwise hands it to its listener.
-async fn recognise(((mut stream, socket), client, extra): Accepted, plane: Arc<DataPlane>) -> Option<Connection> {
+async fn recognise(((mut stream, socket), client, entrance): Accepted, plane: Arc<DataPlane>) -> Option<Connection> {
     let tls_failure = || plane.extensions.get_or_init(TlsFailures::default).0.count();
+    let is_page_port = matches!(entrance, Entrance::Pages);
+    let service = if is_page_port { Service::Pages } else { Service::Grpc };
     let greeting = async {
         let (mut head, mut origin) = (Head::default(), Origin::of(&socket));
         stream.read_exact(&mut head).await.ok()?;
@@ -84,7 +84,7 @@ async fn recognise(((mut stream, socket), client, extra): Accepted, plane: Arc<D
                 tracing::warn!(%client, attempts, "TLS client disconnected: the config tls of this broker is off");
                 return None;
             };
-            match tls.accept(Service::Grpc, Rewound::boxed(&head, stream), &socket).await {
+            match tls.accept(service, Rewound::boxed(&head, stream), &socket).await {
                 Ok(accepted) => (stream, origin) = accepted,
                 Err(error) => {
                     let attempts = tls_failure()?;
@@ -94,7 +94,8 @@ async fn recognise(((mut stream, socket), client, extra): Accepted, plane: Arc<D
             }
             stream.read_exact(&mut head).await.ok()?;
         }
-        let (listener, mut head) = (plane.listeners.find(head), head.to_vec());
+        let listener = plane.listeners.find(head).filter(|listener| !is_page_port || listener.serves_pages());
+        let mut head = head.to_vec();
         if listener.is_none() {
             // If these bytes do not start the HTTP/2 preface, close the connection without waiting for more.
             if !HTTP2_PREFACE.starts_with(&head) {
@@ -108,7 +109,10 @@ async fn recognise(((mut stream, socket), client, extra): Accepted, plane: Arc<D
     };
     // The connection closes if the client disconnects or stays silent.
     let (listener, head, stream, mut origin) = timeout(plane.config.handshake_timeout, greeting).await.ok()??;
-    origin.listener = extra;
+    origin.is_of_page_port = is_page_port;
+    if let Entrance::Extra(extra) = entrance {
+        origin.listener = Some(extra);
+    }
     let caller =
         Caller { origin: Arc::new(origin), budget: plane.in_flight_budget(), receive_budget: ReceiveBudget::default() };
     plane.extensions.get_or_init(Arc::<Directory>::default).add(&caller.origin, &head);
@@ -133,8 +137,8 @@ fn accepted(port: Box<dyn Port>, plane: Arc<DataPlane>, places: Arc<Places>) -> 
 async fn accept(port: &dyn Port, plane: &Arc<DataPlane>, places: &Arc<Places>) -> Accepted {
     loop {
         match port.accept_any().await {
-            Ok((stream, peer, extra)) => match make_room(plane, places, peer.ip()) {
-                Ok(()) => return (places.take(stream, peer.ip()), peer, extra),
+            Ok((stream, peer, entrance)) => match make_room(plane, places, peer.ip()) {
+                Ok(()) => return (places.take(stream, peer.ip()), peer, entrance),
                 Err(limit) => {
                     plane.metrics.connection_refused(limit);
                     match limit {

@@ -33,17 +33,27 @@ impl Default for Platform {
     }
 }
 
-/// A connection with the peer's address, and the extra listener that has accepted it, if any.
-pub type Arrival = (Box<dyn ByteStream>, SocketAddr, Option<Arc<ExtraListener>>);
+/// A connection with the peer's address, and the port that has accepted it.
+pub type Arrival = (Box<dyn ByteStream>, SocketAddr, Entrance);
+
+/// One of the ports that share the limits of the main port.
+#[derive(Clone, Debug)]
+pub enum Entrance {
+    Main,
+    /// A port of `extra_listen`.
+    Extra(Arc<ExtraListener>),
+    /// The port of `web_listen`.
+    Pages,
+}
 
 /// A listening port.
 pub trait Port: fmt::Debug + Send + Sync + 'static {
     /// Waits for the next connection, and returns it with the peer's address.
     fn accept(&self) -> BoxFuture<'_, io::Result<(Box<dyn ByteStream>, SocketAddr)>>;
 
-    /// Like [`Port::accept`], but also waits at the extra listeners that belong to this port.
+    /// Like [`Port::accept`], but also waits at the further ports that belong to this one.
     fn accept_any(&self) -> BoxFuture<'_, io::Result<Arrival>> {
-        async { self.accept().await.map(|(stream, peer)| (stream, peer, None)) }.boxed()
+        async { self.accept().await.map(|(stream, peer)| (stream, peer, Entrance::Main)) }.boxed()
     }
 
     /// Returns the bound address.

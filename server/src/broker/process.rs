@@ -35,6 +35,8 @@ pub struct Ports {
     pub(crate) http: Box<dyn Port>,
     /// The ports of `extra_listen`, until the broker joins them with `grpc`.
     pub(crate) extra: Vec<(ListenerName, Box<dyn Port>)>,
+    /// The port of `web_listen`, until the broker joins it with `grpc`.
+    pub(crate) web: Option<Box<dyn Port>>,
 }
 
 /// The running gRPC and HTTP servers of a broker.
@@ -82,7 +84,7 @@ impl Ports {
         let bind = |address| (machine.listen)(address).map_err(|error| BindError { address, error });
         let (grpc, http) = (bind(config.listen)?, bind(config.http_listen)?);
         let extra = config.extra_listen.iter().map(|(name, address)| Ok((name.clone(), bind(*address)?)));
-        Ok(Self { grpc, http, extra: extra.collect::<Result<_, _>>()? })
+        Ok(Self { grpc, http, extra: extra.collect::<Result<_, _>>()?, web: config.web_listen.map(bind).transpose()? })
     }
 }
 

@@ -168,7 +168,7 @@ impl Gate {
 
     /// Returns the warning for a broker that other hosts can use without a login.
     pub fn exposure(&self) -> Option<String> {
-        let extra = self.config.extra_listen.values().copied();
+        let extra = self.config.extra_listen.values().copied().chain(self.config.web_listen);
         let mut addresses = [self.config.listen, self.config.http_listen].into_iter().chain(extra);
         let address = addresses.find(|address| !address.ip().to_canonical().is_loopback())?;
         (!self.config.allow_anonymous && self.requirement() != Requirement::Login).then(|| {

@@ -70,6 +70,7 @@ impl BrokerConfig {
             (issuer, audience),
             (audience, keys),
             (keys, issuer),
+            ((Key::WebListen, self.web_listen.is_some()), (Key::HttpApi, self.http_api)),
         ];
         let lacking = needs.into_iter().find(|((_, is_set), (_, has_other))| *is_set && !has_other);
         lacking.map_or(Ok(()), |((key, _), (needs, _))| Err(ConfigError::Incomplete { key, needs }))

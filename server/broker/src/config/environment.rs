@@ -6,7 +6,7 @@ use std::fmt;
 pub(super) const PREFIX: &str = "TIDELOG_";
 
 /// Variables that start with `TIDELOG_` but configure the command line tool, not the broker.
-const OTHER_VARIABLES: [&str; 11] = [
+const OTHER_VARIABLES: [&str; 16] = [
     "TIDELOG_BOOTSTRAP",
     "TIDELOG_CA_FILE",
     "TIDELOG_CERT_FILE",
@@ -15,6 +15,11 @@ const OTHER_VARIABLES: [&str; 11] = [
     "TIDELOG_KEY_FILE",
     "TIDELOG_LOG",
     "TIDELOG_LOG_FORMAT",
+    "TIDELOG_REGISTRY",
+    "TIDELOG_REGISTRY_CA_FILE",
+    "TIDELOG_REGISTRY_CERT_FILE",
+    "TIDELOG_REGISTRY_KEY_FILE",
+    "TIDELOG_REGISTRY_LOGIN_FILE",
     "TIDELOG_TOKEN",
     "TIDELOG_TOKEN_FILE",
     "TIDELOG_USER",

@@ -89,7 +89,7 @@ broker_configs! {
     Rack rack: Option<Rack> = "rack", (Kind::Word, None), None,
         "Rack, zone or room of the broker. Replicas of a partition are spread over racks.";
     Listen listen: SocketAddr = "listen", (Kind::SocketAddress, None), Some("127.0.0.1:7420"),
-        "Address of the gRPC port, for clients and other brokers.";
+        "Address of the main port, for clients and other brokers.";
     Advertise advertise: Option<String> = "advertise", (Kind::HostPort, None), None,
         "Address that clients and other brokers connect to. Defaults to the address in listen, or to an address of \
          this machine if listen binds all interfaces.";
@@ -103,19 +103,24 @@ broker_configs! {
         "Addresses of some brokers of the cluster to join, which this broker contacts at every start. The first \
          broker of a new cluster starts without this config and creates the cluster.";
     HttpListen http_listen: SocketAddr = "http_listen", (Kind::SocketAddress, None), Some("127.0.0.1:7421"),
-        "Address of the HTTP port, which serves the console, metrics and health checks.";
+        "Address of the HTTP port, which serves the console, metrics and health checks. The HTTP API is on the main \
+         port.";
     Kafka kafka: bool = "kafka", (Kind::Flag, None), Some("true"),
-        "Also serve Kafka clients, on the port of gRPC.";
+        "Also serve Kafka clients, on the main port.";
     AmqpAutoCreateVirtualHosts amqp_auto_create_virtual_hosts: bool = "amqp_auto_create_virtual_hosts",
         (Kind::Flag, None), Some("true"),
-        "Let an AMQP client open a virtual host that has no exchange, queue or rule yet, if its permissions allow that.";
+        "Let an AMQP client open a virtual host that no import has created, and that has no exchange, queue, policy or \
+         rule yet, if its permissions allow that.";
     Amqp amqp: bool = "amqp", (Kind::Flag, None), Some("true"),
-        "Also serve AMQP 0-9-1 clients, on the port of gRPC.";
+        "Also serve AMQP 0-9-1 clients, on the main port.";
     AmqpHistoryBytes amqp_history_bytes: u64 = "amqp_history_bytes", bytes(MIB, 1024 * GIB), Some("1073741824"),
         "The acknowledged messages that a new AMQP queue keeps for replays: the `retention_bytes` of its topic. A full \
          disk deletes them earlier.";
     HttpApi http_api: bool = "http_api", (Kind::Flag, None), Some("true"),
-        "Also serve the HTTP API, on the port of gRPC.";
+        "Also serve the HTTP API, on the main port.";
+    WebListen web_listen: Option<SocketAddr> = "web_listen", (Kind::SocketAddress, None), None,
+        "Address of a port for web pages alone, such as 0.0.0.0:7422. It serves only the HTTP API, accepts only \
+         tickets, and asks for no client certificate.";
     WebOrigins web_origins: Vec<String> = "web_origins", (Kind::WebOrigins, None), None,
         "Origins whose pages may call the HTTP API. The broker refuses the requests of all other pages.";
     AdminPasswordFile admin_password_file: Option<PathBuf> = "admin_password_file", (Kind::File, None), None,
@@ -141,7 +146,7 @@ broker_configs! {
     TlsKeyFile tls_key_file: Option<PathBuf> = "tls_key_file", (Kind::File, None), None,
         "PEM file with the private key for tls_cert_file.";
     TlsClientCaFile tls_client_ca_file: Option<PathBuf> = "tls_client_ca_file", (Kind::File, None), None,
-        "PEM file with the authorities whose client certificates identify users on the gRPC port.";
+        "PEM file with the authorities whose client certificates identify users on the main port.";
     JwtIssuer jwt_issuer: Option<String> = "jwt_issuer", (Kind::Text, None), None,
         "Accept JSON Web Tokens with this claim iss. Needs jwt_audience and jwt_keys.";
     JwtAudience jwt_audience: Option<String> = "jwt_audience", (Kind::Text, None), None,
@@ -176,15 +181,17 @@ broker_configs! {
     AllowLinkCuts allow_link_cuts: bool = "allow_link_cuts", (Kind::Flag, None), Some("false"),
         "Allow administrators to cut the links between brokers, to test how the cluster handles network partitions.";
     Console console: bool = "console", (Kind::Flag, None), Some("true"),
-        "Serve the web console on the HTTP port. Unless logins are required, it shows everything, including records.";
+        "Serve the web console on the HTTP port. Unless logins are required, it shows everything, including records, \
+         and this config also governs RabbitMQ's management API.";
     ConsoleChanges console_changes: bool = "console_changes", (Kind::Flag, None), Some("false"),
         "Allow the console to write and delete records, create, change and delete topics, and reset offsets of \
-         consumer groups, for every client that reaches the HTTP port. While logins are required, the rules \
-         decide instead.";
+         consumer groups, for every client that reaches the HTTP port. This also governs changes through RabbitMQ's \
+         management API. While logins are required, the rules decide instead.";
     ConsoleAllowedHosts console_allowed_hosts: Vec<String> = "console_allowed_hosts", (Kind::HostNames, None), None,
         "Host names under which the console can be opened. IP addresses, localhost and names without a dot always \
          work. A name with a dot, such as that of a reverse proxy, must be listed here. The broker's own \
-         certificate is also valid for these names. Until logins are required, the list also applies to the HTTP API.";
+         certificate is also valid for these names. Until logins are required, the list also applies to the HTTP API \
+         and to RabbitMQ's management API.";
     ConsoleSchemas console_schemas: Option<PathBuf> = "console_schemas", (Kind::File, None), None,
         "TOML file that names the schema registry and the schema files with which the console reads and writes Avro \
          and Protobuf. It is read when the broker starts.";
@@ -277,11 +284,11 @@ broker_configs! {
     BlockingTasksMax blocking_tasks_max: usize = "blocking_tasks_max", number(1, 256, "tasks"), Some("8"),
         "Maximum number of threads that read from disk or check large batches at the same time.";
     ConnectionsMax connections_max: usize = "connections_max", number(1, 1_000_000, "connections"), Some("10000"),
-        "Maximum number of open connections to the gRPC port. Further connections are closed, unless the cluster \
+        "Maximum number of open connections to the main port. Further connections are closed, unless the cluster \
          requires logins and a connection without one can give way.";
     ConnectionsPerIpMax connections_per_ip_max: usize =
         "connections_per_ip_max", number(1, 1_000_000, "connections"), Some("8000"),
-        "Maximum number of open connections to the gRPC port from one IP address. Further connections are closed.";
+        "Maximum number of open connections to the main port from one IP address. Further connections are closed.";
     HttpConnectionsMax http_connections_max: usize =
         "http_connections_max", number(1, 10_000, "connections"), Some("64"),
         "Maximum number of open connections to the HTTP port. A further one displaces the oldest, preferably one \

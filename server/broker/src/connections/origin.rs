@@ -22,6 +22,8 @@ pub struct Origin {
     pub socket: Option<Arc<Socket>>,
     /// The listener that has accepted the connection; `None` for the main port.
     pub listener: Option<Arc<ExtraListener>>,
+    /// Whether the connection has arrived at `web_listen`.
+    pub is_of_page_port: bool,
     /// The first user that has authenticated. It is only displayed: each call has its own identity.
     pub(crate) user: OnceLock<String>,
     /// The transcript of a broker's authentication, between its two calls.
@@ -44,7 +46,18 @@ impl Origin {
         let address = address.to_canonical();
         let (certificate_fault, socket, listener, transcript, broker_agent) = Default::default();
         let user = OnceLock::new();
-        Self { address, is_encrypted, certificate, certificate_fault, socket, listener, user, transcript, broker_agent }
+        Self {
+            address,
+            is_encrypted,
+            certificate,
+            certificate_fault,
+            socket,
+            listener,
+            is_of_page_port: false,
+            user,
+            transcript,
+            broker_agent,
+        }
     }
 
     /// Returns the origin of a connection that a port has accepted, before any TLS handshake.

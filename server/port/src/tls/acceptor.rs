@@ -28,7 +28,7 @@ use super::provider::{KEY_KINDS, TlsError, provider, read_certificates};
 /// A broker renews its own certificate this many days before it expires.
 const RENEWAL_DAYS: u32 = 30;
 
-/// Performs the handshakes of both ports.
+/// Performs the handshakes of all ports.
 #[derive(Debug)]
 pub struct Acceptor {
     config: Arc<BrokerConfig>,
@@ -46,6 +46,8 @@ pub enum Service {
     Grpc,
     /// Asks for no client certificate, because browsers would prompt for one.
     Http,
+    /// Like `Http`, but also offers HTTP/2.
+    Pages,
 }
 
 #[derive(Debug)]
@@ -55,6 +57,7 @@ struct Loaded {
     verifier: Arc<ClientAuthorities>,
     grpc: Arc<ServerConfig>,
     http: Arc<ServerConfig>,
+    pages: Arc<ServerConfig>,
 }
 
 #[derive(Clone, Debug)]
@@ -142,6 +145,7 @@ impl Acceptor {
         let config = match service {
             Service::Grpc => Arc::clone(&self.loaded.load().grpc),
             Service::Http => Arc::clone(&self.loaded.load().http),
+            Service::Pages => Arc::clone(&self.loaded.load().pages),
         };
         let (stream, mut origin) = (TlsAcceptor::from(config).accept(stream).await?, Origin::of(socket));
         origin.is_encrypted = true;
@@ -178,7 +182,8 @@ impl Loaded {
         };
         let grpc = config(Arc::clone(&verifier) as _, &[b"h2", b"http/1.1"])?;
         let http = config(WebPkiClientVerifier::no_client_auth(), &[b"http/1.1"])?;
-        Ok(Self { certificates, client_authorities, verifier, grpc, http })
+        let pages = config(WebPkiClientVerifier::no_client_auth(), &[b"h2", b"http/1.1"])?;
+        Ok(Self { certificates, client_authorities, verifier, grpc, http, pages })
     }
 }
 
