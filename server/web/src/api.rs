@@ -1,24 +1,29 @@
 //! The calls of the API, and what each request passes before it reaches one.
 
 mod body;
+mod files;
 pub(crate) mod origins;
 mod queues;
 mod read;
 pub(crate) mod reply;
+mod split;
+mod tickets;
 pub(crate) mod write;
 
 use std::sync::Arc;
 
 use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use futures_util::future::{BoxFuture, FutureExt};
 use http::request::Parts;
-use http::{HeaderMap, Version};
-use serde_json::json;
+use http::{HeaderMap, Method, Version};
 use sha1::{Digest, Sha1};
 use tidelog_broker::connections::origin::Origin;
+use tidelog_port::http_api::PATH;
 use tokio::sync::Semaphore;
 
 pub(crate) use self::body::RequestBody;
+use self::files::File;
 use self::reply::{Content, Reply, WithHeader};
 use crate::cluster::Cluster;
 use crate::failure::{Result, ensure, failure};
@@ -30,21 +35,21 @@ use crate::streams::Streams;
 
 type Handler = for<'a> fn(Call<'a>) -> BoxFuture<'a, Result<Reply>>;
 
-/// The method, the path below `/v1/`, the name in the audit log, and the handler of each call. `*` is any one part. The
-/// description has no handler, and needs no login.
-const CALLS: [(&str, &str, &str, Option<Handler>); 12] = [
-    ("POST", "topics/*/records", "http.write", Some(|call| write::records(call).boxed())),
-    ("GET", "topics/*/records", "http.read", Some(|call| read::records(call).boxed())),
-    ("GET", "topics/*/records.json", "http.read", Some(|call| read::records(call).boxed())),
-    ("GET", "topics/*/events", "http.events", Some(|call| read::events(call).boxed())),
-    ("POST", "queues/*/tasks", "http.submit", Some(|call| queues::submit(call).boxed())),
-    ("POST", "queues/*/receive", "http.receive", Some(|call| queues::receive(call).boxed())),
-    ("POST", "queues/*/receive.json", "http.receive", Some(|call| queues::receive(call).boxed())),
-    ("GET", "tasks/*/*/*", "http.task", Some(|call| queues::status(call).boxed())),
-    ("POST", "receipts/*/*", SETTLE, Some(|call| queues::settle(call).boxed())),
-    ("POST", "tickets", "http.ticket", Some(|call| ticket(call).boxed())),
-    ("GET", "socket", SOCKET, Some(|call| async { socket(call) }.boxed())),
-    ("GET", "openapi.json", "", None),
+/// The method, the path below `/v1/`, the name in the audit log, and the handler of each call. `*` is any one part.
+const CALLS: [(&str, &str, &str, Handler); 13] = [
+    ("POST", "topics/*/records", "http.write", |call| write::records(call).boxed()),
+    ("POST", "topics/*/records.json", "http.write", |call| write::records(call).boxed()),
+    ("GET", "topics/*/records", "http.read", |call| read::records(call).boxed()),
+    ("GET", "topics/*/records.json", "http.read", |call| read::records(call).boxed()),
+    ("GET", "topics/*/events", "http.events", |call| read::events(call).boxed()),
+    ("POST", "queues/*/tasks", "http.submit", |call| queues::submit(call).boxed()),
+    ("POST", "queues/*/receive", "http.receive", |call| queues::receive(call).boxed()),
+    ("POST", "queues/*/receive.json", "http.receive", |call| queues::receive(call).boxed()),
+    ("GET", "tasks/*/*/*", "http.task", |call| queues::status(call).boxed()),
+    ("POST", "receipts/*/*", SETTLE, |call| queues::settle(call).boxed()),
+    ("POST", "tickets", "http.ticket", |call| tickets::issue(call).boxed()),
+    ("POST", "tickets/revoke", "http.revoke", |call| tickets::revoke(call).boxed()),
+    ("GET", "socket", SOCKET, |call| async { socket(call) }.boxed()),
 ];
 
 const SETTLE: &str = "http.settle";
@@ -77,7 +82,7 @@ impl Api {
         let body_bytes =
             Arc::new(Semaphore::new(body::BYTES_MAX.max(cluster.node().config.in_flight_bytes_max as usize)));
         Self {
-            streams: Streams::start(Arc::clone(&cluster), logins.requests.permits),
+            streams: Streams::start(Arc::clone(&cluster), logins.requests.permits, Arc::clone(&logins.revocations)),
             cluster,
             logins,
             write_rates: WriteRates::default(),
@@ -86,14 +91,18 @@ impl Api {
     }
 
     pub(crate) async fn route(&self, origin: &Origin, head: &Parts, body: &mut RequestBody) -> Result<Reply> {
-        let parts: Vec<&str> = head.uri.path().split('/').skip(2).collect();
+        let method = if head.method == Method::HEAD { "GET" } else { head.method.as_str() };
+        if let Some(file) = File::at(head) {
+            return Ok(if method == "GET" { file.reply() } else { wrong_method("GET") });
+        }
+        let parts: Vec<&str> = head.uri.path().strip_prefix(PATH).unwrap_or_default().split('/').collect();
         let is_path = |path: &str| {
             let mut parts = parts.iter();
             path.split('/').all(|wanted| parts.next().is_some_and(|it| wanted == "*" || wanted == *it))
                 && parts.len() == 0
         };
         let of_path = || CALLS.iter().filter(|call| is_path(call.1));
-        let Some(&(_, path, name, handler)) = of_path().find(|call| head.method == call.0) else {
+        let Some(&(_, path, name, handler)) = of_path().find(|call| method == call.0) else {
             let methods = of_path().map(|call| call.0).collect::<Vec<_>>().join(", ");
             ensure!(
                 !methods.is_empty(),
@@ -101,14 +110,16 @@ impl Api {
                 ResourceNotFound,
                 "the API has no such path; /v1/openapi.json lists them"
             );
-            return Ok(
-                reply::error(&failure!(405, InvalidRequest, "this path takes {methods}")).with("allow", &methods)
-            );
+            return Ok(wrong_method(&methods));
         };
-        let Some(handler) = handler else { return Ok(reply::json(include_str!("openapi.json").trim_end())) };
-        let (mut query, mut names) = (Query::parse(head.uri.query().unwrap_or_default())?, Vec::new());
+        let mut query = Query::parse(head.uri.query().unwrap_or_default())?;
+        let mut names = Vec::new();
         let ticket = query.text("ticket")?;
         let rights = Arc::new(self.logins.identify(&head.headers, ticket.as_deref(), (origin, name)).await?);
+        if rights.ticket.is_some() {
+            self.streams.presence.load_revocations().await?;
+            rights.check_unrevoked()?;
+        }
         // A refused settlement would make the queue repeat the job.
         if name != SETTLE {
             rights.count_request()?;
@@ -127,10 +138,9 @@ impl Call<'_> {
     }
 }
 
-async fn ticket(mut call: Call<'_>) -> Result<Reply> {
-    let body = call.body(body::SMALL_BYTES_MAX).await?;
-    let (ticket, expires_ms) = call.api.logins.issue(&call.rights, body::text(&body)?.as_bytes())?;
-    Ok(reply::json(json!({ "ticket": ticket, "expires_ms": expires_ms }).to_string()))
+fn wrong_method(allowed: &str) -> Reply {
+    let allowed = allowed.replace("GET", "GET, HEAD");
+    reply::error(&failure!(405, InvalidRequest, "this path takes {allowed}")).with("allow", &allowed)
 }
 
 /// Answers the opening handshake of RFC 6455.
@@ -141,7 +151,9 @@ fn socket(call: Call<'_>) -> Result<Reply> {
     if call.head.version != Version::HTTP_11
         || !upgrade.eq_ignore_ascii_case("websocket")
         || version != "13"
-        || key.len() != 24
+        || call.head.method != Method::GET
+        || !tokens(&call.head.headers, "connection").iter().any(|option| option == "upgrade")
+        || !BASE64.decode(key).is_ok_and(|nonce| nonce.len() == 16)
     {
         let failure = failure!(400, InvalidRequest, "this path needs a client of WebSocket, over HTTP/1.1");
         return Ok(reply::error(&failure).with("sec-websocket-version", "13"));
@@ -149,10 +161,17 @@ fn socket(call: Call<'_>) -> Result<Reply> {
     let hash = Sha1::digest([key, "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"].concat());
     let reply =
         reply::new(101, Content::Socket(call.rights)).with("connection", "upgrade").with("upgrade", "websocket");
-    Ok(reply.with("sec-websocket-accept", &base64::engine::general_purpose::STANDARD.encode(hash)))
+    Ok(reply.with("sec-websocket-accept", &BASE64.encode(hash)))
 }
 
 /// Returns a header of a request, or the empty text if it is missing or not ASCII.
 fn header<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
     headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+}
+
+/// Returns the items of a header that is a list, in lower case.
+pub(crate) fn tokens(headers: &HeaderMap, name: &str) -> Vec<String> {
+    let items = headers.get_all(name).into_iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
+    let items = items.map(|item| String::from_utf8_lossy(item).trim().to_ascii_lowercase());
+    items.filter(|item| !item.is_empty()).collect()
 }

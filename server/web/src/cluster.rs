@@ -1,9 +1,14 @@
 //! What the broker does in the cluster for its callers. A topic or a queue is found only with a permit.
 
 pub(crate) mod encoded;
+pub(crate) mod history;
 pub(crate) mod jobs;
+pub(crate) mod key_index;
 pub(crate) mod locate;
+pub(crate) mod once;
 pub(crate) mod page;
+pub(crate) mod reader;
+mod search;
 pub(crate) mod write;
 
 use std::sync::Arc;
@@ -16,12 +21,12 @@ use tidelog_broker::access::permit::Permit;
 use tidelog_broker::data_plane::ended;
 use tidelog_broker::replicas::Node;
 use tidelog_client::{BrokerId, PartitionId, TopicName};
-use tidelog_link::{Home, OwnClient, OwnProducer};
+use tidelog_link::{BatchSender, Home, OwnClient, OwnProducer};
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::v1::{self, admin_client};
 use tidelog_proto::group::GroupId;
 use tidelog_raft::metadata::{MetadataState, Queue, Topic};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -45,6 +50,10 @@ pub(crate) struct Cluster {
     client: OwnClient,
     /// By the `batch_bytes_max` of their topics, and by whether they send single records.
     producers: Mutex<Vec<((u32, bool), OwnProducer)>>,
+    batches: BatchSender,
+    /// The room for the batches of idempotent writes.
+    waiting_bytes: Arc<Semaphore>,
+    keys: key_index::KeyIndex,
     pub(crate) pages: page::Pages,
     pub(crate) encoded: encoded::EncodedRecords,
     /// The turns to watch the leaders of each queue.
@@ -67,6 +76,9 @@ impl Cluster {
         let encoded_bytes_max = ENCODED_FACTOR * u64::from(home.node.config.in_flight_bytes_max);
         Ok(Self {
             encoded: encoded::EncodedRecords::new(metrics.unsent_record_bytes.clone(), encoded_bytes_max),
+            batches: BatchSender::new(&home),
+            waiting_bytes: Arc::new(Semaphore::new(once::WAITING_BYTES_MAX)),
+            keys: key_index::KeyIndex::default(),
             home,
             metrics,
             metadata,
@@ -97,6 +109,16 @@ impl Cluster {
 
     pub(crate) fn check_version(&self, feature: &str) -> Result<()> {
         self.node().plane.check_third_version(feature).map_err(|error| Failure { status: 409, ..error.into() })
+    }
+
+    pub(crate) fn check_fourth_version(&self, feature: &str) -> Result<()> {
+        ensure!(
+            self.node().plane.has_fourth_version(),
+            409,
+            InvalidRequest,
+            "{feature} needs cluster version 4; to raise it, run: tidelog cluster upgrade"
+        );
+        Ok(())
     }
 
     /// Returns a topic, once the client knows all its partitions.

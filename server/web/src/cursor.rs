@@ -97,9 +97,7 @@ impl Start {
             _ if text.starts_with(CURSOR) => return Cursor::parse(text.trim_end()).map(Self::Cursor),
             ("start" | "earliest" | "beginning", _) => Ok(Self::AfterFirst(0)),
             ("end" | "latest", _) => Ok(Self::BeforeEnd(0)),
-            (_, Some(("@", time))) => {
-                Ok(Self::Time(parse_time(time, &clock()).map_err(|it| invalid(it).at(&"from"))?.ms))
-            }
+            (_, Some(("@", time))) => Ok(Self::Time(time_in_address(time)?)),
             (_, Some(("-", count))) => count.parse().map(Self::BeforeEnd),
             // A plus sign in an address stands for a space.
             (_, Some(("+" | " ", count))) => count.parse().map(Self::AfterFirst),
@@ -136,6 +134,16 @@ impl Receipt {
 /// Times are in UTC, because the time zone of a broker means nothing to its callers.
 pub(crate) fn clock() -> Clock {
     Clock::utc(now_ms())
+}
+
+/// Parses a time. An address turns the plus sign of a UTC offset into a space.
+fn time_in_address(text: &str) -> Result<i64> {
+    let with_plus = || {
+        let (time, offset) = text.rsplit_once(' ').filter(|(time, _)| time.contains(':'))?;
+        parse_time(&format!("{time}+{offset}"), &clock()).ok()
+    };
+    let time = parse_time(text, &clock()).or_else(|error| with_plus().ok_or(error));
+    Ok(time.map_err(|error| invalid(error).at(&"from"))?.ms)
 }
 
 fn folded(topic: TopicId) -> u64 {

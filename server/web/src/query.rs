@@ -24,6 +24,8 @@ impl Query {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             left.push((decoded(name)?, decoded(value)?));
         }
+        // Libraries add this parameter to get past caches.
+        left.retain(|(name, _)| name != "_");
         Ok(Self { left, known: Vec::new() })
     }
 

@@ -1,6 +1,7 @@
 //! What a caller may do: the rules of its user, narrowed by its ticket, and its quotas.
 
 pub(crate) mod login;
+pub(crate) mod revocations;
 pub(crate) mod ticket;
 
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use tidelog_proto::record_json::JsonRecord;
 use tidelog_proto::security::{Operation, Resource};
 use tokio::sync::OwnedSemaphorePermit;
 
+use self::revocations::Revocations;
 use self::ticket::Scope;
 use crate::failure::{Failure, Result, ensure, failure};
 use crate::selection::Selection;
@@ -35,6 +37,7 @@ pub(crate) struct Rights {
     /// With a ticket, this has all rights of the issuer, so it must not leave this module.
     access: Access,
     pub(crate) ticket: Option<Scope>,
+    revocations: Arc<Revocations>,
     /// With a ticket: one of the subject's open requests, and the admission of its connection.
     held: (Option<OwnedSemaphorePermit>, Option<Arc<()>>),
 }
@@ -50,7 +53,19 @@ impl Rights {
 
     /// Returns the issuer and the subject of the ticket, as one name.
     pub(crate) fn visitor(&self) -> Option<String> {
-        self.subject().map(|subject| format!("{} {subject}", self.caller.identity))
+        self.subject().map(|subject| revocations::visitor(&self.caller.identity, subject))
+    }
+
+    /// Returns a name that no other user or visitor has.
+    pub(crate) fn name(&self) -> String {
+        self.visitor().unwrap_or_else(|| self.caller.identity.to_string())
+    }
+
+    pub(crate) fn check_unrevoked(&self) -> Result<()> {
+        let is_revoked =
+            self.ticket.as_ref().is_some_and(|scope| self.revocations.has(&self.name(), scope.revocable_from));
+        ensure!(!is_revoked, 401, AuthenticationFailed, "the ticket is revoked");
+        Ok(())
     }
 
     /// Returns the access of a caller without a ticket.
@@ -77,6 +92,7 @@ impl Rights {
 
     /// Checks that a permit still holds. The caller may have delayed its body since it got the permit.
     pub(crate) fn confirm(&self, permit: &Permit<impl Permission>) -> Result<()> {
+        self.check_unrevoked()?;
         Ok(self.access.renew(&mut permit.clone())?)
     }
 
@@ -99,14 +115,18 @@ impl Rights {
 
     /// Waits until the credentials end, or `renew` fails after a change of the rules.
     pub(crate) fn revoked(&self, renew: Renew) -> BoxFuture<'static, Failure> {
-        let has_ticket = self.ticket.is_some();
-        let explain = move |denied: Denied| match Failure::from(denied) {
-            Failure { status: 401, .. } if has_ticket => {
-                failure!(401, SessionEnded, "the ticket has expired or is revoked")
-            }
-            other => other,
-        };
-        self.access.until(renew).map(explain).boxed()
+        let denied = self.access.until(renew).map(Failure::from);
+        let Some(scope) = &self.ticket else { return denied.boxed() };
+        let revocations = Arc::clone(&self.revocations);
+        let visitor = self.name();
+        let from = scope.revocable_from;
+        Box::pin(async move {
+            let failure = tokio::select! {
+                failure = denied => Some(failure).filter(|failure| failure.status != 401),
+                () = revocations.wait_for(&visitor, from) => None,
+            };
+            failure.unwrap_or_else(|| failure!(401, SessionEnded, "the ticket has expired or is revoked"))
+        })
     }
 
     pub(crate) fn count_request(&self) -> Result<()> {

@@ -46,6 +46,11 @@ impl Selection {
         )
     }
 
+    /// Checks whether the selection leaves out any keys.
+    pub(crate) fn has_rooms(&self) -> bool {
+        !self.has_prefix_of(b"")
+    }
+
     pub(crate) fn matches(&self, partition: u32, record: &RecordView<'_>) -> bool {
         let is_named = |key| self.keys.binary_search_by(|it| it.as_bytes().cmp(key)).is_ok();
         (self.has_prefix_of(record.key.unwrap_or_default()) || record.key.is_some_and(is_named))

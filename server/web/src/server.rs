@@ -1,5 +1,6 @@
 //! Accepts the connections and requests of HTTP clients. Until a broker has its first, nothing else runs.
 
+mod half_close;
 mod http1;
 mod http2;
 mod output;
@@ -11,6 +12,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, Request};
+use tidelog_broker::access::audit::Kind;
 use tidelog_broker::access::gate::UNREGISTERED;
 use tidelog_broker::connections::origin::Origin;
 use tidelog_broker::connections::{Attempts, ByteStream, Caller, Head, Listener};
@@ -35,6 +37,9 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The most that waits in the kernel for the client of a stream, beside the bytes in transit.
 const UNSENT_BYTES_MAX: u32 = 64 * 1024;
 
+/// The most that is logged of a message with a caller's text.
+const LOGGED_BYTES_MAX: usize = 200;
+
 /// Returns the text for a request outside the API.
 pub type Signpost = Box<dyn Fn(&HeaderMap) -> String + Send + Sync>;
 
@@ -44,6 +49,7 @@ struct Server {
     signpost: Signpost,
     api: OnceLock<Result<Api>>,
     stalls: Attempts,
+    refused_pages: Attempts,
 }
 
 /// Weak, because the port outlives the API.
@@ -60,6 +66,7 @@ pub fn start(node: &Arc<Node>, connector: Connector, services: Routes, signpost:
         signpost,
         api: OnceLock::new(),
         stalls: Attempts::default(),
+        refused_pages: Attempts::default(),
     });
     if node.config.http_api {
         let (weak, gate) = (Arc::downgrade(&server), Arc::clone(&node.plane.gate));
@@ -83,7 +90,10 @@ impl Server {
         let result = match origins::check(gate, &head).map(|()| origins::preflight(&head)) {
             Ok(None) => async { self.api()?.route(origin, &head, &mut body).await }.await,
             Ok(Some(reply)) => Ok(reply),
-            Err(failure) => Err(failure),
+            Err(failure) => {
+                self.note_refused_page(origin, &failure);
+                Err(failure)
+            }
         };
         self.count(result.as_ref().map_or_else(|failure| failure.status, |reply| reply.status().as_u16()));
         if result.as_ref().is_ok_and(|reply| !matches!(reply.body(), Content::Whole(_))) {
@@ -125,6 +135,15 @@ impl Server {
         Box::pin(timeout(STALL_TIMEOUT, write)).await.map_err(|_| self.note_stall(origin)).ok()?
     }
 
+    /// Tells the operator, because a browser hides the answer from the page.
+    fn note_refused_page(&self, origin: &Origin, failure: &Failure) {
+        let reason = &failure.message[..failure.message.floor_char_boundary(LOGGED_BYTES_MAX)];
+        self.home.node.plane.gate.record_login(Kind::Unauthenticated, None, origin.address, "http.origin", reason);
+        if let Some(requests) = self.refused_pages.count() {
+            tracing::warn!(client = %origin.address, requests, reason, "request of a page refused");
+        }
+    }
+
     fn note_stall(&self, origin: &Origin) {
         self.metrics.stalled.inc();
         if let Some(clients) = self.stalls.count() {
@@ -137,6 +156,10 @@ impl Listener for HttpListener {
     fn recognises(&self, head: Head) -> bool {
         let method = head.split(|byte| *byte == b' ').next().unwrap_or_default();
         method.len() >= 3 && method != b"PRI" && method.iter().all(u8::is_ascii_uppercase)
+    }
+
+    fn serves_pages(&self) -> bool {
+        true
     }
 
     fn accept(&self, stream: Box<dyn ByteStream>, caller: Caller) -> BoxFuture<'_, ()> {

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use crate::cluster::Cluster;
+use crate::rights::revocations::Revocations;
 use crate::shares::Shares;
 
 /// A broker has at most this many streams for each connection that it allows, and so has a subject.
@@ -26,13 +27,22 @@ pub(crate) struct Streams {
     cluster: Arc<Cluster>,
     /// Locked before the state of a feed, so that no stream joins a feed that has ended.
     feeds: Mutex<Vec<Arc<feed::Feed>>>,
-    presence: Arc<presence::Presence>,
+    pub(crate) presence: Arc<presence::Presence>,
     of_subjects: Shares,
 }
 
 impl Streams {
-    pub(crate) fn start(cluster: Arc<Cluster>, connections_per_subject: usize) -> Arc<Self> {
+    pub(crate) fn start(
+        cluster: Arc<Cluster>,
+        connections_per_subject: usize,
+        revocations: Arc<Revocations>,
+    ) -> Arc<Self> {
         let of_subjects = Shares::new(STREAMS_PER_CONNECTION * connections_per_subject);
-        Arc::new(Self { presence: presence::Presence::start(&cluster), cluster, feeds: Mutex::default(), of_subjects })
+        Arc::new(Self {
+            presence: presence::Presence::start(&cluster, revocations),
+            cluster,
+            feeds: Mutex::default(),
+            of_subjects,
+        })
     }
 }

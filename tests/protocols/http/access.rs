@@ -24,8 +24,10 @@ fn row(operation: &str) -> (&str, &str, u16, u16) {
         "status" => ("", "read group:q, describe topic:t", 200, 403),
         "receive" | "accept" | "retry" | "release" | "reject" | "renew" => ("", "read group:q, read topic:t", 200, 403),
         "issueTicket" => (scope, "read topic:t, write topic:t", 200, 403),
+        "writeArray" => (r#" [{"key":"a","value":1}]"#, "write topic:t", 200, 200),
+        "revokeTickets" => (r#" {"subject":"s"}"#, "", 200, 403),
         "socket" => ("", "", 101, 101),
-        "describe" => ("", "", 200, 200),
+        "describe" | "module" | "socketIoAdapter" => ("", "", 200, 200),
         _ => panic!("the operation {operation} needs a row"),
     }
 }
@@ -44,7 +46,7 @@ async fn each_operation_needs_exactly_its_permissions() {
             let fill = |path: String, field| path.replace(&format!("{{{field}}}"), &job.all(field));
             let path = ["topic", "partition", "offset", "receipt"].into_iter().fold(path.replace("{queue}", "q"), fill);
             let (request, before) = (format!("{} {}{rest}", method.to_uppercase(), &path[4..]), admin.read("").await);
-            cluster.at(1).expect(&request, if name == "describe" { 200 } else { 401 }, "").await;
+            cluster.at(1).expect(&request, if operation["security"] == json!([]) { 200 } else { 401 }, "").await;
             for need in needs.split_terminator(", ") {
                 cluster.brokers.allow(&format!("{ALL}, deny {need}")).await;
                 user.expect(&request, 403, need).await;
@@ -157,7 +159,9 @@ async fn rights_that_end_during_a_body_refuse_its_request() {
         cluster.brokers.allow(ALL).await;
         let mut stream = TcpStream::connect(caller.address).await.unwrap();
         let login = caller.headers.last().unwrap();
-        let head = format!("POST /v1/{path} HTTP/1.1\r\n{login}\r\nexpect: 100-continue\r\ncontent-length: 1\r\n\r\n");
+        let head = format!(
+            "POST /v1/{path} HTTP/1.1\r\nhost: localhost\r\n{login}\r\nexpect: 100-continue\r\ncontent-length: 1\r\n\r\n"
+        );
         stream.write_all(head.as_bytes()).await.unwrap();
         let (mut proceed, mut status) = (*b"HTTP/1.1 100 Continue\r\n\r\n", *b"HTTP/1.1 000");
         soon("the request for the body", stream.read_exact(&mut proceed)).await.unwrap();

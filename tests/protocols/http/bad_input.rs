@@ -20,6 +20,15 @@ const INVALID: &str = r#"GET topics => 404 openapi.json
     GET topics/t/records?wait=31s => 400 wait
     GET topics/t/events?limit=1 => 400 limit
     GET topics/t/events?presence=true => 400 key of a room
+    GET topics/t/records?last=0 => 400 last
+    GET topics/t/records?last=1&from=start => 400 exclude
+    GET topics/t/records?last=1&wait=1s => 400 excludes
+    POST topics/t/records?split=csv v => 400 lines or json
+    POST topics/t/records?keep_header=Authorization v => 400 credentials
+    POST tickets {"subject":42,"grants":[]} => 400 subject: invalid type
+    POST tickets {"subject":"s","lifetime":600} => 400 lifetime: invalid type
+    POST tickets {"subject":"s","grants":[{"keys":"a"}]} => 400 keys: invalid type
+    POST tickets/revoke {"subject":""} => 400 subject
     GET socket => 400 WebSocket
     POST queues/q/receive {"max":5} => 400 no body
     POST receipts/r_AAAA/accept => 400 damaged
@@ -32,7 +41,8 @@ async fn an_invalid_request_learns_the_cause_and_a_record_stays_text() {
     let streams = [http.follow("", "live").await, http.socket().await];
     for http in [&http, &http.http2()] {
         http.check(INVALID).await;
-        http.with("content-encoding: gzip").check("POST topics/t/records v => 415 gzip").await;
+        let reply = http.with("content-encoding: br").expect("POST topics/t/records v", 415, "br").await;
+        assert_eq!(reply.headers["accept-encoding"], "gzip");
         http.expect(&format!("POST tickets {}", " ".repeat(65_537)), 413, "65536").await;
     }
     http.with("content-length: 8388609\nexpect: 100-continue").check("POST topics/t/records => 413 8388608").await;

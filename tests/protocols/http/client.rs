@@ -14,6 +14,7 @@ use hyper::client::conn::{http1, http2};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
@@ -128,6 +129,17 @@ impl Caller {
         socket
     }
 
+    /// Sends bytes, closes its side of the connection, and returns the whole answer.
+    pub(super) async fn raw(&self, request: &[u8]) -> String {
+        let mut stream = TcpStream::connect(self.address).await.unwrap();
+        stream.write_all(request).await.unwrap();
+        // The broker may have reset the connection already.
+        drop(stream.shutdown().await);
+        let mut answer = Vec::new();
+        drop(soon("the end of the answer", stream.read_to_end(&mut answer)).await);
+        String::from_utf8_lossy(&answer).into_owned()
+    }
+
     async fn send(&self, text: &str) -> Response<Incoming> {
         let mut parts = text.splitn(3, ' ');
         let [method, path, body] = std::array::from_fn(|_| parts.next().unwrap_or_default());
@@ -163,12 +175,12 @@ impl Reply {
 }
 
 impl Events {
-    /// Returns the next event but `cursor` and `ping`, and an event `end` at a clean end.
+    /// Returns the next event but those that depend on time, and an event `end` at a clean end.
     pub(super) fn next(&mut self) -> BoxFuture<'_, Value> {
         Box::pin(soon("an event", async {
             loop {
                 let event = self.any().await.unwrap_or_else(|| json!({ "event": "end" }));
-                if event["event"] != "cursor" && event["event"] != "ping" {
+                if !matches!(event["event"].as_str(), Some("cursor" | "held" | "ping")) {
                     return event;
                 }
             }

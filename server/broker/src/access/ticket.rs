@@ -42,6 +42,16 @@ struct Signed {
     numbers: Vec<u64>,
     #[prost(string, tag = 7)]
     text: String,
+    #[prost(uint64, tag = 8)]
+    revocable_from: u64,
+}
+
+/// The part of a ticket that its protocol enforces.
+#[derive(Debug)]
+pub struct Conditions {
+    pub scope: String,
+    /// The first offset of `__presence` at which a revocation applies to the ticket.
+    pub revocable_from: u64,
 }
 
 impl Gate {
@@ -51,11 +61,16 @@ impl Gate {
         cluster_id: &str,
         issuer: &Authenticated,
         expires_ms: i64,
-        scope: String,
+        Conditions { scope, revocable_from }: Conditions,
     ) -> Result<(String, i64), v1::Error> {
         let refused = |message| v1::Error::new(ErrorCode::InvalidRequest, message);
         let expires_ms = issuer.expires_ms.map_or(expires_ms, |own| own.min(expires_ms));
-        let signed = Signed { expires_ms, scope, ..Signed::of(issuer).ok_or(refused("only users issue tickets"))? };
+        let signed = Signed {
+            expires_ms,
+            scope,
+            revocable_from,
+            ..Signed::of(issuer).ok_or(refused("only users issue tickets"))?
+        };
         let key = self.ticket_keys(cluster_id, &signed).into_iter().next();
         let key = key.ok_or(refused("the tickets of users need the cluster secret, and this broker has none"))?;
         let mut bytes = signed.encode_to_vec();
@@ -63,14 +78,14 @@ impl Gate {
         Ok((format!("{PREFIX}{}", BASE64.encode(bytes)), expires_ms))
     }
 
-    /// Returns the issuer of a valid ticket, and its scope.
+    /// Returns the issuer of a valid ticket, and its conditions.
     pub fn redeem_ticket(
         self: &std::sync::Arc<Self>,
         cluster_id: &str,
         ticket: &str,
         origin: &Origin,
         call: &'static str,
-    ) -> Result<(Authenticated, String), v1::Error> {
+    ) -> Result<(Authenticated, Conditions), v1::Error> {
         if !self.is_current() {
             return Err(not_ready(UNREGISTERED));
         }
@@ -79,24 +94,25 @@ impl Gate {
             v1::Error::new(ErrorCode::AuthenticationFailed, reason)
         };
         let read = self.read_ticket(cluster_id, ticket);
-        let (issuer, scope) =
+        let (issuer, conditions) =
             read.ok_or_else(|| refused(None, "the ticket is altered, or belongs to another cluster"))?;
         if issuer.expires_ms <= Some(now_ms()) {
-            return Err(refused(issuer.identity.user(), "the ticket has expired"));
+            // This is not audited, because every `EventSource` reconnects once with its expired ticket.
+            return Err(v1::Error::new(ErrorCode::AuthenticationFailed, "the ticket has expired"));
         }
         let valid = Access::new(self, issuer.clone(), None, call).authenticated();
         valid.map_err(|_| {
             refused(issuer.identity.user(), "the issuer of the ticket has no valid credentials any more")
         })?;
-        Ok((issuer, scope))
+        Ok((issuer, conditions))
     }
 
-    fn read_ticket(&self, cluster_id: &str, ticket: &str) -> Option<(Authenticated, String)> {
+    fn read_ticket(&self, cluster_id: &str, ticket: &str) -> Option<(Authenticated, Conditions)> {
         let bytes = BASE64.decode(ticket.strip_prefix(PREFIX)?).ok()?;
         let (bytes, signature) = bytes.split_last_chunk::<32>()?;
         let signed = Signed::decode(bytes).ok()?;
         self.ticket_keys(cluster_id, &signed).iter().find(|key| is_equal(&keyed_hash(&***key, &[bytes]), signature))?;
-        Some((signed.issuer()?, signed.scope))
+        Some((signed.issuer()?, Conditions { scope: signed.scope, revocable_from: signed.revocable_from }))
     }
 
     /// An open cluster may have no secret. Its tickets need none: they allow only what it allows without a ticket.

@@ -1,22 +1,30 @@
 //! Keeps the pages of other sites from using a visitor's browser to reach the broker.
 
 use http::request::Parts;
+use http::uri::Authority;
 use http::{Method, header as name};
 use tidelog_broker::access::gate::{Gate, Requirement};
 use tidelog_proto::security::host::is_allowed_host;
 
+use super::files::File;
 use super::header;
 use super::reply::{self, Content, Reply, WithHeader};
 use crate::failure::{Result, ensure};
 
+/// The headers that a page may read. With `withCredentials`, browsers take the `*` for a name.
+const EXPOSED: &str = "*, retry-after, tidelog-before, tidelog-caught-up, tidelog-cursor, tidelog-held";
+
 /// Refuses a request of a foreign page. Browsers send a form or a simple `POST` without asking first, so to leave out
 /// the headers of CORS would only hide the answer.
 pub(crate) fn check(gate: &Gate, head: &Parts) -> Result<()> {
+    if File::at(head).is_some_and(File::is_module) {
+        return Ok(());
+    }
     let [origin, host, site, mode] =
         ["origin", "host", "sec-fetch-site", "sec-fetch-mode"].map(|it| header(&head.headers, it));
     if head.headers.contains_key(name::ORIGIN) {
         ensure!(
-            is_listed(gate, origin),
+            is_listed(gate, origin) || is_of_library(head, origin),
             403,
             ClusterAuthorizationFailed,
             "the origin {origin:?} is not in the broker's config web_origins"
@@ -56,7 +64,20 @@ pub(crate) fn share(gate: &Gate, head: &Parts, reply: Reply) -> Reply {
     if !is_listed(gate, origin) {
         return reply;
     }
-    reply.with("access-control-allow-origin", origin).with("access-control-expose-headers", "*")
+    reply
+        .with("access-control-allow-origin", origin)
+        .with("access-control-allow-credentials", "true")
+        .with("access-control-expose-headers", EXPOSED)
+}
+
+/// Checks whether a request names the broker itself as its origin, as some libraries do, and has credentials that no
+/// browser adds by itself.
+fn is_of_library(head: &Parts, origin: &str) -> bool {
+    let host = head.uri.authority().map_or_else(|| header(&head.headers, "host"), Authority::as_str);
+    let is_own = origin.split_once("://").is_some_and(|(_, named)| named.eq_ignore_ascii_case(host));
+    let has_ticket = head.uri.query().unwrap_or_default().split('&').any(|pair| pair.starts_with("ticket="));
+    let scheme = header(&head.headers, "authorization").split(' ').next().unwrap_or_default();
+    is_own && (has_ticket || scheme.eq_ignore_ascii_case("bearer"))
 }
 
 fn is_listed(gate: &Gate, origin: &str) -> bool {

@@ -33,8 +33,10 @@ const JOBS_MAX: u32 = 100;
 const MEMBER: &str = "http";
 
 pub(super) async fn submit(mut call: Call<'_>) -> Result<Reply> {
-    let (name, access, cluster) = (queue_name(&call.names[0])?, call.rights.full()?, &call.api.cluster);
-    let mut record = write::parameters(&mut call.query, cluster.node().clock())?;
+    let name = queue_name(&call.names[0])?;
+    let mut record = write::parameters(&mut call)?;
+    let access = call.rights.full()?;
+    let cluster = &call.api.cluster;
     let wait = call.query.wait()?;
     let reader = wait.map(|_| access.permit(name.clone())).transpose()?;
     let (queue, topic) = cluster.queue(&access.permit::<DescribeGroup>(name)?).await?;
@@ -46,6 +48,7 @@ pub(super) async fn submit(mut call: Call<'_>) -> Result<Reply> {
         "this call takes one task; send JSON lines to /v1/topics/{}/records",
         topic.name
     );
+    call.check_length()?;
     record.value = Some(call.body(body::BYTES_MAX).await?);
     if record
         .headers
@@ -54,11 +57,12 @@ pub(super) async fn submit(mut call: Call<'_>) -> Result<Reply> {
     {
         Box::pin(cluster.check_task(&queue, &record)).await?;
     }
-    let stored = call.api.send_one(&call.rights, &permit, record).await?.await?;
+    let accepted = call.api.accept_one(&call.rights, &permit, record, write::idempotency_key(&call)).await?;
+    let stored = accepted.result(cluster).await?;
     let offset = stored
         .offset
         .ok_or_else(|| failure!(504, RequestTimedOut, "the task is stored, but the answer with its offset was lost"))?;
-    let task = TaskId { queue: queue.name.to_string(), partition: stored.partition.get(), offset: offset.get() };
+    let task = TaskId { queue: queue.name.to_string(), partition: stored.partition, offset };
     let Some((reader, wait)) = reader.zip(wait) else { return Ok(reply::json(task_object(&task, None))) };
     // The task is stored, so no error may invite the caller to submit it again.
     let found = wait_for(&mut call, reader, &topic, &task, wait).await.ok();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Response, StatusCode};
 
-use super::header;
+use super::{body, header};
 use crate::failure::Failure;
 use crate::rights::Rights;
 use crate::streams::inbox::MESSAGE;
@@ -75,9 +75,24 @@ pub(crate) fn error(failure: &Failure) -> Reply {
 pub(crate) fn error_for(head: &Parts, failure: &Failure) -> Reply {
     let is_stream = head.uri.path().ends_with("/events") && header(&head.headers, "accept") == EVENT_STREAM;
     if !is_stream || !failure.is_retriable() {
-        return error(failure);
+        return with_offers(head, error(failure));
     }
     events(Content::Whole(format!("{RETRY}event: closed\ndata: {}\n\n", failure.json()).into()))
+}
+
+/// Tells the caller which encodings or logins it may use instead.
+fn with_offers(head: &Parts, mut reply: Reply) -> Reply {
+    // A browser would ask its visitor for a password.
+    let is_browser = head.headers.contains_key("origin") || header(&head.headers, "user-agent").starts_with("Mozilla/");
+    match reply.status().as_u16() {
+        401 if !is_browser => {
+            let basic = HeaderValue::from_static(r#"Basic realm="Tidelog", charset="UTF-8""#);
+            reply.headers_mut().append("www-authenticate", basic);
+            reply
+        }
+        415 if body::is_gzip(head).is_err() => reply.with("accept-encoding", "gzip"),
+        _ => reply,
+    }
 }
 
 /// Returns `start`, and then server-sent events.

@@ -1,87 +1,130 @@
-//! Writes one record, or many from JSON lines.
+//! Writes one record, or many.
 
 use std::fmt::Write as _;
 
 use bytes::Bytes;
-use serde_json::value::RawValue;
+use http::{HeaderMap, HeaderName};
 use tidelog_broker::access::permission::WriteTopic;
 use tidelog_broker::access::permit::Permit;
 use tidelog_broker::access::quota::Rate;
 use tidelog_broker::clock::after;
 use tidelog_broker::metadata_calls::metadata;
-use tidelog_client::{Delivery, RecordMetadata};
+use tidelog_client::Delivery;
+use tidelog_link::headers::is_interpreted;
 use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::queue::{DELAY_MAX, DELIVER_AT, EXPIRES_AT, MESSAGE_ID, PRIORITY, PRIORITY_MAX};
-use tidelog_proto::record_json::{self, JsonRecord};
-use tidelog_raft::ClusterClock;
-use tokio::task::consume_budget;
+use tidelog_proto::record_json::JsonRecord;
 
 use super::reply::{self, Reply};
+use super::split::{Form, Records, Splitter};
 use super::{Api, Call, body, header};
-use crate::cluster::write::bytes_of;
-use crate::cursor::clock;
+use crate::cluster::Cluster;
+use crate::cluster::once::{Fingerprint, OnceWrite};
+use crate::cluster::write::{Stored, bytes_of};
 use crate::failure::{Failure, Result, ensure, invalid};
 use crate::json::items;
-use crate::query::Query;
 use crate::rights::ticket::WRITE_BYTES_MAX;
 use crate::rights::{Rights, topic_name};
 
-const RECORDS_MAX: usize = 100_000;
-const HEADERS_MAX: usize = 500_000;
+/// The request headers that no record may keep.
+const CREDENTIALS: [&str; 3] = ["authorization", "cookie", "proxy-authorization"];
 
 /// The media types of JSON lines, without `application/` and `x-`.
 const LINES: [&str; 4] = ["ndjson", "jsonl", "jsonlines", "json-lines"];
 
-/// A record, with its line if the request has lines.
-type Numbered = (JsonRecord, Option<usize>);
+/// The records of a request that has passed all checks.
+pub(crate) enum Accepted {
+    /// A producer has them.
+    Sent(Vec<Result<Delivery>>),
+    /// They are sent when their results are awaited.
+    Once(Box<OnceWrite>),
+}
 
 pub(super) async fn records(mut call: Call<'_>) -> Result<Reply> {
     let permit = call.rights.write(&topic_name(&call.names[0])?)?;
-    let common = parameters(&mut call.query, call.api.cluster.node().clock())?;
+    let common = parameters(&mut call)?;
+    let usual = if call.wants_object() {
+        Form::RecordArray
+    } else if has_lines(&call) {
+        Form::RecordLines
+    } else {
+        Form::Whole
+    };
+    let splitter = Splitter::new(&mut call.query, usual, common)?;
+    let is_whole = splitter.form == Form::Whole;
+    call.check_length()?;
     let body = call.body(if call.rights.ticket.is_some() { WRITE_BYTES_MAX } else { body::BYTES_MAX }).await?;
-    if !has_lines(&call) {
-        let delivery = call.api.send_one(&call.rights, &permit, JsonRecord { value: Some(body), ..common }).await?;
-        return Ok(reply::json(place(&delivery.await?)));
+    let records = splitter.split(&mut call, body).await?;
+    let accepted = call.api.accept(&call.rights, &permit, records, idempotency_key(&call)).await?;
+    if is_whole {
+        return Ok(reply::json(accepted.result(&call.api.cluster).await?.json()));
     }
-    let records = parse_lines(body, &common).await?;
-    let (mut results, mut first_failure, mut may_be_stored) = (String::new(), None, false);
-    for sent in call.api.send(&call.rights, &permit, records).await? {
-        let result: Result<_> = async { Ok(sent?.await?) }.await;
+    let mut results = String::new();
+    let mut first_failure = None;
+    let mut may_be_stored = false;
+    for result in accepted.results(&call.api.cluster).await {
         may_be_stored |= result.as_ref().err().is_none_or(|failure| failure.status == 504);
-        results.extend([&result.as_ref().map_or_else(Failure::json, place), "\n"]);
+        results.extend([&result.as_ref().map_or_else(Failure::json, Stored::json), "\n"]);
         first_failure = first_failure.or(result.err());
     }
     match first_failure {
+        None if call.wants_object() => Ok(reply::json(format!(r#"{{"results":[{}]}}"#, items(&results)))),
         None => Ok(reply::lines(results.into())),
         Some(failure) if !may_be_stored => Err(failure),
         Some(failure) => {
-            let mut object = Failure { status: 504, ..failure }.at(&"not all records are known to be stored").json();
+            let status = if failure.status == 422 { 422 } else { 504 };
+            let mut object = Failure { status, ..failure }.at(&"not all records are known to be stored").json();
             object.pop();
             let _ = write!(object, r#","results":[{}]}}"#, items(&results));
-            Ok(reply::json_with_status(504, object.into()))
+            Ok(reply::json_with_status(status, object.into()))
         }
     }
 }
 
+impl Accepted {
+    /// Waits for the result of the only record.
+    pub(crate) async fn result(self, cluster: &Cluster) -> Result<Stored> {
+        self.results(cluster).await.remove(0)
+    }
+
+    async fn results(self, cluster: &Cluster) -> Vec<Result<Stored>> {
+        let deliveries = match self {
+            Self::Sent(deliveries) => deliveries,
+            Self::Once(write) => return Box::pin(write.send(cluster)).await,
+        };
+        let mut results = Vec::with_capacity(deliveries.len());
+        for delivery in deliveries {
+            results.push(match delivery {
+                Ok(delivery) => delivery.await.map(Stored::from).map_err(Failure::from),
+                Err(failure) => Err(failure),
+            });
+        }
+        results
+    }
+}
+
 impl Api {
-    pub(crate) async fn send_one(
+    pub(crate) async fn accept_one(
         &self,
         rights: &Rights,
         permit: &Permit<WriteTopic>,
         record: JsonRecord,
-    ) -> Result<Delivery> {
-        self.send(rights, permit, vec![(record, None)]).await?.remove(0)
+        idempotency_key: Option<&[u8]>,
+    ) -> Result<Accepted> {
+        self.accept(rights, permit, Records { records: vec![record], places: Vec::new() }, idempotency_key).await
     }
 
-    /// Sends records in their order, or none if one of them is invalid.
-    async fn send(
+    /// Accepts records in their order, or none if one of them is invalid.
+    async fn accept(
         &self,
         rights: &Rights,
         permit: &Permit<WriteTopic>,
-        mut records: Vec<Numbered>,
-    ) -> Result<Vec<Result<Delivery>>> {
-        let (node, name) = (self.cluster.node(), &permit.target().name);
-        rights.admit(Rate::ProduceBytes, records.iter().map(|(record, _)| bytes_of(record)).sum()).await?;
+        Records { mut records, places }: Records,
+        idempotency_key: Option<&[u8]>,
+    ) -> Result<Accepted> {
+        let node = self.cluster.node();
+        let name = &permit.target().name;
+        rights.admit(Rate::ProduceBytes, records.iter().map(bytes_of).sum()).await?;
         self.write_rates.take(rights, records.len())?;
         let is_missing = || self.cluster.metadata.borrow().topic_by_name(name).is_none();
         if node.config.auto_create_topics && rights.ticket.is_none() && is_missing() {
@@ -90,31 +133,43 @@ impl Api {
             // If this fails, the topic is reported as missing.
             drop(metadata(node, rights.full()?, request).await);
         }
-        self.cluster.catch_up_with(name, records.iter().filter_map(|(record, _)| record.partition).max()).await?;
+        self.cluster.catch_up_with(name, records.iter().filter_map(|record| record.partition).max()).await?;
         let topic = self.cluster.topic(permit).await?;
-        let (writer, mut keyless) = (self.cluster.writer(permit, &topic, records.len() == 1).await?, None);
+        let writer = self.cluster.writer(permit, &topic, records.len() == 1).await?;
         rights.confirm(permit)?;
-        for (record, line) in &mut records {
+        let fingerprint = idempotency_key.map(|key| Fingerprint::new(&rights.name(), key, &topic, &records));
+        let mut keyless = fingerprint.as_ref().map(|fingerprint| fingerprint.partition(&topic));
+        for (number, record) in records.iter_mut().enumerate() {
             let stamped = rights.stamp(name, record);
             // The producer would stay with one partition for many requests.
             if record.key.is_none() && writer.partition(record).is_none() {
-                record.partition = *keyless.get_or_insert_with(|| self.cluster.any_led_partition(&topic));
+                keyless = keyless.or_else(|| self.cluster.any_led_partition(&topic));
+                record.partition = keyless;
             }
-            stamped.and_then(|()| writer.check(record)).map_err(|failure| in_line(failure, *line))?;
+            stamped.and_then(|()| writer.check(record)).map_err(|failure| match places.get(number) {
+                Some(place) => place.explain(failure),
+                None => failure,
+            })?;
+        }
+        if let Some(fingerprint) = fingerprint {
+            return Ok(Accepted::Once(self.cluster.prepare_once(&writer, &topic, &fingerprint, &records)?.into()));
         }
         let mut sent: Vec<Result<Delivery>> = Vec::with_capacity(records.len());
-        for (record, _) in records {
+        for record in records {
             // No record overtakes one that found no room.
             sent.push(if let Some(Err(failure)) = sent.last() { Err(failure.clone()) } else { writer.send(&record) });
         }
-        Ok(sent)
+        Ok(Accepted::Sent(sent))
     }
 }
 
 /// Returns the record that the parameters describe, without a value.
-pub(super) fn parameters(query: &mut Query, clock: &ClusterClock) -> Result<JsonRecord> {
-    let (key, partition) = (query.text("key")?.map(Bytes::from), query.number("partition", 0..=u32::MAX)?);
-    let mut headers = Vec::new();
+pub(super) fn parameters(call: &mut Call<'_>) -> Result<JsonRecord> {
+    let query = &mut call.query;
+    let clock = call.api.cluster.node().clock();
+    let key = query.text("key")?.map(Bytes::from);
+    let partition = query.number("partition", 0..=u32::MAX)?;
+    let mut headers = kept_headers(&call.head.headers, &query.all("keep_header"))?;
     for header in query.all("header") {
         let (name, value) = header.split_once('=').ok_or_else(|| invalid("header must be NAME=VALUE"))?;
         headers.push((name.to_owned(), Some(value.to_owned().into())));
@@ -138,46 +193,32 @@ pub(super) fn has_lines(call: &Call<'_>) -> bool {
     media_type.split(['/', ';']).nth(1).is_some_and(|subtype| LINES.contains(&subtype.trim().trim_start_matches("x-")))
 }
 
-/// Returns where a record is stored, as JSON. The offset is null if only a retry was acknowledged.
-pub(crate) fn place(stored: &RecordMetadata) -> String {
-    let offset: &dyn std::fmt::Display = stored.offset.as_ref().map_or(&"null", |offset| offset);
-    format!(r#"{{"partition":{},"offset":{offset}}}"#, stored.partition)
+/// Returns the header `Idempotency-Key`. Before cluster version 4, it is ignored, as older brokers do: some senders add
+/// it by themselves, and must keep working during an upgrade.
+pub(super) fn idempotency_key<'a>(call: &Call<'a>) -> Option<&'a [u8]> {
+    let key = match call.head.headers.get("idempotency-key")?.as_bytes() {
+        [b'"', quoted @ .., b'"'] => quoted,
+        plain => plain,
+    };
+    (!key.is_empty() && call.api.cluster.node().plane.has_fourth_version()).then_some(key)
 }
 
-/// Parses a series of objects. Any white space or none may part them, since `curl -d` removes line breaks.
-async fn parse_lines(body: Bytes, common: &JsonRecord) -> Result<Vec<Numbered>> {
-    ensure!(
-        common.headers.iter().all(|(name, _)| name != MESSAGE_ID),
-        "a queue would drop all lines but one with this message_id; give each line the header {MESSAGE_ID}"
-    );
-    let (text, mut records, mut line, mut counted) = (body::text(&body)?, Vec::new(), 1, 0);
-    let mut headers = 0;
-    let mut objects = serde_json::Deserializer::from_str(text).into_iter::<&RawValue>();
-    while let Some(object) = objects.next() {
-        let object = object.map_err(|error| invalid(error).at(&"the body is not valid JSON"))?.get();
-        let start = objects.byte_offset() - object.len();
-        line += text[std::mem::replace(&mut counted, start)..start].matches('\n').count();
-        let mut record =
-            record_json::read(object.as_bytes(), true, clock).map_err(|error| in_line(invalid(error), Some(line)))?;
-        (record.key, record.partition) =
-            (record.key.or_else(|| common.key.clone()), record.partition.or(common.partition));
-        record.headers = [&common.headers[..], &record.headers].concat();
-        headers += record.headers.len();
-        records.push((record, Some(line)));
-        ensure!(headers <= HEADERS_MAX, 413, BatchTooLarge, "a request has at most {HEADERS_MAX} headers of records");
-        ensure!(records.len() <= RECORDS_MAX, 413, BatchTooLarge, "a request has at most {RECORDS_MAX} records");
-        ensure!(
-            records.len() * bytes_of(common) <= body::BYTES_MAX,
-            413,
-            BatchTooLarge,
-            "the parameters add more than 8 MiB to the lines"
-        );
-        consume_budget().await;
+/// Returns the request headers that `lists` name. A name that ends with `*` stands for all with that start, except for
+/// credentials and the headers that a protocol interprets.
+fn kept_headers(headers: &HeaderMap, lists: &[String]) -> Result<Vec<(String, Option<Bytes>)>> {
+    let mut patterns = Vec::new();
+    for text in lists.iter().flat_map(|list| list.split(',')) {
+        let pattern = HeaderName::try_from(text.trim());
+        let pattern = pattern.map_err(|_| invalid(format!("keep_header: {text:?} is not the name of a header")))?;
+        ensure!(!CREDENTIALS.contains(&pattern.as_str()), "keep_header cannot keep {pattern}, which holds credentials");
+        patterns.push(pattern);
     }
-    ensure!(!records.is_empty(), "the body has no records");
-    Ok(records)
-}
-
-fn in_line(failure: Failure, line: Option<usize>) -> Failure {
-    if let Some(line) = line { failure.at(&format_args!("line {line}")) } else { failure }
+    let is_kept = |name: &str| {
+        patterns.iter().any(|pattern| match pattern.as_str().strip_suffix('*') {
+            Some(start) => name.starts_with(start) && !CREDENTIALS.contains(&name) && !is_interpreted(name),
+            None => name == pattern.as_str(),
+        })
+    };
+    let kept = headers.iter().filter(|(name, _)| is_kept(name.as_str()));
+    Ok(kept.map(|(name, value)| (name.to_string(), Some(Bytes::copy_from_slice(value.as_bytes())))).collect())
 }

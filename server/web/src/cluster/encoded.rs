@@ -11,7 +11,7 @@ use tidelog_client::{Offset, RecordView, TopicId};
 use tidelog_proto::record_json;
 use tidelog_raft::metadata::Topic;
 
-use super::page::bytes_of;
+use super::reader::bytes_of;
 use crate::failure::{Failure, failure};
 use crate::json::escape_breaks;
 use crate::text::SHARED_BYTES_MIN;

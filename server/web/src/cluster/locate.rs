@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tidelog_broker::access::permission::ReadTopic;
 use tidelog_broker::access::permit::Permit;
+use tidelog_client::PartitionId;
 use tidelog_proto::api::TopicSelector;
 use tidelog_proto::api::v1::list_offsets_query::Place;
 use tidelog_proto::api::v1::{self, broker_client, list_offsets_result};
@@ -75,6 +76,26 @@ impl Cluster {
                 Err(failure) => retries.after(failure).await?,
             }
         }
+    }
+
+    /// Returns for each partition the offset from which an open transaction holds its records back, if one does.
+    pub(crate) async fn held_offsets(&self, topic: &Topic) -> Result<Vec<Option<u64>>> {
+        if partitions(topic).all(|partition| self.is_stable_here(topic, partition)) {
+            return Ok(vec![None; topic.partitions.len()]);
+        }
+        // In this order, a record that arrives in between does not seem to be held.
+        let ends = self.offsets(topic, &Start::BeforeEnd(0), v1::IsolationLevel::ReadUncommitted).await?;
+        let stable = self.offsets(topic, &Start::BeforeEnd(0), v1::IsolationLevel::ReadCommitted).await?;
+        Ok(stable.into_iter().zip(ends).map(|([_, stable, _], [_, end, _])| (stable < end).then_some(stable)).collect())
+    }
+
+    /// Checks whether this broker has a replica of a partition, and that has no open transaction.
+    fn is_stable_here(&self, topic: &Topic, partition: u32) -> bool {
+        let table = self.node().plane.table.load();
+        table.partition(&TopicSelector::Id(topic.id), PartitionId::new(partition)).is_ok_and(|hosted| {
+            let end = *hosted.log().high_watermark().borrow();
+            *hosted.log().last_stable_offset().borrow() >= end
+        })
     }
 
     async fn bounds(

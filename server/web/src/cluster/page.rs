@@ -6,29 +6,29 @@ use bytes::Bytes;
 use futures_util::future::OptionFuture;
 use tidelog_broker::access::permission::ReadTopic;
 use tidelog_broker::access::permit::Permit;
-use tidelog_client::{ConsumeError, Consumer, RecordView};
+use tidelog_client::RecordView;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::encoded::no_room;
+use super::key_index::Direction;
 use super::locate::Range;
+use super::reader::{bytes_of, unreadable};
+use super::search::Search;
 use super::{CALL_TIMEOUT, Cluster, PATIENCE};
 use crate::cursor::Cursor;
-use crate::failure::{Failure, Result, failure, unavailable};
+use crate::failure::{Result, failure, unavailable};
 use crate::selection::Selection;
 use crate::shares::Shares;
-
-/// What a reader requests ahead. The rest of it is wasted when a page is full.
-const BUFFER_BYTES: u32 = 512 * 1024;
 
 /// A page ends after this many bytes of records that are not selected, so that other callers get their turn.
 const SKIPPED_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// What a record costs to look at, beside its bytes.
-const RECORD_BYTES: usize = 16;
-
 /// The pages that are read at the same time. Each holds a few MiB.
 const READS_MAX: usize = 32;
+
+/// A search backwards may keep its turn for seconds, so such searches get only some of the turns.
+const BACKWARD_READS_MAX: usize = READS_MAX / 2;
 
 const PAGE_BYTES: usize = 1024 * 1024;
 
@@ -40,6 +40,7 @@ const SMALL_PAGE_BYTES: usize = 32 * 1024;
 /// Shares the reading of pages, and their memory, among the callers.
 pub(crate) struct Pages {
     reads: Semaphore,
+    backward_reads: Semaphore,
     /// Each subject of a ticket reads one page at a time.
     subjects: Shares,
     full: Arc<Semaphore>,
@@ -55,7 +56,15 @@ pub(crate) type Take<'a> = &'a mut (dyn FnMut(u32, Bytes, &[u64]) -> bool + Send
 impl Pages {
     pub(super) fn new() -> Self {
         let (subjects, full) = (Shares::new(1), Arc::new(Semaphore::new(FULL_PAGES_MAX)));
-        Self { reads: Semaphore::new(READS_MAX), subjects, full }
+        Self { reads: Semaphore::new(READS_MAX), backward_reads: Semaphore::new(BACKWARD_READS_MAX), subjects, full }
+    }
+
+    /// Waits for a turn to read, which lasts until the result is dropped.
+    pub(super) async fn turn(&self, visitor: Option<String>, direction: Direction) -> Result<impl Send> {
+        let own = OptionFuture::from(visitor.map(|it| self.subjects.of(it).acquire_owned()));
+        let backward = OptionFuture::from((direction == Direction::Backward).then(|| self.backward_reads.acquire()));
+        let turn = timeout(PATIENCE, async { (own.await, backward.await, self.reads.acquire().await) }).await;
+        turn.map_err(|_| failure!(503, Overloaded, "too many callers read old records"))
     }
 
     /// Checks whether a page of this size may take another record.
@@ -68,16 +77,6 @@ impl Pages {
 }
 
 impl Cluster {
-    /// Starts a reader of the partitions that have records before `ends`, or of all.
-    pub(crate) async fn reader(
-        &self,
-        permit: &Permit<ReadTopic>,
-        from: &[u64],
-        ends: Option<&[u64]>,
-    ) -> Result<Consumer> {
-        self.client.read(permit, from, ends, BUFFER_BYTES).await.map_err(unavailable)
-    }
-
     /// Passes the next selected records to `take`, and moves the range behind them. Returns the bytes of the others.
     /// Fails only if it has made no progress. Locating the range again then finds out whether records were deleted.
     pub(crate) async fn page(
@@ -87,10 +86,10 @@ impl Cluster {
         visitor: Option<String>,
         take: Take<'_>,
     ) -> Result<usize> {
-        let Pages { reads, subjects, .. } = &self.pages;
-        let own = visitor.map(|it| subjects.of(it).acquire_owned());
-        let turn = timeout(PATIENCE, async { (OptionFuture::from(own).await, reads.acquire().await) }).await;
-        let _turn = turn.map_err(|_| failure!(503, Overloaded, "too many callers read old records"))?;
+        let _turn = self.pages.turn(visitor, Direction::Forward).await?;
+        if selection.has_rooms() {
+            return self.page_of_rooms(range, selection, take).await;
+        }
         let (mut offsets, mut skipped) = (range.cursor.offsets.clone(), 0);
         for ends in rounds(range) {
             match self.scan(range, &ends, selection, take, &mut offsets, &mut skipped).await {
@@ -101,6 +100,19 @@ impl Cluster {
         }
         range.cursor = Cursor::new(range.topic.id, offsets);
         Ok(skipped)
+    }
+
+    /// Like [`Cluster::page`], but in the order of time, because a key moves when its topic gets more partitions.
+    async fn page_of_rooms(&self, range: &mut Range, selection: &Selection, take: Take<'_>) -> Result<usize> {
+        let mut search = Search::new(self, range, selection, Direction::Forward);
+        let mut visit = |partition, record: &RecordView<'_>, offsets: &[u64]| {
+            let json = self.encoded.json(&range.topic, partition, record).ok_or_else(no_room)?;
+            Ok(take(partition, json, offsets))
+        };
+        search.run(&mut visit, |skipped_bytes| skipped_bytes >= SKIPPED_BYTES_MAX).await?;
+        let skipped_bytes = search.skipped_bytes;
+        range.cursor = Cursor::new(range.topic.id, search.offsets);
+        Ok(skipped_bytes)
     }
 
     /// Returns the offset after the last record of each partition in `first..ends`. Aborted records may follow it.
@@ -177,20 +189,4 @@ fn rounds(range: &Range) -> Vec<Vec<u64>> {
     let Some(&partition) = fastrand::choice(&unread).filter(|_| unread.len() > 1) else { return vec![ends] };
     first[partition] = ends[partition];
     vec![first, ends]
-}
-
-impl From<ConsumeError> for Failure {
-    fn from(error: ConsumeError) -> Self {
-        if let ConsumeError::Corrupt { .. } = error { unreadable(error) } else { unavailable(error) }
-    }
-}
-
-pub(crate) fn unreadable(error: impl std::fmt::Display) -> Failure {
-    failure!(500, CorruptLog, "the next batch cannot be read: {error}")
-}
-
-pub(crate) fn bytes_of(record: &RecordView<'_>) -> usize {
-    let bytes = |field: Option<&[u8]>| field.map_or(0, <[u8]>::len);
-    let headers = record.headers.clone().map(|header| header.key.len() + bytes(header.value));
-    RECORD_BYTES + bytes(record.key) + bytes(record.value) + headers.sum::<usize>()
 }

@@ -3,7 +3,7 @@
 use tidelog_broker::access::permission::WriteTopic;
 use tidelog_broker::access::permit::Permit;
 use tidelog_broker::replicas::Node;
-use tidelog_client::{Delivery, PartitionId, RecordHeader, RecordRef};
+use tidelog_client::{Delivery, Offset, PartitionId, RecordHeader, RecordMetadata, RecordRef};
 use tidelog_link::{OwnProducer, ProducerSettings, WhenFull};
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::v1;
@@ -30,11 +30,34 @@ const SECONDS: std::ops::Range<i64> = 1_000_000_000..10_000_000_000;
 pub(crate) struct Writer<'a> {
     node: &'a Node,
     topic: &'a Topic,
-    limits: ProduceLimits,
+    pub(super) limits: ProduceLimits,
     producer: OwnProducer,
-    permit: &'a Permit<WriteTopic>,
+    pub(super) permit: &'a Permit<WriteTopic>,
     /// The partitions that store nothing, and must leave the rest of the buffer to others.
     congested: Vec<PartitionId>,
+}
+
+/// Where a record is stored.
+#[derive(Clone, Copy, serde::Serialize)]
+pub(crate) struct Stored {
+    pub(crate) partition: u32,
+    /// `None` if only a producer's retry was acknowledged.
+    pub(crate) offset: Option<u64>,
+    /// For an idempotent write: whether an earlier try has stored the record.
+    #[serde(rename = "duplicate", skip_serializing_if = "Option::is_none")]
+    pub(crate) is_duplicate: Option<bool>,
+}
+
+impl Stored {
+    pub(crate) fn json(&self) -> String {
+        serde_json::to_string(self).expect("numbers and flags are valid JSON")
+    }
+}
+
+impl From<RecordMetadata> for Stored {
+    fn from(stored: RecordMetadata) -> Self {
+        Self { partition: stored.partition.get(), offset: stored.offset.map(Offset::get), is_duplicate: None }
+    }
 }
 
 impl Cluster {
@@ -137,6 +160,6 @@ pub(crate) fn bytes_of(record: &JsonRecord) -> usize {
     bytes(&record.key) + bytes(&record.value) + headers.sum::<usize>()
 }
 
-fn headers_of(record: &JsonRecord) -> Vec<RecordHeader<'_>> {
+pub(super) fn headers_of(record: &JsonRecord) -> Vec<RecordHeader<'_>> {
     record.headers.iter().map(|(key, value)| RecordHeader { key, value: value.as_deref() }).collect()
 }

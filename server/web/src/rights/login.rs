@@ -18,6 +18,7 @@ use tidelog_proto::security::crypto::{keyed_hash, random};
 use tokio::time::Instant;
 
 use super::Rights;
+use super::revocations::Revocations;
 use super::ticket::Scope;
 use crate::failure::{Failure, Result, ensure, failure, invalid};
 use crate::shares::Shares;
@@ -37,12 +38,20 @@ pub(crate) struct Logins {
     sessions: Mutex<Vec<([u8; 32], Instant, Secret)>>,
     key: [u8; 32],
     pub(crate) requests: Shares,
+    pub(crate) revocations: Arc<Revocations>,
 }
 
 impl Logins {
     pub(crate) fn new(gate: Arc<Gate>, cluster_id: String) -> Self {
         let requests = Shares::new(REQUESTS_PER_SUBJECT_MAX.min(gate.config.connections_max.div_ceil(4)));
-        Self { gate, cluster_id, sessions: Mutex::default(), key: random(), requests }
+        Self {
+            gate,
+            cluster_id,
+            sessions: Mutex::default(),
+            key: random(),
+            requests,
+            revocations: Arc::new(Revocations::new()),
+        }
     }
 
     /// Returns the rights of a request. `ticket` is from its address.
@@ -59,6 +68,12 @@ impl Logins {
             rights.held = (share, origin.socket.as_ref().map(|socket| Arc::clone(&socket.ticket_calls)));
             return Ok(rights);
         }
+        ensure!(
+            !origin.is_of_page_port,
+            403,
+            ClusterAuthorizationFailed,
+            "the port for pages accepts only tickets; other callers use the main port"
+        );
         let has_none = header.is_none() && origin.certificate.is_none() && origin.certificate_fault.is_none();
         let caller = match of("basic") {
             Some(encoded) => Box::pin(self.basic(encoded, from)).await?,
@@ -83,8 +98,10 @@ impl Logins {
             AuthenticationFailed,
             "this is not a ticket; a token belongs into the header Authorization"
         );
-        let (issuer, scope) = self.gate.redeem_ticket(&self.cluster_id, ticket, from.0, from.1)?;
-        Ok(self.rights(issuer, Some(serde_json::from_slice(scope.as_bytes()).map_err(invalid)?), from))
+        let (issuer, conditions) = self.gate.redeem_ticket(&self.cluster_id, ticket, from.0, from.1)?;
+        let mut scope: Scope = serde_json::from_str(&conditions.scope).map_err(invalid)?;
+        scope.revocable_from = conditions.revocable_from;
+        Ok(self.rights(issuer, Some(scope), from))
     }
 
     fn rights(&self, caller: Authenticated, ticket: Option<Scope>, (origin, call): From<'_>) -> Rights {
@@ -93,7 +110,8 @@ impl Logins {
         }
         let access = Access::new(&self.gate, caller.clone(), Some(origin.address), call);
         ticket.iter().for_each(|scope| access.name_subject(&scope.subject));
-        Rights { gate: Arc::clone(&self.gate), caller, access, ticket, held: (None, None) }
+        let revocations = Arc::clone(&self.revocations);
+        Rights { gate: Arc::clone(&self.gate), caller, access, ticket, revocations, held: (None, None) }
     }
 
     async fn basic(&self, encoded: &str, from: From<'_>) -> Result<Authenticated> {

@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::Value;
 use tidelog_broker::access::permission::{ReadTopic, WriteTopic};
+use tidelog_broker::access::ticket::Conditions;
 use tidelog_broker::clock::{after, now_ms};
 use tidelog_client::TopicName;
 use tidelog_link::headers::{SENDER, is_interpreted};
@@ -16,6 +17,7 @@ use tokio::time::Instant;
 use super::login::Logins;
 use super::{Rights, on_topic, topic_name};
 use crate::failure::{Result, ensure, invalid};
+use crate::json::parse;
 use crate::query::duration;
 use crate::selection::Selection;
 
@@ -35,6 +37,9 @@ pub(crate) struct Scope {
     pub(crate) subject: String,
     lifetime: Option<String>,
     grants: Vec<Grant>,
+    /// See [`Conditions::revocable_from`].
+    #[serde(skip)]
+    pub(super) revocable_from: u64,
 }
 
 #[derive(Default, Deserialize)]
@@ -54,15 +59,13 @@ pub(crate) struct WriteRates(Mutex<HashMap<String, Instant>>);
 
 impl Logins {
     /// Returns a ticket for the scope in `body`, and its expiry.
-    pub(crate) fn issue(&self, issuer: &Rights, body: &[u8]) -> Result<(String, i64)> {
-        let (access, scope) = (issuer.full()?, serde_json::from_slice::<Scope>(body).map_err(invalid)?);
+    pub(crate) fn issue(&self, issuer: &Rights, body: &[u8], revocable_from: u64) -> Result<(String, i64)> {
+        let access = issuer.full()?;
+        let scope: Scope = parse(body)?;
         let json: Value = serde_json::from_slice(body).map_err(invalid)?;
         let lifetime = duration("lifetime", scope.lifetime.as_deref().unwrap_or("10m"), LIFETIME_MAX)?;
         ensure!(lifetime >= Duration::from_secs(1), "lifetime must be at least 1s");
-        ensure!(
-            (1..=SUBJECT_BYTES_MAX).contains(&scope.subject.len()),
-            "subject must have 1 to {SUBJECT_BYTES_MAX} bytes"
-        );
+        check_subject(&scope.subject)?;
         let is_list = json["grants"].as_array().is_some_and(|all| !all.is_empty() && all.iter().all(Value::is_object));
         ensure!(is_list, "grants must be a list of one or more objects");
         ensure!(
@@ -82,7 +85,8 @@ impl Logins {
             grant.read.then(|| on_topic::<ReadTopic>(access, &topic)).transpose()?;
             grant.write.then(|| on_topic::<WriteTopic>(access, &topic)).transpose()?;
         }
-        Ok(issuer.gate.issue_ticket(&self.cluster_id, &issuer.caller, after(now_ms(), lifetime), json.to_string())?)
+        let conditions = Conditions { scope: json.to_string(), revocable_from };
+        Ok(issuer.gate.issue_ticket(&self.cluster_id, &issuer.caller, after(now_ms(), lifetime), conditions)?)
     }
 }
 
@@ -168,6 +172,11 @@ impl WriteRates {
         *spent_until = next;
         Ok(())
     }
+}
+
+pub(crate) fn check_subject(subject: &str) -> Result<()> {
+    ensure!((1..=SUBJECT_BYTES_MAX).contains(&subject.len()), "subject must have 1 to {SUBJECT_BYTES_MAX} bytes");
+    Ok(())
 }
 
 fn check(is_granted: bool, what: std::fmt::Arguments<'_>) -> Result<()> {

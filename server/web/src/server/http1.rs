@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use http::{Request, Response, Version};
+use http::{Method, Request, Response, Version};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -21,9 +21,11 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 use tonic::body::Body;
 
+use super::half_close::{Connection, EndingBody, InputEnd};
 use super::{Server, socket};
 use crate::api::reply::{self, Content, Reply, WithHeader};
-use crate::failure::failure;
+use crate::api::tokens;
+use crate::failure::{self, ensure};
 use crate::streams::subscription::Subscription;
 use crate::text::{CHUNK_BYTES_MAX, Text};
 
@@ -46,6 +48,7 @@ struct Exchange<'a> {
     /// A reply that needs the connection.
     last: Mutex<Option<Reply>>,
     has_last: Notify,
+    input_end: InputEnd,
 }
 
 pub(super) async fn serve(server: Arc<Server>, stream: Stream, origin: Arc<Origin>) {
@@ -62,8 +65,21 @@ pub(super) async fn serve(server: Arc<Server>, stream: Stream, origin: Arc<Origi
 /// Serves requests until a reply needs the connection. Sends its head, and returns it with the bytes that were read ahead.
 async fn serve_requests(server: &Server, stream: Stream, origin: &Origin) -> Option<(Stream, Vec<u8>, Reply)> {
     let idle_since = Mutex::new(Some(Instant::now()));
-    let exchange = &Exchange { server, origin, idle_since, last: Mutex::default(), has_last: Notify::new() };
-    let service = service_fn(|request| exchange.respond(request).map(Ok::<_, Infallible>).boxed());
+    let exchange = &Exchange {
+        server,
+        origin,
+        idle_since,
+        last: Mutex::default(),
+        has_last: Notify::new(),
+        input_end: InputEnd::default(),
+    };
+    let service = service_fn(|request| {
+        if is_write(&request) {
+            exchange.input_end.hide();
+        }
+        exchange.respond(request).map(Ok::<_, Infallible>).boxed()
+    });
+    let stream = Connection { stream, end: exchange.input_end.clone() };
     let mut connection =
         http1::Builder::new().max_buf_size(BUFFER_BYTES).serve_connection(TokioIo::new(stream), service);
     let (mut stopping, mut is_stopping) = (server.home.stopping.subscribe(), false);
@@ -81,7 +97,9 @@ async fn serve_requests(server: &Server, stream: Stream, origin: &Origin) -> Opt
         }
     }
     let (parts, mut reply) = (connection.into_parts(), exchange.last.lock().take()?);
-    let (mut stream, mut head) = (parts.io.into_inner(), format!("{:?} {}\r\n", reply.version(), reply.status()));
+    let mut stream = parts.io.into_inner().stream;
+    let date = jiff::Timestamp::now().strftime("%a, %d %b %Y %H:%M:%S GMT").to_string();
+    let mut head = format!("{:?} {}\r\ndate: {date}\r\n", reply.version(), reply.status());
     for (name, value) in &std::mem::take(reply.headers_mut()) {
         let _ = write!(head, "{name}: {}\r\n", value.to_str().ok()?);
     }
@@ -92,18 +110,19 @@ async fn serve_requests(server: &Server, stream: Stream, origin: &Origin) -> Opt
 impl Exchange<'_> {
     async fn respond(&self, request: Request<Incoming>) -> Response<Text> {
         *self.idle_since.lock() = None;
-        let (version, address) = (request.version(), request.uri().path_and_query().map_or("", |it| it.as_str()));
-        let header_bytes: usize = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
-        let mut reply = if address.len() + header_bytes > HEADER_BYTES_MAX as usize {
-            self.server.count(431);
-            reply::error(&failure!(431, InvalidRequest, "the address and the headers have more than 16 KiB"))
-        } else if address.starts_with(PATH) {
-            self.server.respond(self.origin, request.map(Body::new)).await
+        let version = request.version();
+        let mut reply = if let Err(failure) = check_head(&request) {
+            self.server.count(failure.status);
+            reply::error(&failure)
+        } else if request.uri().path().starts_with(PATH) || self.origin.is_of_page_port {
+            let request = request.map(|body| Body::new(EndingBody { body, end: self.input_end.clone() }));
+            self.server.respond(self.origin, request).await
         } else {
             let text = Content::Whole(((self.server.signpost)(request.headers()) + API_HINT).into());
             reply::new(400, text).with("content-type", "text/plain; charset=utf-8").with("connection", "close")
         };
         *self.idle_since.lock() = Some(Instant::now());
+        self.input_end.show();
         *reply.version_mut() = version;
         *self.last.lock() = Some(match reply.body_mut() {
             Content::Whole(text) => {
@@ -118,6 +137,36 @@ impl Exchange<'_> {
         self.has_last.notify_one();
         std::future::pending().await
     }
+}
+
+/// Checks whether a request is worth finishing without its client.
+fn is_write(request: &Request<Incoming>) -> bool {
+    request.method() == Method::POST && !request.uri().path().trim_end_matches(".json").ends_with("/receive")
+}
+
+/// Checks the size of a request's head, and the rules of RFC 9112 that hyper leaves to the server.
+fn check_head(request: &Request<Incoming>) -> failure::Result<()> {
+    let headers = request.headers();
+    let address = request.uri().path_and_query().map_or("", |it| it.as_str());
+    let header_bytes: usize = headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
+    ensure!(
+        address.len() + header_bytes <= HEADER_BYTES_MAX as usize,
+        431,
+        InvalidRequest,
+        "the address and the headers have more than 16 KiB"
+    );
+    let host_count = headers.get_all("host").iter().count();
+    ensure!(
+        host_count == 1 || host_count == 0 && request.version() == Version::HTTP_10,
+        "a request needs one header Host"
+    );
+    ensure!(
+        tokens(headers, "transfer-encoding").iter().all(|coding| coding == "chunked"),
+        501,
+        InvalidRequest,
+        "the only transfer coding is chunked; for compression, use Content-Encoding: gzip"
+    );
+    Ok(())
 }
 
 async fn send_events(

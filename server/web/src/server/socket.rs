@@ -1,8 +1,10 @@
 //! Serves a WebSocket. One task runs its commands in order; each subscription and each unanswered write has another.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use futures_util::stream::{SplitStream, StreamExt};
 use serde::Deserialize;
 use serde_json::Value;
@@ -12,6 +14,7 @@ use tidelog_broker::clock::now_ms;
 use tidelog_broker::connections::ByteStream;
 use tidelog_broker::connections::origin::Origin;
 use tidelog_link::Counted;
+use tidelog_log::LogIdentity;
 use tidelog_proto::record_json;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::{sleep, timeout};
@@ -21,11 +24,13 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 
 use super::Server;
 use super::output::{FRAME_BYTES_MAX, Output, Socket, message};
-use crate::api::write::place;
+use crate::api::write::Accepted;
 use crate::api::{Api, SOCKET};
 use crate::cluster::Task;
+use crate::cluster::history::LAST_MAX;
 use crate::cursor::{Start, clock};
 use crate::failure::{Failure, Result, ensure, failure, invalid};
+use crate::json::parse;
 use crate::rights::ticket::WRITE_BYTES_MAX;
 use crate::rights::{Rights, topic_name};
 use crate::selection::Selection;
@@ -46,14 +51,16 @@ const PONG_TIMEOUT: Duration = Duration::from_secs(34);
 #[serde(default, deny_unknown_fields, expecting = "a command")]
 struct Command<'a> {
     r#type: String,
-    id: Option<String>,
+    id: Value,
     topic: String,
     keys: Option<Vec<String>>,
     prefix: Option<String>,
     partition: Option<u32>,
     filter: Option<String>,
     from: Option<String>,
+    last: Option<u32>,
     presence: bool,
+    idempotency_key: Option<String>,
     #[serde(borrow)]
     record: Option<&'a RawValue>,
     ticket: Option<String>,
@@ -62,7 +69,7 @@ struct Command<'a> {
 /// Finds the ID of a command that is otherwise invalid.
 #[derive(Deserialize)]
 struct Named {
-    id: String,
+    id: Value,
 }
 
 struct Session<'a> {
@@ -74,6 +81,10 @@ struct Session<'a> {
     /// The topics of subscriptions that may still look for their start. Each channel closes once it is found.
     opening: Vec<(String, oneshot::Sender<()>)>,
     writes: Arc<Semaphore>,
+    /// The latest write to each partition, while the unanswered writes are idempotent. Each channel closes with its answer.
+    idempotent: HashMap<LogIdentity, oneshot::Receiver<()>>,
+    /// The code with which the socket closes after an invalid frame.
+    invalid_code: CloseCode,
 }
 
 pub(super) async fn serve(
@@ -92,7 +103,16 @@ pub(super) async fn serve(
     let output = Arc::new(Output::new(Arc::clone(&server), origin, sink));
     // The first rights count the socket for its subject, so they outlast a renewal of the ticket.
     let (current, writes) = (watch::Sender::new(Arc::clone(&rights)), Arc::new(Semaphore::new(WRITES_MAX as usize)));
-    let mut session = Session { api, output, rights: current, subscriptions: Vec::new(), opening: Vec::new(), writes };
+    let mut session = Session {
+        api,
+        output,
+        rights: current,
+        subscriptions: Vec::new(),
+        opening: Vec::new(),
+        writes,
+        idempotent: HashMap::new(),
+        invalid_code: CloseCode::Protocol,
+    };
     if let Err(failure) = session.run(&mut input).await {
         Box::pin(session.close(&failure)).await;
     }
@@ -129,7 +149,11 @@ impl Session<'_> {
                 Some(Err(Error::Capacity(_))) => {
                     return Err(failure!(413, BatchTooLarge, "a message has at most 1 MiB, or 128 KiB with a ticket"));
                 }
-                Some(Err(error @ (Error::Protocol(_) | Error::Utf8(_)))) => return Err(invalid(error)),
+                Some(Err(error @ Error::Protocol(_))) => return Err(invalid(error)),
+                Some(Err(error @ Error::Utf8(_))) => {
+                    self.invalid_code = CloseCode::Invalid;
+                    return Err(invalid(error));
+                }
                 Some(Err(_)) | None => return Ok(()),
             }
         }
@@ -139,7 +163,7 @@ impl Session<'_> {
         self.subscriptions.clear();
         drop(self.writes.acquire_many(WRITES_MAX).await);
         let code = match failure.status {
-            400 => CloseCode::Protocol,
+            400 => self.invalid_code,
             413 => CloseCode::Size,
             503 => CloseCode::Restart,
             _ => CloseCode::Policy,
@@ -153,24 +177,32 @@ impl Session<'_> {
     }
 
     async fn answer(&mut self, text: &[u8]) {
-        let command = serde_json::from_slice::<Command<'_>>(text);
-        let id =
-            command.as_ref().map_or_else(|_| Some(serde_json::from_slice::<Named>(text).ok()?.id), |it| it.id.clone());
-        let id = Value::from(id.filter(|id| id.len() <= ID_BYTES_MAX)).to_string();
-        if let Err(failure) = async { self.execute(&id, command.map_err(invalid)?).await }.await {
+        let command = parse::<Command<'_>>(text);
+        let id = match &command {
+            Ok(command) => command.id.clone(),
+            Err(_) => serde_json::from_slice::<Named>(text).map(|named| named.id).unwrap_or_default(),
+        };
+        let is_valid = id.is_i64() || id.as_str().is_some_and(|id| id.len() <= ID_BYTES_MAX);
+        let id = if is_valid { id } else { Value::Null }.to_string();
+        if let Err(failure) = async { self.execute(&id, command?).await }.await {
             self.output.answer(&id, Err(failure)).await;
         }
     }
 
     async fn execute(&mut self, id: &str, command: Command<'_>) -> Result<()> {
-        ensure!(id != "null", "a command needs an id: a text of at most {ID_BYTES_MAX} bytes");
-        let Command { keys, prefix, partition, filter, from, presence, .. } = &command;
-        let selects = keys.is_some() || partition.is_some() || *presence || [prefix, filter, from] != [&None; 3];
+        ensure!(id != "null", "a command needs an id: a whole number, or a text of at most {ID_BYTES_MAX} bytes");
+        let Command { keys, prefix, partition, filter, from, last, presence, idempotency_key, .. } = &command;
+        ensure!(idempotency_key.is_none() || command.r#type == "publish", "only publish takes an idempotency_key");
+        let selects = keys.is_some()
+            || partition.is_some()
+            || last.is_some()
+            || *presence
+            || [prefix, filter, from] != [&None; 3];
         let rights = Arc::clone(&self.rights.borrow());
         match (&*command.r#type, selects, command.record, &command.ticket) {
             ("subscribe", _, None, None) => return self.subscribe(id, &rights, command).await,
             ("publish", false, Some(record), None) => {
-                return self.publish(id, &rights, &command.topic, record.get()).await;
+                return self.publish(id, &rights, &command.topic, record.get(), idempotency_key.as_deref()).await;
             }
             ("unsubscribe", false, None, None) => {
                 ensure!(self.unsubscribe(id).await, 404, ResourceNotFound, "there is no subscription {id}");
@@ -179,6 +211,7 @@ impl Session<'_> {
                 let new = self.api.logins.redeem(ticket, (&self.output.origin, SOCKET))?;
                 let is_same = (new.subject(), new.user()) == (rights.subject(), rights.user());
                 ensure!(is_same, 403, ClusterAuthorizationFailed, "the ticket has another subject or issuer");
+                new.check_unrevoked()?;
                 self.rights.send_replace(Arc::new(new));
             }
             _ => {
@@ -192,7 +225,7 @@ impl Session<'_> {
     }
 
     async fn subscribe(&mut self, id: &str, rights: &Rights, command: Command<'_>) -> Result<()> {
-        let Command { topic, keys, prefix, partition, filter, from, presence: has_presence, .. } = command;
+        let Command { topic, keys, prefix, partition, filter, from, last, presence: has_presence, .. } = command;
         rights.count_request()?;
         self.subscriptions.retain(|(_, task)| !task.0.is_finished());
         let others = self.subscriptions.iter().filter(|(other, _)| other != id).count();
@@ -201,11 +234,14 @@ impl Session<'_> {
             keys.as_ref().is_none_or(|keys| !keys.is_empty()) || prefix.is_some(),
             "keys is empty; for the whole topic, leave it out"
         );
+        ensure!(last.is_none() || from.is_none(), "last and from exclude each other");
+        ensure!(last.is_none_or(|count| (1..=LAST_MAX).contains(&count)), "last must be from 1 to {LAST_MAX}");
         let selection = Selection::new(keys.unwrap_or_default(), prefix, partition, filter)?;
         let wanted = Wanted {
             topic: topic_name(&topic)?,
             selection,
             start: Start::parse(from.as_deref().unwrap_or("end"))?,
+            last,
             has_presence,
         };
         // The answer parts the events of a replaced subscription from the new ones.
@@ -244,7 +280,16 @@ impl Session<'_> {
         true
     }
 
-    async fn publish(&mut self, id: &str, rights: &Rights, topic: &str, record: &str) -> Result<()> {
+    async fn publish(&mut self, id: &str, rights: &Rights, topic: &str, record: &str, key: Option<&str>) -> Result<()> {
+        if let Some(key) = key {
+            ensure!(!key.is_empty(), "idempotency_key is empty");
+            self.api.cluster.check_fourth_version("idempotency_key")?;
+        }
+        // Idempotent writes take another way to the leader than the others, and neither kind may overtake.
+        if key.is_some() == self.idempotent.is_empty() {
+            drop(self.writes.acquire_many(WRITES_MAX).await);
+            self.idempotent.clear();
+        }
         // An earlier subscription from the end must get this record.
         for (_, opened) in self.opening.iter_mut().filter(|(other, _)| other == topic) {
             opened.closed().await;
@@ -259,10 +304,20 @@ impl Session<'_> {
             "a ticket writes at most {WRITE_BYTES_MAX} bytes at once"
         );
         let record = record_json::read(record.as_bytes(), true, clock).map_err(|error| invalid(error).at(&"record"))?;
-        let (delivery, output, id) =
-            (self.api.send_one(rights, &permit, record).await?, Arc::clone(&self.output), id.to_owned());
+        let accepted = self.api.accept_one(rights, &permit, record, key.map(str::as_bytes)).await?;
+        let (unanswered, answered) = oneshot::channel();
+        let earlier = match &accepted {
+            Accepted::Once(write) => self.idempotent.insert(write.first_partition(), answered),
+            Accepted::Sent(_) => None,
+        };
+        self.idempotent.retain(|_, answered| answered.try_recv() == Err(oneshot::error::TryRecvError::Empty));
+        let cluster = Arc::clone(&self.api.cluster);
+        let output = Arc::clone(&self.output);
+        let id = id.to_owned();
         self.api.cluster.home.spawn_for_client(async move {
-            output.answer(&id, delivery.await.map(|stored| place(&stored)).map_err(Failure::from)).await;
+            OptionFuture::from(earlier).await;
+            output.answer(&id, accepted.result(&cluster).await.map(|stored| stored.json())).await;
+            drop(unanswered);
             drop(turn);
         });
         Ok(())

@@ -3,6 +3,8 @@
 //! A feed repairs nothing. When its topic changes or its reader fails, it ends, and each stream resumes by its cursor.
 
 use std::collections::HashMap;
+use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,13 +19,17 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
 use super::Streams;
 use super::inbox::{Event, Inbox, Interruption};
 use crate::cluster::encoded::EncodedRecords;
+use crate::cluster::key_index::Indexer;
 use crate::cluster::locate::Range;
-use crate::cluster::page::{bytes_of, unreadable};
+use crate::cluster::reader::{bytes_of, unreadable};
 use crate::cursor::Cursor;
 use crate::failure::{Result, unavailable};
 use crate::selection::Selection;
 
 const TICK: Duration = Duration::from_secs(5);
+
+/// Streams learn of a transaction that stays open for this long.
+const HELD_TIME: Duration = Duration::from_secs(1);
 
 /// The ticks between keep-alives, and those after which a feed without streams or without leaders ends.
 const TICKS: u32 = 3;
@@ -62,6 +68,8 @@ struct State {
     /// The lengths of the prefixes that have been in use, ascending.
     prefix_lengths: Vec<usize>,
     bytes_since_cursor: usize,
+    /// Whether the subscribers were told that a transaction holds records back.
+    is_held: bool,
 }
 
 impl Streams {
@@ -78,6 +86,9 @@ impl Streams {
         });
         let mut state = feed.state.lock();
         state.change_lists(&subscriber.selection, &|list| list.push(Arc::clone(subscriber)));
+        if state.is_held {
+            subscriber.inbox.push(&held_event(true));
+        }
         range.end = range.end.merged(&Cursor::new(topic.id, state.offsets.clone()));
         Attachment(Arc::clone(&feed), Arc::clone(subscriber))
     }
@@ -99,10 +110,14 @@ impl Streams {
         let (mut metadata, mut reader) = (cluster.metadata.clone(), cluster.reader(&feed.permit, &from, None).await?);
         let (mut timer, mut ticks, mut unused, mut leaderless) = (interval_at(Instant::now() + TICK, TICK), 0, 0, 0);
         timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut indexers: Vec<_> =
+            (0..).zip(&from).map(|(partition, start)| cluster.indexer(&feed.topic, partition, *start)).collect();
+        let mut holds = pin!(self.report_holds(feed));
         while cluster.is_current(&feed.topic) && unused < TICKS {
             tokio::select! {
                 biased;
                 Ok(()) = metadata.changed() => {}
+                never = &mut holds => match never {},
                 _ = timer.tick() => {
                     unused = if feed.state.lock().all.is_empty() { unused + 1 } else { 0 };
                     leaderless = if cluster.reaches(&feed.topic) { 0 } else { leaderless + 1 };
@@ -117,7 +132,8 @@ impl Streams {
                     }
                 }
                 batch = reader.next_batch() => {
-                    feed.deliver(&cluster.encoded, &batch.ok_or_else(|| unavailable("the reader has ended"))??).await?;
+                    let batch = batch.ok_or_else(|| unavailable("the reader has ended"))??;
+                    feed.deliver(&cluster.encoded, &batch, &mut indexers[batch.partition().get() as usize]).await?;
                     if feed.state.lock().bytes_since_cursor > CURSOR_BYTES {
                         feed.send_cursor(&reader);
                     }
@@ -126,19 +142,43 @@ impl Streams {
         }
         Ok(Interruption::FeedEnded)
     }
+
+    /// Tells the subscribers when an open transaction begins and ceases to hold records back.
+    async fn report_holds(&self, feed: &Feed) -> Infallible {
+        let mut earlier = Vec::new();
+        loop {
+            // The feed notices a missing leader by itself.
+            if let Ok(held) = self.cluster.held_offsets(&feed.topic).await {
+                let is_held = held.iter().zip(&earlier).any(|(now, before)| now.is_some() && now == before);
+                let mut state = feed.state.lock();
+                if std::mem::replace(&mut state.is_held, is_held) != is_held {
+                    let event = held_event(is_held);
+                    state.all.iter().for_each(|subscriber| subscriber.inbox.push(&event));
+                }
+                earlier = held;
+            }
+            sleep(if earlier.iter().any(Option::is_some) { HELD_TIME } else { TICK }).await;
+        }
+    }
+}
+
+fn held_event(is_held: bool) -> Arc<Event> {
+    Event::new("held", format!(r#"{{"held":{is_held}}}"#), None)
 }
 
 impl Feed {
-    async fn deliver(&self, encoded: &EncodedRecords, batch: &ConsumedBatch) -> Result<()> {
+    async fn deliver(&self, encoded: &EncodedRecords, batch: &ConsumedBatch, indexer: &mut Indexer<'_>) -> Result<()> {
         let (records, mut work) = (batch.records().map_err(unreadable)?, 0);
         for record in records.views() {
             let record = record.map_err(unreadable)?;
+            indexer.add(&record);
             work += 1 + self.state.lock().deliver(encoded, &self.topic, batch.partition().get(), &record);
             if work >= TURN {
                 work = 0;
                 tokio::task::yield_now().await;
             }
         }
+        indexer.end_batch(batch.next_offset().get());
         Ok(())
     }
 

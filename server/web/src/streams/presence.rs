@@ -1,4 +1,4 @@
-//! Follows and writes `__presence`.
+//! Follows and writes `__presence`, which holds the visitors of each room and the revocations of tickets.
 //!
 //! Each broker writes the difference between its streams and its stored entries. That also repairs a failed write, the
 //! entries from before a restart, and those that the leader of the topic has removed while the broker seemed lost.
@@ -26,11 +26,15 @@ use crate::cluster::{Cluster, PATIENCE};
 use crate::cursor::Start;
 use crate::failure::{Failure, Result, ensure, unavailable};
 use crate::rights::on_topic;
+use crate::rights::revocations::Revocations;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// A broker that is offline for this long loses its entries. Its clients have moved by then.
 const OFFLINE: Duration = Duration::from_secs(10);
+
+/// How long a new ticket waits for the latest revocations.
+const ISSUE_DELAY_MAX: Duration = Duration::from_secs(2);
 
 const KEY_BYTES_MAX: usize = 256;
 const WRITTEN_TOGETHER_MAX: usize = 10_000;
@@ -42,9 +46,10 @@ const CONFIGS: [(&str, &str); 4] = [
     ("segment_bytes", "16777216"),
 ];
 
-pub(super) struct Presence {
+pub(crate) struct Presence {
     cluster: Arc<Cluster>,
     rooms: Mutex<Rooms>,
+    revocations: Arc<Revocations>,
     /// The offset after the last applied record.
     applied: watch::Sender<u64>,
     /// Set once the broker has read the topic to its end.
@@ -62,9 +67,16 @@ pub(super) struct Visit {
 }
 
 impl Presence {
-    pub(super) fn start(cluster: &Arc<Cluster>) -> Arc<Self> {
-        let (rooms, applied, ready, entered, failures) = Default::default();
-        let presence = Arc::new(Self { cluster: Arc::clone(cluster), rooms, applied, ready, entered, failures });
+    pub(super) fn start(cluster: &Arc<Cluster>, revocations: Arc<Revocations>) -> Arc<Self> {
+        let presence = Arc::new(Self {
+            cluster: Arc::clone(cluster),
+            rooms: Mutex::default(),
+            revocations,
+            applied: watch::Sender::new(0),
+            ready: OnceLock::new(),
+            entered: Notify::new(),
+            failures: Attempts::default(),
+        });
         cluster.home.spawn(Arc::clone(&presence).follow());
         cluster.home.spawn(Arc::clone(&presence).reconcile());
         presence
@@ -83,20 +95,56 @@ impl Presence {
             keys.iter().all(|key| key.len() <= KEY_BYTES_MAX),
             "with presence, a key has at most {KEY_BYTES_MAX} bytes"
         );
-        if self.ready.get().is_none() {
-            self.cluster.check_version("presence")?;
-            if self.cluster.metadata.borrow().topic_by_name(&name()).is_none() {
-                timeout(PATIENCE, create_internal(node, name(), &CONFIGS)).await??;
-                timeout(PATIENCE, created(node)).await?;
-            }
-            self.catch_up().await?;
-        }
+        self.cluster.check_version("presence")?;
+        self.open().await?;
         if let Some(subject) = subject {
             entries.extend(keys.iter().map(|key| entry(node.config.node_id.get(), topic.as_str(), key, subject)));
             self.rooms.lock().enter(subject, &entries)?;
             self.entered.notify_one();
         }
         Ok(Visit { presence: Arc::clone(self), topic, subscriber: Arc::clone(subscriber), entries })
+    }
+
+    /// Revokes the tickets that an issuer has made for a subject. Returns once this broker refuses them.
+    pub(crate) async fn revoke(&self, issuer: &str, subject: &str) -> Result<()> {
+        self.cluster.check_fourth_version("revoking tickets")?;
+        self.open().await?;
+        let key = self.revocations.new_key(issuer, subject, self.cluster.node().clock().now_ms())?;
+        self.write(&[(key, true)]).await
+    }
+
+    /// Waits until the broker knows the revocations from before its start.
+    pub(crate) async fn load_revocations(&self) -> Result<()> {
+        if self.ready.get().is_some() || !self.exists() || !self.cluster.node().plane.has_fourth_version() {
+            return Ok(());
+        }
+        Box::pin(self.catch_up()).await.map_err(|failure| failure.at(&"this broker cannot read the revoked tickets"))
+    }
+
+    /// Returns the offset from which revocations apply to a new ticket.
+    pub(crate) async fn revocations_end(&self) -> u64 {
+        let topic = self.cluster.metadata.borrow().topic_by_name(&name()).cloned();
+        if topic.is_some_and(|topic| self.cluster.leader(&topic, 0).is_ok()) {
+            // If this fails, the ticket only counts as older than it is.
+            drop(timeout(ISSUE_DELAY_MAX, self.catch_up()).await);
+        }
+        *self.applied.borrow()
+    }
+
+    fn exists(&self) -> bool {
+        self.cluster.metadata.borrow().topic_by_name(&name()).is_some()
+    }
+
+    /// Creates the topic if it is missing, and waits until the broker has read it once.
+    async fn open(&self) -> Result<()> {
+        if self.ready.get().is_some() {
+            return Ok(());
+        }
+        if !self.exists() {
+            timeout(PATIENCE, create_internal(self.cluster.node(), name(), &CONFIGS)).await??;
+            timeout(PATIENCE, created(self.cluster.node())).await?;
+        }
+        self.catch_up().await
     }
 
     fn permit<P: Permission<Target = NamedTopic>>(&self) -> Result<Permit<P>> {
@@ -126,7 +174,9 @@ impl Presence {
             // The position also moves without a record, over a compacted end of the log.
             if let Ok(record) = timeout(INTERVAL, reader.next()).await {
                 let record = record.ok_or_else(|| unavailable("the reader has ended"))??;
-                self.rooms.lock().apply(&record.key.unwrap_or_default(), record.value.is_some());
+                let key = record.key.unwrap_or_default();
+                self.rooms.lock().apply(&key, record.value.is_some());
+                self.revocations.apply(&key, record.offset.get(), record.value.is_some());
             }
             reader.position(PRESENCE_TOPIC, 0).map_err(unavailable)?.map(|next| self.applied.send_replace(next.get()));
         }
@@ -154,7 +204,11 @@ impl Presence {
                 true => now - started > LINGER,
                 false => leads && since(&last_up, id).is_none_or(|up| now - up >= OFFLINE),
             };
-            let changes = self.rooms.lock().differences(&sweeps);
+            let mut changes = self.rooms.lock().differences(&sweeps);
+            if leads {
+                let expired = self.revocations.expired_keys(node.clock().earliest_ms());
+                changes.extend(expired.into_iter().map(|key| (key, false)));
+            }
             self.cluster.metrics.presences.set(self.rooms.lock().own_count().try_into().unwrap_or(i64::MAX));
             // A round looks at all entries, so rounds take at most a twentieth of the time.
             let pause = INTERVAL.min(now.elapsed() * 20);

@@ -12,10 +12,11 @@ use serde_json::json;
 use tidelog_broker::access::permission::ReadTopic;
 use tidelog_broker::access::permit::Permit;
 use tidelog_broker::access::quota::{Rate, Wait};
-use tidelog_client::TopicName;
+use tidelog_client::{RecordView, TopicName};
 use tidelog_link::Counted;
+use tidelog_raft::metadata::Topic;
 use tokio::sync::{OwnedSemaphorePermit, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::feed::{Attachment, Subscriber};
 use super::inbox::{Event, Inbox, Interruption};
@@ -25,15 +26,17 @@ use crate::cluster::locate::Range;
 use crate::cluster::page::PageRoom;
 use crate::cluster::{Cluster, Retries, Task};
 use crate::cursor::{Cursor, Start};
-use crate::failure::{Failure, Result, ensure, failure};
+use crate::failure::{Failure, Result, ensure};
 use crate::rights::Rights;
 use crate::selection::Selection;
 
 /// How many seconds a stream waits for its quota, or for memory, before it sends a keep-alive.
 const THROTTLED_SECONDS: u32 = 15;
 
-/// How much of other keys a page with a ticket may make the broker read, before its stream is live.
-const SKIPPED_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Once the broker has read this much of other keys for a stream with a ticket, it pauses after each page for as long as
+/// that has taken, up to the maximum.
+const UNPACED_BYTES_MAX: usize = 64 * 1024 * 1024;
+const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Events, each with the stream's cursor after it.
 pub(crate) type Events = Vec<(Arc<Event>, Arc<Cursor>)>;
@@ -43,6 +46,8 @@ pub(crate) struct Wanted {
     pub(crate) topic: TopicName,
     pub(crate) selection: Selection,
     pub(crate) start: Start,
+    /// If set, the stream begins with this many of the latest selected records, instead of at `start`.
+    pub(crate) last: Option<u32>,
     pub(crate) has_presence: bool,
 }
 
@@ -73,7 +78,8 @@ impl Streams {
         mut rights: watch::Receiver<Arc<Rights>>,
         wanted: Wanted,
     ) -> Result<Box<Subscription>> {
-        let (Wanted { topic, selection, start, has_presence }, cluster) = (wanted, &self.cluster);
+        let Wanted { topic, selection, start, last, has_presence } = wanted;
+        let cluster = &self.cluster;
         let first = Arc::clone(&rights.borrow_and_update());
         let permit = first.read(&topic, &selection, has_presence)?;
         let max = STREAMS_PER_CONNECTION * cluster.node().config.connections_max;
@@ -85,7 +91,18 @@ impl Streams {
         );
         let share = first.take_share(&self.of_subjects, "streams")?;
         let counted = Counted::new(&cluster.metrics.streams);
-        let located = cluster.locate(&permit, &start, selection.partition).await?;
+        let mut history_data = None;
+        let (range, gap) = if let Some(mut missing) = last {
+            let mut count = |_: &Topic, _, _: &RecordView<'_>| {
+                missing -= 1;
+                Ok(missing > 0)
+            };
+            let history = Box::pin(cluster.history(&permit, &selection, None, first.visitor(), &mut count)).await?;
+            history_data = Some(json!({ "before": history.before.as_deref().map(Cursor::text) }).to_string());
+            (history.range, None)
+        } else {
+            cluster.locate(&permit, &start, selection.partition).await?
+        };
         let (subscriber, mut visit) = (Arc::new(Subscriber { selection, inbox: Inbox::default() }), None);
         if has_presence {
             visit = Some(self.presence.visit(topic, first.subject(), &subscriber).await?);
@@ -97,7 +114,7 @@ impl Streams {
             rights: first,
             permit,
             subscriber,
-            range: located.0,
+            range,
             attachment: None,
             visit,
             ready: Vec::new(),
@@ -106,8 +123,11 @@ impl Streams {
             failure: None,
             _held: (cluster.spawn(guard), counted, share),
         });
-        subscription.attach(located.1);
+        subscription.attach(gap);
         subscription.emit("cursor", "{}".into());
+        if let Some(data) = history_data {
+            subscription.emit("history", data);
+        }
         Ok(subscription)
     }
 }
@@ -165,14 +185,7 @@ impl Subscription {
     /// Reads one page of the log, or makes the stream live.
     async fn catch_up(&mut self) -> Result<()> {
         let (retries, bytes_max) = (Retries::new(), self.rights.page_bytes_max());
-        if self.skipped_bytes >= Some(SKIPPED_BYTES_MAX) && !self.range.is_empty() {
-            self.range.cursor = self.range.cursor.merged(&self.range.end);
-            self.report_gap(&failure!(
-                410,
-                OffsetOutOfRange,
-                "the history has more than 64 MiB of other keys, so the rest of it is left out"
-            ));
-        }
+        let started = Instant::now();
         while !self.range.is_empty() {
             self.subscriber.inbox.check_open()?;
             let (topic, ready, mut bytes) = (Arc::clone(&self.range.topic), &mut self.ready, 0);
@@ -190,6 +203,9 @@ impl Subscription {
             {
                 Ok(skipped) => {
                     self.skipped_bytes = self.skipped_bytes.map(|before| before + skipped);
+                    if self.skipped_bytes > Some(UNPACED_BYTES_MAX) && !self.range.is_empty() {
+                        sleep(started.elapsed().min(PAUSE_MAX)).await;
+                    }
                     if self.ready.is_empty() {
                         self.emit("cursor", "{}".into());
                     }

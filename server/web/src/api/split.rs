@@ -1,0 +1,232 @@
+//! Splits the body of a write into records.
+
+use bytes::Bytes;
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use tidelog_proto::queue::MESSAGE_ID;
+use tidelog_proto::record_json::{self, JsonError, JsonRecord};
+use tokio::task::consume_budget;
+
+use super::{Call, body};
+use crate::cluster::write::bytes_of;
+use crate::cursor::clock;
+use crate::failure::{Failure, Result, ensure, invalid};
+use crate::query::Query;
+
+const RECORDS_MAX: usize = 100_000;
+const HEADERS_MAX: usize = 500_000;
+
+/// A value counts as at least this much of a body, because a line of two bytes takes far more as a record.
+const VALUE_BYTES_MIN: usize = 64;
+
+/// Each level of `key_field` parses a part of the value again.
+const KEY_FIELD_DEPTH_MAX: usize = 16;
+
+/// How a body holds its records.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Form {
+    /// The body is one value.
+    Whole,
+    /// Each line is a value.
+    Lines,
+    /// Each JSON text is a value, or an array of values.
+    Json,
+    /// Each JSON text describes a record.
+    RecordLines,
+    /// Each JSON text describes a record, or is an array of such descriptions.
+    RecordArray,
+}
+
+/// The records of a request.
+#[derive(Default)]
+pub(super) struct Records {
+    pub(super) records: Vec<JsonRecord>,
+    /// Where each record is in the body. Empty if the body is one value.
+    pub(super) places: Vec<Place>,
+}
+
+/// A line of a body, and an item of an array that begins in it. Both count from 1.
+#[derive(Clone, Copy)]
+pub(super) struct Place {
+    line: usize,
+    item: Option<usize>,
+}
+
+/// Collects the records of one body.
+pub(super) struct Splitter {
+    pub(super) form: Form,
+    key_field: Option<String>,
+    keeps_partitions: bool,
+    /// What the parameters add to each record.
+    common: JsonRecord,
+    found: Records,
+    header_count: usize,
+}
+
+impl Place {
+    pub(super) fn explain(self, failure: Failure) -> Failure {
+        match self.item {
+            Some(item) => failure.at(&format_args!("item {item} of the array in line {}", self.line)),
+            None => failure.at(&format_args!("line {}", self.line)),
+        }
+    }
+}
+
+impl Splitter {
+    /// Takes the parameters. `usual` is the form without `split`.
+    pub(super) fn new(query: &mut Query, usual: Form, common: JsonRecord) -> Result<Self> {
+        let form = match query.text("split")?.as_deref() {
+            None => usual,
+            Some("lines") => Form::Lines,
+            Some("json") => Form::Json,
+            Some(_) => return Err(invalid("split must be lines or json")),
+        };
+        let key_field = query.text("key_field")?;
+        let keeps_partitions = !query.flag("repartition")?;
+        let has_values = matches!(form, Form::Whole | Form::Lines | Form::Json);
+        ensure!(has_values || key_field.is_none(), "key_field needs values instead of records; add split=json");
+        ensure!(keeps_partitions || !has_values, "repartition needs records that name their partitions");
+        ensure!(
+            key_field.as_ref().is_none_or(|path| path.split('.').count() <= KEY_FIELD_DEPTH_MAX),
+            "key_field has at most {KEY_FIELD_DEPTH_MAX} parts"
+        );
+        ensure!(
+            form == Form::Whole || common.headers.iter().all(|(name, _)| name != MESSAGE_ID),
+            "a queue would drop all lines but one with this message_id; give each line the header {MESSAGE_ID}"
+        );
+        Ok(Self { form, key_field, keeps_partitions, common, found: Records::default(), header_count: 0 })
+    }
+
+    pub(super) async fn split(mut self, call: &mut Call<'_>, body: Bytes) -> Result<Records> {
+        match self.form {
+            Form::Whole => self.add(self.of_value(body)?)?,
+            Form::Lines => self.add_lines(call, &body).await?,
+            Form::Json | Form::RecordLines | Form::RecordArray => self.add_json(call, &body).await?,
+        }
+        ensure!(!self.found.records.is_empty(), "the body has no records");
+        Ok(self.found)
+    }
+
+    /// Adds each line that is not blank. Logs mix encodings, so a line may have any bytes.
+    async fn add_lines(&mut self, call: &mut Call<'_>, body: &Bytes) -> Result<()> {
+        body::check_plain(body)?;
+        let line_end = if body.ends_with(b"\r") && !body.contains(&b'\n') { b'\r' } else { b'\n' };
+        for (line, bytes) in (1..).zip(body.split(|byte| *byte == line_end)) {
+            let mut bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
+            while let Some(shorter) = bytes.strip_suffix(b"\r") {
+                bytes = shorter;
+            }
+            if !bytes.trim_ascii().is_empty() {
+                self.add_at(Place { line, item: None }, self.of_value(body.slice_ref(bytes)))?;
+            }
+            self.pay(call).await?;
+        }
+        Ok(())
+    }
+
+    /// Adds a series of JSON texts. Any white space or none may part them, since `curl -d` removes line breaks.
+    async fn add_json(&mut self, call: &mut Call<'_>, body: &Bytes) -> Result<()> {
+        let text = body::text(body)?;
+        let mut line = 1;
+        let mut counted = 0;
+        let mut series = serde_json::Deserializer::from_str(text).into_iter::<&RawValue>();
+        while let Some(json) = series.next() {
+            let json = json.map_err(|error| invalid(error).at(&"the body is not valid JSON"))?.get();
+            let start = series.byte_offset() - json.len();
+            line += text[counted..start].matches('\n').count();
+            counted = start;
+            if json.starts_with('[') && self.form != Form::RecordLines {
+                for (item, json) in (1..).zip(array_items(json)) {
+                    self.add_at(Place { line, item: Some(item) }, self.of_json(body, json))?;
+                    self.pay(call).await?;
+                }
+            } else {
+                self.add_at(Place { line, item: None }, self.of_json(body, json))?;
+            }
+            self.pay(call).await?;
+        }
+        Ok(())
+    }
+
+    /// Counts the values so far in the broker's budget, and lets other tasks run.
+    async fn pay(&self, call: &mut Call<'_>) -> Result<()> {
+        if matches!(self.form, Form::Lines | Form::Json) {
+            call.count_body_as(self.found.records.len() * VALUE_BYTES_MIN)?;
+        }
+        consume_budget().await;
+        Ok(())
+    }
+
+    /// Returns the record for `json`, which is a part of `body`.
+    fn of_json(&self, body: &Bytes, json: &str) -> Result<JsonRecord> {
+        if self.form != Form::Json {
+            return record_json::read(json.as_bytes(), self.keeps_partitions, clock).map_err(refused_record);
+        }
+        if json.starts_with('"') {
+            return self.of_value(serde_json::from_str::<String>(json).map_err(invalid)?.into());
+        }
+        self.of_value(body.slice_ref(json.as_bytes()))
+    }
+
+    fn of_value(&self, value: Bytes) -> Result<JsonRecord> {
+        let mut key = None;
+        if let Some(path) = &self.key_field {
+            let json = value.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&value);
+            key = record_json::member(json, path).ok().flatten().flatten();
+            ensure!(
+                key.is_some() || self.common.key.is_some(),
+                "the value is not a JSON object with the field {path:?}; the parameter key gives such values a key"
+            );
+        }
+        Ok(JsonRecord { key, value: Some(value), ..JsonRecord::default() })
+    }
+
+    fn add_at(&mut self, place: Place, record: Result<JsonRecord>) -> Result<()> {
+        self.found.places.push(place);
+        self.add(record.map_err(|failure| place.explain(failure))?)
+    }
+
+    fn add(&mut self, mut record: JsonRecord) -> Result<()> {
+        record.key = record.key.or_else(|| self.common.key.clone());
+        record.partition = record.partition.or(self.common.partition);
+        record.headers = [&self.common.headers[..], &record.headers].concat();
+        self.header_count += record.headers.len();
+        self.found.records.push(record);
+        let count = self.found.records.len();
+        ensure!(
+            self.header_count <= HEADERS_MAX,
+            413,
+            BatchTooLarge,
+            "a request has at most {HEADERS_MAX} headers of records"
+        );
+        ensure!(count <= RECORDS_MAX, 413, BatchTooLarge, "a request has at most {RECORDS_MAX} records");
+        ensure!(
+            count * bytes_of(&self.common) <= body::BYTES_MAX,
+            413,
+            BatchTooLarge,
+            "the parameters add more than 8 MiB to the lines"
+        );
+        Ok(())
+    }
+}
+
+fn refused_record(error: JsonError) -> Failure {
+    const ADVICE: &str = "to store each object as a value, add the parameter split=json";
+    match error {
+        JsonError::NoValue => invalid(format!("the object has no field value; {ADVICE}")),
+        JsonError::Array => invalid(format!("the text is an array; send records to records.json, or, {ADVICE}")),
+        JsonError::UnknownFields { .. } => invalid(format!("{error}; {ADVICE}")),
+        other => invalid(other),
+    }
+}
+
+/// Returns the items of a valid array one by one. A list of them could take eight times the memory of the body.
+fn array_items(array: &str) -> impl Iterator<Item = &str> {
+    let mut rest = array;
+    std::iter::from_fn(move || {
+        rest = rest.trim_start().strip_prefix(['[', ','])?.trim_start();
+        let item = <&RawValue>::deserialize(&mut serde_json::Deserializer::from_str(rest)).ok()?.get();
+        rest = &rest[item.len()..];
+        Some(item)
+    })
+}

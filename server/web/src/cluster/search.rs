@@ -1,0 +1,295 @@
+//! Finds the selected records of a range, forwards or backwards.
+//!
+//! A key can be in any partition, because producers differ in their partitioners, and topics grow. The search has a lane
+//! for each partition, and always advances the one that is furthest behind in time. Timestamps decide only the order
+//! between partitions: a wrong one never hides a record.
+
+use std::collections::VecDeque;
+use std::ops;
+
+use bytes::Bytes;
+use tidelog_client::{ConsumedBatch, Consumer, PartitionId, RecordView};
+use tidelog_log::LogIdentity;
+use tidelog_proto::batch::Record;
+use tokio::task::consume_budget;
+use tokio::time::timeout;
+
+use super::key_index::{self, Direction, Span};
+use super::locate::Range;
+use super::reader::{bytes_of, unreadable};
+use super::{CALL_TIMEOUT, Cluster};
+use crate::failure::{Result, unavailable};
+use crate::selection::Selection;
+
+/// The lanes share this much memory for the records that they have found, and each gets at least the minimum.
+const FOUND_BYTES: usize = 2 * 1024 * 1024;
+const LANE_FOUND_BYTES_MIN: usize = 8 * 1024;
+
+/// A lane reads its partition in pieces, which grow from the first size to the second.
+const PIECE_BYTES_MIN: usize = 256 * 1024;
+const PIECE_BYTES_MAX: usize = 8 * 1024 * 1024;
+
+/// Backwards, a lane must guess how many records a piece has. This is its first guess, and the most that one grows.
+const PIECE_RECORDS: u64 = 16;
+
+/// Takes a record's partition, the record, and the offsets beyond it. Returns whether it wants another.
+pub(super) type Visit<'a> = &'a mut (dyn FnMut(u32, &RecordView<'_>, &[u64]) -> Result<bool> + Send);
+
+pub(super) struct Search<'a> {
+    cluster: &'a Cluster,
+    range: &'a Range,
+    selection: &'a Selection,
+    direction: Direction,
+    /// The hashes of the selected keys; `None` with a prefix, for which the index is of no use.
+    hashes: Option<Vec<u32>>,
+    /// Invariant: exactly the selected records between the start of the search and these offsets were visited.
+    pub(super) offsets: Vec<u64>,
+    /// The bytes of the records that were read and are not selected.
+    pub(super) skipped_bytes: usize,
+}
+
+/// The search in one partition.
+struct Lane {
+    partition: u32,
+    unread: ops::Range<u64>,
+    /// The records that wait for their turn, in the direction of the search.
+    found: VecDeque<Found>,
+    /// The lowest rank in the last piece, which stands for that of the unread records.
+    rank: i128,
+    piece_bytes: usize,
+    piece_records: u64,
+}
+
+struct Found {
+    offset: u64,
+    rank: i128,
+    /// `None` if the record is too large to keep, and is read again in its turn.
+    record: Option<Record>,
+    memory_bytes: usize,
+}
+
+/// What one reader has seen.
+#[derive(Default)]
+struct Piece {
+    /// The offsets of which `found` has all selected records.
+    offsets: ops::Range<u64>,
+    /// By offset.
+    found: VecDeque<Found>,
+    found_bytes: usize,
+    read_bytes: usize,
+    lowest_rank: Option<i128>,
+}
+
+impl<'a> Search<'a> {
+    pub(super) fn new(cluster: &'a Cluster, range: &'a Range, selection: &'a Selection, direction: Direction) -> Self {
+        let hashes = selection.keys.iter().map(|key| key_index::hash(key.as_bytes()));
+        let hashes = selection.prefix.is_none().then(|| hashes.collect());
+        let start = if direction == Direction::Forward { &range.cursor } else { &range.end };
+        Self { cluster, range, selection, direction, hashes, offsets: start.offsets.clone(), skipped_bytes: 0 }
+    }
+
+    /// Visits records until the range ends, `visit` has enough, or `is_over` holds for the skipped bytes. Fails only if
+    /// it has made no progress.
+    pub(super) async fn run(&mut self, visit: Visit<'_>, is_over: impl Fn(usize) -> bool) -> Result<()> {
+        let start = self.offsets.clone();
+        let mut lanes = self.lanes();
+        loop {
+            lanes.retain(|lane| !lane.unread.is_empty() || !lane.found.is_empty());
+            let found_bytes_max = LANE_FOUND_BYTES_MIN.max(FOUND_BYTES / lanes.len().max(1));
+            let Some(lane) = lanes.iter_mut().min_by_key(|lane| lane.next_rank()) else { return Ok(()) };
+            let wants_more = match lane.found.pop_front() {
+                Some(found) => self.pass_on(lane.partition, found, visit).await,
+                None if is_over(self.skipped_bytes) && self.offsets != start => Ok(false),
+                None => self.advance(lane, found_bytes_max).await.map(|()| true),
+            };
+            match wants_more {
+                Ok(true) => self.offsets[lane.partition as usize] = lane.position(self.direction),
+                Err(failure) if self.offsets == start => return Err(failure),
+                Ok(false) | Err(_) => return Ok(()),
+            }
+            consume_budget().await;
+        }
+    }
+
+    /// Returns the lanes. Of two with the same rank, the first has its turn.
+    fn lanes(&self) -> Vec<Lane> {
+        let mut lanes = Vec::new();
+        for (partition, (start, end)) in (0..).zip(self.range.cursor.offsets.iter().zip(&self.range.end.offsets)) {
+            lanes.push(Lane {
+                partition,
+                unread: *start..*end,
+                found: VecDeque::new(),
+                rank: i128::MIN,
+                piece_bytes: PIECE_BYTES_MIN,
+                piece_records: PIECE_RECORDS,
+            });
+        }
+        if self.direction == Direction::Backward {
+            lanes.reverse();
+        }
+        lanes
+    }
+
+    /// Visits a record, and moves the offsets beyond it.
+    async fn pass_on(&mut self, partition: u32, found: Found, visit: Visit<'_>) -> Result<bool> {
+        let record = match found.record {
+            Some(record) => Some(record),
+            None => self.read_record(partition, found.offset).await?,
+        };
+        let Some(record) = record else { return Ok(true) };
+        let beyond = if self.direction == Direction::Forward { found.offset + 1 } else { found.offset };
+        let before = std::mem::replace(&mut self.offsets[partition as usize], beyond);
+        visit(partition, &record.view(), &self.offsets).inspect_err(|_| self.offsets[partition as usize] = before)
+    }
+
+    /// Skips what the index rules out, and reads the next piece of a lane.
+    async fn advance(&mut self, lane: &mut Lane, found_bytes_max: usize) -> Result<()> {
+        let identity = LogIdentity { topic_id: self.range.topic.id, partition: PartitionId::new(lane.partition) };
+        let mut span = match &self.hashes {
+            Some(hashes) => self.cluster.next_span(identity, lane.unread.clone(), hashes, self.direction),
+            None => Span { offsets: lane.unread.clone(), is_indexed: false },
+        };
+        let is_guess = self.direction == Direction::Backward && !span.is_indexed;
+        if is_guess {
+            span.offsets.start = span.offsets.start.max(span.offsets.end.saturating_sub(lane.piece_records));
+        }
+        let piece = self.read_piece(lane, &span, found_bytes_max).await?;
+        lane.piece_bytes = PIECE_BYTES_MAX.min(lane.piece_bytes * 4);
+        if self.direction == Direction::Forward {
+            lane.unread.start = piece.offsets.end;
+            lane.found = piece.found;
+        } else if piece.offsets.end < span.offsets.end {
+            // The records are far larger than the guess, and the piece has not reached the newest ones.
+            lane.piece_records = PIECE_RECORDS.min((span.offsets.end - span.offsets.start).div_ceil(2));
+            return Ok(());
+        } else {
+            if is_guess {
+                lane.guess_after(&piece, &span);
+            }
+            lane.unread.end = piece.offsets.start;
+            lane.found = piece.found.into_iter().rev().collect();
+        }
+        lane.rank = piece.lowest_rank.unwrap_or(lane.rank);
+        Ok(())
+    }
+
+    /// Reads a span from its start. Of too many selected records, keeps those that come first in the search.
+    async fn read_piece(&mut self, lane: &Lane, span: &Span, found_bytes_max: usize) -> Result<Piece> {
+        let mut piece = Piece { offsets: span.offsets.clone(), ..Piece::default() };
+        if span.offsets.is_empty() {
+            return Ok(piece);
+        }
+        let read_bytes_max = match self.direction {
+            Direction::Forward => lane.piece_bytes,
+            Direction::Backward if span.is_indexed => usize::MAX,
+            Direction::Backward => 4 * PIECE_BYTES_MAX,
+        };
+        let mut indexer = self.cluster.indexer(&self.range.topic, lane.partition, span.offsets.start);
+        let mut reader = self.reader(lane.partition, &span.offsets).await?;
+        'batches: while let Some(batch) = self.next_batch(&mut reader).await? {
+            for record in batch.records().map_err(unreadable)?.views() {
+                let record = record.map_err(unreadable)?;
+                if self.direction == Direction::Forward && piece.found_bytes >= found_bytes_max {
+                    piece.offsets.end = record.offset.get();
+                    break 'batches;
+                }
+                indexer.add(&record);
+                self.look_at(&mut piece, lane.partition, &record, found_bytes_max);
+            }
+            let reached = batch.next_offset().get().min(span.offsets.end);
+            indexer.end_batch(reached);
+            if piece.read_bytes >= read_bytes_max {
+                piece.offsets.end = reached;
+                break;
+            }
+        }
+        indexer.end_block(piece.offsets.end);
+        Ok(piece)
+    }
+
+    fn look_at(&mut self, piece: &mut Piece, partition: u32, record: &RecordView<'_>, found_bytes_max: usize) {
+        let bytes = bytes_of(record);
+        let time = i128::from(record.timestamp);
+        let rank = if self.direction == Direction::Forward { time } else { -time };
+        piece.read_bytes += bytes;
+        piece.lowest_rank = Some(piece.lowest_rank.map_or(rank, |lowest| lowest.min(rank)));
+        if !self.selection.matches(partition, record) {
+            self.skipped_bytes += bytes;
+            return;
+        }
+        let is_kept = size_of::<Found>() + bytes <= found_bytes_max;
+        let memory_bytes = size_of::<Found>() + if is_kept { bytes } else { 0 };
+        let offset = record.offset.get();
+        piece.found.push_back(Found { offset, rank, record: is_kept.then(|| copy(record)), memory_bytes });
+        piece.found_bytes += memory_bytes;
+        while self.direction == Direction::Backward
+            && piece.found_bytes > found_bytes_max
+            && let Some(oldest) = piece.found.pop_front()
+        {
+            piece.found_bytes -= oldest.memory_bytes;
+            piece.offsets.start = oldest.offset + 1;
+        }
+    }
+
+    /// Reads one record; `None` if compaction has removed it.
+    async fn read_record(&self, partition: u32, offset: u64) -> Result<Option<Record>> {
+        let mut reader = self.reader(partition, &(offset..offset + 1)).await?;
+        let Some(batch) = self.next_batch(&mut reader).await? else { return Ok(None) };
+        let records = batch.records().map_err(unreadable)?;
+        Ok(records.views().next().transpose().map_err(unreadable)?.as_ref().map(copy))
+    }
+
+    async fn reader(&self, partition: u32, offsets: &ops::Range<u64>) -> Result<Consumer> {
+        let from = vec![offsets.start; partition as usize + 1];
+        let mut ends = from.clone();
+        ends[partition as usize] = offsets.end;
+        self.cluster.reader(&self.range.permit, &from, Some(&ends)).await
+    }
+
+    async fn next_batch(&self, reader: &mut Consumer) -> Result<Option<ConsumedBatch>> {
+        let batch = timeout(CALL_TIMEOUT, reader.next_batch()).await?.transpose()?;
+        // The reader finds its topic by name.
+        self.cluster
+            .metadata
+            .borrow()
+            .topic(self.range.topic.id)
+            .ok_or_else(|| unavailable("the topic was deleted"))?;
+        Ok(batch)
+    }
+}
+
+impl Lane {
+    /// Returns the rank of the next record: its timestamp, negated in a search backwards.
+    fn next_rank(&self) -> i128 {
+        self.found.front().map_or(self.rank, |found| found.rank)
+    }
+
+    /// Returns the offset up to which the lane has nothing left to visit.
+    fn position(&self, direction: Direction) -> u64 {
+        let next = self.found.front().map(|found| found.offset);
+        match direction {
+            Direction::Forward => next.unwrap_or(self.unread.start),
+            Direction::Backward => next.map_or(self.unread.end, |offset| offset + 1),
+        }
+    }
+
+    /// Sizes the next piece of a search backwards by the last one.
+    fn guess_after(&mut self, piece: &Piece, span: &Span) {
+        let kept = piece.offsets.end - piece.offsets.start;
+        let fitting = kept.saturating_mul(self.piece_bytes as u64) / piece.read_bytes.max(1) as u64;
+        let has_dropped = piece.offsets.start > span.offsets.start;
+        self.piece_records =
+            if has_dropped { kept } else { fitting.clamp(1, self.piece_records.saturating_mul(PIECE_RECORDS)) };
+    }
+}
+
+/// Copies a record. A reference would keep its whole batch in memory.
+fn copy(record: &RecordView<'_>) -> Record {
+    Record {
+        offset: record.offset,
+        timestamp: record.timestamp,
+        key: record.key.map(Bytes::copy_from_slice),
+        value: record.value.map(Bytes::copy_from_slice),
+        headers: record.headers.clone().collect(),
+    }
+}

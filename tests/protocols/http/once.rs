@@ -1,0 +1,60 @@
+//! Idempotent writes.
+
+use futures_util::future::join_all;
+use serde_json::json;
+use tidelog_client::NewTopic;
+
+use super::client::{Caller, LINES};
+use super::cluster::Cluster;
+
+#[tokio::test]
+async fn a_key_counts_for_one_caller_and_its_records() {
+    let (cluster, admin, user) = Cluster::secured(1).await;
+    let mut callers = vec![admin.clone(), user.clone()];
+    for subject in ["ada", "bob"] {
+        callers.push(user.bearing(&user.ticket(subject, "10m").await));
+    }
+    for (offset, caller) in callers.iter().enumerate() {
+        let first = format!(r#"POST topics/t/records?key=a v => 200 "offset":{offset},"duplicate":false"#);
+        caller.with("idempotency-key: k").check(&first).await;
+        caller.with("idempotency-key: \"k\"").check(&first.replace("false", "true")).await;
+        caller.with("idempotency-key: k").check("POST topics/t/records?key=a w => 422 other records").await;
+    }
+    let page = admin.read("").await;
+    assert_eq!(page.all("value"), "v v v v");
+    // A copy of a record, with its ID, is a new record.
+    admin.with(LINES).expect(&format!("POST topics/t/records {}", page.text), 200, r#""offset":7"#).await;
+    cluster.queue(&[]).await;
+    let rows = "POST queues/q/tasks?delay=1s job => 200 q/0/8\n".repeat(2);
+    admin.with("idempotency-key: job").check(&rows).await;
+}
+
+#[tokio::test]
+async fn a_socket_keeps_the_order_of_both_kinds_of_writes() {
+    let (_cluster, http) = Cluster::start(1, &[]).await;
+    let mut socket = http.socket().await;
+    for value in ["1", "2", "x", "3", "2", "y", "4"] {
+        let key = value.parse::<u8>().is_ok().then_some(value);
+        let record = json!({ "key": "b", "value": value });
+        let command = json!({ "type": "publish", "id": "p", "topic": "t", "idempotency_key": key, "record": record });
+        socket.run(&command.to_string(), "").await;
+    }
+    socket.expect(&"p:ok ".repeat(7)).await;
+    assert_eq!(http.read("").await.all("value"), "1 2 x 3 y 4");
+}
+
+#[tokio::test]
+async fn repeats_at_any_broker_are_dropped_at_the_same_time_and_after_a_kill() {
+    let (mut cluster, http, _) = Cluster::secured(3).await;
+    cluster.create(NewTopic::new("u").partitions(3).config("batch_bytes_max", "1000")).await;
+    let callers = [1, 2, 3].map(|id| Caller { address: cluster.at(id).address, ..http.with("idempotency-key: k") });
+    // Each partition gets several batches.
+    let record = |number: u32| json!({ "key": (number > 0).then_some(number), "value": "x".repeat(200) });
+    let request = format!("POST topics/u/records.json {}", json!((0..40).map(record).collect::<Vec<_>>()));
+    let replies = join_all(callers.iter().map(|caller| caller.expect(&request, 200, ""))).await;
+    assert_eq!(replies.iter().map(|reply| reply.text.matches("false").count()).sum::<usize>(), 40);
+    cluster.brokers.kill(3).unwrap();
+    let repeat = callers[1].expect(&request, 200, "").await;
+    assert_eq!(repeat.text, replies[2].text.replace("false", "true"));
+    assert_eq!(http.expect("GET topics/u/records", 200, "").await.text.lines().count(), 40);
+}

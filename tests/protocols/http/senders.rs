@@ -1,0 +1,129 @@
+//! Log shippers, webhooks and libraries, which cannot change what they send.
+
+use std::io::Write;
+
+use flate2::write::GzEncoder;
+use futures_util::{SinkExt, StreamExt};
+use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::protocol::frame::Frame;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data, OpCode};
+
+use super::client::{Events, LINES, UPGRADE};
+use super::cluster::Cluster;
+
+fn gzip(bytes: &[u8]) -> Vec<u8> {
+    let mut encoder = GzEncoder::new(Vec::new(), flate2::Compression::default());
+    encoder.write_all(bytes).unwrap();
+    encoder.finish().unwrap()
+}
+
+#[tokio::test]
+async fn a_body_is_split_only_on_request() {
+    let (_cluster, http) = Cluster::start(1, &[]).await;
+    for (request, keys, values) in [
+        (" [1,2]", "null", "[1,2]"),
+        ("?split=lines \u{feff}a\r\n\r\n b\n \nc", "null null null", "a  b c"),
+        ("?split=lines a\rb\r", "null null", "a b"),
+        ("?split=json [ 1.10 , [2],\"a,]\"\n]\n[]{}null", "null null null null null", "1.10 [2] a,] {} null"),
+        (r#"?split=json&key_field=a.b&key=k {"a":{"b":7}}{"payload":1}"#, "7 k", r#"{"a":{"b":7}} {"payload":1}"#),
+        (r#"?key_field=id {"id":"x"}"#, "x", r#"{"id":"x"}"#),
+        (r#".json?repartition=true [{"key":"k","value":1,"partition":9},{"value":2}]"#, "k null", "1 2"),
+    ] {
+        let before = http.read("from=end").await;
+        http.expect(&format!("POST topics/t/records{request}"), 200, "").await;
+        let stored = http.read(&before.onward()).await;
+        assert_eq!([stored.all("key"), stored.all("value")], [keys, values], "{request}");
+    }
+    let before = http.read("from=end").await;
+    let rows = r#"POST topics/t/records?split=json [1,2 => 400 not valid JSON
+        POST topics/t/records?split=json&key_field=id [{"id":1},{}] => 400 item 2 of the array in line 1
+        POST topics/t/records {"message":"a"} => 400 split=json"#;
+    http.with(LINES).check(rows).await;
+    http.expect("POST topics/t/records?split=lines a\0\n\0", 400, "UTF-16").await;
+    http.expect(&format!("POST topics/t/records?split=lines {}", "a\n".repeat(100_001)), 413, "100000").await;
+    assert_eq!(http.read(&before.onward()).await.text, "");
+}
+
+#[tokio::test]
+async fn gzip_is_stored_whole_and_within_the_limit_or_not_at_all() {
+    let (_cluster, http) = Cluster::start(1, &[]).await;
+    let members = [gzip(b"a\n"), gzip(b"b\n")].concat();
+    for (encoding, body, expected) in [
+        ("GZIP", &members[..], "200 OK"),
+        ("Identity", b"c", "200 OK"),
+        ("gzip", &members[..members.len() - 1], "not valid gzip"),
+        ("gzip", &gzip(&vec![b'x'; 1 << 20]).repeat(9), "expands beyond"),
+        ("identity", &members, "Content-Encoding: gzip"),
+    ] {
+        let headers = format!("host: localhost\r\ncontent-encoding: {encoding}\r\ncontent-length: {}", body.len());
+        let head = format!("POST /v1/topics/t/records?split=lines HTTP/1.1\r\n{headers}\r\n\r\n");
+        let answer = http.raw(&[head.as_bytes(), body].concat()).await;
+        assert!(answer.contains(expected), "not {expected}: {answer}");
+    }
+    assert_eq!(http.read("").await.all("value"), "a b c");
+}
+
+#[tokio::test]
+async fn a_record_keeps_the_named_headers_but_no_credentials() {
+    let (_cluster, http) = Cluster::start(1, &[]).await;
+    let hook = http.with("x-event: push\nce-type: paid\ncookie: secret\nauthorization: secret\ntidelog-sender: secret");
+    let rows = r#"POST topics/t/records?keep_header=X-Event,ce-*&keep_header=absent v => 200
+        GET topics/t/records => 200 "headers":[{"key":"x-event","value":"push"},{"key":"ce-type","value":"paid"}]
+        POST topics/t/records?keep_header=* v => 200"#;
+    hook.check(rows).await;
+    let all = http.read("from=1").await.text;
+    assert!(all.contains("push") && !all.contains("secret"), "{all}");
+    let page = hook.bearing(&http.ticket("ada", "10m").await);
+    page.check("POST topics/t/records?key=a&keep_header=tidelog-sender v => 403 tidelog-sender").await;
+}
+
+#[tokio::test]
+async fn a_whole_request_is_served_after_its_sender_has_closed_and_a_malformed_one_is_not() {
+    let (_cluster, http) = Cluster::start(1, &[]).await;
+    for (rest, status) in [
+        ("1.1\r\nhost: h\r\ncontent-length: 1\r\n\r\na", " 200 "),
+        ("1.1\r\nhost: h\r\ntransfer-encoding: chunked\r\n\r\n1\r\nb\r\n0\r\n\r\n", " 200 "),
+        ("1.0\r\ncontent-length: 1\r\n\r\nc", " 200 "),
+        ("1.1\r\nhost: h\r\ncontent-length: 2\r\n\r\nx", " 400 "),
+        ("1.1\r\nhost: h\r\ntransfer-encoding: chunked\r\n\r\n1\r\nx\r\n", " 400 "),
+        ("1.1\r\ncontent-length: 1\r\n\r\nx", " 400 "),
+        ("1.0\r\n\r\nx", " 411 "),
+        ("1.1\r\nhost: h\r\ntransfer-encoding: gzip, chunked\r\n\r\n1\r\nx\r\n0\r\n\r\n", " 501 "),
+    ] {
+        let answer = http.raw(format!("POST /v1/topics/t/records HTTP/{rest}").as_bytes()).await;
+        assert!(answer.contains(status), "{rest}: {answer}");
+    }
+    assert_eq!(http.read("").await.all("value"), "a b c");
+}
+
+#[tokio::test]
+async fn what_libraries_add_or_expect_works() {
+    let (cluster, http, _) = Cluster::secured(1).await;
+    let cursor = http.read("_=123").await.onward().replace("from=", "lastEventId=");
+    http.write("a0").await;
+    http.follow(&cursor, "a0 live").await;
+    assert_eq!(http.read("from=@2020-03-01T06:38:00+02:00").await.all("value"), "a0");
+    assert!(http.call("GET topics/t/events").await.headers.contains_key("date"));
+    for http in [&http, &http.http2()] {
+        http.check("HEAD topics/t/records => 200\nHEAD topics/t/events => 200\nHEAD topics/u/events => 404").await;
+    }
+    for (agent, schemes) in [("Wget/1.21", 2), ("Mozilla/5.0", 1)] {
+        let reply = cluster.at(1).with(&format!("user-agent: {agent}")).expect("GET topics/t/records", 401, "").await;
+        assert_eq!(reply.headers.get_all("www-authenticate").iter().count(), schemes);
+    }
+    let opener = http.with(UPGRADE);
+    opener.with("origin: http://localhost").check("GET socket => 101").await;
+    opener.with("origin: http://localhost:81").check("GET socket => 403 web_origins").await;
+    opener.with("connection: keep-alive").check("GET socket => 400").await;
+    opener.with(&format!("sec-websocket-key: {}", "!".repeat(24))).check("GET socket => 400").await;
+
+    let mut socket = http.socket().await;
+    assert_eq!(socket.run(r#"{"type":"subscribe","id":1,"topic":"t"}"#, "1:live").await["id"], 1);
+    let Events::Socket(mut socket) = socket else { unreachable!() };
+    socket.send(Message::Frame(Frame::message(vec![0xff], OpCode::Data(Data::Text), true))).await.unwrap();
+    loop {
+        if let Message::Close(frame) = socket.next().await.unwrap().unwrap() {
+            break assert_eq!(frame.unwrap().code, CloseCode::Invalid);
+        }
+    }
+}
