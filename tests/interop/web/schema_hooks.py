@@ -17,8 +17,13 @@ REFUSALS = [
     "is not a part of a record",
     r"line \d+: the (list of headers|header) is not",
     "INVALID_TIMESTAMP",
+    "the timestamp is not milliseconds",
+    "is not the name of a header",
     "subject must have 1 to 256 bytes",
     "the grants have more than",
+    "last and from exclude each other|last excludes limit and wait|before needs last",
+    "key_field needs values|is not a JSON object with the field|repartition needs records",
+    "the idempotency key was used for other records",
 ]
 # The messages for random texts where the API has a syntax. They do not excuse a request with real values.
 SYNTAX = ['"(from|delay|ttl|wait|lifetime)(:| must be)', "the filter ", "the (cursor|receipt) is damaged"]
@@ -53,11 +58,14 @@ PLACES = {
     "partition": one_of(0),
     "offset": one_of(0, 1),
     "receipt": receipt,
+    "before": cursor,
+    "keep_header": one_of(["content-type"], ["x-*"]),
 }
 TEXTS = {
     "wait": one_of("0s", "5ms"),
     "from": lambda: chance.choice(["start", "end", "0", "-10", "@-1h", cursor()]),
     "Last-Event-ID": cursor,
+    "lastEventId": cursor,
     "filter": one_of("value.id > 7"),
     "delay": one_of("0s", "5ms"),
     "ttl": one_of("1h"),
@@ -71,6 +79,16 @@ def before_call(context, case, kwargs):
     """Puts real values into most requests, and keeps what is invalid on purpose."""
     if "/receive" in case.path:
         call("POST", "queues/emails/tasks?key=c7&header=region=eu", b"\xff")
+    # With split, the schema of the media type does not describe the body.
+    if (case.query or {}).get("split") in ("lines", "json"):
+        if case.meta and case.meta.generation.mode.is_negative:
+            del case.query["split"]
+        elif case.media_type != "application/x-ndjson":
+            case.body = b"[1, 2]"
+    # This parameter would hide an invalid partition in the body.
+    is_repartitioned = (case.query or {}).get("repartition") in (True, "true")
+    if is_repartitioned and case.meta and case.meta.generation.mode.is_negative:
+        del case.query["repartition"]
     # A random duration could make the run slow.
     if re.search(r"\d\s*[a-z]", str((case.query or {}).get("wait")), re.I):
         case.query["wait"] = "5ms"
