@@ -3,6 +3,7 @@
 use tidelog_client::ConsumedRecord;
 
 use crate::message::json::json;
+pub use crate::message::readable::readable_properties;
 use crate::topology::Topology;
 use crate::topology::entry::{Declared, Kind};
 use crate::wire::table::Value;

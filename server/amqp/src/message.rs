@@ -5,6 +5,7 @@
 
 pub(crate) mod death;
 pub(crate) mod json;
+pub(crate) mod readable;
 pub(crate) mod record;
 
 use bytes::Bytes;

@@ -50,6 +50,11 @@ impl<'a> Properties<'a> {
         Properties::read(input).is_some_and(|properties| Value(b'F', properties.headers().0).is_valid(DEPTH_MAX))
     }
 
+    /// Returns the values in their order on the wire.
+    pub(crate) const fn values(&self) -> [Option<&'a [u8]>; 14] {
+        self.0
+    }
+
     pub fn headers(&self) -> Entries<'a> {
         Entries(self[Property::Headers].unwrap_or_default())
     }
