@@ -23,7 +23,6 @@ use std::task::{Context, Poll};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tidelog_broker::access::Access;
-use tidelog_broker::access::changes::Outcome;
 use tidelog_broker::access::permission::WriteTopic;
 use tidelog_broker::access::permit::Permit;
 use tidelog_broker::access::quota::Rate;
@@ -35,6 +34,7 @@ use crate::metrics::Counted;
 use crate::session::Session;
 use crate::session::meter::Charge;
 use crate::session::outbox::ANSWERS_BYTES;
+use crate::session::rights::conclude;
 use crate::wire::fault::{Fault, Result, ensure, fault};
 use crate::wire::method::Method;
 use confirms::Confirms;
@@ -127,8 +127,7 @@ impl Channel {
             Ok(true) => self.send(&Method::ChannelCloseOk),
             Err(fault) if !fault.code.is_soft() => self.session.fail(fault),
             Err(fault) => {
-                self.hub.metrics.errors.inc();
-                tracing::debug!(client = %self.session.rights.origin.address, error = fault.text, "AMQP channel closed");
+                self.hub.log_channel_error(&self.session.rights.origin, &fault);
                 self.send(&Method::closing(self.number, &fault));
                 while let Some((command, _)) = inputs.recv().await {
                     // Both sides have closed at once.
@@ -193,11 +192,7 @@ impl Channel {
         self.session.rights.spend(Rate::Requests, 1).await;
         let access = self.session.rights.access(method.name()).about(&format_args!("{}", declare::summary(&method)));
         let answer = self.answer(&access, method).await;
-        let (outcome, text) = match &answer {
-            Ok(_) => (Outcome::Done, ""),
-            Err(fault) => (if fault.code.is_soft() { Outcome::Failed } else { Outcome::Unknown }, &*fault.text),
-        };
-        access.conclude(outcome, format_args!("{text}"));
+        conclude(&access, answer.as_ref().err());
         answer.map(|answer| answer.iter().for_each(|method| self.send(method)))
     }
 
@@ -207,6 +202,8 @@ impl Channel {
                 ensure!(active, NotImplemented, "active=false");
                 (false, Method::FlowOk { active })
             }
+            // Clients from before AMQP 0-9-1 ask for a ticket, which grants nothing.
+            Method::AccessRequest { .. } => (false, Method::AccessRequestOk { ticket: 1 }),
             Method::Qos { prefetch_size, prefetch_count, global } => {
                 ensure!(prefetch_size == 0, NotImplemented, "prefetch_size!=0 ({prefetch_size})");
                 self.set_prefetch(prefetch_count, global);

@@ -5,7 +5,7 @@
 
 mod handshake;
 mod input;
-mod login;
+pub(crate) mod login;
 mod reader;
 
 use std::sync::Arc;
@@ -72,6 +72,7 @@ pub(crate) async fn serve(
     match opened {
         Ok((session, channel_max)) => {
             let (_counted, heartbeat) = (Counted::new(&hub.metrics.connections), input.heartbeat);
+            let _registered = hub.register(&session);
             let mut reader = Reader::new(Arc::clone(&hub), Arc::clone(&session), input, channel_max);
             let read = async {
                 let end = tokio::select! {

@@ -35,6 +35,7 @@ fn code_of(code: Option<ErrorCode>, is_retriable: bool) -> Code {
     use ErrorCode::{AuthenticationFailed, GroupAuthorizationFailed, SessionEnded, TopicAuthorizationFailed};
     match code {
         Some(AuthenticationFailed | GroupAuthorizationFailed | TopicAuthorizationFailed) => Code::AccessRefused,
+        Some(ErrorCode::ClusterAuthorizationFailed) => Code::AccessRefused,
         Some(SessionEnded) => Code::ConnectionForced,
         Some(ErrorCode::GroupIdNotFound) => Code::NotFound,
         _ if is_retriable => Code::Unavailable,

@@ -15,6 +15,7 @@ use tokio::task::AbortHandle;
 use crate::message::{Message, death};
 use crate::session::Session;
 use crate::session::meter::{Charge, Meter};
+use crate::topology::arguments::Overflow;
 use crate::topology::entry::{Declared, Id};
 use crate::wire::fault::{Result, ensure, fault};
 
@@ -101,7 +102,7 @@ impl ExclusiveQueue {
 
     /// Adds a message. Returns `false` if the queue refuses it.
     pub(crate) fn push(self: &Arc<Self>, message: &Message) -> bool {
-        let (options, properties) = (&self.declared.options, message.properties());
+        let (options, properties) = (self.declared.options(), message.properties());
         let total_max = self.session.rights.gate.config.queue_memory_bytes_max;
         if self.meter.exceeds(SPARED_BYTES, BYTES_MAX, total_max) || self.meter.exceeds(0, BYTES_MAX, 2 * total_max) {
             let limits = "64 MiB, or its share of queue_memory_bytes_max";
@@ -110,7 +111,8 @@ impl ExclusiveQueue {
         }
         let mut state = self.state.lock();
         let is_wanted = state.consumers.iter().any(|consumer| consumer.credit > 0);
-        if options.rejects_overflow && !is_wanted && self.is_too_long(state.ready.len() + 1) {
+        let is_refused = options.overflow.rejects() && !is_wanted && self.is_too_long(state.ready.len() + 1);
+        if is_refused && options.overflow == Overflow::Reject {
             return false;
         }
         state.last_number += 1;
@@ -126,6 +128,10 @@ impl ExclusiveQueue {
             expires_ms: Message::expires_ms(&properties, options.ttl_ms, due_ms),
             _charge: self.meter.charge(message.bytes()),
         };
+        if is_refused {
+            self.discard(item, death::OVERFLOW);
+            return false;
+        }
         state.delayed.insert((if message.delay_ms > 0 { due_ms } else { 0 }, number), item);
         self.advance(&mut state);
         true
@@ -141,7 +147,7 @@ impl ExclusiveQueue {
     }
 
     pub(crate) fn discard(self: &Arc<Self>, item: Item, reason: &'static str) {
-        if self.declared.options.next_exchange.is_some() {
+        if self.declared.options().next_exchange.is_some() {
             self.letters.lock().dead += 1;
             // Sending fails only while the broker stops.
             return drop(self.dead_letters.send((Arc::clone(self), item, reason)));
@@ -204,6 +210,11 @@ impl ExclusiveQueue {
         (state.ready.len() as u64, state.consumers.len() as u64)
     }
 
+    /// Applies changed options to the waiting messages. The time of `x-expires` starts again.
+    pub(crate) fn follow_options(self: &Arc<Self>) {
+        self.counts();
+    }
+
     pub(crate) fn purge(&self) -> u64 {
         std::mem::take(&mut self.state.lock().ready).len() as u64
     }
@@ -212,7 +223,7 @@ impl ExclusiveQueue {
         let is_unused = |ms, state: &State| {
             state.consumers.is_empty() && self.clock.confirmed().is_some_and(|now| state.used_ms + ms < now.ms())
         };
-        self.declared.options.expires_ms.is_some_and(|ms| is_unused(ms, &self.state.lock()))
+        self.declared.options().expires_ms.is_some_and(|ms| is_unused(ms, &self.state.lock()))
     }
 
     /// Drops the messages. Those that have expired behind others become dead letters.
@@ -231,7 +242,7 @@ impl ExclusiveQueue {
     }
 
     fn is_too_long(&self, length: usize) -> bool {
-        self.declared.options.length_max.is_some_and(|max| length as u64 > max.unsigned_abs())
+        self.declared.options().length_max.is_some_and(|max| length as u64 > max.unsigned_abs())
     }
 
     /// Delivers, expires and drops the first messages, as far as possible now.
@@ -239,7 +250,7 @@ impl ExclusiveQueue {
         if state.is_deleted {
             return;
         }
-        let options = &self.declared.options;
+        let options = self.declared.options();
         let now_ms = self.clock.now_ms();
         let confirmed_ms = self.clock.confirmed().map(ConfirmedTime::ms);
         while let Some(due) = state.delayed.first_entry().filter(|first| first.key().0 <= now_ms) {
@@ -254,7 +265,7 @@ impl ExclusiveQueue {
                 // A consumer unsubscribes before it drops its receiver.
                 drop(state.consumers[turn].items.send(first.remove()));
                 state.consumers.rotate_left(if options.has_single_consumer { 0 } else { turn + 1 });
-            } else if !options.rejects_overflow && self.is_too_long(length) {
+            } else if !options.overflow.rejects() && self.is_too_long(length) {
                 self.discard(first.remove(), death::OVERFLOW);
             } else {
                 break;

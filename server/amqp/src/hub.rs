@@ -3,11 +3,12 @@
 //! - `log`: reads and writes the topology
 //! - `exchanges`, `queues`: find and change its entries; `storage`: the native queues behind them
 //! - `send`, `length`, `relay`, `transactions`: take messages to their queues
-//! - `virtual_hosts`: which of them a user may open
+//! - `virtual_hosts`: which of them a user may open or manage; `policies`, `connections`: what operators change
 //! - `dead_letters`, `sweep`, `history`: work without a connection
 //! - `endings`: deletes stored queues; `backlog`: what they still have to forward
 
 mod backlog;
+mod connections;
 mod dead_letters;
 mod endings;
 mod exchanges;
@@ -15,13 +16,14 @@ mod history;
 mod length;
 pub(crate) mod log;
 pub(crate) mod permitted;
+mod policies;
 mod queues;
 pub(crate) mod relay;
 pub(crate) mod send;
-mod storage;
+pub(crate) mod storage;
 mod sweep;
 pub(crate) mod transactions;
-mod virtual_hosts;
+pub(crate) mod virtual_hosts;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -81,12 +83,14 @@ pub(crate) struct Hub {
     transactions: transactions::Pool,
     /// The consumers and exclusive queues of this broker. The sweep removes its entries that are not here.
     live: Mutex<HashMap<Id, Live>>,
+    connections: connections::Connections,
     dead: mpsc::UnboundedSender<Dead>,
     stuck: dead_letters::Stuck,
     /// Wakes the sweep when a queue has ended.
     ended: Notify,
     started_ms: i64,
     closings: Attempts,
+    channel_errors: Attempts,
     failures: Attempts,
     /// Publishes to the native name of a queue of another virtual host.
     strays: Attempts,
@@ -139,10 +143,12 @@ impl Hub {
             relay: relay::Relay::default(),
             transactions: transactions::Pool::default(),
             live: Mutex::default(),
+            connections: connections::Connections::default(),
             dead,
             stuck: dead_letters::Stuck::default(),
             ended: Notify::new(),
             closings: Attempts::default(),
+            channel_errors: Attempts::default(),
             strays: Attempts::default(),
             failures: Attempts::default(),
         });
@@ -155,6 +161,8 @@ impl Hub {
         hub.home.spawn(Arc::clone(&hub).sweep());
         hub.home.spawn(Arc::clone(&hub).supervise_dead_letters());
         hub.home.spawn(Arc::clone(&hub).forward_exclusive(of_exclusive_queues));
+        hub.home.spawn(Arc::clone(&hub).supervise_policies());
+        hub.home.spawn(Arc::clone(&hub).supervise_connections());
         hub.offer_history();
         hub.home.watch_brokers();
         Ok(hub)
@@ -178,6 +186,16 @@ impl Hub {
         self.metrics.errors.inc();
         if let Some(attempts) = self.closings.count() {
             tracing::warn!(client = %origin.address, attempts, reason = fault.text, "AMQP client disconnected");
+        }
+    }
+
+    /// Logs why the broker closes a channel, as a warning at most once a minute.
+    pub(crate) fn log_channel_error(&self, origin: &Origin, fault: &Fault) {
+        self.metrics.errors.inc();
+        if let Some(channels) = self.channel_errors.count() {
+            tracing::warn!(client = %origin.address, channels, error = fault.text, "AMQP channel closed");
+        } else {
+            tracing::debug!(client = %origin.address, error = fault.text, "AMQP channel closed");
         }
     }
 

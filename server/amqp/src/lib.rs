@@ -9,10 +9,12 @@
 //! ```text
 //! server                      accepts connections, and stops them
 //! connection                  handshake, heartbeats, flow control
+//! management                  RabbitMQ's management API
 //! channel                     the methods, with their permissions
 //! hub                         what the broker does in the cluster
 //! exclusive, session          queues in memory; what the channels of a connection share
-//! topology, listing           exchanges, queues and bindings; routing
+//! listing, definitions        the topology for operators, and as RabbitMQ's JSON
+//! topology                    exchanges, queues, bindings and policies; routing
 //! message, wire               messages and records; the codec
 //! ```
 //!
@@ -23,10 +25,12 @@
 
 mod channel;
 mod connection;
+pub mod definitions;
 mod errors;
 mod exclusive;
 mod hub;
 pub mod listing;
+mod management;
 mod message;
 mod metrics;
 mod server;
@@ -37,4 +41,5 @@ mod topology;
 pub mod wire;
 
 pub use hub::findings;
+pub use server::api::manage;
 pub use server::start;

@@ -1,12 +1,15 @@
-//! Describes the topology for operators, from the records of `__amqp`.
+//! Describes the topology for operators, from the records of `__amqp`. The command line reaches this crate only here.
 
 use tidelog_client::ConsumedRecord;
 
+use crate::definitions::fields::to_object;
+use crate::definitions::{File, NativeState, Plan, export};
 use crate::message::json::json;
 pub use crate::message::readable::readable_properties;
 use crate::topology::Topology;
-use crate::topology::entry::{Declared, Kind};
+use crate::topology::entry::{Declared, Kind, key_of};
 use crate::wire::table::Value;
+pub use crate::{definitions, wire};
 
 /// Collects the records of the topic.
 #[derive(Debug, Default)]
@@ -26,6 +29,9 @@ pub struct Listed {
     pub flags: Vec<&'static str>,
     /// A JSON object.
     pub arguments: String,
+    /// The names of the policies that apply.
+    pub policy: Option<String>,
+    pub operator_policy: Option<String>,
     /// The broker that holds an exclusive queue.
     pub broker_id: Option<u32>,
     /// The tag and the broker of each consumer of a stored queue. The first is the single active one.
@@ -42,6 +48,31 @@ pub struct ListedBinding {
     pub arguments: String,
 }
 
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ListedPolicy {
+    pub virtual_host: String,
+    pub name: String,
+    pub is_operator: bool,
+    pub pattern: String,
+    pub apply_to: String,
+    pub priority: i64,
+    pub definition: serde_json::Value,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ListedConnection {
+    pub virtual_host: String,
+    pub id: String,
+    /// `None` for an anonymous client.
+    pub user: Option<String>,
+    /// The name that the client has given its connection, or else that of its library.
+    pub client: String,
+    pub address: String,
+    pub is_encrypted: bool,
+    pub broker_id: u32,
+    pub connected_ms: i64,
+}
+
 impl Listing {
     pub fn apply(&mut self, record: &ConsumedRecord) {
         self.0.apply(record.offset.get(), record.key.as_deref(), record.value.as_deref());
@@ -49,9 +80,48 @@ impl Listing {
 
     /// Lists the exchanges, then the queues, each in the order of their declaration.
     pub fn all(&self) -> Vec<Listed> {
-        let exists = |it: &Declared| it.exclusive || self.0.mark(it.id, Kind::Created).is_some();
-        let queues = self.0.all(Kind::Queue).filter(|queue| exists(queue));
-        self.0.all(Kind::Exchange).chain(queues).map(|entry| self.listed(entry)).collect()
+        self.0.all(Kind::Exchange).chain(self.0.created_queues()).map(|entry| self.listed(entry)).collect()
+    }
+
+    /// Lists the policies, by virtual host and name.
+    pub fn policies(&self) -> Vec<ListedPolicy> {
+        let policies = self.0.all(Kind::Policy).map(|it| ListedPolicy {
+            virtual_host: it.virtual_host.clone(),
+            name: it.name.clone(),
+            is_operator: it.is_operator,
+            pattern: it.pattern.clone(),
+            apply_to: it.apply_to.clone(),
+            priority: it.priority,
+            definition: to_object(&it.arguments).into(),
+        });
+        let mut policies: Vec<_> = policies.collect();
+        policies.sort_by_cached_key(|it| (it.virtual_host.clone(), it.name.clone()));
+        policies
+    }
+
+    /// Lists the connections, in the order in which their brokers have listed them.
+    pub fn connections(&self) -> Vec<ListedConnection> {
+        let connections = self.0.all(Kind::Connection).map(|it| ListedConnection {
+            virtual_host: it.virtual_host.clone(),
+            id: key_of(it.id),
+            user: Some(it.user.clone()).filter(|user| !user.is_empty()),
+            client: it.name.clone(),
+            address: it.address.clone(),
+            is_encrypted: it.is_encrypted,
+            broker_id: it.broker_id,
+            connected_ms: it.connected_ms,
+        });
+        connections.collect()
+    }
+
+    /// Returns RabbitMQ's definitions of one virtual host, or of all.
+    pub fn definitions(&self, virtual_host: Option<&str>) -> serde_json::Value {
+        export::definitions(&self.0, virtual_host)
+    }
+
+    /// Returns what an import would do. `default_host` is the virtual host of the objects that name none.
+    pub fn plan(self, file: &File, default_host: Option<&str>, native: &NativeState) -> Plan {
+        Plan::of(file, default_host, self.0, native)
     }
 
     fn listed(&self, it: &Declared) -> Listed {
@@ -75,6 +145,8 @@ impl Listing {
             exchange_type: (it.kind() == Kind::Exchange).then(|| it.exchange_type.clone()),
             flags: flags.into_iter().filter_map(|(name, is_set)| is_set.then_some(name)).collect(),
             arguments: json(Value(b'F', &it.arguments)),
+            policy: it.options().policy.clone(),
+            operator_policy: it.options().operator_policy.clone(),
             broker_id: it.exclusive.then_some(it.broker_id),
             consumers: self.0.of(it.id, Kind::Consumer).map(|it| (it.name.clone(), it.broker_id)).collect(),
             bindings: self.0.of(it.id, Kind::Binding).map(|it| binding(it)).collect(),
@@ -87,12 +159,14 @@ mod tests {
     use prost::Message as _;
 
     use super::*;
-    use crate::topology::entry::{Entry, key_of, new_id};
+    use crate::topology::entry::{Entry, new_id};
+    use crate::wire::table::Table;
 
     #[test]
     fn the_flags_of_a_queue_follow_its_expiry() {
         let id = new_id();
-        let queue = Entry { virtual_host: "/".into(), name: "q".into(), ..Kind::Queue.entry() };
+        let arguments = Table::default().with("x-expires", Value(b'b', &[1])).bytes().to_vec();
+        let queue = Entry { arguments, ..Kind::Queue.named("/", "q") };
         let dormant = Entry { target: id, is_dormant: true, ..Kind::Used.entry() };
         let expiry = (Kind::Used.mark_of(id), Some(dormant));
         let steps = [

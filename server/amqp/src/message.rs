@@ -93,6 +93,11 @@ impl Message {
     pub(crate) fn priority(properties: &Properties<'_>, priority_max: u8) -> u8 {
         properties[Property::Priority].map_or(0, |priority| priority[0].min(priority_max))
     }
+
+    /// Checks whether a message has the higher of the two priorities of a quorum queue.
+    pub(crate) fn is_urgent(properties: &Properties<'_>) -> bool {
+        Self::priority(properties, u8::MAX) > 4
+    }
 }
 
 /// Parses the property `expiration`.

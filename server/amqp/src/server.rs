@@ -1,8 +1,11 @@
 //! Accepts the connections of AMQP clients. Until a cluster has its first, nothing else runs.
 
+pub(crate) mod api;
+
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use tidelog_broker::connections::origin::Origin;
 use tidelog_broker::connections::{Attempts, ByteStream, Caller, Head, Listener};
 use tidelog_broker::limits::MESSAGE_BYTES_MAX;
 use tidelog_broker::replicas::Node;
@@ -17,7 +20,10 @@ use crate::hub::relay::RelayService;
 use crate::hub::{Hub, log};
 use crate::metrics::Metrics;
 
-type Accepted = (Box<dyn ByteStream>, Caller);
+enum Accepted {
+    Connection(Box<dyn ByteStream>, Arc<Origin>),
+    Call(api::Waiting),
+}
 
 #[derive(Debug)]
 struct AmqpListener {
@@ -31,6 +37,7 @@ struct AmqpListener {
 /// Starts the listener, which calls `services` as the broker's own client. Returns them with its service for peers.
 pub fn start(node: &Arc<Node>, connector: Connector, services: Routes) -> (Running, Routes) {
     let ((sender, accepted), relay) = (mpsc::unbounded_channel(), RelayService::default());
+    node.plane.extensions.get_or_init(|| api::Api::new(sender.clone()));
     let server = node.config.amqp.then_some(sender);
     node.plane.listeners.register(Arc::new(AmqpListener {
         server,
@@ -62,13 +69,15 @@ async fn serve(
         Err(fault) => return tracing::error!(error = fault.text, "failed to start the AMQP listener"),
     };
     relay.0.get_or_init(|| Arc::downgrade(&hub));
-    while let Some((stream, caller)) = if next.is_some() { next.take() } else { accepted.recv().await } {
-        hub.home.spawn_for_client(connection::serve(
-            Arc::clone(&hub),
-            stream,
-            caller.origin,
-            hub.home.stopping.subscribe(),
-        ));
+    while let Some(client) = if next.is_some() { next.take() } else { accepted.recv().await } {
+        let home = &hub.home;
+        let hub = Arc::clone(&hub);
+        match client {
+            Accepted::Connection(stream, origin) => {
+                home.spawn_for_client(connection::serve(hub, stream, origin, home.stopping.subscribe()))
+            }
+            Accepted::Call(call) => home.spawn_for_client(call.serve(hub)),
+        };
     }
 }
 
@@ -84,7 +93,7 @@ impl Listener for AmqpListener {
     fn accept(&self, stream: Box<dyn ByteStream>, caller: Caller) -> BoxFuture<'_, ()> {
         if let Some(server) = &self.server {
             // Sending fails only while the broker stops.
-            drop(server.send((stream, caller)));
+            drop(server.send(Accepted::Connection(stream, caller.origin)));
         } else if let Some(attempts) = self.refused.count() {
             let client = caller.origin.address;
             tracing::warn!(%client, attempts, "AMQP client disconnected: the config amqp of this broker is off");

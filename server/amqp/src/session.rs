@@ -26,7 +26,7 @@ use crate::wire::table::{Table, Value};
 
 #[derive(Debug)]
 pub(crate) struct Session {
-    pub(crate) rights: Rights,
+    pub(crate) rights: Arc<Rights>,
     pub(crate) virtual_host: String,
     /// The client's properties, from `connection.start-ok`.
     pub(crate) client: Table,
@@ -46,6 +46,35 @@ pub(crate) struct Session {
 }
 
 impl Session {
+    /// `memory` counts the received messages of the broker.
+    pub(crate) fn new(
+        rights: Arc<Rights>,
+        virtual_host: String,
+        client: Table,
+        frame_max: usize,
+        memory: &Gauge,
+    ) -> Self {
+        Self {
+            rights,
+            virtual_host,
+            client,
+            outbox: Outbox::new(frame_max),
+            pending: Meter::new(memory),
+            held: Meter::new(memory),
+            exclusive_queues: Mutex::default(),
+            consumers: Gauge::default(),
+            blocks: Mutex::default(),
+            failure: SetOnce::new(),
+            is_closing: AtomicBool::new(false),
+        }
+    }
+
+    /// Returns the name that the client has given its connection, or else that of its library.
+    pub(crate) fn client_name(&self) -> String {
+        let name = self.client_property("connection_name").or(self.client_property("product"));
+        format!("{:.100}", name.unwrap_or("client"))
+    }
+
     /// Closes the connection. The first cause counts.
     pub(crate) fn fail(&self, fault: Fault) {
         drop(self.failure.set(fault));

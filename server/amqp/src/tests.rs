@@ -1,6 +1,7 @@
 //! Tests of the layers without I/O. Those with brokers are in `tests/protocols/amqp`.
 
 mod message;
+mod policies;
 mod topology;
 mod wire;
 

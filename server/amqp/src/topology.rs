@@ -6,13 +6,14 @@
 //!   first counts that has not ended. A queue must also be the first with its native name.
 //! - Every other entry names the IDs that it depends on. Without them it is an *orphan*, and has no effect.
 //!
-//! `entry` is the stored form, `arguments` and `names` read declarations, `directory` finds entries by name, and
-//! `routing` finds the queues of a message.
+//! `entry` is the stored form, `arguments` and `names` read declarations, `directory` finds entries by name, `policy`
+//! adds the options of operators, and `routing` finds the queues of a message.
 
 pub(crate) mod arguments;
 mod directory;
 pub(crate) mod entry;
 pub(crate) mod names;
+pub(crate) mod policy;
 pub(crate) mod routing;
 
 use std::collections::{BTreeSet, HashMap};
@@ -20,7 +21,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use directory::Directory;
-use entry::{Declared, Id, Kind};
+use entry::{Declared, Entry, Id, Kind};
+use policy::Policies;
+
+use self::arguments::QUEUE_TYPE;
+use crate::wire::table::Value;
 
 /// Stands for the parent of all entries.
 const ROOT: Id = 0;
@@ -38,6 +43,9 @@ pub(crate) struct Topology {
     queues: Directory,
     /// `[parent, list, position, ID]`.
     index: BTreeSet<[u64; 4]>,
+    pub(crate) policies: Policies,
+    /// Rises with each change of a policy.
+    pub(crate) policies_version: u64,
     counts: [usize; Kind::COUNT],
     /// The newest metadata that the writer of an entry has known.
     pub(crate) metadata_version: u64,
@@ -52,8 +60,13 @@ impl Topology {
         if let Some(queue) = self.get(Kind::Closing.mark_of(id)) {
             queue.is_closing.store(value.is_some(), Ordering::Relaxed);
         }
+        let old = self.get(id).cloned();
+        let new = value.and_then(|value| Declared::read(id, offset, value));
         self.remove(id, &mut touched);
-        let Some(new) = value.and_then(|value| Declared::read(id, offset, value)) else { return touched };
+        if let Some(policy) = new.as_ref().or(old.as_deref()).filter(|it| it.kind() == Kind::Policy) {
+            self.replace_policy(policy, new.as_deref());
+        }
+        let Some(new) = new else { return touched };
         self.metadata_version = self.metadata_version.max(new.metadata_version);
         if [new.source, new.target].iter().any(|parent| *parent != ROOT && self.get(*parent).is_none()) {
             self.index.insert([ROOT, ORPHANS, 0, id]);
@@ -61,6 +74,7 @@ impl Topology {
         }
         if let Some(directory) = self.directory_mut(new.kind()) {
             directory.add(&new);
+            self.configure(&new);
         }
         if let Some(queue) = self.get(new.target).filter(|_| new.kind() == Kind::Deleting) {
             queue.is_ended.store(true, Ordering::Relaxed);
@@ -92,6 +106,29 @@ impl Topology {
     /// Lists the virtual hosts that have an exchange or a queue, as [`names::host`] spells them. Some come twice.
     pub(crate) fn hosts(&self) -> impl Iterator<Item = &str> {
         self.exchanges.hosts().chain(self.queues.hosts())
+    }
+
+    /// Returns the entry of a virtual host that an operator has created.
+    pub(crate) fn virtual_host(&self, name: &str) -> Option<&Arc<Declared>> {
+        self.get(Kind::VirtualHost.named(name, "").named_id())
+    }
+
+    /// Gives a new queue without a type the default of its virtual host.
+    pub(crate) fn choose_type(&self, queue: &mut Entry) {
+        if queue.table().get(QUEUE_TYPE).is_some_and(|it| it.text() != Some("undefined")) {
+            return;
+        }
+        let mut arguments = queue.table().without(&[QUEUE_TYPE]);
+        let may_be_quorum = queue.creates_topic && queue.durable && !queue.auto_delete;
+        if may_be_quorum && self.virtual_host(&queue.virtual_host).is_some_and(|host| host.is_quorum()) {
+            arguments = arguments.with(QUEUE_TYPE, Value::of_text("quorum"));
+        }
+        queue.arguments = arguments.bytes().to_vec();
+    }
+
+    /// Lists the queues whose creation is complete, including those that have ended.
+    pub(crate) fn created_queues(&self) -> impl Iterator<Item = &Arc<Declared>> {
+        self.all(Kind::Queue).filter(|it| it.exclusive || self.mark(it.id, Kind::Created).is_some())
     }
 
     pub(crate) fn count(&self, kind: Kind) -> usize {
@@ -141,7 +178,12 @@ impl Topology {
 
     /// Checks whether a queue has expired, and only waits for its messages to do so.
     pub(crate) fn is_dormant(&self, queue: &Declared) -> bool {
-        self.last_use(queue).is_dormant && !self.is_in_use(queue.id)
+        queue.options().expires_ms.is_some() && self.last_use(queue).is_dormant && !self.is_in_use(queue.id)
+    }
+
+    /// Checks whether a stored queue has a dead-letter topic, by its declaration or by a present or former policy.
+    pub(crate) fn has_letter_topic(&self, queue: &Declared) -> bool {
+        queue.own_options.next_exchange.is_some() || self.mark(queue.id, Kind::LetterTopic).is_some()
     }
 
     pub(crate) fn orphans(&self) -> impl Iterator<Item = Id> {

@@ -1,4 +1,4 @@
-//! The HTTP port: metrics, health checks, and the web console.
+//! The HTTP port: metrics, health checks, RabbitMQ's management API, and the web console.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -49,7 +49,7 @@ const BUFFER_BYTES: usize = 16 * 1024;
 /// Maximum number of request headers.
 const HEADERS_MAX: usize = 64;
 
-/// Maximum size of a form.
+/// Maximum size of a form, and of a call of the management API.
 const FORM_BYTES_MAX: usize = 256 * 1024;
 
 /// How long to pause after `accept` fails, for example because no file descriptors are left.
@@ -57,6 +57,9 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The paths that this module serves. Requests for any other path go to the web console.
 const OWN_PATHS: [&str; 3] = ["/metrics", "/health/live", "/health/ready"];
+
+/// Starts the paths of RabbitMQ's management API.
+const MANAGEMENT_PATH: &str = "/api/";
 
 /// The files of the console that the login form uses. They need no login.
 const PUBLIC_FILES: [&str; 2] = ["/console.css", "/icon.svg"];
@@ -184,10 +187,11 @@ async fn serve_connection(mut stream: Box<dyn ByteStream>, socket: Arc<Socket>, 
 }
 
 /// Responds to one request.
-async fn answer(request: Request<Incoming>, origin: &Origin, observed: &Observed) -> Response<Full<Bytes>> {
+async fn answer(request: Request<Incoming>, origin: &Arc<Origin>, observed: &Observed) -> Response<Full<Bytes>> {
     let pages = observed.pages.get().filter(|_| !OWN_PATHS.contains(&request.uri().path()));
     let is_form = *request.method() == Method::POST && pages.is_some();
-    if !is_form && *request.method() != Method::GET && *request.method() != Method::HEAD {
+    let is_management = request.uri().path().starts_with(MANAGEMENT_PATH);
+    if !is_form && !is_management && *request.method() != Method::GET && *request.method() != Method::HEAD {
         let allowed = if pages.is_some() { "GET, HEAD, POST" } else { "GET, HEAD" };
         let mut response = text(StatusCode::METHOD_NOT_ALLOWED, format!("this path allows {allowed}\n"));
         response.headers_mut().insert(header::ALLOW, header::HeaderValue::from_static(allowed));
@@ -205,6 +209,7 @@ async fn answer(request: Request<Incoming>, origin: &Origin, observed: &Observed
             text(StatusCode::FORBIDDEN, "this broker requires TLS: write https:// before its address\n")
         }
         ("/metrics", _) => metrics(request.headers(), origin, &observed.plane).unwrap_or_else(|error| refusal(&error)),
+        _ if is_management => management(request, origin, &observed.plane).await,
         (_, Some(pages)) => console(request, is_form, origin, &observed.plane, pages.as_ref()).await,
         (_, None) => text(StatusCode::NOT_FOUND, "there are /metrics, /health/live and /health/ready\n"),
     }
@@ -218,6 +223,14 @@ fn metrics(headers: &HeaderMap, origin: &Origin, plane: &DataPlane) -> Result<Re
     let open_metrics = "application/openmetrics-text; version=1.0.0; charset=utf-8";
     response.headers_mut().insert(header::CONTENT_TYPE, header::HeaderValue::from_static(open_metrics));
     Ok(response)
+}
+
+async fn management(request: Request<Incoming>, origin: &Arc<Origin>, plane: &DataPlane) -> Response<Full<Bytes>> {
+    let (head, body) = request.into_parts();
+    let Ok(body) = Limited::new(body, FORM_BYTES_MAX).collect().await else {
+        return text(StatusCode::PAYLOAD_TOO_LARGE, format!("the body is cut or exceeds {FORM_BYTES_MAX} bytes\n"));
+    };
+    tidelog_amqp::manage(plane, origin, Request::from_parts(head, body.to_bytes())).await.map(Full::new)
 }
 
 /// Responds to a request for the console, or sends its visitor to the login form.

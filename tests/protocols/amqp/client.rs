@@ -53,6 +53,15 @@ impl Client {
     }
 
     pub(super) async fn open(broker: &Broker, password: &str, virtual_host: &str) -> Answer<Self> {
+        let mut client = Self::tuned(broker, password).await?;
+        let open = Method::Open { virtual_host: virtual_host.into(), capabilities: short(""), insist: false };
+        client.write(&framed(0, &open)).await;
+        client.answer().await?;
+        client.call(Method::ChannelOpen).await.map(|_| client)
+    }
+
+    /// Returns a connection that has not opened a virtual host yet.
+    pub(super) async fn tuned(broker: &Broker, password: &str) -> Answer<Self> {
         let mut client = Self::greet(broker, &PROTOCOL_HEADER).await;
         client.answer().await?;
         let properties = table(&[("capabilities", table(&[("consumer_cancel_notify", Value::TRUE)]).value())]);
@@ -60,10 +69,7 @@ impl Client {
         client.write(&framed(0, &Method::StartOk { properties, mechanism, response, locale: short("") })).await;
         client.answer().await?;
         client.write(&framed(0, &Method::TuneOk { channel_max: 9, frame_max: 0, heartbeat: 0 })).await;
-        let open = Method::Open { virtual_host: virtual_host.into(), capabilities: short(""), insist: false };
-        client.write(&framed(0, &open)).await;
-        client.answer().await?;
-        client.call(Method::ChannelOpen).await.map(|_| client)
+        Ok(client)
     }
 
     pub(super) async fn write(&mut self, bytes: &[u8]) {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use serde_json::Value as Json;
 use tempfile::TempDir;
 use tidelog_broker::access::Access;
 use tidelog_broker::cluster::create_topics::create_topics;
@@ -13,10 +14,15 @@ use tidelog_proto::ids::{BrokerId, Offset};
 use tidelog_raft::metadata::{ClusterVersion, MetadataCommand, MetadataState};
 use tidelog_raft::{Host, HostConfig};
 use tidelog_server::{Broker, TestCluster};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint};
 
 use super::client::Client;
 use crate::users::{ALL, Users as _};
+
+/// How the entry of a connection starts in `__amqp`.
+const CONNECTION: [u8; 2] = [8, 14];
 
 pub(super) struct Cluster {
     pub(super) brokers: TestCluster,
@@ -107,6 +113,32 @@ impl Cluster {
         matches!(first.ok().flatten().and_then(|it| it.result), Some(v1::fetch_records_response::Result::Fetched(_)))
     }
 
+    /// Calls the management API of broker 1, and returns the status and the body.
+    pub(super) async fn manage(&self, token: &str, method: &str, path: &str, body: Json) -> (u16, Json) {
+        let length = body.to_string().len();
+        let headers = format!("authorization: Bearer {token}\r\ncontent-length: {length}\r\nconnection: close");
+        let mut stream = TcpStream::connect(self.broker(1).http_address()).await.unwrap();
+        stream.write_all(format!("{method} /api/{path} HTTP/1.1\r\n{headers}\r\n\r\n{body}").as_bytes()).await.unwrap();
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).await.unwrap();
+        let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+        (head.split(' ').nth(1).unwrap().parse().unwrap(), body.parse().unwrap_or_default())
+    }
+
+    /// Returns the IDs of all connections that were ever listed.
+    pub(super) async fn connection_ids(&self) -> Vec<String> {
+        let mut records = self.records("__amqp").await;
+        records.retain(|record| record.value.as_ref().is_some_and(|value| value.starts_with(&CONNECTION)));
+        records.iter().map(key_text).collect()
+    }
+
+    /// Counts the records of `__amqp`, except those of connections, which brokers write at any time.
+    pub(super) async fn topology_changes(&self) -> usize {
+        let records = self.records("__amqp").await;
+        let connections = self.connection_ids().await;
+        records.iter().filter(|record| !connections.contains(&key_text(record))).count()
+    }
+
     /// Returns the records of a topic on broker 1.
     pub(super) async fn records(&self, topic: &str) -> Vec<v1::Record> {
         let end = self.brokers.high_watermark(1, topic, 0).map(Offset::get).filter(|end| *end > 0);
@@ -133,4 +165,8 @@ pub(super) fn signed<T>(token: &str, request: T) -> tonic::Request<T> {
         request.metadata_mut().insert("authorization", format!("Bearer {token}").parse().unwrap());
     }
     request
+}
+
+fn key_text(record: &v1::Record) -> String {
+    String::from_utf8_lossy(record.key.as_deref().unwrap_or_default()).into_owned()
 }

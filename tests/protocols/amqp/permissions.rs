@@ -72,18 +72,19 @@ fn rows(method: &Method) -> Vec<Row> {
             (vec![TxSelect, get("q"), Ack { tag: 1, multiple: false }, TxCommit], READ),
         ],
         TxRollback => vec![(vec![TxSelect, TxRollback], "")],
+        AccessRequest { .. } => vec![one(method.clone(), "")],
         Flow { .. } => vec![one(PROBE, "")],
         ChannelClose { .. } | Qos { .. } | Cancel { .. } | CancelOk { .. } | ConfirmSelect { .. } | TxSelect =>
             vec![one(method.clone(), "")],
         // These belong to the login, or open or end something.
         StartOk { .. } | TuneOk { .. } | Open { .. } | UpdateSecret { .. } | Close { .. } | CloseOk | ChannelOpen
-        | ChannelCloseOk
+        | ChannelCloseOk | Manage { .. }
         // Only the broker sends these.
         | Start { .. } | Tune { .. } | OpenOk | Blocked { .. } | Unblocked | UpdateSecretOk | ChannelOpenOk
         | FlowOk { .. } | ExchangeDeclareOk | ExchangeDeleteOk | ExchangeBindOk | ExchangeUnbindOk
         | QueueDeclareOk { .. } | QueueBindOk | QueuePurgeOk { .. } | QueueDeleteOk { .. } | QueueUnbindOk | QosOk
         | ConsumeOk { .. } | Return { .. } | Deliver { .. } | GetOk { .. } | GetEmpty | RecoverOk | ConfirmSelectOk
-        | TxSelectOk | TxCommitOk | TxRollbackOk => Vec::new(),
+        | TxSelectOk | TxCommitOk | TxRollbackOk | AccessRequestOk { .. } | ManageOk { .. } => Vec::new(),
     }
 }
 
@@ -141,8 +142,15 @@ async fn a_method_without_one_of_its_permissions_is_refused_and_has_no_effect() 
     admin.publish("", "q", "m").await;
     let mut effects = async || {
         let (ready, state) = (admin.count("q").await, cluster.state());
-        let ends = ["__amqp", "q", "t"].map(|topic| cluster.brokers.high_watermark(1, topic, 0));
-        (ready, ends, state.topics().filter(|it| !it.name.as_str().starts_with("__")).count(), state.queues().len())
+        let ends = ["q", "t"].map(|topic| cluster.brokers.high_watermark(1, topic, 0));
+        let changes = cluster.topology_changes().await;
+        (
+            ready,
+            ends,
+            changes,
+            state.topics().filter(|it| !it.name.as_str().starts_with("__")).count(),
+            state.queues().len(),
+        )
     };
     for (methods, needs) in methods().iter().flat_map(rows) {
         for need in needs.split_terminator(", ") {
@@ -191,8 +199,7 @@ async fn a_user_that_may_only_describe_a_native_queue_does_not_claim_it() {
     let cluster = Cluster::secured(1).await;
     cluster.create_native("q", "t").await;
     cluster.client(1).await.run(&[exchange("x", "direct", &[])]).await;
-    let topology_end = || cluster.brokers.high_watermark(1, "__amqp", 0);
-    let before = topology_end();
+    let before = cluster.topology_changes().await;
     let unbind = Method::QueueUnbind { target: "q".into(), source: "x".into(), key: short(""), arguments: table(&[]) };
     let cases = [
         (vec![get("q")], Err(403)),
@@ -210,10 +217,10 @@ async fn a_user_that_may_only_describe_a_native_queue_does_not_claim_it() {
     for (methods, expected) in cases {
         let answer = attempt(&cluster, &methods, "describe group:q, describe topic:t, describe topic:x").await;
         assert_eq!(answer, expected, "{methods:?}");
-        assert_eq!(topology_end(), before, "{methods:?}");
+        assert_eq!(cluster.topology_changes().await, before, "{methods:?}");
     }
     assert_eq!(attempt(&cluster, &[get("q")], "read group:q, read topic:t").await, Ok(()));
-    assert!(topology_end() > before);
+    assert!(cluster.topology_changes().await > before);
 }
 
 #[tokio::test]

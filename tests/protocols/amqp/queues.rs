@@ -1,5 +1,6 @@
 //! Transactions, dead letters and priorities on one broker.
 
+mod arguments;
 mod waiting;
 
 use tidelog_amqp::wire::method::Method;

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::Channel;
 use super::settle::Verdict;
 use super::source::{AckTimeout, Consumer, Delivery, Feed, Role, Source, Unacked, no_wait};
+use crate::hub::Hub;
 use crate::metrics::Counted;
 use crate::session::outbox::DELIVERIES_BYTES;
 use crate::session::rights::{Rights, access_to};
@@ -58,8 +59,12 @@ impl Channel {
         let has_room = self.session.consumers.get() < CONSUMERS_MAX;
         ensure!(has_room, NotAllowed, "the connection has reached its limit of {CONSUMERS_MAX} consumers");
         let priority = arguments.entries().get("x-priority").map_or(Some(0), Value::integer);
-        ensure!(priority == Some(0), NotImplemented, "x-priority: consumers have no priorities");
-        ensure!(arguments.entries().get("x-stream-offset").is_none(), NotImplemented, "x-stream-offset");
+        ensure!(priority == Some(0), PreconditionFailed, "x-priority is not supported: consumers have no priorities");
+        ensure!(
+            arguments.entries().get("x-stream-offset").is_none(),
+            PreconditionFailed,
+            "x-stream-offset is not supported"
+        );
         self.barrier().await?;
         let (queue, permits) = if queue == REPLY_TO {
             (self.open_replies(no_ack)?, None)
@@ -77,9 +82,17 @@ impl Channel {
             (self.feed(&permits, &queue, &tag)?, Some(self.hub.attach(&queue, entry, &self.signal).await?))
         };
         let _counted = [&self.session.consumers, &self.hub.metrics.consumers].map(Counted::new);
-        let timeout = self.ack_timeout(&queue, exclusive);
-        let consumer =
-            Consumer { tag: tag.clone(), no_ack, prefetch: self.prefetch, lease, is_active: true, timeout, _counted };
+        let timeout = ack_timeout(&self.hub, &queue, exclusive);
+        let consumer = Consumer {
+            tag: tag.clone(),
+            no_ack,
+            prefetch: self.prefetch,
+            lease,
+            is_active: true,
+            is_exclusive: exclusive,
+            timeout,
+            _counted,
+        };
         self.add_source(Source::new(queue, feed, Role::Consumer(consumer)));
         self.signal.raise();
         Ok(tag)
@@ -279,14 +292,6 @@ impl Channel {
         self.unacked.insert(tag, Unacked { source: id, since: Instant::now(), lock });
     }
 
-    /// Returns the timeout of a new consumer, if its queue has asked for one, or if it keeps other consumers out.
-    fn ack_timeout(&self, queue: &Declared, is_exclusive: bool) -> Option<AckTimeout> {
-        let applies = queue.options.consumer_timeout_ms.is_some() || queue.options.has_single_consumer || is_exclusive;
-        let limit =
-            self.hub.native_queue(&queue.native).filter(|_| applies && !queue.exclusive)?.configs.policy().lock_max;
-        Some(AckTimeout { limit, check: Box::pin(sleep(limit)) })
-    }
-
     /// Fails if a consumer has left a message unacknowledged for too long, so that another consumer can take over.
     fn check_timeouts(&mut self, context: &mut Context<'_>) -> Result<()> {
         for (id, source) in &mut self.sources {
@@ -309,13 +314,16 @@ impl Channel {
     }
 
     fn follow_topology(&mut self) -> Result<()> {
-        let topology = self.hub.topology.read();
         for source in self.sources.values_mut() {
-            let Role::Consumer(Consumer { lease: Some(lease), is_active, tag, .. }) = &mut source.role else {
+            let Role::Consumer(Consumer { lease: Some(lease), is_active, is_exclusive, timeout, tag, .. }) =
+                &mut source.role
+            else {
                 continue;
             };
+            *timeout = ack_timeout(&self.hub, &source.queue, *is_exclusive);
+            let topology = self.hub.topology.read();
             let first = topology.of(source.queue.id, Kind::Consumer).next().map(|first| first.id);
-            *is_active = !source.queue.options.has_single_consumer || first == Some(lease.id);
+            *is_active = !source.queue.own_options.has_single_consumer || first == Some(lease.id);
             if topology.get(source.queue.id).is_none_or(|queue| queue.has_ended()) {
                 source.end();
             } else if topology.get(lease.id).is_none() {
@@ -356,8 +364,7 @@ impl Channel {
                 None,
             ));
         }
-        let client = self.session.client_property("connection_name").or(self.session.client_property("product"));
-        let name = format!("{:.100} at {}, {purpose}", client.unwrap_or("client"), self.session.rights.origin.address);
+        let name = format!("{} at {}, {purpose}", self.session.client_name(), self.session.rights.origin.address);
         self.hub.join(permits, &queue.native, queue.topic(), &name).map(Feed::Stored)
     }
 
@@ -371,4 +378,14 @@ impl Channel {
 fn may_read(rights: &Rights, access: &Access, queue: &Declared) -> Result<MemberPermits> {
     let access = &access_to(access, queue);
     Ok(MemberPermits { queue: rights.on_queue(access, queue)?, topic: rights.on_topic(access, queue, queue.topic())? })
+}
+
+/// Returns the timeout of a consumer, if its queue has asked for one, or if it keeps other consumers out.
+fn ack_timeout(hub: &Hub, queue: &Declared, is_exclusive: bool) -> Option<AckTimeout> {
+    let options = queue.options();
+    let applies = options.consumer_timeout_ms.is_some() || options.has_single_consumer || is_exclusive;
+    if !applies || queue.exclusive {
+        return None;
+    }
+    Some(AckTimeout { limit: hub.lock_max(queue)?, check: Box::pin(sleep(Duration::ZERO)) })
 }

@@ -12,10 +12,10 @@ use crate::errors::{Retries, unavailable};
 use crate::hub::permitted::MayClaim;
 use crate::hub::send::reply_queue;
 use crate::session::rights::{access_to, on_topic};
-use crate::topology::arguments::{Matching, Options};
+use crate::topology::arguments::{Options, Overflow};
 use crate::topology::entry::{Declared, Entry, Kind, key_of, new_id};
 use crate::topology::names::{self, REPLY_TO};
-use crate::topology::routing::header_mode;
+use crate::topology::routing::check_binding;
 use crate::wire::fault::{Code, Fault, Result, ensure, fault};
 use crate::wire::field::Short;
 use crate::wire::method::Method;
@@ -31,7 +31,7 @@ struct Binding {
 
 impl Channel {
     /// Returns the answer, and whether the client does not wait for it.
-    pub(super) async fn change_topology(&mut self, access: &Access, method: Method) -> Result<(bool, Method)> {
+    pub(crate) async fn change_topology(&mut self, access: &Access, method: Method) -> Result<(bool, Method)> {
         self.hub.catch_up().await?;
         let (binding, is_added, answer) = match method {
             Method::ExchangeDeclare { name, kind, passive, durable, auto_delete, internal, no_wait, arguments } => {
@@ -101,7 +101,7 @@ impl Channel {
         Ok(queue)
     }
 
-    async fn exchange(&self, access: &Access, name: String) -> Result<Arc<Declared>> {
+    pub(crate) async fn exchange(&self, access: &Access, name: String) -> Result<Arc<Declared>> {
         ensure!(!name.is_empty(), AccessRefused, "operation not permitted on the default exchange");
         let wanted = self.session.named(Kind::Exchange, name);
         on_topic::<DescribeTopic>(&self.in_host(access), &wanted.native())?;
@@ -203,6 +203,7 @@ impl Channel {
                 {
                     wanted.native_name.clone_from(&queue.native_name);
                     wanted.creates_topic = false;
+                    self.complete_new(wanted, &options)?;
                     let permit = self.may_create(access, wanted, &options)?;
                     hub.remove_predecessor(&permit, queue.id).await?;
                 }
@@ -216,6 +217,7 @@ impl Channel {
                     } else if hub.depends_on_other_user(access, &queue) {
                         self.take_over(access, &queue).await?;
                     }
+                    hub.enforce_or_alert(&queue).await?;
                     return Ok(queue);
                 }
                 None => {
@@ -231,6 +233,7 @@ impl Channel {
                     ensure!(!(is_native && wanted.exclusive), ResourceLocked, "{wanted} is not exclusive");
                     wanted.creates_topic = !wanted.exclusive && !is_native && !hub.has_topic(&native);
                     wanted.is_adopted = is_native && !wanted.auto_delete && options == Options::default();
+                    self.complete_new(wanted, &options)?;
                     let permit = self
                         .may_create(access, wanted, &options)
                         .map_err(|fault| self.with_leftover(access, wanted, fault))?;
@@ -243,6 +246,15 @@ impl Channel {
                 }
             }
         }
+    }
+
+    /// Gives a new queue its type, and checks that all brokers will understand its arguments.
+    fn complete_new(&self, wanted: &mut Entry, options: &Options) -> Result<()> {
+        if options.overflow == Overflow::RejectAsDeadLetter {
+            self.hub.check_upgraded("x-overflow=reject-publish-dlx")?;
+        }
+        self.hub.topology.read().choose_type(wanted);
+        wanted.check_new()
     }
 
     /// Explains the refusal of a declaration that the rules of the virtual host would allow without an existing topic.
@@ -269,7 +281,7 @@ impl Channel {
         let to_queue = access_to(access, queue);
         // Most users that cannot are sorted out without an event in the audit log.
         if !to_queue.may(Operation::Alter, Resource::Group(queue.native.as_str()))
-            || self.may_create(access, queue, &queue.options).is_err()
+            || self.may_create(access, queue, &queue.own_options).is_err()
         {
             return Ok(());
         }
@@ -300,9 +312,7 @@ impl Channel {
         let key = if is_key_implied { target.name.as_bytes() } else { &key.0 }.to_vec();
         let arguments = arguments.bytes().to_vec();
         let entry = Entry { source: source.id, target: target.id, key, arguments, ..Kind::Binding.entry() };
-        Options::of(&entry)?;
-        let is_valid = source.options.matching != Matching::Headers || header_mode(&entry.table()).is_some();
-        ensure!(is_valid, PreconditionFailed, "x-match must be all, any, all-with-x or any-with-x");
+        check_binding(&source, &entry)?;
 
         // Applications repeat their declarations at each start.
         if self.hub.topology.read().get(entry.binding_id()).is_some() == is_added {

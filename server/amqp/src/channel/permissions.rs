@@ -19,7 +19,7 @@ use crate::wire::fault::{Result, ensure};
 
 impl Channel {
     /// Authorizes the use of a queue's name, whether the queue exists or not.
-    pub(super) async fn may_describe(&self, access: &Access, wanted: &Entry) -> Result<()> {
+    pub(crate) async fn may_describe(&self, access: &Access, wanted: &Entry) -> Result<()> {
         if self.hub.known(wanted).is_none() {
             self.hub.catch_up().await?;
         }
@@ -54,7 +54,14 @@ impl Channel {
             && self.hub.has_topic(&names::dead_letters(&native));
         let is_in_host = wanted.exclusive || wanted.creates_topic && !reuses_letters;
         let access = &if is_in_host { self.in_host(caller) } else { caller.clone() };
-        if !is_native || *options != (Options { counts_deliveries: options.counts_deliveries, ..Options::default() }) {
+        if !is_native
+            || *options
+                != (Options {
+                    counts_deliveries: options.counts_deliveries,
+                    is_quorum: options.is_quorum,
+                    ..Options::default()
+                })
+        {
             self.session.rights.on_queue::<AlterGroup>(access, wanted)?;
         }
         if is_native {

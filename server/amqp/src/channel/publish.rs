@@ -18,6 +18,7 @@ use crate::hub::send::{Destination, Outcome, Sending, Targets, reply_queue};
 use crate::message::{Message, expiration_ms};
 use crate::session::meter::Charge;
 use crate::session::rights::on_topic;
+use crate::topology::arguments::Overflow;
 use crate::topology::entry::{Declared, Kind};
 use crate::topology::names::{self, REPLY_TO};
 use crate::wire::fault::{Code, Result, ensure, fault};
@@ -45,6 +46,11 @@ impl Channel {
             |queue: &Declared| on_topic::<WriteTopic>(&rights.access("basic.publish"), queue.topic()).map(drop);
         let targets = self.hub.route(&self.session.virtual_host, &mut message, &may_claim).await?;
         let destinations = self.authorize(&message, &targets)?;
+        for queue in &targets {
+            if queue.own_options.has_two_priorities() && Message::is_urgent(&message.properties()) {
+                Box::pin(self.hub.enable_priorities(queue)).await?;
+            }
+        }
         match &mut self.transaction {
             Some(_) if targets.is_empty() && !is_mandatory => Ok(()),
             Some(transaction) => transaction.add(&self.session, message, targets, is_mandatory),
@@ -93,7 +99,10 @@ impl Channel {
                 }
                 charge.add(message.bytes());
             }
-            let has_room = !queue.options.rejects_overflow || Box::pin(self.has_room(queue)).await?;
+            let has_room = !queue.options().overflow.rejects() || Box::pin(self.has_room(queue)).await?;
+            if !has_room && queue.options().overflow == Overflow::RejectAsDeadLetter {
+                Box::pin(self.hub.forward_refused(queue, message)).await;
+            }
             let copy = if has_room { self.hub.send(to, message) } else { Sending::Ended(Outcome::Refused) };
             self.confirms.add_copy(copy);
         }

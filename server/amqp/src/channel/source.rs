@@ -70,6 +70,7 @@ pub(super) struct Consumer {
     pub(super) lease: Option<Lease>,
     /// False while another is the single active consumer.
     pub(super) is_active: bool,
+    pub(super) is_exclusive: bool,
     /// `None` if the consumer stays when its messages time out.
     pub(super) timeout: Option<AckTimeout>,
     pub(super) _counted: [Counted; 2],
@@ -143,7 +144,7 @@ impl Source {
         // A requeued message must be back in its place before the next one is chosen.
         let requeuing: usize = self.settling.iter().map(|(_, count)| count).sum();
         // A queue that drops waiting messages must know all the room of its consumers.
-        let options = &self.queue.options;
+        let options = self.queue.options();
         let is_urgent =
             self.queue.exclusive || options.length_max.is_some() || options.ttl_ms.is_some_and(|ms| ms < 1000);
         let window = if is_urgent { free } else { (bytes / self.message_bytes).max(1) };
@@ -265,7 +266,7 @@ impl Source {
             (Feed::Exclusive(queue, _), _) => return queue.requeue(items),
             (_, Verdict::Ack) => Outcome::Accept(v1::Accept::default()),
             (_, Verdict::Reject) => Outcome::Reject(v1::Reject::default()),
-            (_, Verdict::Requeue) if self.queue.options.delivery_limit.is_some() => {
+            (_, Verdict::Requeue) if self.queue.options().delivery_limit.is_some() => {
                 Outcome::Retry(v1::Retry { delay_ms: Some(0), reason: String::new() })
             }
             _ => Outcome::Release(v1::Release { delay_ms: 0, is_unseen: verdict == Verdict::Unsent }),
@@ -278,7 +279,7 @@ impl Source {
 impl Delivery {
     fn of(queue: &Declared, job: Job, record: v1::Record, frame_max: usize) -> Self {
         let (mut message, earlier) = (Message::of_record(record, &queue.name, frame_max), job.delivery_count() - 1);
-        if earlier > 0 && queue.options.counts_deliveries {
+        if earlier > 0 && queue.own_options.counts_deliveries {
             message.set_header("x-delivery-count", Some(Value(b'l', &i64::from(earlier).to_be_bytes())));
         }
         Self { message, is_redelivered: earlier > 0, lock: Lock::Stored(job) }

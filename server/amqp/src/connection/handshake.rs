@@ -1,18 +1,20 @@
 //! Opens a connection: `start`, `tune` and `open`.
+//!
+//! The command line sends calls of the management API instead of `open`, so that it needs no second port.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_broker::connections::origin::Origin;
 use tokio::io::AsyncWriteExt;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::input::Input;
-use super::{End, NEVER, Output, login};
+use super::{End, NEVER, Output, SEND_TIMEOUT, login};
+use crate::definitions::Request;
 use crate::hub::Hub;
+use crate::management::{self, Reply};
 use crate::session::Session;
-use crate::session::meter::Meter;
-use crate::session::outbox::Outbox;
 use crate::wire::fault::{Fault, fault};
 use crate::wire::frame::{self, Frame, PROTOCOL_HEADER};
 use crate::wire::method::Method;
@@ -42,7 +44,7 @@ const CAPABILITIES: [&str; 8] = [
 
 /// Returns the session, and the highest number of a channel.
 pub(super) async fn open(
-    hub: &Hub,
+    hub: &Arc<Hub>,
     origin: &Arc<Origin>,
     input: &mut Input,
     output: &mut Output,
@@ -74,28 +76,22 @@ pub(super) async fn open(
         }
         other => return Err(unexpected(&other, "connection.tune-ok")),
     };
-    let virtual_host = match next(input, patience).await? {
-        Method::Open { virtual_host, .. } => virtual_host,
-        other => return Err(unexpected(&other, "connection.open")),
+    let virtual_host = loop {
+        match next(input, patience).await? {
+            Method::Open { virtual_host, .. } => break virtual_host,
+            Method::Manage { method, target, body } => {
+                let request = Request { method, target: String::from_utf8_lossy(&target).into_owned(), body };
+                let Reply { status, body } = Box::pin(management::answer(hub, &rights, &request)).await;
+                let answer = Method::ManageOk { status: status.as_u16(), body };
+                timeout(SEND_TIMEOUT, send(output, &answer)).await.map_err(|_| End::Lost)??;
+            }
+            other => return Err(unexpected(&other, "connection.open")),
+        }
     };
     hub.prepare().await?;
     hub.open_virtual_host(&rights, &virtual_host).await.map_err(|fault| Fault { method: OPEN, ..fault })?;
     send(output, &Method::OpenOk).await?;
-    let (outbox, [pending, held]) = (Outbox::new(input.frame_max), [&hub.metrics.pending_bytes; 2].map(Meter::new));
-    let (exclusive_queues, consumers, failure, is_closing) = Default::default();
-    let session = Session {
-        rights,
-        virtual_host,
-        client,
-        outbox,
-        pending,
-        held,
-        exclusive_queues,
-        consumers,
-        blocks: Default::default(),
-        failure,
-        is_closing,
-    };
+    let session = Session::new(rights, virtual_host, client, input.frame_max, &hub.metrics.pending_bytes);
     Ok((Arc::new(session), channel_max))
 }
 

@@ -61,7 +61,11 @@ impl Hub {
             let may_pass =
                 |queue: &Declared| topology.next_exchange(queue).is_some_and(|it| exchanges.contains(&it.id));
             // Letters that wait for a route cannot be lost.
-            topology.all(Kind::Queue).filter(|queue| may_pass(queue) && !queue.options.keeps_letters).cloned().collect()
+            topology
+                .all(Kind::Queue)
+                .filter(|queue| may_pass(queue) && !queue.options().keeps_letters)
+                .cloned()
+                .collect()
         };
         let waits: Vec<_> = queues.iter().map(|queue| self.await_routing(queue)).collect();
         try_join_all(waits).await.map(drop)
@@ -99,7 +103,7 @@ impl Hub {
         Ok(self.confirmed_partitions(native).await?.iter().any(|partition| partition.dead > 0))
     }
 
-    async fn await_routing(&self, queue: &Declared) -> Result<()> {
+    pub(super) async fn await_routing(&self, queue: &Declared) -> Result<()> {
         let routed = async {
             if let Some(in_memory) = self.exclusive(queue.id) {
                 let began = Instant::now();

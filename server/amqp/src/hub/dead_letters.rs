@@ -86,7 +86,7 @@ impl Hub {
 
     /// Checks whether the letters of a queue depend on the rights of another user than the caller.
     pub(crate) fn depends_on_other_user(&self, access: &Access, queue: &Declared) -> bool {
-        let Some(native) = queue.options.next_exchange.as_ref().and_then(|_| self.native_of(queue)) else {
+        let Some(native) = queue.options().next_exchange.as_ref().and_then(|_| self.native_of(queue)) else {
             return false;
         };
         let is_other = native
@@ -94,18 +94,20 @@ impl Hub {
             .as_ref()
             .zip(access.identity().user())
             .is_some_and(|(owner, user)| owner.is_deleted || owner.user != *user);
-        let key = queue.options.dead_letter_key.as_ref().filter(|_| queue.options.next_exchange.as_deref() == Some(""));
+        let options = queue.options();
+        let key = options.dead_letter_key.as_ref().filter(|_| options.next_exchange.as_deref() == Some(""));
         let leaves_host = key.is_some_and(|name| self.is_foreign(&queue.virtual_host, name));
         is_other && (leaves_host || !self.has_fixed_way(queue) || !self.is_self_contained(&native))
     }
 
     /// Checks whether the declaration of a queue has authorized the exchange or the queue that gets its letters.
     fn has_fixed_way(&self, queue: &Declared) -> bool {
-        if queue.options.next_exchange.as_deref() != Some("") {
+        let options = queue.options();
+        if options.next_exchange.as_deref() != Some("") {
             return true;
         }
         // The letters' own routing keys can name any queue.
-        let Some(name) = &queue.options.dead_letter_key else { return false };
+        let Some(name) = &options.dead_letter_key else { return false };
         // The declaration may have checked the usual name of the target, which belongs to another virtual host.
         let topology = self.topology.read();
         let target = topology.named(Kind::Queue, &queue.virtual_host, name);
@@ -126,7 +128,10 @@ impl Hub {
         let (mut running, mut forwarders) = (HashSet::new(), FuturesUnordered::new());
         loop {
             for queue in self.with_dead_letter_exchange() {
-                self.check_topic(&queue);
+                // The topic for a policy is created again.
+                if queue.own_options.next_exchange.is_some() {
+                    self.check_topic(&queue);
+                }
                 if self.led_letters(&queue).is_some() && running.insert(queue.id) {
                     forwarders.push(async move {
                         if let Err(fault) = hub.forward_stored(&queue, failures).await {
@@ -163,14 +168,14 @@ impl Hub {
                 let access = queue.session.rights.access("basic.publish");
                 let barred = |topic: &TopicName, virtual_host: Option<&str>| {
                     // The declaration has authorized a named exchange. A key may name another queue by now.
-                    if queue.declared.options.next_exchange.as_deref() != Some("") {
+                    if queue.declared.options().next_exchange.as_deref() != Some("") {
                         return None;
                     }
                     let access = virtual_host.map_or_else(|| access.clone(), |it| access.in_virtual_host(it));
                     let may_write = access.may(Operation::Write, Resource::Topic(topic.as_str()));
                     (!may_write).then(|| format!("its user is not authorized to write topic:{topic}"))
                 };
-                let keeps = queue.declared.options.keeps_letters;
+                let keeps = queue.declared.options().keeps_letters;
                 sent.push(self.forward(&queue.declared, item.message.clone(), reason, keeps, &barred, served).await);
             }
             if failed.is_empty() {
@@ -208,7 +213,7 @@ impl Hub {
     fn with_dead_letter_exchange(&self) -> Vec<Arc<Declared>> {
         let topology = self.topology.read();
         let stored = topology.all(Kind::Created).filter_map(|mark| topology.get(mark.target));
-        stored.filter(|queue| queue.options.next_exchange.is_some()).cloned().collect()
+        stored.filter(|queue| topology.has_letter_topic(queue)).cloned().collect()
     }
 
     /// Returns the dead-letter topic of a queue, if this broker leads it.
@@ -271,6 +276,30 @@ impl Hub {
             Some(b"retry" | b"timeout" | b"member_lost" | b"aborted") => death::DELIVERY_LIMIT,
             _ => death::REJECTED,
         };
+        // The letters of a predecessor have waited for a route, and continue to.
+        let own_topic = self.own_topics(queue).first().map(ToString::to_string);
+        let is_inherited =
+            header(&record, DLQ_TOPIC_ID).zip(own_topic).is_some_and(|(source, own)| source[..] != *own.as_bytes());
+        let keeps = queue.options().keeps_letters || is_inherited;
+        self.forward_for_owner(queue, Message::of_record(record, &queue.name, FRAME_MAX), reason, keeps, served).await
+    }
+
+    /// Makes a dead letter of a message that a full stored queue refuses. It is tried once, as its publisher gets a nack.
+    pub(crate) async fn forward_refused(self: &Arc<Self>, queue: &Declared, message: &Message) {
+        let mut served = Served::new();
+        let copies = self.forward_for_owner(queue, message.clone(), death::OVERFLOW, false, &mut served).await;
+        self.has_arrived(queue, copies, &mut served, &self.failures).await;
+    }
+
+    /// Forwards a letter of a stored queue, with the rights of its owner where they count.
+    async fn forward_for_owner(
+        self: &Arc<Self>,
+        queue: &Declared,
+        message: Message,
+        reason: &str,
+        keeps: bool,
+        served: &mut Served,
+    ) -> Result<Copies> {
         let native = self.native_of(queue);
         let is_self_contained = native.as_ref().is_none_or(|native| self.is_self_contained(native));
         let barred = |topic: &TopicName, virtual_host: Option<&str>| match &native {
@@ -280,12 +309,7 @@ impl Hub {
                 (self.metadata().security().mode == AccessMode::Login).then(|| "it has no owner any more".to_owned())
             }
         };
-        // The letters of a predecessor have waited for a route, and continue to.
-        let own_topic = self.own_topics(queue).first().map(ToString::to_string);
-        let is_inherited =
-            header(&record, DLQ_TOPIC_ID).zip(own_topic).is_some_and(|(source, own)| source[..] != *own.as_bytes());
-        let keeps = queue.options.keeps_letters || is_inherited;
-        self.forward(queue, Message::of_record(record, &queue.name, FRAME_MAX), reason, keeps, &barred, served).await
+        self.forward(queue, message, reason, keeps, &barred, served).await
     }
 
     /// Sends the copies of a letter. Unless the queue `keeps` it, it is dropped without a route, and a full queue gets
@@ -299,14 +323,21 @@ impl Hub {
         barred: Barred<'_>,
         served: &mut Served,
     ) -> Result<Copies> {
-        message.record_death(&queue.name, reason, self.now_ms());
-        (message.exchange, message.delay_ms) = (queue.options.next_exchange.clone().unwrap_or_default(), 0);
-        if let Some(key) = &queue.options.dead_letter_key {
-            message.key = key.clone().into();
-            message.set_header("CC", None);
-        }
         if !self.is_caught_up() {
             Box::pin(self.catch_up()).await?;
+        }
+        let options = queue.options();
+        let Some(exchange) = &options.next_exchange else {
+            // The queue has lost its policy.
+            self.count(Removal::AmqpUnroutable, 1);
+            return Ok(Copies::default());
+        };
+        message.record_death(&queue.name, reason, self.now_ms());
+        message.exchange.clone_from(exchange);
+        message.delay_ms = 0;
+        if let Some(key) = &options.dead_letter_key {
+            message.key = key.clone().into();
+            message.set_header("CC", None);
         }
         let check =
             |refusal: Option<String>| refusal.map_or(Ok(()), |reason| Err(Code::AccessRefused.because(&reason)));

@@ -61,13 +61,13 @@ impl Hub {
     ) -> Result<()> {
         // A delay queue is meant to outlive its messages, even if the cluster has stored them late.
         let is_outlived =
-            |ttl_ms: &i64| reason == Removal::AmqpQueueExpired && Some(*ttl_ms) <= queue.options.expires_ms;
-        let grace_ms = queue.options.ttl_ms.filter(is_outlived).unwrap_or(0);
+            |ttl_ms: &i64| reason == Removal::AmqpQueueExpired && Some(*ttl_ms) <= queue.options().expires_ms;
+        let grace_ms = queue.options().ttl_ms.filter(is_outlived).unwrap_or(0);
         let mark = Entry { target: queue.id, grace_ms, ..Kind::Deleting.entry() };
         let may_end = |topology: &Topology| !queue.has_ended() && is_unused(topology);
         let has_ended = self.write_if(&may_end, (Kind::Deleting.mark_of(queue.id), Some(mark))).await?;
         self.count(reason, has_ended.into());
-        if has_ended && queue.options.next_exchange.is_none() { self.finish_deletion(queue).await } else { Ok(()) }
+        if has_ended && queue.options().next_exchange.is_none() { self.finish_deletion(queue).await } else { Ok(()) }
     }
 
     /// Ends a queue that another protocol has deleted. If that has left its dead letters, they are still forwarded.
@@ -81,7 +81,7 @@ impl Hub {
 
     /// Waits until a queue that has ended is deleted. Returns `false` if its letters take longer than a client waits.
     pub(super) async fn await_deletion(&self, queue: &Declared) -> Result<bool> {
-        if queue.options.next_exchange.is_none() {
+        if queue.options().next_exchange.is_none() {
             return self.finish_deletion(queue).await.map(|()| true);
         }
         // Only the sweep drains a queue. The calls name it, so those of a second task could reach its successor.
@@ -98,8 +98,8 @@ impl Hub {
     /// Deletes the topic of an ended queue whose letters all wait in their own topic, for an exchange that does not
     /// exist. Returns whether only that topic is left, which a successor can take over.
     pub(super) async fn vacate(&self, queue: &Declared) -> Result<bool> {
-        let exchange = queue.options.next_exchange.clone().filter(|name| !name.is_empty());
-        let Some(name) = exchange.filter(|_| queue.options.keeps_letters) else { return Ok(false) };
+        let exchange = queue.own_options.next_exchange.clone().filter(|name| !name.is_empty());
+        let Some(name) = exchange.filter(|_| queue.options().keeps_letters) else { return Ok(false) };
         let exchange = Entry { virtual_host: queue.virtual_host.clone(), name, ..Kind::Exchange.entry() };
         let Some(mark) = self.topology.read().mark(queue.id, Kind::Deleting).cloned() else { return Ok(false) };
         if self.find_exchange(&exchange).await?.is_some() || !self.has_letters(queue).await? {
@@ -136,7 +136,7 @@ impl Hub {
     /// Deletes a queue that has ended, however long its letters take.
     pub(super) async fn finish_deletion(&self, queue: &Declared) -> Result<()> {
         let Some(mark) = self.topology.read().mark(queue.id, Kind::Deleting).cloned() else { return Ok(()) };
-        if queue.options.next_exchange.is_some() {
+        if queue.options().next_exchange.is_some() {
             // Exchanges with `auto-delete` do not wait for the letters.
             let bindings = self.topology.read().of(queue.id, Kind::Binding).map(|binding| binding.id).collect();
             self.remove(bindings).await?;

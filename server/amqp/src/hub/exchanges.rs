@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::Hub;
-use crate::topology::entry::{Change, Declared, Entry, Id, Kind, new_id};
+use crate::topology::entry::{Change, Declared, Entry, Id, Kind, Limit, new_id};
 use crate::topology::names;
 use crate::wire::fault::{Result, ensure, fault};
 
@@ -29,7 +29,9 @@ impl Hub {
             let (exchange_type, name) = (names::built_in(&wanted.name)?.into(), wanted.name.clone());
             let virtual_host = wanted.virtual_host.clone();
             let entry = Entry { virtual_host, name, exchange_type, durable: true, ..Kind::Exchange.entry() };
-            Some(Arc::new(Declared::new(UNWRITTEN, entry)))
+            let exchange = Declared::new(UNWRITTEN, entry);
+            self.topology.read().configure(&exchange);
+            Some(Arc::new(exchange))
         };
         Ok(self.known(wanted).or_else(built_in))
     }
@@ -103,15 +105,10 @@ impl Hub {
     }
 
     pub(super) async fn add(&self, id: Id, entry: Entry, mark: Option<Change>) -> Result<()> {
-        // Every broker keeps all entries in memory.
-        let (what, max) = match entry.kind() {
-            Kind::Exchange => ("exchanges", 10_000),
-            Kind::Queue => ("queues", 100_000),
-            Kind::Binding => ("bindings", 100_000),
-            _ => ("consumers", 100_000),
-        };
-        let count = self.topology.read().count(entry.kind());
-        ensure!(count < max, PreconditionFailed, "the cluster has reached its limit of {max} {what}");
+        let Limit { count, plural } = entry.kind().limit();
+        let is_replaced = self.topology.read().get(id).is_some();
+        let has_room = is_replaced || self.topology.read().count(entry.kind()) < count;
+        ensure!(has_room, PreconditionFailed, "the cluster has reached its limit of {count} {plural}");
         self.write([(id, Some(entry))].into_iter().chain(mark).collect()).await
     }
 }

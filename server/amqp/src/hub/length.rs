@@ -15,7 +15,7 @@ const COUNT_AGE_MAX: Duration = Duration::from_millis(100);
 impl Hub {
     /// Takes the room for one message, which the caller sends next.
     pub(crate) async fn has_room(&self, queue: &Declared) -> Result<bool> {
-        let length_max = queue.options.length_max.filter(|_| queue.options.rejects_overflow);
+        let length_max = queue.options().length_max.filter(|_| queue.options().overflow.rejects());
         let Some((storage, length_max)) = queue.storage.get().zip(length_max) else { return Ok(true) };
         let mut room = storage.room.lock().await;
         let (left, counted) = match room.filter(|(left, counted)| *left > 0 && counted.elapsed() < COUNT_AGE_MAX) {

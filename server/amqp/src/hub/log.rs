@@ -88,7 +88,7 @@ impl Hub {
             let created = timeout(PATIENCE, create_internal(self.node(), name(), &CONFIGS)).await?;
             retries.after(created.err().map_or(missing, Into::into)).await?;
         }
-        if self.log.ready.get().is_some() { Ok(()) } else { self.catch_up().await }
+        if self.has_read_topology() { Ok(()) } else { self.catch_up().await }
     }
 
     /// Waits until this broker knows every change that was answered before the call, and the metadata of its writer.
@@ -111,6 +111,11 @@ impl Hub {
             self.log.missing_version.store(version, Ordering::Relaxed);
         }
         Ok(())
+    }
+
+    /// Checks whether this broker has caught up since its start.
+    pub(super) fn has_read_topology(&self) -> bool {
+        self.log.ready.get().is_some()
     }
 
     pub(crate) fn is_caught_up(&self) -> bool {
@@ -215,9 +220,20 @@ impl Hub {
     fn apply(&self, record: &tidelog_client::ConsumedRecord) {
         let mut topology = self.topology.write();
         let ended = topology.count(Kind::Deleting);
+        let policies_version = topology.policies_version;
         let touched = topology.apply(record.offset.get(), record.key.as_deref(), record.value.as_deref());
         if topology.count(Kind::Deleting) > ended {
             self.ended.notify_one();
+        }
+        if topology.policies_version != policies_version {
+            let live: Vec<Live> = self.live.lock().values().cloned().collect();
+            for entry in live {
+                match entry {
+                    Live::Queue(queue) if topology.configure(&queue.declared) => queue.follow_options(),
+                    Live::Queue(_) => {}
+                    Live::Consumer(signal) => signal.raise(),
+                }
+            }
         }
         drop(topology);
         for id in touched {

@@ -187,7 +187,11 @@ impl Hub {
         let (id, meter) = (new_id(), Meter::new(&self.metrics.exclusive_bytes));
         let queue =
             ExclusiveQueue::new(Declared::new(id, entry), Arc::clone(session), meter, self.dead.clone(), self.node());
+        // Under this lock, the queue misses no change of a policy.
+        let topology = self.topology.read();
+        topology.configure(&queue.declared);
         self.live.lock().insert(id, Live::Queue(Arc::clone(&queue)));
+        drop(topology);
         session.exclusive_queues.lock().insert(id);
         queue
     }
@@ -229,7 +233,7 @@ impl Hub {
         for id in consumers {
             let topology = self.topology.read();
             let Some(queue) = topology.get(id).and_then(|it| topology.get(it.target)) else { continue };
-            changes.extend(queue.options.expires_ms.map(|_| Kind::Used.on(queue.id)));
+            changes.extend(queue.options().expires_ms.map(|_| Kind::Used.on(queue.id)));
             changes.push((id, None));
             queues.push(Arc::clone(queue));
         }
@@ -249,7 +253,7 @@ impl Hub {
                 || used.time_ms + ms / 4 < self.now_ms()
                 || used.read_at.elapsed() > Duration::from_millis(ms.unsigned_abs() / 4)
         };
-        let is_due = !queue.exclusive && queue.options.expires_ms.is_some_and(is_due);
+        let is_due = !queue.exclusive && queue.options().expires_ms.is_some_and(is_due);
         if is_due { self.write(vec![Kind::Used.on(queue.id)]).await } else { Ok(()) }
     }
 

@@ -141,12 +141,12 @@ impl Hub {
             self.is_caught_up().then_some(())?;
             let exchange = topology.named(Kind::Exchange, virtual_host, &message.exchange)?;
             let mut targets = topology.route(exchange, message);
-            targets.retain(|queue| queue.options.expires_ms.is_none() || !topology.is_dormant(queue));
+            targets.retain(|queue| queue.options().expires_ms.is_none() || !topology.is_dormant(queue));
             return Some(targets);
         }
         let [key] = message.keys()[..] else { return None };
         let queue = topology.named(Kind::Queue, virtual_host, str::from_utf8(key).ok()?)?;
-        (queue.options.expires_ms.is_none() || !topology.is_dormant(queue)).then(|| vec![Arc::clone(queue)])
+        (queue.options().expires_ms.is_none() || !topology.is_dormant(queue)).then(|| vec![Arc::clone(queue)])
     }
 
     /// Returns the queue that a key of the default exchange names, if it takes messages.
@@ -227,8 +227,9 @@ pub(super) fn record_headers<'a>(queue: &'a Declared, message: &'a Message, cloc
     let now_ms = clock.now_ms();
     let doubt_ms = if message.delay_ms > 0 { (now_ms - clock.earliest_ms()).max(0) } else { 0 };
     let only_for = (*queue.topic() != queue.native).then(|| queue.native.as_str());
-    let (ttl_ms, priority_max) = (queue.options.ttl_ms, queue.options.priority_max);
-    message.record_headers(&Terms { ttl_ms, priority_max, only_for, now_ms, doubt_ms })
+    let (ttl_ms, priority_max) = (queue.options().ttl_ms, queue.own_options.priority_max);
+    let has_two_priorities = queue.creates_topic && queue.own_options.has_two_priorities();
+    message.record_headers(&Terms { ttl_ms, priority_max, has_two_priorities, only_for, now_ms, doubt_ms })
 }
 
 /// Checks whether a deletion with `if-empty` has begun, which may not count a message that is stored now.

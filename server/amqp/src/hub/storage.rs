@@ -1,5 +1,7 @@
 //! The topic and the native queue behind a stored queue.
 
+pub(crate) mod statistics;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,11 +44,11 @@ const TOPIC_CONFIGS: [(&str, &str); 7] = [
 
 /// As in RabbitMQ, a message stays until a consumer settles it, and returns at once when it is requeued. The
 /// queue has room for the largest prefetch.
-const QUEUE_CONFIGS: [(&str, &str); 4] =
+pub(super) const QUEUE_CONFIGS: [(&str, &str); 4] =
     [("attempts_max", "none"), ("backoff_ms", "0"), ("lock_max_ms", "604800000"), ("unsettled_max", "100000")];
 
 /// Keeps unsettled messages of a queue's own topic, whatever its retention.
-const HOLD: [(&str, &str); 2] = [("on_disk_low", "hold"), ("retention_hold_ms", "315360000000")];
+pub(super) const HOLD: [(&str, &str); 2] = [("on_disk_low", "hold"), ("retention_hold_ms", "315360000000")];
 
 /// The messages and consumers of a queue.
 pub(super) struct Counts {
@@ -75,7 +77,7 @@ impl Hub {
         topic.map_or(native, |topic| topic.name.clone())
     }
 
-    fn allows_hold(&self, topic: &TopicName) -> bool {
+    pub(super) fn allows_hold(&self, topic: &TopicName) -> bool {
         self.settings(topic).and_then(|it| it.queue_hold_max_ms).map(Duration::from_millis) == Some(holds::LONGEST)
     }
 
@@ -112,11 +114,15 @@ impl Hub {
         }
         let native = self.ready(queue)?;
         let described = self.describe(&native).await?;
-        let length_max = length_max(queue, &native);
+        Ok(self.counts_of(queue, &native, &described))
+    }
+
+    fn counts_of(&self, queue: &Declared, native: &Queue, described: &v1::DescribeQueueResponse) -> Counts {
+        let length_max = length_max(queue, native);
         let messages = described.partitions.iter().map(|partition| ready(partition).min(length_max)).sum();
         let native = described.members.iter().filter(|member| !member.client_id.starts_with(MEMBER_PREFIX));
         let consumers = (native.count() + self.topology.read().of(queue.id, Kind::Consumer).count()) as u64;
-        Ok(Counts { ready: messages, delayed: described.partitions.iter().map(|it| it.delayed).sum(), consumers })
+        Counts { ready: messages, delayed: described.partitions.iter().map(|it| it.delayed).sum(), consumers }
     }
 
     /// Discards the ready messages, and returns their number.
@@ -155,19 +161,19 @@ impl Hub {
     pub(super) async fn create_storage(&self, access: &Access, queue: &Declared) -> Result<(u32, Vec<u8>)> {
         let (existing, letters) = (self.native_queue(&queue.native), names::dead_letters(&queue.native));
         let lacks_letters = existing.as_ref().is_none_or(|it| it.dead_letter_topic.is_none());
-        let wants_letters = queue.options.next_exchange.is_some() && lacks_letters;
+        let wants_letters = queue.own_options.next_exchange.is_some() && lacks_letters;
         let in_host = &access.in_virtual_host(&queue.virtual_host);
         if queue.creates_topic {
             self.create_topics(in_host, &[&queue.native, &letters][..1 + usize::from(wants_letters)]).await?;
         }
         let own = self.new_topics(queue);
-        let access = if own.len() > usize::from(queue.options.next_exchange.is_some()) { in_host } else { access };
+        let access = if own.len() > usize::from(queue.own_options.next_exchange.is_some()) { in_host } else { access };
         let mut configs = Vec::new();
         if existing.is_none() {
             configs =
                 changes(&[&QUEUE_CONFIGS[..], if self.allows_hold(&queue.native) { &HOLD } else { &[] }].concat());
         }
-        for (key, value) in queue.options.configs() {
+        for (key, value) in queue.own_options.configs() {
             configs.retain(|change| change.key != key);
             configs.extend(changes(&[(key, &value)]));
         }
@@ -178,11 +184,12 @@ impl Hub {
             dead_letter_topic: (!wants_letters).then(String::new),
             attach_dead_letter_topic: wants_letters,
             // Some letters need the rights of the owner, which must be the user that names the exchange.
-            owner: queue.options.next_exchange.as_ref().and(access.identity().user()).map(ToString::to_string),
+            owner: queue.own_options.next_exchange.as_ref().and(access.identity().user()).map(ToString::to_string),
             configs,
             ..Default::default()
         }];
-        if queue.options.next_exchange.is_some() && self.allows_hold(&letters) && (wants_letters || own.len() == 2) {
+        if queue.own_options.next_exchange.is_some() && self.allows_hold(&letters) && (wants_letters || own.len() == 2)
+        {
             requests.push(v1::PutQueueRequest {
                 name: letters.to_string(),
                 configs: changes(&HOLD),
@@ -200,7 +207,7 @@ impl Hub {
     /// Returns the topics that a declaration has created so far. Another client may have taken a name first, which the
     /// configs show.
     pub(super) fn new_topics(&self, queue: &Declared) -> Vec<TopicId> {
-        let letters = queue.options.next_exchange.as_ref().map(|_| names::dead_letters(&queue.native));
+        let letters = queue.own_options.next_exchange.as_ref().map(|_| names::dead_letters(&queue.native));
         let own = |name: &TopicName| {
             (queue.creates_topic && self.allows_hold(name)).then_some(self.metadata().topic_by_name(name)?.id)
         };
@@ -208,7 +215,9 @@ impl Hub {
     }
 
     pub(super) fn own_topics(&self, queue: &Declared) -> Vec<TopicId> {
-        self.topology.read().mark(queue.id, Kind::Created).map(|mark| mark.own_topics()).unwrap_or_default()
+        let topology = self.topology.read();
+        let marks = [Kind::Created, Kind::LetterTopic].into_iter().filter_map(|kind| topology.mark(queue.id, kind));
+        marks.flat_map(|mark| mark.own_topics()).collect()
     }
 
     /// Checks whether all topics of a native queue were created for it by a declaration.
@@ -220,7 +229,7 @@ impl Hub {
 
     /// Returns the native queue that holds the letters for a queue's dead-letter exchange.
     pub(super) fn letters_of(&self, queue: &Declared) -> Option<Arc<Queue>> {
-        queue.options.next_exchange.as_ref()?;
+        self.topology.read().has_letter_topic(queue).then_some(())?;
         let letters = self.native_queue(&names::dead_letters(&queue.native))?;
         let is_own = match self.native_of(queue) {
             Some(native) => native.dead_letter_topic == Some(letters.topic_id),
@@ -298,7 +307,7 @@ impl Hub {
         Ok(timeout(CALL_TIMEOUT, self.client.call(permit, leader, method, request)).await??)
     }
 
-    async fn create_topics(&self, access: &Access, names: &[&TopicName]) -> Result<()> {
+    pub(super) async fn create_topics(&self, access: &Access, names: &[&TopicName]) -> Result<()> {
         let history_bytes = self.node().config.amqp_history_bytes.to_string();
         let new = |name: &&TopicName| v1::NewTopic {
             name: name.to_string(),
@@ -397,7 +406,7 @@ impl Hub {
 
 /// Returns the most that a partition counts as ready. The leader drops the excess a moment after it is stored.
 pub(super) fn length_max(queue: &Declared, native: &Queue) -> u64 {
-    let config = native.configs.iter().find(|(key, _)| *key == "length_max" && queue.options.length_max.is_some());
+    let config = native.configs.iter().find(|(key, _)| *key == "length_max" && queue.options().length_max.is_some());
     config.and_then(|(_, value)| value.parse().ok()).unwrap_or(u64::MAX)
 }
 
@@ -413,6 +422,6 @@ pub(super) fn new_configs(configs: &[(&str, &str)]) -> Vec<v1::NewConfig> {
     configs.iter().map(|&(key, value)| v1::NewConfig { key: key.into(), value: value.into() }).collect()
 }
 
-fn changes(configs: &[(&str, &str)]) -> Vec<v1::ConfigChange> {
+pub(super) fn changes(configs: &[(&str, &str)]) -> Vec<v1::ConfigChange> {
     configs.iter().map(|&(key, value)| v1::ConfigChange { key: key.into(), value: Some(value.into()) }).collect()
 }

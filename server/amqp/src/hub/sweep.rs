@@ -100,7 +100,10 @@ impl Hub {
         self.count(Removal::AmqpQueueExpired, expired as u64);
         self.remove(queues).await?;
         self.count(Removal::AmqpQueueLost, lost as u64);
-        self.detach(ended(Kind::Consumer)).await
+        self.detach(ended(Kind::Consumer)).await?;
+        let cut =
+            self.topology.read().all(Kind::Connection).filter(|it| is_lost(it.broker())).map(|it| it.id).collect();
+        self.remove(cut).await
     }
 
     async fn sweep_unused(&self) -> Result<()> {
@@ -195,7 +198,7 @@ impl Hub {
     /// Keeps an expired delay queue dormant until its messages are settled, because an ended one would block its native
     /// name for that long. Returns `false` if the queue can end.
     async fn postpone_end(&self, queue: &Declared, native: &Queue, watched: Watched) -> Result<bool> {
-        let options = &queue.options;
+        let options = queue.options();
         if options.next_exchange.is_none() || options.ttl_ms.is_none_or(|ms| Some(ms) > options.expires_ms) {
             return Ok(false);
         }
@@ -209,12 +212,13 @@ impl Hub {
 
     fn has_expired(&self, topology: &Topology, queue: &Declared, watched: Watched) -> bool {
         // A use in the first quarter of `x-expires` is not recorded.
-        let Some(ms) = queue.options.expires_ms.map(|ms| ms + ms / 4) else { return false };
+        let Some(ms) = queue.options().expires_ms.map(|ms| ms + ms / 4) else { return false };
         if topology.is_dormant(queue) {
             return true;
         }
         !topology.is_in_use(queue.id)
             && watched.until - watched.since > Duration::from_millis(ms.unsigned_abs())
+            && watched.until - *queue.expires_since.lock() > Duration::from_millis(ms.unsigned_abs())
             && self.is_older(topology.last_use(queue), ms, watched.until)
     }
 
@@ -224,7 +228,7 @@ impl Hub {
     }
 
     /// Lists the entries of a kind that belong to no connection.
-    fn lasting(&self, kind: Kind) -> Vec<Arc<Declared>> {
+    pub(super) fn lasting(&self, kind: Kind) -> Vec<Arc<Declared>> {
         self.topology.read().all(kind).filter(|entry| !entry.exclusive).cloned().collect()
     }
 }

@@ -1,4 +1,4 @@
-//! Decides which virtual hosts a user may open.
+//! Decides which virtual hosts a user may open or manage.
 //!
 //! A rule for `vhost:NAME` names one. A rule for topics or groups opens those that its text names: `shop.*` opens `shop`,
 //! but neither `shop.eu` nor `/`, although native names of these can match it.
@@ -6,7 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ops::Bound;
 
+use tidelog_broker::access::Access;
 use tidelog_broker::access::identity::Identity;
+use tidelog_broker::access::permission::AlterGroup;
+use tidelog_proto::group::GroupId;
 use tidelog_proto::security::{
     AccessMode, Effect, Grantee, Operation, Pattern, RESERVED_TOPICS, Resource, ResourcePattern, Rule,
     TRANSACTION_PREFIX, VIRTUAL_HOST_PREFIX, virtual_host_group,
@@ -19,9 +22,43 @@ use crate::session::Session;
 use crate::session::rights::Rights;
 use crate::topology::entry::{Entry, Kind};
 use crate::topology::names;
-use crate::wire::fault::{Fault, Result, ensure};
+use crate::wire::fault::{Code, Fault, Result, ensure, fault};
+
+/// The operations that use or change exchanges and queues.
+const OPERATIONS: [Operation; 5] =
+    [Operation::Read, Operation::Write, Operation::Create, Operation::Alter, Operation::Delete];
+
+/// Proves that the caller may do everything with all present and future exchanges and queues of a virtual host.
+pub(crate) struct MayManage(());
 
 impl Hub {
+    /// Authorizes a change that reaches a whole virtual host. A policy can redirect or drop the messages of any queue.
+    pub(crate) fn may_manage(&self, access: &Access, virtual_host: &str) -> Result<MayManage> {
+        let access = access.in_virtual_host(virtual_host);
+        let prefix = names::prefix(virtual_host);
+        let any_name = format!("{prefix}*");
+        let state = self.metadata();
+        // These names stand for all that a rule could deny to the caller.
+        let denied =
+            all_rules(state.security()).flat_map(|(_, rules)| rules).filter_map(|rule| pattern_of(rule, Effect::Deny));
+        let denied =
+            denied.map(Pattern::text).filter(|it| it.starts_with(&prefix) && !it.starts_with(VIRTUAL_HOST_PREFIX));
+        let names = [any_name.as_str()].into_iter().chain(denied);
+        for resource in names.flat_map(|name| [Resource::Topic(name), Resource::Group(name)]) {
+            if let Some(operation) = OPERATIONS.into_iter().find(|operation| !access.may(*operation, resource)) {
+                access.record_refusal(operation, resource);
+                return Err(fault!(
+                    AccessRefused,
+                    "this needs all permissions in vhost:{virtual_host}, but {} is not authorized to {operation} {resource}",
+                    access.identity()
+                ));
+            }
+        }
+        let all_queues = GroupId::new(any_name.as_str()).map_err(|error| Code::PreconditionFailed.because(&error))?;
+        access.permit::<AlterGroup>(all_queues)?;
+        Ok(MayManage(()))
+    }
+
     /// Checks that a virtual host exists or may be created, and that the user may open it.
     pub(crate) async fn open_virtual_host(&self, rights: &Rights, virtual_host: &str) -> Result<()> {
         self.admit(rights, virtual_host)?;
@@ -92,18 +129,32 @@ impl Hub {
         None
     }
 
-    fn admit(&self, rights: &Rights, virtual_host: &str) -> Result<()> {
+    /// Checks that the user may open a virtual host, and records a refusal.
+    pub(crate) fn admit(&self, rights: &Rights, virtual_host: &str) -> Result<()> {
+        let Some(name) = rights.user.as_ref().filter(|_| !self.is_admitted(rights, virtual_host)) else {
+            return Ok(());
+        };
+        let group = virtual_host_group(virtual_host);
+        let resource = Resource::Group(&group);
+        rights.access("connection.open").record_refusal(Operation::Describe, resource);
+        Err(fault!(
+            NotAllowed,
+            "access to vhost '{virtual_host}' refused for user '{name}': it needs a rule for {resource}"
+        ))
+    }
+
+    pub(crate) fn is_admitted(&self, rights: &Rights, virtual_host: &str) -> bool {
         let (mode, security) = rights.gate.settings();
         let access = rights.access("connection.open");
         let identity = access.identity();
-        let Identity::User { name, roles, .. } = identity else { return Ok(()) };
+        let Identity::User { name, roles, .. } = identity else { return true };
         // The end of credentials has a reply code of its own.
         if mode != AccessMode::Login || identity.is_revoked(&security) {
-            return Ok(());
+            return true;
         }
         let group = virtual_host_group(virtual_host);
         let resource = Resource::Group(&group);
-        let is_admitted = match identity.effect(&security, Operation::Describe, resource) {
+        match identity.effect(&security, Operation::Describe, resource) {
             Some(Effect::Deny) => false,
             _ => {
                 let own = security.users.get(name).map(|user| &user.rules).into_iter().chain([&security.common_rules]);
@@ -114,25 +165,19 @@ impl Hub {
                 // A user without rules learns from each refused method which one it lacks.
                 rules.is_empty() && names::host(virtual_host).is_empty() || self.admits(&rules, virtual_host)
             }
-        };
-        if !is_admitted {
-            access.record_refusal(Operation::Describe, resource);
         }
-        ensure!(
-            is_admitted,
-            NotAllowed,
-            "access to vhost '{virtual_host}' refused for user '{name}': it needs a rule for {resource}"
-        );
-        Ok(())
     }
 
-    fn has_virtual_host(&self, virtual_host: &str) -> bool {
+    pub(crate) fn has_virtual_host(&self, virtual_host: &str) -> bool {
         let host = names::host(virtual_host);
         let has_entries = self.topology.read().hosts().any(|other| other == host);
+        let is_created = self.topology.read().virtual_host(host).is_some();
         let named = ResourcePattern::Group(Pattern::Exact(virtual_host_group(host)));
         let state = self.metadata();
         host.is_empty()
             || has_entries
+            || is_created
+            || !self.entries_in(host, Kind::Policy).is_empty()
             || all_rules(state.security()).flat_map(|(_, rules)| rules).any(|rule| rule.resource == named)
     }
 
@@ -160,8 +205,7 @@ impl Hub {
                 reaching.iter().any(applies) && !general.iter().any(applies)
             })
         };
-        let operations = [Operation::Read, Operation::Write, Operation::Create, Operation::Alter, Operation::Delete];
-        !general.is_empty() && !operations.into_iter().any(allows_more)
+        !general.is_empty() && !OPERATIONS.into_iter().any(allows_more)
     }
 
     /// Checks whether a pattern of topics or groups names the virtual host with a prefix.
@@ -195,9 +239,13 @@ impl Hub {
 
 /// Returns the topics, groups or virtual hosts on which a rule allows something, unless they are internal.
 fn allowed(rule: &Rule) -> Option<&Pattern> {
+    pattern_of(rule, Effect::Allow)
+}
+
+fn pattern_of(rule: &Rule, effect: Effect) -> Option<&Pattern> {
     let (ResourcePattern::Topic(pattern) | ResourcePattern::Group(pattern)) = &rule.resource else { return None };
     let is_internal = pattern.text().starts_with(TRANSACTION_PREFIX) || RESERVED_TOPICS.contains(&pattern.text());
-    (rule.effect == Effect::Allow && !is_internal).then_some(pattern)
+    (rule.effect == effect && !is_internal).then_some(pattern)
 }
 
 fn all_rules(security: &Security) -> impl Iterator<Item = (Grantee, &BTreeSet<Rule>)> {

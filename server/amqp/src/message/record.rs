@@ -44,6 +44,7 @@ const PROPERTIES_BYTES: usize = 1536;
 pub(crate) struct Terms<'a> {
     pub(crate) ttl_ms: Option<i64>,
     pub(crate) priority_max: u8,
+    pub(crate) has_two_priorities: bool,
     /// The queue's name, if its topic has another one.
     pub(crate) only_for: Option<&'a str>,
     /// The latest time that it can be.
@@ -85,6 +86,7 @@ impl Message {
         // Rounding up keeps every priority above none.
         let priority = u32::from(Self::priority(&properties, terms.priority_max)) * u32::from(PRIORITY_MAX);
         let priority = priority.div_ceil(terms.priority_max.max(PRIORITY_MAX).into());
+        let priority = if terms.has_two_priorities { Self::is_urgent(&properties).into() } else { priority };
         add(PRIORITY, (priority > 0).then(|| number(priority.into())));
         for (key, property) in READABLE {
             add(key, properties[property].map(Cow::Borrowed));

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tidelog_broker::access::Access;
+use tidelog_broker::access::changes::Outcome;
 use tidelog_broker::access::gate::{Authenticated, Gate};
 use tidelog_broker::access::permission::{NamedTopic, Permission};
 use tidelog_broker::access::permit::Permit;
@@ -56,6 +57,14 @@ impl Rights {
     ) -> Result<Permit<P>> {
         let usual = self.deciding_name(queue, P::OPERATION, |name| Resource::Group(name.as_str()));
         on_queue::<P>(access, &usual.unwrap_or_else(|| queue.native()))
+    }
+
+    /// Checks whether a list may show a queue. Records nothing.
+    pub(crate) fn sees_queue(&self, access: &Access, queue: &Entry) -> bool {
+        let usual = self.deciding_name(queue, Operation::Describe, |name| Resource::Group(name.as_str()));
+        let is_in_host = queue.exclusive || queue.creates_topic;
+        let access = if is_in_host { &access.in_virtual_host(&queue.virtual_host) } else { access };
+        access.sees_group(usual.unwrap_or_else(|| queue.native()).as_str())
     }
 
     /// Authorizes an operation on the topic of a queue, also by the rules of its usual name.
@@ -137,6 +146,12 @@ impl Rights {
             }
         }
     }
+}
+
+/// Records in the audit log how the changes of a call have ended.
+pub(crate) fn conclude(access: &Access, fault: Option<&Fault>) {
+    let outcome = fault.map_or(Outcome::Done, |it| if it.code.is_soft() { Outcome::Failed } else { Outcome::Unknown });
+    access.conclude(outcome, format_args!("{}", fault.map_or("", |it| &it.text)));
 }
 
 /// Returns the access to an exchange, or to a queue that is open.

@@ -187,7 +187,7 @@ fn an_entry_and_its_ids_have_their_golden_bytes() {
         auto_delete: true, internal: true, exclusive: true, arguments: hex("016b 6207"), source: 1, target: 2,
         key: "k".into(), broker_id: 3, time_ms: 4, metadata_version: 5, creates_topic: true, queue_number: 6,
         topic_ids: vec![7; 16], is_adopted: true, native_name: String::new(), grace_ms: 0, has_delayed: false,
-        is_dormant: false, is_successor: false,
+        is_dormant: false, is_successor: false, ..Entry::default()
     };
     let golden = hex("0802 12012f 1a0171 220174 2801 3001 3801 4001 4a04016b6207 510100000000000000 590200000000000000 \
         62016b 6803 7004 7805 800101 880106 920110 07070707070707070707070707070707 980101");

@@ -11,18 +11,18 @@ use crate::wire::table::Value;
 /// The largest table of a declaration or a binding. Every broker keeps all of them in memory.
 const BYTES_MAX: usize = 4096;
 
-/// The bounds of the native configs `length_max` and `attempts_max`.
-const LENGTH_MAX: i64 = 100_000;
-const ATTEMPTS_MAX: i64 = 1_000;
+/// The bounds that follow from the native configs `length_max`, `attempts_max` and `lock_max_ms`.
+pub(crate) const LENGTHS: RangeInclusive<i64> = 1..=100_000;
+pub(super) const DELIVERY_LIMITS: RangeInclusive<i64> = -1..=999;
+pub(super) const CONSUMER_TIMEOUTS_MS: RangeInclusive<i64> = 30_000..=604_800_000;
 
-/// The arguments that must be the same when a queue or an exchange is declared again.
-const COMPARED: [&str; 13] = [
-    "alternate-exchange",
-    "x-consumer-timeout",
+pub(crate) const QUEUE_TYPE: &str = "x-queue-type";
+
+/// The arguments that must be the same when a queue is declared again.
+const COMPARED: [&str; 10] = [
     "x-dead-letter-exchange",
     "x-dead-letter-routing-key",
     "x-dead-letter-strategy",
-    "x-delayed-type",
     "x-delivery-limit",
     "x-expires",
     "x-max-length",
@@ -41,7 +41,22 @@ pub(crate) enum Matching {
     Headers,
 }
 
-/// What the arguments and the type ask for.
+/// What a full queue does with a new message.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Overflow {
+    #[default]
+    DropHead,
+    Reject,
+    RejectAsDeadLetter,
+}
+
+impl Overflow {
+    pub(crate) fn rejects(self) -> bool {
+        self != Self::DropHead
+    }
+}
+
+/// What the arguments, the type and the policies ask for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Options {
     pub(crate) matching: Matching,
@@ -55,17 +70,20 @@ pub(crate) struct Options {
     pub(crate) expires_ms: Option<i64>,
     pub(crate) consumer_timeout_ms: Option<i64>,
     pub(crate) length_max: Option<i64>,
-    pub(crate) rejects_overflow: bool,
+    pub(crate) overflow: Overflow,
     pub(crate) priority_max: u8,
     pub(crate) delivery_limit: Option<i64>,
     pub(crate) counts_deliveries: bool,
     pub(crate) has_single_consumer: bool,
+    pub(crate) is_quorum: bool,
+    /// The names of the policies that apply.
+    pub(crate) policy: Option<String>,
+    pub(crate) operator_policy: Option<String>,
 }
 
 impl Options {
     pub(crate) fn of(entry: &Entry) -> Result<Self> {
-        let bytes = entry.arguments.len();
-        ensure!(bytes <= BYTES_MAX, PreconditionFailed, "the arguments have {bytes} bytes, the maximum is {BYTES_MAX}");
+        entry.check_size()?;
         match entry.kind() {
             Kind::Exchange => Self::of_exchange(entry),
             Kind::Queue => Self::of_queue(entry),
@@ -73,10 +91,15 @@ impl Options {
         }
     }
 
+    /// Checks whether the queue has only normal and urgent messages, as a quorum queue of RabbitMQ does.
+    pub(crate) const fn has_two_priorities(&self) -> bool {
+        self.is_quorum && self.priority_max == 0
+    }
+
     /// Returns the configs of the native queue that stand for the arguments.
     pub(crate) fn configs(&self) -> Vec<(&'static str, String)> {
         let numbers = [
-            ("length_max", self.length_max.filter(|_| !self.rejects_overflow)),
+            ("length_max", self.length_max.filter(|length| !self.overflow.rejects() && LENGTHS.contains(length))),
             ("attempts_max", self.delivery_limit.map(|limit| limit + 1)),
             ("lock_max_ms", self.consumer_timeout_ms),
         ];
@@ -94,8 +117,7 @@ impl Options {
             "headers" => Matching::Headers,
             other => return Err(fault!(PreconditionFailed, "unknown exchange type '{other}'")),
         };
-        let next_exchange = entry.text("alternate-exchange")?.map(str::to_owned);
-        ensure!(next_exchange.as_deref() != Some(""), NotImplemented, "the default exchange as alternate-exchange");
+        let next_exchange = entry.alternate_exchange()?;
         Ok(Self { matching, is_delaying, next_exchange, ..Self::default() })
     }
 
@@ -106,28 +128,25 @@ impl Options {
         for name in for_stored_queues.chain(["x-max-length-bytes", "x-message-deduplication"]) {
             ensure!(
                 entry.table().get(name).is_none_or(|value| value.flag() == Some(false)),
-                NotImplemented,
-                "the argument '{name}' for {entry}"
+                PreconditionFailed,
+                "the argument '{name}' for {entry} is not supported"
             );
         }
-        let rejects_overflow = match entry.text("x-overflow")? {
-            None | Some("drop-head") => false,
-            Some("reject-publish") => true,
-            Some("reject-publish-dlx") => return Err(fault!(NotImplemented, "x-overflow=reject-publish-dlx")),
-            Some(_) => return Err(entry.invalid("x-overflow", &"drop-head or reject-publish")),
-        };
-        let is_quorum = match entry.text("x-queue-type")? {
-            None | Some("classic") => false,
+        let overflow = entry.overflow("x-overflow")?.unwrap_or_default();
+        let is_quorum = match entry.text(QUEUE_TYPE)? {
+            None | Some("classic" | "undefined") => false,
             Some("quorum") if !entry.exclusive => true,
-            Some("stream") => return Err(fault!(NotImplemented, "x-queue-type=stream; read a topic instead")),
-            Some(_) => return Err(entry.invalid("x-queue-type", &"classic, or quorum unless it is exclusive")),
+            Some("stream") => {
+                return Err(fault!(PreconditionFailed, "{entry} cannot be a stream; read a topic instead"));
+            }
+            Some(_) => return Err(entry.invalid(QUEUE_TYPE, &"classic, or quorum unless it is exclusive")),
         };
         let (next_exchange, key) = (entry.text("x-dead-letter-exchange")?, entry.text("x-dead-letter-routing-key")?);
         if key.is_some() && next_exchange.is_none() {
             return Err(entry.invalid("x-dead-letter-routing-key", &"used with x-dead-letter-exchange"));
         }
-        let lengths = if entry.exclusive || rejects_overflow { 0..=i64::MAX } else { 1..=LENGTH_MAX };
-        let delivery_limit = entry.number("x-delivery-limit", -1..=ATTEMPTS_MAX - 1)?.filter(|limit| *limit >= 0);
+        let lengths = if entry.exclusive || overflow.rejects() { 0..=i64::MAX } else { LENGTHS };
+        let delivery_limit = entry.number("x-delivery-limit", DELIVERY_LIMITS)?.filter(|limit| *limit >= 0);
         let single = entry.table().get("x-single-active-consumer").map_or(Some(false), Value::flag);
         Ok(Self {
             next_exchange: next_exchange.map(str::to_owned),
@@ -135,9 +154,10 @@ impl Options {
             keeps_letters: entry.text("x-dead-letter-strategy")? == Some("at-least-once"),
             ttl_ms: entry.number("x-message-ttl", 0..=TTL_MS_MAX)?,
             expires_ms: entry.number("x-expires", 1..=TTL_MS_MAX)?,
-            consumer_timeout_ms: entry.number("x-consumer-timeout", 30_000..=604_800_000)?,
+            consumer_timeout_ms: entry.number("x-consumer-timeout", CONSUMER_TIMEOUTS_MS)?,
             length_max: entry.number("x-max-length", lengths)?,
-            rejects_overflow,
+            overflow,
+            is_quorum,
             priority_max: entry.number("x-max-priority", 0..=255)?.and_then(|it| it.try_into().ok()).unwrap_or(0),
             delivery_limit,
             counts_deliveries: is_quorum || delivery_limit.is_some(),
@@ -173,17 +193,69 @@ impl Entry {
             ("auto_delete", flag(self.auto_delete)),
             ("internal", flag(self.internal)),
         ];
-        facts.extend(COMPARED.iter().map(|name| (*name, self.table().get(name))));
+        let compared: &[&str] =
+            if self.kind() == Kind::Queue { &COMPARED } else { &["alternate-exchange", "x-delayed-type"] };
+        facts.extend(compared.iter().map(|name| (*name, self.table().get(name))));
         facts
     }
 
-    fn text(&self, name: &str) -> Result<Option<&str>> {
+    /// Checks the arguments of a new exchange or queue. Existing queues may have any strategy for dead letters.
+    pub(crate) fn check_new(&self) -> Result<()> {
+        if self.kind() == Kind::Queue {
+            self.keeps_letters("x-dead-letter-strategy")?;
+        }
+        Options::of(self).map(drop)
+    }
+
+    /// Checks whether a queue is declared as a quorum queue, or a virtual host has that as its default.
+    pub(crate) fn is_quorum(&self) -> bool {
+        self.table().get(QUEUE_TYPE).and_then(Value::text) == Some("quorum")
+    }
+
+    /// Lists the names of the arguments.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &str> {
+        self.table().filter_map(|(key, _)| str::from_utf8(key).ok())
+    }
+
+    pub(crate) fn check_size(&self) -> Result<()> {
+        let bytes = self.arguments.len();
+        ensure!(bytes <= BYTES_MAX, PreconditionFailed, "the arguments have {bytes} bytes, the maximum is {BYTES_MAX}");
+        Ok(())
+    }
+
+    pub(super) fn alternate_exchange(&self) -> Result<Option<String>> {
+        match self.text("alternate-exchange")? {
+            Some("") => Err(self.invalid("alternate-exchange", &"another exchange than the default one")),
+            name => Ok(name.map(str::to_owned)),
+        }
+    }
+
+    pub(super) fn overflow(&self, name: &str) -> Result<Option<Overflow>> {
+        match self.text(name)? {
+            None => Ok(None),
+            Some("drop-head") => Ok(Some(Overflow::DropHead)),
+            Some("reject-publish") => Ok(Some(Overflow::Reject)),
+            Some("reject-publish-dlx") => Ok(Some(Overflow::RejectAsDeadLetter)),
+            Some(_) => Err(self.invalid(name, &"drop-head, reject-publish or reject-publish-dlx")),
+        }
+    }
+
+    pub(super) fn keeps_letters(&self, name: &str) -> Result<Option<bool>> {
+        match self.text(name)? {
+            None => Ok(None),
+            Some("at-most-once") => Ok(Some(false)),
+            Some("at-least-once") => Ok(Some(true)),
+            Some(_) => Err(self.invalid(name, &"at-most-once or at-least-once")),
+        }
+    }
+
+    pub(super) fn text(&self, name: &str) -> Result<Option<&str>> {
         let Some(value) = self.table().get(name) else { return Ok(None) };
         let text = value.text().filter(|text| text.len() <= 255);
         text.map(Some).ok_or_else(|| self.invalid(name, &"text of at most 255 bytes"))
     }
 
-    fn number(&self, name: &str, range: RangeInclusive<i64>) -> Result<Option<i64>> {
+    pub(super) fn number(&self, name: &str, range: RangeInclusive<i64>) -> Result<Option<i64>> {
         let Some(value) = self.table().get(name) else { return Ok(None) };
         let invalid = || self.invalid(name, &format_args!("an integer from {} to {}", range.start(), range.end()));
         value.integer().filter(|number| range.contains(number)).map(Some).ok_or_else(invalid)

@@ -1,9 +1,10 @@
 //! The records of `__amqp`. The key is an ID in 16 hexadecimal digits, and the value an [`Entry`] in Protobuf.
 
 use std::ops::Deref;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
+use arc_swap::{ArcSwap, Guard};
 use prometheus_client::metrics::gauge::Gauge;
 use prost::Message as _;
 use tidelog_proto::ids::{BrokerId, TopicId, TopicName};
@@ -20,7 +21,7 @@ pub(crate) type Id = u64;
 /// Sets or removes an entry.
 pub(crate) type Change = (Id, Option<Entry>);
 
-/// The kinds from `Created` on are *marks*: facts about their target, which is never rewritten itself.
+/// The kinds from `Created` to `LetterTopic` are *marks*: facts about their target, which is never rewritten itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 pub(crate) enum Kind {
     /// From a later release.
@@ -38,8 +39,24 @@ pub(crate) enum Kind {
     Used = 7,
     /// A queue or an exchange with `auto-delete` has had a consumer or a binding.
     Attached = 8,
-    /// The queue is counted for a deletion with `if-empty`, and confirms no publish meanwhile.
+    /// The queue is counted for a deletion with `if-empty`, and confirms no publish meanwhile. Of a connection: an
+    /// operator closes it, and the name is the reason.
     Closing = 9,
+    /// Configs of the native queue follow its policies. This kind and the later ones need cluster version 4.
+    Governed = 10,
+    /// The queue gets a dead-letter topic for a policy.
+    LetterTopic = 11,
+    /// Its arguments are its definition.
+    Policy = 12,
+    /// Its arguments hold the default type of its queues.
+    VirtualHost = 13,
+    Connection = 14,
+}
+
+/// The most entries of a kind in a cluster. Every broker keeps all of them in memory.
+pub(crate) struct Limit {
+    pub(crate) count: usize,
+    pub(crate) plural: &'static str,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -48,7 +65,7 @@ pub(crate) struct Entry {
     pub(crate) kind: i32,
     #[prost(string, tag = "2")]
     pub(crate) virtual_host: String,
-    /// The name of an exchange or a queue, or the tag of a consumer.
+    /// The name of an exchange, a queue, a policy or a client, or the tag of a consumer.
     #[prost(string, tag = "3")]
     pub(crate) name: String,
     #[prost(string, tag = "4")]
@@ -88,7 +105,7 @@ pub(crate) struct Entry {
     /// Of `Created`: the number of the native queue.
     #[prost(uint32, tag = "17")]
     pub(crate) queue_number: u32,
-    /// Of `Created`: the IDs of the topics that are deleted with the queue, 16 bytes each.
+    /// Of `Created` and `LetterTopic`: the IDs of the topics that are deleted with the queue, 16 bytes each.
     #[prost(bytes = "vec", tag = "18")]
     pub(crate) topic_ids: Vec<u8>,
     /// Of a queue: another protocol has created it, and no client has given it arguments.
@@ -109,6 +126,27 @@ pub(crate) struct Entry {
     /// Of a queue with a `native_name`: it was its own predecessor that had the usual one.
     #[prost(bool, tag = "24")]
     pub(crate) is_successor: bool,
+    /// Of `Governed`: the keys of the configs.
+    #[prost(string, repeated, tag = "25")]
+    pub(crate) configs: Vec<String>,
+    /// This field and the next three belong to a policy.
+    #[prost(string, tag = "26")]
+    pub(crate) pattern: String,
+    #[prost(string, tag = "27")]
+    pub(crate) apply_to: String,
+    #[prost(int64, tag = "28")]
+    pub(crate) priority: i64,
+    #[prost(bool, tag = "29")]
+    pub(crate) is_operator: bool,
+    /// This field and the next three belong to a connection. An anonymous one has no user.
+    #[prost(string, tag = "30")]
+    pub(crate) user: String,
+    #[prost(string, tag = "31")]
+    pub(crate) address: String,
+    #[prost(bool, tag = "32")]
+    pub(crate) is_encrypted: bool,
+    #[prost(int64, tag = "33")]
+    pub(crate) connected_ms: i64,
 }
 
 /// An entry of the log, with what is derived from it.
@@ -118,7 +156,14 @@ pub(crate) struct Declared {
     pub(crate) offset: u64,
     /// The name in rules, and for other protocols.
     pub(crate) native: TopicName,
-    pub(crate) options: Options,
+    /// The options of the declaration alone.
+    pub(crate) own_options: Options,
+    /// The options with those of the policies, which change while channels hold the entry.
+    options: ArcSwap<Options>,
+    /// When `expires_ms` last changed. Earlier uses may not be recorded.
+    pub(crate) expires_since: parking_lot::Mutex<Instant>,
+    /// Of a queue: the last two totals that were kept for its rates.
+    pub(crate) samples: parking_lot::Mutex<Vec<Totals>>,
     /// Set for a queue once this broker's client knows its topic.
     pub(crate) storage: OnceLock<Storage>,
     /// Whether the queue has the mark `Closing`, or was removed with it.
@@ -128,6 +173,14 @@ pub(crate) struct Declared {
     /// When this broker has read the entry. No wrong clock of the writer can make it seem older than that.
     pub(crate) read_at: Instant,
     entry: Entry,
+}
+
+/// The messages that a queue has had up to a time.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Totals {
+    pub(crate) at: Instant,
+    pub(crate) published: u64,
+    pub(crate) delivered: u64,
 }
 
 /// The topic of a queue.
@@ -159,7 +212,23 @@ impl Storage {
 }
 
 impl Kind {
-    pub(super) const COUNT: usize = Self::Closing as usize + 1;
+    pub(super) const COUNT: usize = Self::Connection as usize + 1;
+
+    pub(crate) const fn limit(self) -> Limit {
+        match self {
+            Self::Exchange => Limit { count: 10_000, plural: "exchanges" },
+            Self::Queue => Limit { count: 100_000, plural: "queues" },
+            Self::Binding => Limit { count: 100_000, plural: "bindings" },
+            Self::Policy => Limit { count: 2_000, plural: "policies" },
+            Self::VirtualHost => Limit { count: 10_000, plural: "virtual hosts" },
+            Self::Connection => Limit { count: 100_000, plural: "connections" },
+            _ => Limit { count: 100_000, plural: "consumers" },
+        }
+    }
+
+    pub(crate) fn named(self, virtual_host: &str, name: &str) -> Entry {
+        Entry { virtual_host: virtual_host.to_owned(), name: name.to_owned(), ..self.entry() }
+    }
 
     pub(crate) fn entry(self) -> Entry {
         Entry { kind: self.into(), ..Entry::default() }
@@ -194,7 +263,18 @@ impl Entry {
     }
 
     pub(crate) fn is_named_like(&self, other: &Self) -> bool {
-        self.name == other.name && names::host(&self.virtual_host) == names::host(&other.virtual_host)
+        self.name == other.name && self.is_in(&other.virtual_host)
+    }
+
+    pub(crate) fn is_in(&self, virtual_host: &str) -> bool {
+        names::host(&self.virtual_host) == names::host(virtual_host)
+    }
+
+    /// Returns the ID of a policy or a virtual host. It follows from the name, so a later entry replaces an earlier one.
+    pub(crate) fn named_id(&self) -> Id {
+        let host = digest(names::host(&self.virtual_host).as_bytes());
+        let parts = [self.kind() as u64, self.is_operator.into(), host, digest(self.name.as_bytes())];
+        digest(parts.map(u64::to_be_bytes).as_flattened())
     }
 
     pub(crate) fn is_for_replies(&self) -> bool {
@@ -224,7 +304,12 @@ impl Entry {
 impl std::fmt::Display for Entry {
     /// Names an exchange or a queue as RabbitMQ does. Clients match these words.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let kind = if self.kind() == Kind::Queue { "queue" } else { "exchange" };
+        let kind = match self.kind() {
+            Kind::Queue => "queue",
+            Kind::Policy if self.is_operator => "operator policy",
+            Kind::Policy => "policy",
+            _ => "exchange",
+        };
         write!(f, "{kind} '{}' in vhost '{}'", self.name, self.virtual_host)
     }
 }
@@ -232,12 +317,15 @@ impl std::fmt::Display for Entry {
 impl Declared {
     pub(crate) fn new(id: Id, entry: Entry) -> Self {
         let native = entry.native();
-        let options = Options::of(&entry);
+        let options = Options::of(&entry).unwrap_or_default();
         Self {
             id,
             offset: 0,
             native,
-            options: options.unwrap_or_default(),
+            own_options: options.clone(),
+            options: ArcSwap::from_pointee(options),
+            expires_since: Instant::now().into(),
+            samples: Vec::new().into(),
             storage: OnceLock::new(),
             is_closing: false.into(),
             is_ended: false.into(),
@@ -249,6 +337,24 @@ impl Declared {
     pub(super) fn read(id: Id, offset: u64, value: &[u8]) -> Option<Self> {
         let entry = Entry::decode(value).ok().filter(|entry| Table::new(&entry.arguments).is_some())?;
         Some(Self { offset, ..Self::new(id, entry) })
+    }
+
+    /// Returns the options that are in force.
+    pub(crate) fn options(&self) -> Guard<Arc<Options>> {
+        self.options.load()
+    }
+
+    /// Returns whether the options have changed.
+    pub(super) fn set_options(&self, new: Options) -> bool {
+        let old = self.options();
+        if old.expires_ms != new.expires_ms {
+            *self.expires_since.lock() = Instant::now();
+        }
+        let has_changed = **old != new;
+        if has_changed {
+            self.options.store(Arc::new(new));
+        }
+        has_changed
     }
 
     pub(crate) fn has_ended(&self) -> bool {
@@ -293,6 +399,6 @@ pub(crate) fn id_of_key(key: &[u8]) -> Option<Id> {
     u64::from_str_radix(str::from_utf8(key).ok()?, 16).ok()
 }
 
-pub(super) fn digest(bytes: &[u8]) -> u64 {
+pub(crate) fn digest(bytes: &[u8]) -> u64 {
     u64::from_be_bytes(sha256(bytes).as_chunks().0[0])
 }

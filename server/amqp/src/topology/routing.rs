@@ -8,9 +8,10 @@ use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;
 
 use super::arguments::Matching;
-use super::entry::{Declared, Id, Kind};
+use super::entry::{Declared, Entry, Id, Kind};
 use super::{ROUTES, Topology};
 use crate::message::Message;
+use crate::wire::fault::{Result, ensure};
 use crate::wire::table::{Entries, Value};
 
 impl Topology {
@@ -21,14 +22,14 @@ impl Topology {
         // Most messages reach one queue in one step.
         if let Some([queue]) = matched.as_deref()
             && queue.kind() == Kind::Queue
-            && !first.options.is_delaying
+            && !first.own_options.is_delaying
         {
             return vec![Arc::clone(queue)];
         }
         let (mut left, mut seen, mut queues) = (vec![first], HashSet::from([first.id]), Vec::new());
         let mut is_delayed = false;
         while let Some(exchange) = left.pop() {
-            is_delayed |= exchange.options.is_delaying;
+            is_delayed |= exchange.own_options.is_delaying;
             let mut targets = matched.take().unwrap_or_else(|| self.matches(exchange, &keys, &headers));
             if targets.is_empty() {
                 targets.extend(self.next_exchange(exchange));
@@ -57,7 +58,7 @@ impl Topology {
 
     /// Returns the alternate exchange of an exchange, or the dead-letter exchange of a queue.
     pub(crate) fn next_exchange(&self, of: &Declared) -> Option<&Arc<Declared>> {
-        self.named(Kind::Exchange, &of.virtual_host, of.options.next_exchange.as_ref()?)
+        self.named(Kind::Exchange, &of.virtual_host, of.options().next_exchange.as_ref()?)
     }
 
     fn matches(&self, exchange: &Declared, keys: &[&[u8]], headers: &Entries<'_>) -> Vec<&Arc<Declared>> {
@@ -70,7 +71,7 @@ impl Topology {
                     .filter_map(|it| self.get(it.target).filter(|target| !target.has_ended())),
             );
         };
-        match exchange.options.matching {
+        match exchange.own_options.matching {
             Matching::Fanout => add(&[], &|_| true),
             Matching::Headers => add(&[], &|binding| headers_match(&binding.table(), headers)),
             Matching::Direct => keys.iter().for_each(|key| add(key, &|binding| binding.key == *key)),
@@ -88,7 +89,7 @@ impl Topology {
 
 /// Returns where the index lists a binding of an exchange.
 pub(super) fn position(exchange: &Declared, key: &[u8]) -> u64 {
-    hash(match exchange.options.matching {
+    hash(match exchange.own_options.matching {
         Matching::Fanout | Matching::Headers => &[],
         Matching::Direct => key,
         Matching::Topic => {
@@ -96,6 +97,13 @@ pub(super) fn position(exchange: &Declared, key: &[u8]) -> u64 {
             &key[..literal.map(|word| word.len() + 1).sum::<usize>().saturating_sub(1)]
         }
     })
+}
+
+/// Checks the arguments of a binding from an exchange.
+pub(crate) fn check_binding(source: &Declared, binding: &Entry) -> Result<()> {
+    let is_valid = source.own_options.matching != Matching::Headers || header_mode(&binding.table()).is_some();
+    ensure!(is_valid, PreconditionFailed, "x-match must be all, any, all-with-x or any-with-x");
+    binding.check_size()
 }
 
 /// Returns whether any header suffices, and whether those with `x-` count; `None` for an invalid `x-match`.

@@ -44,6 +44,13 @@ pub struct Fault {
 
 pub type Result<T, E = Fault> = std::result::Result<T, E>;
 
+impl Fault {
+    /// Returns the text without the name of the code.
+    pub fn reason(&self) -> &str {
+        self.text.split_once(" - ").map_or(&self.text, |(_, reason)| reason)
+    }
+}
+
 impl Code {
     pub fn because(self, reason: &dyn Display) -> Fault {
         Fault { code: self, text: format!("{} - {reason}", self.name()), method: (0, 0) }

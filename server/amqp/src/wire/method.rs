@@ -1,4 +1,4 @@
-//! All methods, with RabbitMQ's extensions.
+//! All methods, with RabbitMQ's extensions, and one for the command line.
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -71,6 +71,9 @@ methods! {
     20 40 "channel.close" ChannelClose { code: u16, text: Short, class: u16, method: u16 };
     20 41 "channel.close-ok" ChannelCloseOk;
 
+    30 10 "access.request" AccessRequest { realm: Short, flags: u8 };
+    30 11 "access.request-ok" AccessRequestOk { ticket: u16 };
+
     40 10 "exchange.declare" ExchangeDeclare [u16] {
         name: String, kind: String, passive: bool, durable: bool, auto_delete: bool, internal: bool, no_wait: bool,
         arguments: Table
@@ -130,6 +133,10 @@ methods! {
     90 21 "tx.commit-ok" TxCommitOk;
     90 30 "tx.rollback" TxRollback;
     90 31 "tx.rollback-ok" TxRollbackOk;
+
+    // A call of the management API, in place of `connection.open`.
+    61440 10 "tidelog.manage" Manage { method: String, target: Bytes, body: Bytes };
+    61440 11 "tidelog.manage-ok" ManageOk { status: u16, body: Bytes };
 }
 
 impl Method {

@@ -1,0 +1,158 @@
+//! Checks exchanges, queues and bindings.
+
+use std::sync::Arc;
+
+use tidelog_proto::queue::PRIORITY_MAX;
+use tidelog_raft::metadata::MetadataLimit;
+
+use super::Planner;
+use crate::definitions::fields::{Fields, to_table};
+use crate::definitions::objects::{Binding, read_declaration};
+use crate::definitions::request::Request;
+use crate::topology::arguments::{Options, Overflow};
+use crate::topology::entry::{Declared, Entry, Kind, new_id};
+use crate::topology::names;
+use crate::topology::routing::check_binding;
+use crate::wire::fault::{Result, ensure, fault};
+
+/// Starts the names that a broker has chosen for temporary queues.
+const GENERATED: &str = "amq.gen-";
+
+impl Planner<'_> {
+    pub(super) fn exchange(&mut self, fields: &mut Fields) -> Result<()> {
+        let exchange = read_declaration(Entry { durable: true, ..self.named(Kind::Exchange, fields)? }, fields)?;
+        if exchange.name.is_empty() || names::built_in(&exchange.name).is_some() || self.exists(&exchange)? {
+            self.plan.unchanged += 1;
+        } else if exchange.name.starts_with("amq.rabbitmq.") {
+            self.note(format!("{exchange} belongs to RabbitMQ, and is left out"));
+        } else {
+            self.check_new(&exchange)?;
+            self.add(new_id(), &exchange, Request::put(&exchange))?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn queue(&mut self, fields: &mut Fields) -> Result<()> {
+        let mut queue = read_declaration(Entry { durable: true, ..self.named(Kind::Queue, fields)? }, fields)?;
+        if queue.name.starts_with(GENERATED) {
+            self.note(format!("the temporary {queue} is left out, with its bindings"));
+            return Ok(());
+        }
+        if self.exists(&queue)? {
+            self.plan.unchanged += 1;
+            return Ok(());
+        }
+        self.check_new(&queue)?;
+        let options = Options::of(&queue)?;
+        if options.overflow == Overflow::RejectAsDeadLetter {
+            self.check_upgraded("x-overflow=reject-publish-dlx")?;
+        }
+        if options.priority_max > PRIORITY_MAX {
+            self.note(format!("{queue} has priorities up to {}, which share 10 levels", options.priority_max));
+        }
+        self.choose_storage(&mut queue, &options)?;
+        self.topology.choose_type(&mut queue);
+        let id = new_id();
+        self.add(id, &queue, Request::put(&queue))?;
+        let (mark, created) = Kind::Created.on(id);
+        self.assume(mark, created.as_ref());
+        Ok(())
+    }
+
+    pub(super) fn binding(&mut self, fields: &mut Fields) -> Result<()> {
+        let binding = Binding::read(self.host_of(fields)?, fields)?;
+        let is_implied = binding.source.is_empty() && binding.key == binding.destination;
+        if is_implied || binding.destination.starts_with(GENERATED) {
+            return Ok(());
+        }
+        let kind = if binding.is_to_exchange { Kind::Exchange } else { Kind::Queue };
+        let source = self.end(Kind::Exchange.named(&binding.virtual_host, &binding.source))?;
+        let target = self.end(kind.named(&binding.virtual_host, &binding.destination))?;
+        let entry = Entry {
+            source: source.id,
+            target: target.id,
+            key: binding.key.clone().into(),
+            arguments: to_table(&binding.arguments)?.bytes().to_vec(),
+            ..Kind::Binding.entry()
+        };
+        check_binding(&source, &entry)?;
+        if self.topology.get(entry.binding_id()).is_some() {
+            self.plan.unchanged += 1;
+            return Ok(());
+        }
+        self.add(entry.binding_id(), &entry, Request::bind(&binding))
+    }
+
+    /// Takes the places of native queues.
+    pub(super) fn reserve(&mut self, mut queues: Vec<String>) -> Result<()> {
+        queues.retain(|name| !self.native.queues.contains(name) && !self.new_queues.contains(name));
+        let limit = MetadataLimit::Queues;
+        ensure!(
+            limit.check(self.native.queues.len() + self.new_queues.len() + queues.len()).is_ok(),
+            PreconditionFailed,
+            "the cluster would exceed its limit of {} queues; one with a dead-letter exchange counts twice",
+            limit.allowed()
+        );
+        self.new_queues.extend(queues);
+        Ok(())
+    }
+
+    fn current(&self, wanted: &Entry) -> Option<Arc<Declared>> {
+        self.topology.named(wanted.kind(), &wanted.virtual_host, &wanted.name).cloned()
+    }
+
+    /// Checks whether a declaration changes nothing, and fails if it conflicts with an earlier one.
+    fn exists(&mut self, wanted: &Entry) -> Result<bool> {
+        let Some(current) = self.current(wanted) else { return Ok(false) };
+        ensure!(!current.exclusive, PreconditionFailed, "a connection has declared {wanted} as exclusive");
+        let is_complete = match wanted.check_same(&current) {
+            Ok(()) => wanted.kind() == Kind::Exchange || self.topology.mark(current.id, Kind::Created).is_some(),
+            Err(_) if self.topology.is_replaceable(&current) => false,
+            Err(fault) => return Err(fault),
+        };
+        if !is_complete {
+            self.assume(current.id, None);
+        } else if wanted.is_quorum() && !current.is_quorum() {
+            self.note(format!("{wanted} exists as a classic queue, and gets no policy for quorum queues"));
+        }
+        Ok(is_complete)
+    }
+
+    fn check_new(&self, entry: &Entry) -> Result<()> {
+        ensure!(!entry.name.is_empty(), PreconditionFailed, "the name is empty");
+        ensure!(!entry.name.starts_with("amq."), PreconditionFailed, "{entry} has the reserved prefix 'amq.'");
+        if self.topology.holder(entry.kind(), entry.native().as_str()).is_some() {
+            self.check_upgraded(&format!("the native name of {entry} is taken, so it"))?;
+        }
+        entry.check_new()
+    }
+
+    fn choose_storage(&mut self, queue: &mut Entry, options: &Options) -> Result<()> {
+        let mut number = 0;
+        while self.topology.holder(Kind::Queue, queue.native().as_str()).is_some() {
+            number += 1;
+            queue.native_name = names::spare(&queue.virtual_host, &queue.name, number);
+        }
+        let native = queue.native().to_string();
+        let is_queue = self.native.queues.contains(&native);
+        let is_free = is_queue || !self.native.groups.contains(&native);
+        ensure!(is_free, PreconditionFailed, "the consumer group {native} has the name of {queue}");
+        queue.creates_topic = !is_queue && !self.native.topics.contains(&native);
+        if !queue.creates_topic {
+            self.note(format!("{queue} uses the existing topic or queue {native}, so no policy applies to it"));
+        }
+        let letters = options.next_exchange.as_ref().map(|_| names::dead_letters(&queue.native()).to_string());
+        self.reserve([native].into_iter().chain(letters).collect())
+    }
+
+    /// Returns an end of a binding.
+    fn end(&mut self, wanted: Entry) -> Result<Arc<Declared>> {
+        if let Some(kind) = names::built_in(&wanted.name).filter(|_| wanted.kind() == Kind::Exchange)
+            && self.current(&wanted).is_none()
+        {
+            self.assume(new_id(), Some(&Entry { exchange_type: kind.to_owned(), ..wanted.clone() }));
+        }
+        let end = self.current(&wanted).filter(|it| !it.exclusive);
+        end.ok_or_else(|| fault!(PreconditionFailed, "{wanted} is missing or not supported"))
+    }
+}

@@ -1,0 +1,68 @@
+//! The calls of the management API that the command line makes.
+
+use bytes::Bytes;
+use serde_json::{Value as Json, json};
+
+use super::objects::{Binding, escaped, json_of};
+use crate::topology::entry::{Entry, Kind};
+
+/// A call of the management API.
+#[derive(Clone, Debug)]
+pub struct Request {
+    pub method: String,
+    /// The path from `/api/` on, with the query.
+    pub target: String,
+    /// A JSON object, or nothing.
+    pub body: Bytes,
+}
+
+impl Request {
+    pub fn put_policy(virtual_host: &str, name: &str, is_operator: bool, policy: &Json) -> Self {
+        Self::new("PUT", &[policies(is_operator), virtual_host, name], policy)
+    }
+
+    pub fn delete_policy(virtual_host: &str, name: &str, is_operator: bool) -> Self {
+        Self::new("DELETE", &[policies(is_operator), virtual_host, name], &json!({}))
+    }
+
+    pub fn bind(binding: &Binding) -> Self {
+        Self::new("POST", &ends(binding), &json!({ "routing_key": binding.key, "arguments": binding.arguments }))
+    }
+
+    pub fn unbind(binding: &Binding) -> Self {
+        let key = binding.properties_key();
+        let mut path = ends(binding);
+        path.push(&key);
+        Self::new("DELETE", &path, &json!({}))
+    }
+
+    pub fn close_connection(id: &str, reason: Option<&str>) -> Self {
+        Self::new("DELETE", &["connections", id], &json!({ "reason": reason }))
+    }
+
+    /// Returns the call that creates a virtual host, a policy, an exchange or a queue.
+    pub(super) fn put(entry: &Entry) -> Self {
+        let body = json_of(entry);
+        let list = match entry.kind() {
+            Kind::VirtualHost => return Self::new("PUT", &["vhosts", &entry.virtual_host], &body),
+            Kind::Policy => policies(entry.is_operator),
+            Kind::Exchange => "exchanges",
+            _ => "queues",
+        };
+        Self::new("PUT", &[list, &entry.virtual_host, &entry.name], &body)
+    }
+
+    fn new(method: &str, path: &[&str], body: &Json) -> Self {
+        let parts: Vec<String> = path.iter().map(|part| escaped(part)).collect();
+        Self { method: method.to_owned(), target: format!("/api/{}", parts.join("/")), body: body.to_string().into() }
+    }
+}
+
+const fn policies(is_operator: bool) -> &'static str {
+    if is_operator { "operator-policies" } else { "policies" }
+}
+
+fn ends(binding: &Binding) -> Vec<&str> {
+    let kind = if binding.is_to_exchange { "e" } else { "q" };
+    vec!["bindings", &binding.virtual_host, "e", &binding.source, kind, &binding.destination]
+}

@@ -1,0 +1,110 @@
+//! Lists the connections of this broker in `__amqp`, and closes those that get the mark `Closing` there.
+//!
+//! A task does both in the background. So no connection waits for that, and a short one writes nothing.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+
+use super::Hub;
+use super::backlog::pause;
+use super::virtual_hosts::MayManage;
+use crate::errors::PATIENCE;
+use crate::session::Session;
+use crate::topology::entry::{Change, Entry, Id, Kind, new_id};
+use crate::wire::fault::{Result, ensure, fault};
+
+const INTERVAL: Duration = Duration::from_millis(500);
+
+/// The age from which a connection is listed.
+const LISTED_AFTER: Duration = Duration::from_secs(1);
+
+/// The open connections. The limits of the port bound them.
+#[derive(Default)]
+pub(super) struct Connections(Mutex<BTreeMap<Id, Open>>);
+
+struct Open {
+    session: Arc<Session>,
+    since: Instant,
+    connected_ms: i64,
+}
+
+/// Keeps a connection listed.
+pub(crate) struct Registered<'a> {
+    connections: &'a Connections,
+    id: Id,
+}
+
+impl Hub {
+    pub(crate) fn register(&self, session: &Arc<Session>) -> Registered<'_> {
+        let id = new_id();
+        let open = Open { session: Arc::clone(session), since: Instant::now(), connected_ms: self.now_ms() };
+        self.connections.0.lock().insert(id, open);
+        Registered { connections: &self.connections, id }
+    }
+
+    /// Closes connections of any broker, and waits until they have ended.
+    pub(crate) async fn close_connections(&self, _: &MayManage, ids: &[Id], reason: &str) -> Result<()> {
+        let mark = |target| Entry { target, name: format!("{reason:.200}"), ..Kind::Closing.entry() };
+        let marks = ids.iter().map(|id| (Kind::Closing.mark_of(*id), Some(mark(*id)))).collect();
+        self.write(marks).await?;
+        let began = Instant::now();
+        while ids.iter().any(|id| self.topology.read().get(*id).is_some()) {
+            ensure!(began.elapsed() < PATIENCE, Unavailable, "a connection was told to close, but has not ended yet");
+            pause(began).await;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn supervise_connections(self: Arc<Self>) {
+        loop {
+            sleep(INTERVAL).await;
+            if !self.has_read_topology() || self.check_upgraded("listing connections").is_err() {
+                continue;
+            }
+            self.close_marked();
+            if let Err(fault) = self.write(self.connection_changes()).await {
+                tracing::debug!(error = fault.text, "failed to list AMQP connections, will retry");
+            }
+        }
+    }
+
+    fn close_marked(&self) {
+        for mark in self.lasting(Kind::Closing) {
+            if let Some(open) = self.connections.0.lock().get(&mark.target) {
+                open.session.fail(fault!(ConnectionForced, "{}", mark.name));
+            }
+        }
+    }
+
+    fn connection_changes(&self) -> Vec<Change> {
+        let topology = self.topology.read();
+        let open = self.connections.0.lock();
+        let ended = topology.all(Kind::Connection).filter(|it| it.broker() == self.me() && !open.contains_key(&it.id));
+        let new = open.iter().filter(|(id, it)| topology.get(**id).is_none() && it.since.elapsed() >= LISTED_AFTER);
+        let room = Kind::Connection.limit().count.saturating_sub(topology.count(Kind::Connection));
+        ended.map(|it| (it.id, None)).chain(new.take(room).map(|(id, it)| (*id, Some(it.entry())))).collect()
+    }
+}
+
+impl Open {
+    fn entry(&self) -> Entry {
+        let rights = &self.session.rights;
+        Entry {
+            user: rights.user.as_ref().map(ToString::to_string).unwrap_or_default(),
+            address: rights.origin.address.to_string(),
+            is_encrypted: rights.origin.is_encrypted,
+            connected_ms: self.connected_ms,
+            ..self.session.named(Kind::Connection, self.session.client_name())
+        }
+    }
+}
+
+impl Drop for Registered<'_> {
+    fn drop(&mut self) {
+        self.connections.0.lock().remove(&self.id);
+    }
+}

@@ -1,0 +1,193 @@
+//! Makes native queues follow their policies.
+//!
+//! Each step compares what is wanted with the metadata, and sets its mark before it changes that. So any broker can
+//! repeat it, and the leader of `__amqp` completes or corrects what another has left.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidelog_broker::connections::Attempts;
+use tidelog_broker::queues::calls::definition::put_queue;
+use tidelog_proto::api::v1;
+use tidelog_proto::ids::{TopicId, TopicName};
+use tidelog_raft::metadata::Queue;
+use tokio::time::{sleep, timeout};
+
+use crate::errors::{PATIENCE, Retries, unavailable};
+use crate::hub::Hub;
+use crate::hub::storage::{HOLD, QUEUE_CONFIGS, changes};
+use crate::topology::arguments::Options;
+use crate::topology::entry::{Declared, Entry, Kind};
+use crate::topology::names;
+use crate::wire::fault::{Code, Result, ensure};
+
+const INTERVAL: Duration = Duration::from_secs(2);
+
+/// The configs that a policy can change.
+const KEYS: [&str; 3] = ["attempts_max", "length_max", "lock_max_ms"];
+
+impl Hub {
+    pub(in crate::hub) async fn supervise_policies(self: Arc<Self>) {
+        let failures = Attempts::default();
+        loop {
+            sleep(INTERVAL).await;
+            let is_used = [Kind::Policy, Kind::Governed].into_iter().any(|kind| self.topology.read().count(kind) > 0);
+            if !is_used || !self.leads_topology() || self.catch_up().await.is_err() {
+                continue;
+            }
+            for queue in self.lasting(Kind::Queue) {
+                if let Err(fault) = self.enforce_or_alert(&queue).await
+                    && let Some(failures) = failures.count()
+                {
+                    tracing::warn!(%queue, failures, error = fault.text, "failed to apply a policy, will retry");
+                }
+            }
+        }
+    }
+
+    /// Applies the policies to a queue. A lasting obstacle raises an alert, so that no policy makes a declaration fail.
+    pub(crate) async fn enforce_or_alert(&self, queue: &Declared) -> Result<()> {
+        match Box::pin(self.enforce_policies(queue)).await {
+            Err(fault) if fault.code == Code::PreconditionFailed => {
+                self.report(queue, &format!("its policy cannot be applied: {}", fault.reason()));
+                Ok(())
+            }
+            result => result,
+        }
+    }
+
+    /// Returns how long a consumer can hold a message. The native queue follows a policy only a moment later.
+    pub(crate) fn lock_max(&self, queue: &Declared) -> Option<Duration> {
+        let key = "lock_max_ms";
+        if self.governed_configs(queue).iter().any(|governed| governed == key) {
+            return wanted(&queue.options(), key)?.parse().ok().map(Duration::from_millis);
+        }
+        Some(self.native_queue(&queue.native)?.configs.policy().lock_max)
+    }
+
+    /// Lets a quorum queue deliver urgent messages first. That makes it read ahead, so it starts with the first one.
+    pub(crate) async fn enable_priorities(&self, queue: &Declared) -> Result<()> {
+        let Some(native) = self.governable(queue).filter(|it| config(it, "priority").is_none()) else { return Ok(()) };
+        let request = v1::PutQueueRequest { configs: changes(&[("priority", "true")]), ..Default::default() };
+        let altered = self.alter(&native, request).await;
+        if self.is_deleted(queue) { Ok(()) } else { altered }
+    }
+
+    pub(super) async fn enforce_policies(&self, queue: &Declared) -> Result<()> {
+        // A queue that has lost its expiry must not count as expired when it gets the next.
+        if queue.options().expires_ms.is_none() && self.topology.read().last_use(queue).is_dormant {
+            self.write(vec![Kind::Used.on(queue.id)]).await?;
+        }
+        // A maximum length can make dead letters at once.
+        if queue.options().next_exchange.is_some() {
+            self.attach_letters(queue).await?;
+        }
+        let Some(native) = self.governable(queue) else { return Ok(()) };
+        let mut governed = self.governed_configs(queue);
+        if governed != self.marked_configs(queue) {
+            let mark = Entry { target: queue.id, configs: governed.clone(), ..Kind::Governed.entry() };
+            self.write(vec![(Kind::Governed.mark_of(queue.id), Some(mark))]).await?;
+        }
+        governed.retain(|key| config(&native, key) != wanted(&queue.options(), key).as_deref());
+        if governed.is_empty() {
+            return Ok(());
+        }
+        // The length of an outdated policy would drop messages.
+        self.catch_up().await?;
+        let change = |key: String| v1::ConfigChange { value: wanted(&queue.options(), &key), key };
+        let configs = governed.into_iter().map(change).collect();
+        self.alter(&native, v1::PutQueueRequest { configs, ..Default::default() }).await
+    }
+
+    /// Gives a dead-letter topic to a stored queue that was declared without one. It stays until the queue ends.
+    pub(super) async fn attach_letters(&self, queue: &Declared) -> Result<()> {
+        let retries = Retries::new();
+        while let Some(native) = self.governable(queue).filter(|_| queue.own_options.next_exchange.is_none()) {
+            match self.try_attach_letters(queue, &native).await {
+                Ok(()) => break,
+                Err(fault) if fault.code == Code::NotFound => retries.after(unavailable(fault.reason())).await?,
+                Err(fault) => retries.after(fault).await?,
+            }
+        }
+        Ok(())
+    }
+
+    async fn try_attach_letters(&self, queue: &Declared, native: &Queue) -> Result<()> {
+        let name = names::dead_letters(&queue.native);
+        let topic_id = self.letter_topic(queue, &name).await?;
+        if native.dead_letter_topic != Some(topic_id) {
+            if self.governable(queue).is_none() {
+                // The deletion of the queue may have missed the new topic.
+                let is_unused = self.native_queue(&name).is_none();
+                return if is_unused { self.delete_topics(vec![topic_id]).await.map(drop) } else { Ok(()) };
+            }
+            self.alter(native, v1::PutQueueRequest { attach_dead_letter_topic: true, ..Default::default() }).await?;
+        }
+        let letters = self.native_queue(&name).ok_or_else(|| unavailable("the metadata of this broker lags behind"))?;
+        if config(&letters, "on_disk_low").is_none() {
+            self.alter(&letters, v1::PutQueueRequest { configs: changes(&HOLD), ..Default::default() }).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the topic for the dead letters of a policy, and creates it if it is missing.
+    async fn letter_topic(&self, queue: &Declared, name: &TopicName) -> Result<TopicId> {
+        let existing = || self.metadata().topic_by_name(name).map(|topic| topic.id);
+        let marked = || self.topology.read().mark(queue.id, Kind::LetterTopic).map(|mark| mark.own_topics());
+        if let Some(topic_id) = existing().filter(|id| marked() == Some(vec![*id])) {
+            return Ok(topic_id);
+        }
+        self.catch_up().await?;
+        if existing().is_none() {
+            if marked() != Some(Vec::new()) {
+                self.write(vec![Kind::LetterTopic.on(queue.id)]).await?;
+            }
+            timeout(PATIENCE, self.create_topics(&self.own_access, &[name])).await??;
+        }
+        let topic_id = existing().ok_or_else(|| unavailable("the metadata of this broker lags behind"))?;
+        let is_own = self.allows_hold(name) && marked().is_some_and(|ids| ids.iter().all(|id| *id == topic_id));
+        ensure!(is_own, PreconditionFailed, "the topic {name} was not created for the dead letters of {queue}");
+        let mark = Entry { target: queue.id, topic_ids: topic_id.get().to_vec(), ..Kind::LetterTopic.entry() };
+        self.write(vec![(Kind::LetterTopic.mark_of(queue.id), Some(mark))]).await?;
+        Ok(topic_id)
+    }
+
+    /// Returns the keys of the configs that a policy changes, or has ever changed.
+    fn governed_configs(&self, queue: &Declared) -> Vec<String> {
+        let marked = self.marked_configs(queue);
+        let mut keys = KEYS.map(str::to_owned).to_vec();
+        keys.retain(|key| marked.contains(key) || wanted(&queue.options(), key) != wanted(&queue.own_options, key));
+        keys
+    }
+
+    fn marked_configs(&self, queue: &Declared) -> Vec<String> {
+        self.topology.read().mark(queue.id, Kind::Governed).map(|mark| mark.configs.clone()).unwrap_or_default()
+    }
+
+    /// Returns the native queue of a queue that has a topic of its own, and has not ended.
+    fn governable(&self, queue: &Declared) -> Option<Arc<Queue>> {
+        self.native_of(queue).filter(|native| !queue.has_ended() && self.own_topics(queue).contains(&native.topic_id))
+    }
+
+    async fn alter(&self, native: &Queue, request: v1::PutQueueRequest) -> Result<()> {
+        let request = v1::PutQueueRequest { name: native.name.to_string(), ..request };
+        let retries = Retries::new();
+        loop {
+            self.check_exists(native)?;
+            match timeout(PATIENCE, Box::pin(put_queue(self.node(), &self.own_access, request.clone()))).await? {
+                Ok(_) => return Ok(()),
+                Err(error) => retries.after(error.into()).await?,
+            }
+        }
+    }
+}
+
+/// Returns a config that a new queue with these options gets.
+fn wanted(options: &Options, key: &str) -> Option<String> {
+    let defaults = QUEUE_CONFIGS.into_iter().map(|(key, value)| (key, value.to_owned()));
+    options.configs().into_iter().chain(defaults).find(|(other, _)| *other == key).map(|(_, value)| value)
+}
+
+fn config<'a>(native: &'a Queue, key: &str) -> Option<&'a str> {
+    native.configs.iter().find(|(other, _)| *other == key).map(|(_, value)| value)
+}

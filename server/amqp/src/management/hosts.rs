@@ -1,0 +1,133 @@
+//! The calls for virtual hosts, and for their policies and connections.
+
+use std::sync::Arc;
+
+use tidelog_broker::access::permission::AlterCluster;
+
+use super::{Call, Reply};
+use crate::definitions::export::virtual_hosts;
+use crate::definitions::objects::{json_of, read_policy, read_virtual_host};
+use crate::hub::virtual_hosts::MayManage;
+use crate::topology::entry::{Declared, Entry, Kind, id_of_key};
+use crate::topology::names;
+use crate::wire::fault::{Result, ensure, fault};
+use crate::wire::method::Method;
+
+impl Call<'_> {
+    pub(super) fn list_virtual_hosts(&self) -> Reply {
+        let hosts = virtual_hosts(&self.hub.topology.read());
+        let admitted = hosts.values().filter(|host| self.hub.is_admitted(self.rights, &host.virtual_host));
+        Reply::of(&admitted.map(json_of).collect())
+    }
+
+    pub(super) fn show_virtual_host(&self, name: &str) -> Result<Reply> {
+        self.hub.admit(self.rights, name)?;
+        ensure!(self.hub.has_virtual_host(name), NotFound, "no vhost '{name}'");
+        let created = self.hub.topology.read().virtual_host(name).map(|host| json_of(host));
+        Ok(Reply::of(&created.unwrap_or_else(|| json_of(&Kind::VirtualHost.named(name, "")))))
+    }
+
+    pub(super) async fn put_virtual_host(&self, name: &str) -> Result<Reply> {
+        self.hub.admit(self.rights, name)?;
+        let host = read_virtual_host(name, &mut self.fields()?)?;
+        let is_new = !self.hub.has_virtual_host(name);
+        // Applications repeat this call at each start.
+        if is_new || !host.arguments.is_empty() {
+            self.hub.put_virtual_host(&self.may_manage(name)?, host).await?;
+        }
+        Ok(Reply::put(is_new))
+    }
+
+    pub(super) async fn delete_virtual_host(&self, name: &str) -> Result<Reply> {
+        let permit = self.may_manage(name)?;
+        ensure!(self.hub.has_virtual_host(name), NotFound, "no vhost '{name}'");
+        if self.hub.entries_in(name, Kind::Policy).iter().any(|policy| policy.is_operator) {
+            self.access.permit::<AlterCluster>(())?;
+        }
+        let connections: Vec<_> = self.hub.entries_in(name, Kind::Connection).iter().map(|it| it.id).collect();
+        self.hub.close_connections(&permit, &connections, "the virtual host is deleted").await?;
+        for queue in self.hub.entries_in(name, Kind::Queue) {
+            if !queue.exclusive && !queue.has_ended() {
+                let method =
+                    Method::QueueDelete { name: queue.name.clone(), if_unused: false, if_empty: false, no_wait: false };
+                self.run(name, method).await?;
+            }
+        }
+        self.hub.remove_virtual_host(&permit, name).await?;
+        Ok(Reply::DONE)
+    }
+
+    pub(super) fn list_policies(&self, virtual_host: Option<&str>, is_operator: bool) -> Result<Reply> {
+        virtual_host.map(|host| self.check_sees_all(host)).transpose()?;
+        let mut policies: Vec<_> = self.hub.topology.read().all(Kind::Policy).cloned().collect();
+        policies.retain(|it| it.is_operator == is_operator);
+        policies.retain(|it| virtual_host.map_or_else(|| self.sees_all(&it.virtual_host), |host| it.is_in(host)));
+        Ok(Reply::of(&policies.iter().map(|policy| json_of(policy)).collect()))
+    }
+
+    pub(super) fn show_policy(&self, named: &Entry) -> Result<Reply> {
+        self.check_sees_all(&named.virtual_host)?;
+        self.policy(named).map(|policy| Reply::of(&json_of(&policy)))
+    }
+
+    pub(super) async fn put_policy(&self, named: Entry) -> Result<Reply> {
+        let permit = self.may_change(&named)?;
+        self.open(&named.virtual_host).await?;
+        let is_new = self.policy(&named).is_err();
+        self.hub.put_policy(&permit, read_policy(named, &mut self.fields()?)?).await?;
+        Ok(Reply::put(is_new))
+    }
+
+    pub(super) async fn delete_policy(&self, named: &Entry) -> Result<Reply> {
+        let permit = self.may_change(named)?;
+        let policy = self.policy(named)?;
+        self.hub.delete_policy(&permit, &policy).await?;
+        Ok(Reply::DONE)
+    }
+
+    pub(super) async fn close_connection(&self, id: &str) -> Result<Reply> {
+        self.hub.check_upgraded("closing a connection")?;
+        let found = id_of_key(id.as_bytes()).and_then(|id| self.hub.topology.read().get(id).cloned());
+        let Some(connection) = found.filter(|entry| entry.kind() == Kind::Connection) else {
+            return Err(fault!(NotFound, "no connection has the ID '{id}'; see: tidelog amqp connection list"));
+        };
+        let permit = self.may_manage(&connection.virtual_host)?;
+        let reason = self.fields()?.text("reason")?.unwrap_or_else(|| "closed by an operator".to_owned());
+        self.hub.close_connections(&permit, &[connection.id], &reason).await?;
+        Ok(Reply::DONE)
+    }
+
+    fn policy(&self, named: &Entry) -> Result<Arc<Declared>> {
+        self.hub.topology.read().get(named.named_id()).cloned().ok_or_else(|| fault!(NotFound, "no {named}"))
+    }
+
+    fn may_manage(&self, virtual_host: &str) -> Result<MayManage> {
+        self.hub.admit(self.rights, virtual_host)?;
+        self.hub.may_manage(&self.access, virtual_host)
+    }
+
+    /// An operator policy limits the owner of a virtual host, so it needs more.
+    fn may_change(&self, policy: &Entry) -> Result<MayManage> {
+        if policy.is_operator {
+            self.access.permit::<AlterCluster>(())?;
+        }
+        self.may_manage(&policy.virtual_host)
+    }
+
+    /// Checks whether the caller may describe queues of any name in a virtual host.
+    fn sees_all(&self, virtual_host: &str) -> bool {
+        let any_name = format!("{}*", names::prefix(virtual_host));
+        self.hub.is_admitted(self.rights, virtual_host)
+            && self.access.in_virtual_host(virtual_host).sees_group(&any_name)
+    }
+
+    fn check_sees_all(&self, virtual_host: &str) -> Result<()> {
+        self.hub.admit(self.rights, virtual_host)?;
+        ensure!(
+            self.sees_all(virtual_host),
+            AccessRefused,
+            "policies need the permission describe on vhost:{virtual_host}"
+        );
+        Ok(())
+    }
+}

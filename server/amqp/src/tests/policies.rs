@@ -1,0 +1,176 @@
+//! Policies and definitions. RabbitMQ 4.2 chooses and combines policies as these tests expect.
+
+use prost::Message as _;
+use serde_json::{Value as Json, json};
+
+use super::{for_seeds, hex};
+use crate::definitions::fields::Fields;
+use crate::definitions::objects::{read_declaration, read_policy};
+use crate::definitions::{File, NativeState, Plan};
+use crate::topology::Topology;
+use crate::topology::arguments::{Options, Overflow};
+use crate::topology::entry::{Entry, Id, Kind, key_of};
+use crate::topology::policy::pattern::Pattern;
+
+const QUEUE: Id = 16;
+
+fn policy(name: &str, priority: i64, definition: Json) -> Entry {
+    let object = json!({ "pattern": "^q", "priority": priority, "definition": definition });
+    read_policy(Kind::Policy.named("/", name), &mut Fields::of(object).unwrap()).unwrap()
+}
+
+fn queue(arguments: Json) -> Entry {
+    let named = Entry { creates_topic: true, ..Kind::Queue.named("/", "q") };
+    read_declaration(named, &mut Fields::of(json!({ "arguments": arguments })).unwrap()).unwrap()
+}
+
+fn apply(topology: &mut Topology, id: Id, entry: Option<&Entry>) {
+    topology.apply(0, Some(key_of(id).as_bytes()), entry.map(Entry::encode_to_vec).as_deref());
+}
+
+fn options(queue: &Entry, policies: &[Entry]) -> Options {
+    let mut topology = Topology::default();
+    policies.iter().for_each(|policy| apply(&mut topology, policy.named_id(), Some(policy)));
+    apply(&mut topology, QUEUE, Some(queue));
+    Options::clone(&topology.get(QUEUE).unwrap().options())
+}
+
+fn plan(file: &Json) -> Plan {
+    let native = NativeState { cluster_version: 4, groups: ["group".to_owned()].into(), ..NativeState::default() };
+    Plan::of(&File::parse(&file.to_string()).unwrap(), Some("/"), Topology::default(), &native)
+}
+
+fn refused(plan: &Plan) -> Vec<&str> {
+    plan.findings.iter().filter(|it| it.is_unsupported).map(|it| it.place.as_str()).collect()
+}
+
+#[test]
+fn the_smaller_number_counts_and_otherwise_the_argument() {
+    let definition =
+        json!({ "max-length": 2, "message-ttl": 9, "overflow": "reject-publish", "dead-letter-exchange": "p" });
+    let cap = Entry { is_operator: true, ..policy("p", 0, json!({ "expires": 7, "max-length": 3 })) };
+    let policies = [policy("p", 0, definition), cap];
+    let mut arguments =
+        json!({ "x-max-length": 5, "x-message-ttl": 1, "x-overflow": "drop-head", "x-dead-letter-exchange": "a" });
+    let classic = options(&queue(arguments.clone()), &policies);
+    assert_eq!([classic.length_max, classic.ttl_ms, classic.expires_ms], [2, 1, 7].map(Some));
+    assert_eq!((classic.overflow, classic.next_exchange.as_deref()), (Overflow::DropHead, Some("a")));
+    arguments["x-queue-type"] = json!("quorum");
+    assert_eq!(options(&queue(arguments), &policies).overflow, Overflow::Reject);
+}
+
+#[test]
+fn only_the_highest_policy_that_suits_a_queue_applies() {
+    let policies = [
+        policy("low", 0, json!({ "expires": 1 })),
+        policy("quorum", 1, json!({ "delivery-limit": 1 })),
+        policy("classic", 2, json!({ "queue-mode": "lazy" })),
+        Entry { apply_to: "exchanges".into(), ..policy("exchanges", 3, json!({})) },
+        Entry { virtual_host: "other".into(), ..policy("other", 3, json!({})) },
+    ];
+    for kind in ["classic", "quorum"] {
+        let options = options(&queue(json!({ "x-queue-type": kind })), &policies);
+        assert_eq!((options.policy.as_deref(), options.expires_ms), (Some(kind), None));
+    }
+    assert_eq!(options(&Entry { creates_topic: false, ..queue(json!({})) }, &policies).policy, None);
+}
+
+#[test]
+fn the_options_depend_only_on_the_policies_that_exist() {
+    for_seeds(20, |random| {
+        let queue = queue(json!({}));
+        let mut topology = Topology::default();
+        apply(&mut topology, QUEUE, Some(&queue));
+        for length in 1..20 {
+            let mut new = policy(random.pick(&["a", "b", "c"]), random.pick(&[0, 1]), json!({ "max-length": length }));
+            new.pattern = random.pick(&["q", "q", "other"]).into();
+            apply(&mut topology, new.named_id(), Some(&new).filter(|_| random.below(4) > 0));
+            let left: Vec<_> = topology.all(Kind::Policy).map(|it| Entry::clone(it)).collect();
+            assert_eq!(**topology.get(QUEUE).unwrap().options(), options(&queue, &left));
+        }
+    });
+}
+
+#[test]
+fn a_leading_look_ahead_covers_only_the_first_alternative() {
+    for (text, matched, missed) in [
+        (r"^(?!amq\.).*", "amqp", "amq.topic"),
+        (r"^(?!(a|b)\)|[)]).", "a", "b)"),
+        (r"^(?!a).b|c", "ac", "ab"),
+        (r"^(?!.*\.dlq$)", "é", "é.dlq"),
+        (r"é\w", "aéb", "é."),
+    ] {
+        let pattern = Pattern::new(text).unwrap();
+        assert!(pattern.matches(matched) && !pattern.matches(missed), "{text}");
+    }
+    for text in ["(", "^(?!a", "a(?<!b)", "(a{999}){999}"] {
+        assert!(Pattern::new(text).is_err(), "{text}");
+    }
+}
+
+#[test]
+fn policies_and_connections_have_their_golden_bytes() {
+    let entry = Entry {
+        configs: vec!["c".into()],
+        pattern: "p".into(),
+        apply_to: "a".into(),
+        priority: 2,
+        is_operator: true,
+        user: "u".into(),
+        address: "1".into(),
+        is_encrypted: true,
+        connected_ms: 3,
+        ..Kind::Policy.entry()
+    };
+    assert_eq!(
+        entry.encode_to_vec(),
+        hex("080c ca010163 d2010170 da010161 e00102 e80101 f2010175 fa010131 800201 880203")
+    );
+    assert_eq!(key_of(Kind::Policy.named("/shop", "p").named_id()), "45825f8e5cb92586");
+    assert_eq!(
+        [Kind::Governed, Kind::LetterTopic, Kind::VirtualHost, Kind::Connection].map(i32::from),
+        [10, 11, 13, 14]
+    );
+}
+
+#[test]
+fn a_plan_names_every_part_that_will_not_work() {
+    let plan = plan(&json!({
+        "vhosts": [{ "name": "a" }, { "name": "/a" }],
+        "exchanges": [{ "name": "x", "type": "x-consistent-hash" }, { "name": "amq.topic", "type": "topic" }],
+        "queues": [
+            { "name": "q", "durable": "true", "arguments": [] },
+            { "name": "q", "durable": false },
+            { "name": "s", "type": "stream" },
+            { "name": "group" },
+        ],
+        "bindings": [
+            { "source": "amq.topic", "destination": "q", "destination_type": "queue" },
+            { "source": "x", "destination": "q", "destination_type": "queue" },
+            { "source": "amq.topic", "destination": "q", "destination_type": "queue", "routingkey": "k" },
+        ],
+        "policies": [
+            { "name": "low", "pattern": "", "definition": { "max-length-bytes": 1, "expires": 9 } },
+            { "name": "high", "pattern": "", "priority": 1, "definition": { "ha-mode": "all" } },
+        ],
+        "parameters": [{ "component": "shovel", "name": "s", "value": {} }],
+        "queue": [{}],
+    }));
+    let expected =
+        "vhosts[1] exchanges[0] queues[1] queues[2] queues[3] bindings[1] bindings[2] policies[0] parameters[0] queue";
+    assert_eq!(refused(&plan).join(" "), expected);
+    let places: Vec<_> = plan.steps.iter().map(|step| step.place.as_str()).collect();
+    assert_eq!(places, ["vhosts[0]", "queues[0]", "bindings[0]", "policies[1]", "policies[0]"]);
+    let last: Json = serde_json::from_slice(&plan.steps[4].request.body).unwrap();
+    assert_eq!(last["definition"], json!({ "expires": 9 }));
+}
+
+#[test]
+fn a_plan_counts_the_dead_letter_queues_of_policies() {
+    let half = tidelog_raft::metadata::MetadataLimit::Queues.allowed() / 2;
+    for (count, expected) in [(half, ""), (half + 1, "policies[0]")] {
+        let queues: Vec<_> = (0..count).map(|number| json!({ "name": number.to_string() })).collect();
+        let policy = json!({ "name": "p", "pattern": "", "definition": { "dead-letter-exchange": "amq.fanout" } });
+        assert_eq!(refused(&plan(&json!({ "queues": queues, "policies": [policy] }))).join(" "), expected);
+    }
+}

@@ -1,0 +1,87 @@
+//! RabbitMQ's management API on the HTTP port.
+
+use serde_json::{Value as Json, json};
+
+use super::client::*;
+use super::cluster::Cluster;
+use crate::users::{ALL, Users as _, until};
+
+#[tokio::test]
+async fn queues_are_counted_filtered_and_shown_only_to_their_users() {
+    let cluster = Cluster::secured(1).await;
+    let mut client = cluster.client(1).await;
+    client.run(&["jobs:a", "jobs:b", "other"].map(|name| queue(name, "", &[]))).await;
+    for _ in 0..3 {
+        client.publish("", "jobs:b", "job").await;
+    }
+    client.run(&[get("jobs:b")]).await;
+    let read = async |path| cluster.manage(&cluster.ana, "GET", path, json!({})).await;
+    let counts = |queue: &Json| json!([queue["messages"], queue["messages_ready"], queue["messages_unacknowledged"]]);
+    assert_eq!(counts(&read("queues/%2F/jobs%3Ab").await.1), json!([3, 2, 1]));
+    client.publish("", "jobs:b", "job").await;
+    client.count("jobs:b").await.unwrap();
+    let (_, page) = read("queues/%2F?page=2&use_regex=true&pagination=false&name=%5EJOBS&page_size=1").await;
+    assert_eq!([&page["page_count"], &page["total_count"], &page["items"][0]["messages"]], [2, 3, 4]);
+    assert!(page["items"][0]["message_stats"]["publish_details"]["rate"].as_f64() > Some(0.0));
+    for (path, status) in [("queues/%2F/no", 404), ("queues?page=0", 400), ("queues?page=2", 400), ("nodes", 501)] {
+        assert_eq!(read(path).await.0, status, "{path}");
+    }
+    for (rules, count) in [(ALL, 3), ("describe group:other", 1), ("describe vhost:/", 3), ("all vhost:shop", 0)] {
+        cluster.brokers.allow(rules).await;
+        assert_eq!(read("queues").await.1.as_array().unwrap().len(), count, "{rules}");
+    }
+    assert_eq!(cluster.manage("", "GET", "queues", json!({})).await.0, 401);
+}
+
+#[tokio::test]
+async fn each_call_needs_its_permissions() {
+    let cluster = Cluster::secured(1).await;
+    let body = json!({ "pattern": "^none$", "definition": { "max-length": 1 }, "routing_key": "a/#" });
+    for (method, path, need, status) in [
+        ("PUT", "vhosts/v", "create vhost:v", 201),
+        ("PUT", "vhosts/v", "describe vhost:v", 204),
+        ("GET", "vhosts/v", "describe vhost:v", 200),
+        ("PUT", "queues/v/q", "create topic:v.q", 201),
+        ("GET", "queues/v/q", "describe group:v.q", 200),
+        ("GET", "queues/v", "describe vhost:v", 200),
+        ("PUT", "exchanges/v/x", "create topic:v.x", 201),
+        ("GET", "exchanges/v/x", "describe topic:v.x", 200),
+        ("POST", "bindings/v/e/x/q/q", "read topic:v.x", 201),
+        ("GET", "bindings/v/e/x/q/q", "describe group:v.q", 200),
+        ("DELETE", "bindings/v/e/x/q/q/a%252F%2523", "alter group:v.q", 204),
+        ("PUT", "policies/v/p", "read topic:v.future", 201),
+        ("GET", "policies/v/p", "describe group:v.*", 200),
+        ("GET", "policies/v", "describe group:v.*", 200),
+        ("DELETE", "policies/v/p", "write topic:v.x*", 204),
+        ("PUT", "operator-policies/v/p", "alter cluster", 201),
+        ("DELETE", "queues/v/q/contents", "read group:v.q", 204),
+        ("DELETE", "queues/v/q", "delete group:v.q", 204),
+        ("DELETE", "exchanges/v/x", "delete topic:v.x", 204),
+        ("DELETE", "vhosts/v", "alter cluster", 204),
+    ] {
+        let body = if path.starts_with("exchanges") { json!({ "type": "topic" }) } else { body.clone() };
+        for (denial, expected) in [(format!(", deny {need}"), 401), (String::new(), status)] {
+            cluster.brokers.allow(&format!("all vhost:v, alter cluster{denial}")).await;
+            let (status, answer) = cluster.manage(&cluster.ana, method, path, body.clone()).await;
+            assert_eq!(status, expected, "{method} {path}{denial}: {answer}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_deleted_virtual_host_loses_its_queues_and_its_connections_on_all_brokers() {
+    let cluster = Cluster::secured(2).await;
+    let mut client = Client::open(cluster.broker(2), &cluster.admin, "v").await.unwrap();
+    client.run(&[queue("q", "", &[]), bind("q", "amq.topic", "#")]).await;
+    until("the connection is listed", async || !cluster.connection_ids().await.is_empty()).await;
+    let connection = format!("connections/{}", cluster.connection_ids().await[0]);
+    cluster.brokers.allow("read vhost:v, write vhost:v").await;
+    assert_eq!(cluster.manage(&cluster.ana, "DELETE", &connection, json!({})).await.0, 401);
+    cluster.client(1).await.run(&[queue("kept", "", &[])]).await;
+
+    let delete = async |path| cluster.manage(&cluster.admin, "DELETE", path, json!({})).await.0;
+    assert_eq!(delete("vhosts//").await, 400);
+    assert_eq!(tokio::join!(delete("vhosts/v"), async move { client.answer().await }), (204, Err(320)));
+    assert_eq!(delete("vhosts/v").await, 404);
+    assert_eq!(cluster.state().queues().map(|it| it.name.to_string()).collect::<Vec<_>>(), ["kept"]);
+}

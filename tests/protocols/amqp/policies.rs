@@ -1,0 +1,122 @@
+//! Policies change queues and exchanges that exist, and no declaration notices.
+
+use serde_json::{Value as Json, json};
+use tidelog_amqp::wire::method::Method;
+use tidelog_amqp::wire::table::Value;
+use tidelog_raft::metadata::ClusterVersion;
+
+use super::client::*;
+use super::cluster::Cluster;
+use crate::users::until;
+
+const POLICY: &str = "policies/%2F/p";
+
+async fn set(cluster: &Cluster, pattern: &str, definition: Json) -> u16 {
+    cluster.manage(&cluster.admin, "PUT", POLICY, json!({ "pattern": pattern, "definition": definition })).await.0
+}
+
+/// Returns a client that consumes all that reaches `amq.fanout`.
+async fn listener(cluster: &Cluster) -> Client {
+    let mut client = cluster.client(1).await;
+    client.run(&[queue("dead", "", &[]), bind("dead", "amq.fanout", ""), consume("dead", "no-ack")]).await;
+    client
+}
+
+async fn reject(client: &mut Client, name: &str, body: &str) {
+    client.publish("", name, body).await;
+    let Ok(Method::GetOk { tag, .. }) = client.call(get(name)).await else { panic!("{name} is empty") };
+    client.inbox.clear();
+    client.send(Method::Reject { tag, requeue: false }).await;
+    client.count(name).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_policy_reaches_old_new_and_exclusive_queues_on_other_brokers() {
+    let cluster = Cluster::secured(3).await;
+    let mut dead = listener(&cluster).await;
+    let mut client = cluster.client(2).await;
+    client.run(&[queue("w1", "", &[]), queue("w2", "exclusive", &[]), exchange("w", "direct", &[])]).await;
+    let definition = json!({ "dead-letter-exchange": "amq.fanout", "alternate-exchange": "amq.fanout" });
+    assert_eq!(set(&cluster, "^w|amq.direct", definition).await, 201);
+    for (name, flag) in [("w1", ""), ("w2", "exclusive"), ("w3", ""), ("w4", "exclusive")] {
+        client.run(&[queue(name, flag, &[]), exchange("w", "direct", &[])]).await;
+        reject(&mut client, name, name).await;
+        assert_eq!(dead.next().await.body, name);
+    }
+    for name in ["w", "amq.direct"] {
+        client.publish(name, "unbound", name).await;
+        assert_eq!(dead.next().await.body, name);
+    }
+}
+
+#[tokio::test]
+async fn a_policy_outlasts_a_restart_and_leaves_nothing_behind() {
+    let mut cluster = Cluster::secured(1).await;
+    listener(&cluster).await.close().await;
+    let mut client = cluster.client(1).await;
+    client.run(&[queue("w", "", &[])]).await;
+    client.publish("", "w", "old").await;
+    client.publish("", "w", "new").await;
+    client.close().await;
+    assert_eq!(set(&cluster, "^w", json!({ "dead-letter-exchange": "amq.fanout", "max-length": 1 })).await, 201);
+    let mut client = cluster.client(1).await;
+    until("the oldest is a dead letter", async || client.count("dead").await == Ok(1)).await;
+    assert_eq!(client.drain("w").await, ["new"]);
+    client.close().await;
+    cluster.brokers.restart(1).await.unwrap();
+
+    let mut client = cluster.client(1).await;
+    reject(&mut client, "w", "before").await;
+    assert_eq!(cluster.manage(&cluster.admin, "DELETE", POLICY, json!({})).await.0, 204);
+    assert_eq!(client.drain("dead").await.last().unwrap(), "before");
+    reject(&mut client, "w", "after").await;
+    until("the letter is dropped", async || cluster.metric("dead-letter-dropped") == 1.0).await;
+    assert!(cluster.state().queues().all(|queue| queue.configs.policy().length_max.is_none()));
+    client.run(&[delete("w")]).await;
+    assert!(cluster.state().topics().all(|topic| !topic.name.as_str().starts_with('w')));
+}
+
+#[tokio::test]
+async fn a_policy_takes_no_topic_of_another_protocol() {
+    let cluster = Cluster::secured(1).await;
+    cluster.create_native("native", "w.dlq").await;
+    let mut client = cluster.client(1).await;
+    client.run(&[queue("native", "", &[]), queue("w", "", &[])]).await;
+    let definition = json!({ "dead-letter-exchange": "x", "max-length": 1 });
+    assert_eq!(set(&cluster, "", definition.clone()).await, 400);
+    client.run(&[delete("w")]).await;
+    assert_eq!(set(&cluster, "", definition).await, 201);
+    client.run(&[queue("w", "", &[])]).await;
+    assert!(tidelog_amqp::findings(cluster.broker(1).node())[0].message.contains("w.dlq was not created"));
+    assert!(
+        cluster.state().queues().all(|it| it.dead_letter_topic.is_none() && it.configs.policy().length_max.is_none())
+    );
+}
+
+#[tokio::test]
+async fn a_full_queue_can_make_dead_letters_of_what_it_refuses() {
+    let cluster = Cluster::secured(1).await;
+    let mut dead = listener(&cluster).await;
+    let definition = json!({ "dead-letter-exchange": "amq.fanout", "max-length": 0, "overflow": "reject-publish-dlx" });
+    assert_eq!(set(&cluster, "^w", definition).await, 201);
+    let mut client = cluster.client(1).await;
+    for (name, flag) in [("w1", ""), ("w2", "exclusive")] {
+        client.run(&[Method::ConfirmSelect { no_wait: false }, queue(name, flag, &[])]).await;
+        client.publish("", name, name).await;
+        assert!(matches!(client.answer().await, Ok(Method::Nack { .. })));
+        assert_eq!(dead.next().await.body, name);
+    }
+}
+
+#[tokio::test]
+async fn what_older_brokers_would_ignore_needs_the_upgrade() {
+    let cluster = Cluster::of_version(ClusterVersion::THIRD).await;
+    let body = json!({ "pattern": "", "definition": { "expires": 1 } }).to_string().into();
+    let call = Method::Manage { method: "PUT".into(), target: format!("/api/{POLICY}").into(), body };
+    let mut client = Client::tuned(cluster.broker(1), "").await.unwrap();
+    client.write(&framed(0, &call)).await;
+    let Ok(Method::ManageOk { status: 400, body }) = client.answer().await else { panic!("no refusal") };
+    assert!(String::from_utf8_lossy(&body).contains("tidelog cluster upgrade"));
+    let declare = queue("q", "", &[("x-overflow", Value::of_text("reject-publish-dlx"))]);
+    assert_eq!(cluster.client(1).await.call(declare).await, Err(406));
+}

@@ -1,0 +1,38 @@
+//! Arguments that RabbitMQ accepts or refuses.
+
+use tidelog_amqp::wire::properties::{Properties, Property};
+use tidelog_amqp::wire::table::Value;
+
+use crate::amqp::client::*;
+use crate::amqp::cluster::Cluster;
+
+#[tokio::test]
+async fn an_unsupported_argument_closes_only_the_channel() {
+    let cluster = Cluster::start(1).await;
+    let mut client = cluster.client(1).await;
+    let minute = Value(b'u', &[0xea, 0x60]);
+    let mistyped = ("x-dead-letter-strategy", Value::of_text("at-least-one"));
+    for argument in [("x-max-length-bytes", minute), ("x-queue-type", Value::of_text("stream")), mistyped] {
+        assert_eq!(client.call(queue("q", "", &[argument])).await, Err(406));
+    }
+    client.run(&[queue("q", "", &[("x-queue-type", Value::of_text("undefined"))])]).await;
+    // RabbitMQ compares neither of these.
+    client.run(&[queue("q", "", &[("x-consumer-timeout", minute)])]).await;
+    client.run(&[exchange("x", "direct", &[("x-expires", minute)]), exchange("x", "direct", &[])]).await;
+}
+
+#[tokio::test]
+async fn a_quorum_queue_delivers_priorities_above_4_first() {
+    let cluster = Cluster::start(1).await;
+    let mut client = cluster.client(1).await;
+    client.run(&[queue("q", "", &[("x-queue-type", Value::of_text("quorum"))])]).await;
+    for priority in [[1], [4], [5], [9]] {
+        let properties = Properties::default().with(Property::Priority, Some(&priority));
+        client.write(&message(&publish("", "q"), &properties, "m")).await;
+        client.count("q").await.unwrap();
+        assert_eq!(cluster.state().queues().next().unwrap().configs.policy().has_priority, priority[0] > 4);
+    }
+    let records = cluster.records("q").await;
+    let urgent = records.iter().map(|it| it.headers.iter().any(|header| header.key == "tidelog-priority"));
+    assert_eq!(urgent.collect::<Vec<_>>(), [false, false, true, true]);
+}
