@@ -1,9 +1,10 @@
-//! The exchanges, queues and bindings of AMQP clients, as tables.
+//! The exchanges, queues, bindings, policies and connections of AMQP clients, as tables.
 
 use serde_json::{Value, json};
 use tidelog_client::{Client, IsolationLevel, OutOfRange, Position};
 use tidelog_proto::security::AMQP_TOPIC;
-use tidelog_server::amqp_listing::{Listed, Listing};
+use tidelog_proto::text::Timestamp;
+use tidelog_server::amqp_listing::{Listed, ListedConnection, ListedPolicy, Listing};
 use tokio::time::{Duration, timeout};
 
 use super::error::RequestError;
@@ -21,6 +22,25 @@ pub(crate) type Row = ([String; 6], Value);
 /// # Errors
 /// The caller may not read the topic `__amqp`, or it has no leader.
 pub(crate) async fn tables(client: &Client) -> Result<[Vec<Row>; 3], RequestError> {
+    let mut tables = Default::default();
+    for listed in listing(client).await?.all() {
+        add_rows(listed, &mut tables);
+    }
+    Ok(tables)
+}
+
+/// Reads the rows of the policies. Fails like [`tables`].
+pub(crate) async fn policies(client: &Client) -> Result<Vec<Row>, RequestError> {
+    Ok(listing(client).await?.policies().into_iter().map(policy_row).collect())
+}
+
+/// Reads the rows of the connections of all brokers. Fails like [`tables`].
+pub(crate) async fn connections(client: &Client) -> Result<Vec<Row>, RequestError> {
+    Ok(listing(client).await?.connections().into_iter().map(connection_row).collect())
+}
+
+/// Reads the topology. Fails like [`tables`].
+pub(crate) async fn listing(client: &Client) -> Result<Listing, RequestError> {
     match client.admin().describe_topic(AMQP_TOPIC).await.map_err(RequestError::from) {
         Err(RequestError::UnknownTopic(_)) => return Ok(Default::default()),
         described => drop(described?),
@@ -32,11 +52,7 @@ pub(crate) async fn tables(client: &Client) -> Result<[Vec<Row>; 3], RequestErro
     while let Some(record) = timeout(READ_TIMEOUT, consumer.next()).await.map_err(|_| RequestError::NoLeader(0))? {
         listing.apply(&record?);
     }
-    let mut tables = Default::default();
-    for listed in listing.all() {
-        add_rows(listed, &mut tables);
-    }
-    Ok(tables)
+    Ok(listing)
 }
 
 fn add_rows(listed: Listed, [exchanges, queues, bindings]: &mut [Vec<Row>; 3]) {
@@ -61,6 +77,8 @@ fn add_rows(listed: Listed, [exchanges, queues, bindings]: &mut [Vec<Row>; 3]) {
         kind: name,
         "native_name": native,
         "flags": flags,
+        "policy": listed.policy,
+        "operator_policy": listed.operator_policy,
         "arguments": parsed(&arguments),
     });
     let (table, detail) = if let Some(exchange_type) = listed.exchange_type {
@@ -75,5 +93,43 @@ fn add_rows(listed: Listed, [exchanges, queues, bindings]: &mut [Vec<Row>; 3]) {
         (object["broker"], object["consumers"]) = (Value::Null, consumers.collect());
         (queues, listed.consumers.len().to_string())
     };
+    let mut flags: Vec<String> = flags.into_iter().map(str::to_owned).collect();
+    flags.extend(listed.policy.map(|name| format!("policy={name}")));
+    flags.extend(listed.operator_policy.map(|name| format!("operator-policy={name}")));
     table.push(([virtual_host, name, native, detail, flags.join(","), arguments], object));
+}
+
+fn policy_row(policy: ListedPolicy) -> Row {
+    let ListedPolicy { virtual_host, name, is_operator, pattern, apply_to, priority, definition } = policy;
+    let object = json!({
+        "type": "policy",
+        "virtual_host": virtual_host,
+        "policy": name,
+        "operator": is_operator,
+        "pattern": pattern,
+        "apply_to": apply_to,
+        "priority": priority,
+        "definition": definition,
+    });
+    let name = if is_operator { format!("{name} (operator)") } else { name };
+    ([virtual_host, name, pattern, apply_to, priority.to_string(), definition.to_string()], object)
+}
+
+fn connection_row(connection: ListedConnection) -> Row {
+    let ListedConnection { virtual_host, id, user, client, address, is_encrypted, broker_id, connected_ms } =
+        connection;
+    let object = json!({
+        "type": "connection",
+        "virtual_host": virtual_host,
+        "id": id,
+        "user": user,
+        "client": client,
+        "address": address,
+        "tls": is_encrypted,
+        "broker": broker_id,
+        "connected_ms": connected_ms,
+    });
+    let client = format!("{client} at {address}");
+    let since = Timestamp(connected_ms).to_string();
+    ([virtual_host, id, user.unwrap_or_default(), client, broker_id.to_string(), since], object)
 }

@@ -1,13 +1,13 @@
 //! What commands and the console show of AMQP clients.
 
-use std::io::Write as _;
+use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
-use serde_json::json;
+use serde_json::{Value, json};
 use tidelog_testkit::poll;
 
 use crate::broker::Broker;
-use crate::http::get;
+use crate::http::{ask, get};
 
 /// Binds the queue `<img>ESC` to `amq.topic`, and consumes it until the connection is dropped.
 pub(crate) fn subscribe(address: &str) -> TcpStream {
@@ -52,4 +52,79 @@ fn declarations_are_listed_and_backups_say_that_they_lack_them() {
     }
     let altered = other.done(&format!("queue alter {native} --priority=strict -c on_disk_low=hold"));
     assert!(altered.contains("already has these configs"), "{altered}");
+}
+
+fn definitions() -> Value {
+    json!({
+        "vhosts": [{ "name": "prod/eu", "default_queue_type": "quorum" }],
+        "exchanges": [{ "vhost": "prod/eu", "name": "é?", "type": "headers" }],
+        "queues": [{ "vhost": "prod/eu", "name": "work" }],
+        "bindings": [{
+            "vhost": "prod/eu", "source": "é?", "destination": "work", "destination_type": "queue",
+            "arguments": { "a": [1.5, null] },
+        }],
+        "policies": [{ "vhost": "prod/eu", "name": "p", "pattern": "^w", "definition": { "delivery-limit": 3 } }],
+    })
+}
+
+#[test]
+fn definitions_are_checked_imported_and_exported() {
+    let broker = Broker::start();
+    let mut definitions = definitions();
+    definitions["parameters"] = json!([{ "vhost": "/", "component": "shovel", "name": "s" }]);
+    let text = format!("\u{feff}{definitions:#}").replace('\n', "\r\n");
+    let file = broker.file("saved.json", text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>());
+    let refused = broker.run(&format!("amqp import {file}"));
+    assert!(refused.code == 1 && refused.stdout.contains("parameters[0]: shovel 's'"), "{refused:?}");
+    broker.refuses(&format!("amqp import {}", broker.file("cut.json", "{\n\"queues\": [")), "line 2");
+    broker.refuses(&format!("amqp import {file} --vhost other"), "names its virtual hosts");
+    assert_eq!(broker.json(&format!("amqp import {file} --skip-unsupported --dry-run"), "import")[0]["queues"], 1);
+    assert!(broker.json("amqp list", "exchange").is_empty());
+
+    broker.done(&format!("amqp import {file} --skip-unsupported"));
+    assert_eq!(broker.json("amqp list", "queue")[0]["policy"], "p");
+    assert_eq!(broker.json(&format!("amqp import {file} --skip-unsupported"), "import")[0]["unchanged"], 5);
+    let exported = broker.done("amqp export");
+    let other = Broker::start();
+    other.done(&format!("amqp import {}", broker.file("exported.json", &exported)));
+    assert_eq!(other.done("amqp export"), exported);
+    assert_eq!(other.json("amqp list", "binding")[0]["arguments"], json!({ "a": [1.5, null] }));
+}
+
+#[test]
+fn operators_change_policies_and_bindings_and_close_connections() {
+    let broker = Broker::start();
+    let mut connection = subscribe(&broker.address);
+    broker.refuses(r#"amqp policy set p img '{"max-lenght": 5}'"#, "'max-lenght' of policy 'p'");
+    broker.done(r#"amqp policy set p img '{"max-length": 5}' --priority -1"#);
+    assert_eq!(broker.json("amqp policy list", "policy")[0]["priority"], -1);
+    broker.done("amqp policy delete p");
+    broker.refuses("amqp policy delete p", "no policy 'p'");
+
+    let ends = "amq.headers --exchange amq.fanout --key ~/%";
+    broker.done(&format!(r#"amqp bind {ends} --arguments '{{"a": 1, "b": 2}}'"#));
+    broker.refuses(&format!("amqp unbind {ends}"), "no binding");
+    broker.done(&format!(r#"amqp unbind {ends} --arguments '{{"b": 2, "a": 1}}'"#));
+    assert!(broker.json("amqp list", "binding").iter().all(|binding| binding["exchange"] != "amq.headers"));
+
+    let listed = poll("the connection is listed", || broker.json("amqp connection list", "connection").pop());
+    broker.done(&format!("amqp connection close {} --reason enough", listed["id"].as_str().unwrap()));
+    let mut received = Vec::new();
+    connection.read_to_end(&mut received).unwrap();
+    assert!(String::from_utf8_lossy(&received).contains("CONNECTION_FORCED - enough"));
+    assert_eq!(broker.done("amqp connection list").trim(), "no AMQP connections");
+}
+
+#[test]
+fn without_logins_the_management_api_has_the_limits_of_the_console() {
+    let broker = Broker::start();
+    for (request, headers, expected) in [
+        ("GET /api/queues//", "host: localhost\r\nauthorization: Basic Z3Vlc3Q6Z3Vlc3Q=", 200),
+        ("GET /api/queues", "host: other.example", 403),
+        ("GET /api/queues", "host: localhost\r\norigin: http://other.example", 403),
+        ("PUT /api/vhosts/new", "host: localhost", 403),
+    ] {
+        let (status, answer) = ask(&broker.http_address, &format!("{request} HTTP/1.1\r\n{headers}"), "");
+        assert_eq!(status, expected, "{answer}");
+    }
 }

@@ -1,0 +1,124 @@
+//! `tidelog amqp import` and `export`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use serde_json::json;
+use tidelog_client::{AdminError, Client};
+use tidelog_proto::text::Counted;
+use tidelog_server::amqp_listing::definitions::{File, Finding, NativeState, Plan};
+
+use super::management::Management;
+use crate::error::{AmqpError, CommandError};
+use crate::options::{Options, Outcome};
+use crate::records::input::read_to_string;
+use crate::session::Connection;
+use crate::terminal::{Output, printable};
+use crate::views::amqp::listing;
+
+/// The kinds of objects, in the singular and the plural.
+const KINDS: [[&str; 2]; 5] = [
+    ["virtual host", "virtual hosts"],
+    ["exchange", "exchanges"],
+    ["queue", "queues"],
+    ["binding", "bindings"],
+    ["policy", "policies"],
+];
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Import {
+    /// File from `rabbitmqctl export_definitions`, RabbitMQ's web page or `tidelog amqp export`; - for standard input.
+    file: PathBuf,
+    /// List all that will not work, and change nothing. The exit code is 1 if a part is not supported.
+    #[arg(long)]
+    dry_run: bool,
+    /// Import the rest if parts are not supported. A policy then loses only its unsupported keys.
+    #[arg(long)]
+    skip_unsupported: bool,
+    /// Virtual host for the objects that name none, as in the export of a single virtual host.
+    #[arg(long, value_name = "NAME")]
+    vhost: Option<String>,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Export {
+    /// Export only this virtual host.
+    #[arg(long, value_name = "NAME")]
+    vhost: Option<String>,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+impl Import {
+    pub(super) async fn run(&self, options: Options) -> Result<Outcome, CommandError> {
+        let refused = |problem: String| AmqpError::Definitions { path: self.file.clone(), problem };
+        let file = File::parse(&read_to_string(&self.file)?).map_err(|error| refused(error.to_string()))?;
+        if self.vhost.is_some() && file.names_virtual_hosts() {
+            return Err(refused("it names its virtual hosts itself, so --vhost cannot choose one".to_owned()).into());
+        }
+        let client = self.connection.connect().await?;
+        let plan = listing(&client).await?.plan(&file, self.vhost.as_deref(), &native_state(&client).await?);
+        options.print(|output| plan.findings.iter().try_for_each(|finding| write_finding(output, finding)))?;
+        let unsupported = plan.findings.iter().filter(|finding| finding.is_unsupported).count() as u64;
+        if unsupported > 0 && !self.skip_unsupported {
+            let parts = Counted(unsupported, "part is", "parts are");
+            return Err(refused(format!("{parts} not supported (--skip-unsupported imports the rest)")).into());
+        }
+        if !self.dry_run {
+            let mut management = Management::connect(&self.connection).await?;
+            for step in &plan.steps {
+                let stopped = |error| AmqpError::Stopped { place: step.place.clone(), error: Box::new(error) };
+                management.call(step.request.clone()).await.map_err(stopped)?;
+            }
+        }
+        self.summarize(&plan, unsupported, options)
+    }
+
+    fn summarize(&self, plan: &Plan, skipped: u64, options: Options) -> Result<Outcome, CommandError> {
+        let unchanged = plan.unchanged;
+        let mut object =
+            json!({ "type": "import", "dry_run": self.dry_run, "unchanged": unchanged, "skipped": skipped });
+        let mut counts = Vec::new();
+        for [singular, plural] in KINDS {
+            let count = plan.steps.iter().filter(|step| step.kind == plural).count() as u64;
+            object[plural.replace(' ', "_")] = json!(count);
+            counts.push(Counted(count, singular, plural).to_string());
+        }
+        let verb = if self.dry_run { "would import" } else { "imported" };
+        options.print_line(format!("{verb} {}; {unchanged} unchanged, {skipped} skipped", counts.join(", ")), || object)
+    }
+}
+
+impl Export {
+    pub(super) async fn run(&self, options: Options) -> Result<Outcome, CommandError> {
+        let mut definitions = listing(&self.connection.connect().await?).await?.definitions(self.vhost.as_deref());
+        if let Some(name) = self.vhost.as_ref().filter(|_| definitions["vhosts"] == json!([])) {
+            let reason = format!("there is no virtual host {name}; to see them all, run: tidelog amqp list");
+            return Err(AmqpError::Refused { reason }.into());
+        }
+        let text = format!("{definitions:#}");
+        definitions["type"] = json!("definitions");
+        options.print_line(text, || definitions)
+    }
+}
+
+async fn native_state(client: &Client) -> Result<NativeState, AdminError> {
+    let admin = client.admin();
+    Ok(NativeState {
+        cluster_version: admin.describe_cluster().await?.cluster_version,
+        topics: admin.list_topics(true).await?.iter().map(|topic| topic.name.to_string()).collect(),
+        queues: client.queues().await.map_err(AdminError::Call)?.into_iter().map(|queue| queue.name).collect(),
+        groups: admin.list_groups().await?.into_iter().map(|group| group.group_id).collect(),
+    })
+}
+
+fn write_finding(output: &mut Output, finding: &Finding) -> Result<(), CommandError> {
+    let Finding { place, is_unsupported, text } = finding;
+    let kind = if *is_unsupported { "unsupported" } else { "note" };
+    output.line(
+        printable(&format!("{kind}: {place}: {text}")),
+        || json!({ "type": kind, "place": place, "message": text }),
+    )
+}
