@@ -38,7 +38,7 @@ async fn each_call_needs_its_permissions() {
     let cluster = Cluster::secured(1).await;
     let body = json!({ "pattern": "^none$", "definition": { "max-length": 1 }, "routing_key": "a/#" });
     for (method, path, need, status) in [
-        ("PUT", "vhosts/v", "create vhost:v", 201),
+        ("PUT", "vhosts/v", "create topic:v.*", 201),
         ("PUT", "vhosts/v", "describe vhost:v", 204),
         ("GET", "vhosts/v", "describe vhost:v", 200),
         ("PUT", "queues/v/q", "create topic:v.q", 201),
@@ -61,7 +61,7 @@ async fn each_call_needs_its_permissions() {
     ] {
         let body = if path.starts_with("exchanges") { json!({ "type": "topic" }) } else { body.clone() };
         for (denial, expected) in [(format!(", deny {need}"), 401), (String::new(), status)] {
-            cluster.brokers.allow(&format!("all vhost:v, alter cluster{denial}")).await;
+            cluster.brokers.allow(&format!("all vhost:v*, alter cluster{denial}")).await;
             let (status, answer) = cluster.manage(&cluster.ana, method, path, body.clone()).await;
             assert_eq!(status, expected, "{method} {path}{denial}: {answer}");
         }
@@ -75,7 +75,7 @@ async fn a_deleted_virtual_host_loses_its_queues_and_its_connections_on_all_brok
     client.run(&[queue("q", "", &[]), bind("q", "amq.topic", "#")]).await;
     until("the connection is listed", async || !cluster.connection_ids().await.is_empty()).await;
     let connection = format!("connections/{}", cluster.connection_ids().await[0]);
-    cluster.brokers.allow("read vhost:v, write vhost:v").await;
+    cluster.brokers.allow("read topic:v.*, read group:v.*").await;
     assert_eq!(cluster.manage(&cluster.ana, "DELETE", &connection, json!({})).await.0, 401);
     cluster.client(1).await.run(&[queue("kept", "", &[])]).await;
 

@@ -27,8 +27,8 @@ pub(crate) enum PolicyCommand {
         /// Regular expression that a part of the name must match.
         pattern: String,
         /// JSON object with any of alternate-exchange, consumer-timeout, dead-letter-exchange,
-        /// dead-letter-routing-key, dead-letter-strategy, delivery-limit, expires, max-length, message-ttl and overflow.
-        /// As in RabbitMQ, a policy with dead-letter-strategy or delivery-limit skips classic queues.
+        /// dead-letter-routing-key, dead-letter-strategy, delivery-limit, expires, max-length, message-ttl and
+        /// overflow. As in RabbitMQ, a policy with dead-letter-strategy or delivery-limit skips classic queues.
         #[arg(value_parser = json_object)]
         definition: Map<String, Value>,
         /// What the policy applies to.

@@ -284,7 +284,7 @@ impl Hub {
         self.forward_for_owner(queue, Message::of_record(record, &queue.name, FRAME_MAX), reason, keeps, served).await
     }
 
-    /// Makes a dead letter of a message that a full stored queue refuses. It is tried once, as its publisher gets a nack.
+    /// Makes a dead letter of a message that a full stored queue refuses. Tries once, as the publisher gets a nack.
     pub(crate) async fn forward_refused(self: &Arc<Self>, queue: &Declared, message: &Message) {
         let mut served = Served::new();
         let copies = self.forward_for_owner(queue, message.clone(), death::OVERFLOW, false, &mut served).await;

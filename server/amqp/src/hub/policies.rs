@@ -26,8 +26,15 @@ impl Hub {
     /// Adds or replaces a policy, and waits until its queues follow it.
     pub(crate) async fn put_policy(&self, _: &MayManage, policy: Entry) -> Result<()> {
         self.check_upgraded("a policy")?;
-        let queues = self.prepare_queues(&policy, Some(Policy::of(&policy)?)).await?;
-        self.add(policy.named_id(), policy, None).await?;
+        let mut queues = self.prepare_queues(&policy, Some(Policy::of(&policy)?)).await?;
+        self.add(policy.named_id(), policy.clone(), None).await?;
+        // A queue may be newer than the preparation, or left over by an interrupted call.
+        let follows = |queue: &Arc<Declared>| {
+            let options = queue.options();
+            let name = if policy.is_operator { &options.operator_policy } else { &options.policy };
+            name.as_ref() == Some(&policy.name)
+        };
+        queues.extend(self.entries_in(&policy.virtual_host, Kind::Queue).into_iter().filter(follows));
         self.enforce_on(&queues).await
     }
 

@@ -136,6 +136,10 @@ impl Hub {
                 _ => return Ok(false),
             };
             let Some(topic) = self.metadata().topic(topic_id).map(|it| it.name.clone()) else { return Ok(false) };
+            // Its creator may not have attached the topic for the dead letters of a policy yet.
+            if queue.options().next_exchange != queue.own_options.next_exchange {
+                self.enforce_or_alert(queue).await?;
+            }
             let is_own = self.own_topics(queue).contains(&topic_id);
             match self.client.learn_topic(&topic, topic_id, 0).await {
                 Ok(()) => drop(queue.storage.set(Storage::new(topic, topic_id, is_own))),

@@ -49,7 +49,8 @@ impl Hub {
                 access.record_refusal(operation, resource);
                 return Err(fault!(
                     AccessRefused,
-                    "this needs all permissions in vhost:{virtual_host}, but {} is not authorized to {operation} {resource}",
+                    "this needs all permissions in vhost:{virtual_host}, but {} is not authorized to {operation} \
+                     {resource}",
                     access.identity()
                 ));
             }

@@ -270,7 +270,7 @@ impl Entry {
         names::host(&self.virtual_host) == names::host(virtual_host)
     }
 
-    /// Returns the ID of a policy or a virtual host. It follows from the name, so a later entry replaces an earlier one.
+    /// Returns the ID of a policy or a virtual host. It follows from the name, so a later entry replaces the former.
     pub(crate) fn named_id(&self) -> Id {
         let host = digest(names::host(&self.virtual_host).as_bytes());
         let parts = [self.kind() as u64, self.is_operator.into(), host, digest(self.name.as_bytes())];

@@ -22,7 +22,7 @@ async fn an_unsupported_argument_closes_only_the_channel() {
 }
 
 #[tokio::test]
-async fn a_quorum_queue_delivers_priorities_above_4_first() {
+async fn a_quorum_queue_uses_native_priorities_from_its_first_above_4() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.client(1).await;
     client.run(&[queue("q", "", &[("x-queue-type", Value::of_text("quorum"))])]).await;

@@ -52,6 +52,7 @@ impl Hub {
                 self.report(queue, &format!("its policy cannot be applied: {}", fault.reason()));
                 Ok(())
             }
+            Err(fault) if fault.code == Code::NotFound => Ok(()),
             result => result,
         }
     }
