@@ -19,17 +19,21 @@ sys.path.append(str(HERE.parent / "kafka"))
 
 from cluster import Brokers, Skipped, each, installed, jars, python, run, until
 
-__all__ = ["HERE", "PORT", "Brokers", "Skipped", "each", "installed", "jars", "python", "rabbitmq", "run"]
+__all__ = ["HERE", "PORT", "Brokers", "Skipped", "each", "installed", "jars", "python", "rabbitmq", "run", "until"]
 
 
 @contextmanager
-def rabbitmq() -> Iterator[None]:
-    """Runs one node without plugins on PORT, from the conda prefix that AMQP_INTEROP_RABBITMQ names."""
+def rabbitmq(management_port: int | None = None) -> Iterator[None]:
+    """Runs one node on PORT, from the conda prefix that AMQP_INTEROP_RABBITMQ names. It has no plugins by default."""
     prefix = Path(os.environ.get("AMQP_INTEROP_RABBITMQ", HERE / "../../../target/peers/conda")).resolve()
     if not (server := prefix / "lib/rabbitmq/sbin/rabbitmq-server").exists():
         raise Skipped(f"micromamba create -p {prefix} -c conda-forge rabbitmq-server=4.2")
     with tempfile.TemporaryDirectory() as home, open(output := Path(home, "output"), "w") as log:
-        Path(home, "rabbitmq.conf").write_text(f"listeners.tcp.1 = 127.0.0.1:{PORT}\n")
+        config = f"listeners.tcp.1 = 127.0.0.1:{PORT}\n"
+        if management_port:
+            config += f"management.tcp.ip = 127.0.0.1\nmanagement.tcp.port = {management_port}\n"
+            Path(home, "plugins").write_text("[rabbitmq_management].\n")
+        Path(home, "rabbitmq.conf").write_text(config)
         environment = {
             "HOME": home,
             "LANG": "C.UTF-8",
