@@ -46,7 +46,7 @@ OBJECTS: dict[str, dict] = {
     "policies/billing/full": policy("^full$", "all", 0, {"max-length": 5, "overflow": "reject-publish-dlx", **TO_DEAD}),
     "operator-policies/billing/cap": policy("^full$", "queues", 0, {"max-length": 2}),
 }
-BINDINGS = {
+BINDINGS: dict[str, dict] = {
     "orders/q/work.orders": {"routing_key": "order.*"},
     "orders/e/regions": {"routing_key": "order.#"},
     "regions/q/europe": {"arguments": {"x-match": "any", "region": "eu"}},
