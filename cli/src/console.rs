@@ -10,41 +10,47 @@
 //! | `clients` | one client for the token of each visitor |
 //! | `view` | the context of a page, and the reasons why it cannot be shown |
 //! | `request` | decoding of addresses and forms, and allowed host names |
-//! | `overview`, `topics`, `groups`, `queues`, `amqp`, `transactions`, `brokers`, `alerts`, `users` | the pages |
+//! | `overview`, `topics`, `amqp`, `transactions`, `connections`, `brokers`, `alerts`, `users` | the pages |
+//! | `groups`, `queues` | their pages, and those of routes and schedules |
+//! | `content` | decoding, matching and displaying keys, values and headers |
+//! | `names` | the names that AMQP clients gave to topics and queues |
+//! | `lookups` | one call for each of many groups or queues |
 //! | `records` | searching, downloading and writing the records of a topic |
 //! | `history` | the samples of the last hour that charts show |
-//! | `seek` | resetting the offsets of a group |
 //! | `local_cluster` | fault injection in a cluster of `tidelog dev` |
-//! | `console.css`, `console.js`, `icon.svg` | style; refreshing, local times, sorting and following |
+//! | `assets` | style; refreshing, local times, sorting and following |
 
 mod alerts;
 mod amqp;
 mod brokers;
 mod clients;
 mod components;
+mod connections;
+mod content;
 mod groups;
 mod history;
 mod local_cluster;
+mod lookups;
+mod names;
 mod notice;
 mod overview;
 mod queues;
 mod records;
 mod request;
-mod seek;
 mod topics;
 mod transactions;
 mod users;
 mod view;
 
-use std::net::SocketAddr;
+use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use maud::html;
 use tidelog_client::{Client, Operation, Resource};
-use tidelog_server::LocalLink;
+use tidelog_proto::security::AMQP_TOPIC;
+use tidelog_server::Broker;
 use tidelog_server::config::BrokerConfig;
 use tidelog_server::transport::http::{Form as SentForm, Page, PageRequest, Pages, StatusCode, Visitor};
 use tokio::sync::Semaphore;
@@ -54,9 +60,11 @@ use tokio::time::sleep;
 use self::clients::Clients;
 use self::components::form::Refusal;
 use self::components::layout::{self, Layout};
+pub(crate) use self::content::Schemas;
 use self::history::History;
 use self::local_cluster::Faults;
 pub(crate) use self::local_cluster::{Fault, LocalBroker, LocalCluster, ProcessState};
+use self::names::{NameCache, Names};
 use self::request::{FieldError, Parameters, is_allowed_host, parameters, path_parts};
 use self::view::{Failure, Shown, View, page};
 
@@ -67,18 +75,20 @@ const PAGES_MAX: usize = 8;
 /// Maximum number of long searches and downloads that run at once.
 const LONG_SEARCHES_MAX: usize = 2;
 
+/// The pages that count as long searches: they read whole topics, or make a call for each group or queue.
+const LONG_PAGES: [&str; 4] = ["amqp", "connections", "routes", "schedules"];
+
 /// Static files: path, content type and text.
 const FILES: [(&str, &str, &str); 3] = [
-    ("/console.css", "text/css; charset=utf-8", include_str!("console/console.css")),
-    ("/icon.svg", "image/svg+xml", include_str!("console/icon.svg")),
-    ("/console.js", "text/javascript; charset=utf-8", include_str!("console/console.js")),
+    ("/console.css", "text/css; charset=utf-8", include_str!("console/assets/console.css")),
+    ("/icon.svg", "image/svg+xml", include_str!("console/assets/icon.svg")),
+    ("/console.js", "text/javascript; charset=utf-8", include_str!("console/assets/console.js")),
 ];
 
 /// The pages of one broker.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct Console(Arc<Shared>);
 
-#[derive(Debug)]
 struct Shared {
     clients: Clients,
     broker_id: u32,
@@ -90,22 +100,25 @@ struct Shared {
     /// Limits how many long searches and downloads run at once.
     long_places: Semaphore,
     history: History,
+    schemas: Schemas,
+    names: NameCache,
+    /// Renders the metrics of this broker.
+    metrics: Box<dyn Fn() -> String + Send + Sync>,
     find_local_cluster: fn(&Path) -> Option<LocalCluster>,
 }
 
 impl Console {
-    /// Creates the console of a broker that serves clients at `address`, and starts to sample the cluster. `metrics`
-    /// returns the broker's produce latency as metrics text. `local_cluster` finds the `tidelog dev` cluster that
-    /// has a broker with this data directory.
+    /// Creates the console of a broker, and starts to sample the cluster. `local_cluster` finds the `tidelog dev`
+    /// cluster that has a broker with this data directory.
     pub(crate) fn new(
         config: &BrokerConfig,
-        address: SocketAddr,
-        link: LocalLink,
-        metrics: impl Fn() -> String + Send + Sync + 'static,
+        broker: &Broker,
+        schemas: Schemas,
         local_cluster: fn(&Path) -> Option<LocalCluster>,
     ) -> Self {
+        let address = config.advertise.clone().unwrap_or_else(|| broker.address().to_string());
         let shared = Arc::new(Shared {
-            clients: Clients::new(config.advertise.clone().unwrap_or_else(|| address.to_string()), link),
+            clients: Clients::new(address, broker.local_link()),
             broker_id: config.node_id.get(),
             data_dir: config.data_dir.clone(),
             may_change: config.console_changes,
@@ -113,12 +126,21 @@ impl Console {
             places: Semaphore::new(PAGES_MAX),
             long_places: Semaphore::new(LONG_SEARCHES_MAX),
             history: History::default(),
+            schemas,
+            names: NameCache::default(),
+            metrics: Box::new(broker.metrics()),
             find_local_cluster: local_cluster,
         });
         if config.console {
-            tokio::spawn(sample(Arc::downgrade(&shared), metrics));
+            tokio::spawn(sample(Arc::downgrade(&shared), broker.latency_metrics()));
         }
         Self(shared)
+    }
+}
+
+impl fmt::Debug for Console {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Console").field("broker_id", &self.0.broker_id).finish_non_exhaustive()
     }
 }
 
@@ -157,7 +179,8 @@ impl Shared {
         };
         let (mut path, parameters) = (path_parts(&request.path), parameters(&request.query));
         let is_long = records::is_long(&path, &parameters) || queues::is_long(&path, &parameters);
-        let long_place = (is_long || path == ["amqp"]).then(|| self.long_places.try_acquire());
+        let long_place =
+            (is_long || LONG_PAGES.iter().any(|page| path == [*page])).then(|| self.long_places.try_acquire());
         if matches!(long_place, Some(Err(_))) {
             let text = "too many long searches and downloads are running; try again when one has ended\n";
             return page(StatusCode::SERVICE_UNAVAILABLE, "text/plain", text);
@@ -167,7 +190,7 @@ impl Shared {
             Err(error) => return framed(&visitor, &path, 0, &parameters, Err(Failure::Cluster(error.to_string()))),
         };
         let Some(form) = request.form else {
-            if let Some(download) = records::download(&client, &path, &parameters).await {
+            if let Some(download) = records::download(&client, &self.schemas, &path, &parameters).await {
                 return download;
             }
             let show = self.show(&client, &visitor, &path, &parameters, None);
@@ -203,6 +226,11 @@ impl Shared {
         self.may_change || visitor.is_login_required
     }
 
+    async fn names(&self, client: &Client, visitor: &Visitor) -> Arc<Names> {
+        let may_read = visitor.may(Operation::Read, Resource::Topic(AMQP_TOPIC));
+        if may_read { self.names.current(client).await } else { Arc::default() }
+    }
+
     async fn show(
         &self,
         client: &Client,
@@ -212,9 +240,11 @@ impl Shared {
         refusal: Option<&Refusal>,
     ) -> Shown {
         let (may_change, is_refresh) = (self.may_change(visitor), parameters.contains_key("refresh"));
-        let view = View { client, visitor, parameters, refusal, may_change, is_refresh, history: &self.history };
+        let names = &self.names(client, visitor).await;
+        let Self { history, schemas, .. } = self;
+        let view = View { client, visitor, parameters, refusal, may_change, is_refresh, history, schemas, names };
         match &path.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-            [] | ["brokers" | "alerts"] if !view.may(Operation::Describe, Resource::Cluster) => {
+            [] | ["brokers" | "alerts" | "connections"] if !view.may(Operation::Describe, Resource::Cluster) => {
                 Err(Failure::Forbidden("This page needs the permission to describe the cluster.".to_owned()))
             }
             [] => overview::show(view).await,
@@ -223,6 +253,13 @@ impl Shared {
             ["groups"] => groups::list(view).await,
             ["groups", group] => groups::show(view, group).await,
             ["queues", rest @ ..] => queues::show(view, rest).await,
+            ["schedules"] => queues::schedules::list(view).await,
+            ["routes"] => groups::routes::list(view).await,
+            ["connections"] => {
+                let connections = self.clients.link.connections();
+                let local = connections::Local { broker_id: self.broker_id, connections, metrics: (self.metrics)() };
+                connections::show(view, local).await
+            }
             ["amqp"] => amqp::show(view).await,
             ["transactions"] => transactions::show(view).await,
             ["brokers"] => {
@@ -259,13 +296,13 @@ impl Shared {
         let (form, changed): (_, Result<String, FieldError>) =
             match &path.iter().map(String::as_str).collect::<Vec<_>>()[..] {
                 ["topics"] => ("create", topics::create(client, &fields).await),
-                ["topics", topic, "records"] => ("write", records::write(client, topic, &fields).await),
+                ["topics", topic, "records"] => ("write", records::write(client, &self.schemas, topic, &fields).await),
                 ["topics", topic, "configs"] => ("configs", topics::alter(client, topic, &fields).await),
                 ["topics", topic, "partitions"] => ("partitions", topics::add_partitions(client, topic, &fields).await),
                 ["topics", topic, "start"] => ("start", topics::delete_records(client, topic, &fields).await),
                 ["topics", topic, "deletion"] => ("deletion", topics::delete(client, topic, &fields).await),
-                ["groups", group, "offsets"] => ("seek", seek::set(client, group, &fields).await),
-                ["queues", rest @ ..] => queues::change(client, rest, &fields).await?,
+                ["groups", group, "offsets"] => ("seek", groups::seek::set(client, group, &fields).await),
+                ["queues", rest @ ..] => queues::change(client, &self.schemas, rest, &fields).await?,
                 ["brokers", verb] => match self.local_cluster(may_inject).await {
                     Some(cluster) => ("faults", cluster.change(verb, &fields).await),
                     None => return Err(Failure::Refused("tidelog dev has not started this broker".to_owned())),
@@ -307,15 +344,7 @@ async fn alert_count(client: &Client, visitor: &Visitor) -> usize {
 fn framed(visitor: &Visitor, path: &[String], alert_count: usize, parameters: &Parameters, shown: Shown) -> Page {
     let (status, body) = match shown {
         Ok(body) => (StatusCode::OK, body),
-        Err(Failure::NotFound(what)) => (StatusCode::NOT_FOUND, html! { p.problem { (what) } }),
-        Err(Failure::Forbidden(why)) => (StatusCode::FORBIDDEN, html! { p.problem { (why) } }),
-        Err(Failure::Refused(why)) => {
-            (StatusCode::BAD_REQUEST, html! { p.problem { "Nothing was changed: " (why) "." } })
-        }
-        Err(Failure::Form(refusal)) => (StatusCode::BAD_REQUEST, html! { p.problem { (refusal.error.message) } }),
-        Err(Failure::Cluster(why)) => {
-            (StatusCode::SERVICE_UNAVAILABLE, html! { p.problem { "The cluster does not answer: " (why) } })
-        }
+        Err(failure) => (failure.status(), failure.explain()),
     };
     let notice = notice::notice(path, parameters).filter(|_| status == StatusCode::OK);
     let (user, warning) = (visitor.user.as_deref(), visitor.exposure.as_deref());

@@ -5,7 +5,8 @@
 //
 // `tidelog dev` has started the cluster with three brokers. It has a topic `orders`, whose records have a header
 // `region`; a group `billing`, which has read them and has no members; a queue `emails` with three dead letters; and a
-// topic `access` under constant load, with a queue `audit` that has no members.
+// topic `access` under constant load, with a queue `audit` that has no members. `emails` has a schedule `digest`, and a
+// route `to-europe` has read `orders`.
 // Needs Node 22, or 20 with --experimental-websocket.
 import { spawn } from "node:child_process";
 import { mkdtempSync, mkdirSync, writeFileSync } from "node:fs";
@@ -147,11 +148,15 @@ try {
   await follow("orders");
   await says("Set by");
   await expect("the title names the topic", `document.title.startsWith("orders · Topics")`);
-  await run(`document.querySelector("#found details").open = true`);
+  await expect("each record has one line", `[...document.querySelectorAll("#found tbody tr")].every((row) => row.offsetHeight < 40)`);
+  await run(`document.querySelector("#found tbody td").click()`);
+  await says("Write again");
   await shoot("topic");
   await submit("#records form", { filter: 'key == "nobody"' });
   await expect("the search finds no record", `document.querySelector("#records").innerText.includes("There are none.")`);
   await submit("#records form", { filter: 'header.region == "eu" && value.items.0 == "tea"' });
+  await expect("the search finds one record", `document.querySelectorAll("#found tbody tr").length === 1`);
+  await run(`document.querySelector("#found summary").click()`);
   await says("region: eu");
   await submit("#records form", { from: "yesterday" });
   await expect("a mistake is explained at its field", `document.querySelector("#search-from-error")?.innerText.includes("yesterday")`);
@@ -166,7 +171,8 @@ try {
   await submit("#write form", { headers: "region: eu" });
   await says("The record is written");
   await says("written here");
-  await run(`[...document.links].find((link) => link.innerText === "Write again").click()`);
+  await run(`document.querySelector("#found summary").click()`);
+  await follow("Write again");
   await expect("a record can be written again", `document.querySelector("#write textarea")?.value === "written here"`);
 
   await follow("Topics");
@@ -188,6 +194,7 @@ try {
   await expect("new records appear without a reload", `${rows} > ${before} + 200`);
   await expect("the newest ones are first", `${newest} > ${JSON.stringify(time)}`);
   await shoot("follow");
+  await expect("long values have one line too", `[...document.querySelectorAll("#found tbody tr")].every((row) => row.offsetHeight < 40)`);
   await press("Follow");
   await submit("#records form", { from: "start" });
   await expect("a page from the start is full", `location.search.includes("from=start") && document.body.innerText.includes("Next") && ${rows} === 100`);
@@ -250,6 +257,17 @@ try {
   await says("The edited dead letter is redriven");
   await says("region: eu");
 
+  await follow("Schedules");
+  await says("Europe/Berlin");
+  await follow("Routes");
+  await says('header.region == "eu"');
+  await follow("to-europe");
+  await says("This group is a route");
+  await follow("Exchanges");
+  await says("AMQP clients have declared none.");
+  await follow("Connections");
+  await says("gRPC");
+
   await show(1280, 900, "dark");
   await follow("Brokers");
   await says("voter");
@@ -271,6 +289,7 @@ try {
 
   const pages = [["/", "overview"], ["/topics", "topics"], ["/topics/orders", "topic"], ["/groups", "groups"], ["/groups/billing", "group"],
     ["/queues", "queues"], ["/queues/emails", "queue"], ["/queues/emails/dlq", "dead-letters"], ["/queues/emails/tasks/0/0", "task"],
+    ["/schedules", "schedules"], ["/amqp", "exchanges"], ["/routes", "routes"], ["/connections", "connections"],
     ["/brokers", "brokers"], ["/alerts", "alerts"]];
   for (const [path, name] of pages) {
     for (const scheme of ["light", "dark"]) await look(path, name, 1280, scheme);

@@ -50,7 +50,7 @@ pub(super) fn brokers_table(brokers: &Brokers) -> Markup {
 }
 
 /// Lists recent elections, the newest first. Each broker keeps its elections in memory, so a restart clears them.
-fn elections_table(brokers: &Brokers) -> Markup {
+fn elections_table(view: View<'_>, brokers: &Brokers) -> Markup {
     let answers = brokers.statuses.iter().flatten();
     let mut elections: Vec<(BrokerId, &Election)> =
         answers.flat_map(|broker| broker.elections.iter().map(|election| (broker.broker.id, election))).collect();
@@ -59,7 +59,7 @@ fn elections_table(brokers: &Brokers) -> Markup {
         vec![
             moment_seconds(election.time_ms),
             html! { @match &election.topic {
-                Some(topic) => { a href={ "/topics/" (topic) } { (topic) } " " (election.partition) },
+                Some(topic) => { (view.names.topic_link(topic.as_str())) " " (election.partition) },
                 None => { "the cluster's metadata" },
             } },
             html! { (broker) },
@@ -81,7 +81,7 @@ pub(super) async fn show(view: View<'_>, local_cluster: Option<&Faults>) -> Show
         @if let Some(cluster) = local_cluster { (cluster.section(view.refusal)) }
         section data-live id="elections" {
             h2 { "Elections" }
-            (elections_table(&brokers))
+            (elections_table(view, &brokers))
         }
     })
 }

@@ -1,5 +1,8 @@
 //! The pages of consumer groups: members, committed offsets and lag.
 
+pub(super) mod routes;
+pub(super) mod seek;
+
 use maud::{Markup, html};
 use tidelog_client::{GroupDescription, GroupListing, GroupMember, GroupPartition};
 
@@ -7,7 +10,6 @@ use super::components::number::{count, known};
 use super::components::table::{Column, numbers, table, text};
 use super::components::time::span;
 use super::request::encoded;
-use super::seek;
 use super::view::{Failure, Shown, View};
 use crate::views::groups::{Behind, look_up_all};
 
@@ -49,12 +51,13 @@ pub(super) async fn show(view: View<'_>, group_id: &str) -> Shown {
     Ok(html! {
         section data-live id="group" {
             h1 { (group_id) }
+            (routes::summary(view, group_id, &group).await?)
             (numbers_of(&group, &lags))
             @if let Some(chart) = view.history.group_chart(group_id) { (chart) }
         }
         section data-live id="partitions" {
             h2 { "Partitions" }
-            (partitions(&group, &lags))
+            (partitions(view, &group, &lags))
         }
         section data-live id="members" {
             h2 { "Members" }
@@ -78,11 +81,11 @@ fn numbers_of(group: &GroupDescription, lags: &[Option<Behind>]) -> Markup {
     }
 }
 
-fn partitions(group: &GroupDescription, lags: &[Option<Behind>]) -> Markup {
+fn partitions(view: View<'_>, group: &GroupDescription, lags: &[Option<Behind>]) -> Markup {
     let row = |(partition, lag): (&GroupPartition, &Option<Behind>)| {
         vec![
             html! { @match &partition.topic {
-                Some(topic) => { a href={ "/topics/" (topic) } { (topic) } },
+                Some(topic) => (view.names.topic_link(topic.as_str())),
                 None => { span.hint { "deleted" } },
             } },
             html! { (partition.partition) },

@@ -13,9 +13,11 @@ mod changes;
 mod dead_letter;
 mod dead_letters;
 mod list;
+mod matching;
 mod page;
 mod records;
 mod redrive;
+pub(super) mod schedules;
 mod seek;
 mod task;
 
@@ -23,6 +25,7 @@ use tidelog_client::{Client, Offset, Queue, QueueError};
 
 pub(super) use self::list::queues_table;
 use self::redrive::Action;
+use super::content::Schemas;
 use super::request::{FieldError, Parameters};
 use super::view::{ANSWER_TIMEOUT, Failure, Shown, View};
 use crate::views::queues::{Queues, Summary};
@@ -54,6 +57,7 @@ pub(super) async fn busiest(client: &Client, topic: Option<&str>) -> Result<(Vec
 /// Handles a form submitted to a path below `/queues`. Returns the form's name, and the URL that shows the result.
 pub(super) async fn change(
     client: &Client,
+    schemas: &Schemas,
     path: &[&str],
     fields: &Parameters,
 ) -> Result<(&'static str, Result<String, FieldError>), Failure> {
@@ -65,11 +69,13 @@ pub(super) async fn change(
         [verb @ ("pause" | "resume")] => ("pause", changes::pause(&queue, *verb == "pause").await),
         ["deletion"] => ("deletion", changes::delete(queue, fields).await),
         ["offsets"] => ("seek", seek::set(&queue, fields).await),
-        ["tasks"] => ("submit", task::submit(&queue, fields).await),
+        ["tasks"] => ("submit", task::submit(&queue, schemas, fields).await),
         ["tasks", partition, offset, "cancel"] => ("cancel", task::cancel(&queue, position(partition, offset)?).await),
-        ["dlq", action] => ("apply", redrive::apply(&queue, Action::named(action).ok_or_else(missing)?, fields).await),
+        ["dlq", action] => {
+            ("apply", redrive::apply(&queue, schemas, Action::named(action).ok_or_else(missing)?, fields).await)
+        }
         ["dlq", partition, offset, "edit"] => {
-            ("edit", dead_letter::edit(&queue, position(partition, offset)?, fields).await)
+            ("edit", dead_letter::edit(&queue, schemas, position(partition, offset)?, fields).await)
         }
         ["dlq", partition, offset, action] => {
             let action = Action::named(action).ok_or_else(missing)?;

@@ -2,13 +2,12 @@
 
 mod download;
 mod found;
-mod json_text;
 mod newest;
 mod onward;
 mod reader;
 mod row;
 mod search;
-pub(super) mod text_search;
+mod typed;
 mod write;
 
 use std::time::Duration;
@@ -19,13 +18,13 @@ use tidelog_client::TopicDescription;
 pub(super) use self::download::download;
 use self::found::{Ended, Found, places_text};
 use self::reader::{Limits, Reader};
-pub(super) use self::row::{content, facts};
 use self::search::Search;
-pub(super) use self::search::{expression, is_plain};
-pub(super) use self::write::{Typed, WRITE_TIMEOUT, form as write_form, from_fields, write};
+pub(super) use self::typed::{Typed, from_fields};
+pub(super) use self::write::{WRITE_TIMEOUT, form as write_form, write};
 use super::components::form::{Field, Form, Refusal};
 use super::components::number::number;
-use super::components::table::{Column, numbers, stacked, text, times};
+use super::components::table::stacked;
+use super::content::Shape;
 use super::request::Parameters;
 use super::view::View;
 
@@ -38,16 +37,6 @@ const PAGE_BYTES: usize = 4 * 1024 * 1024;
 /// The time limits of a normal search and of a search of the whole topic.
 const SEARCH_TIME: Duration = Duration::from_secs(3);
 const LONG_SEARCH_TIME: Duration = Duration::from_secs(30);
-
-const COLUMNS: [Column; 7] = [
-    times("Time"),
-    numbers("Partition"),
-    numbers("Offset"),
-    text("Key"),
-    text("Value"),
-    text("Headers"),
-    text("Record"),
-];
 
 /// The display formats for keys and values. Each pair holds the value of the URL parameter and its label.
 const SHAPES: [(&str, &str); 3] = [("", "automatic"), ("text", "text"), ("hex", "hexadecimal")];
@@ -62,9 +51,9 @@ pub(super) async fn section(view: View<'_>, topic: &TopicDescription) -> Markup 
     let search = Search::new(view.parameters);
     let time = if search.is_long { LONG_SEARCH_TIME } else { SEARCH_TIME };
     let limits = Limits { records: RECORDS_MAX, bytes: PAGE_BYTES, time };
-    let reader = Reader::new(view.client, topic, search.text);
+    let reader = Reader::new(view.client, topic, view.schemas);
     let render = |record: &_| {
-        let row = row::row(record, search.shape, view.may_change && !topic.internal);
+        let row = row::row(record, Shape::named(search.shape), view.may_change && !topic.internal);
         let bytes = row.iter().map(|cell| cell.0.len()).sum();
         (row, bytes)
     };
@@ -118,6 +107,7 @@ fn records(topic: &TopicDescription, mut found: Found<Vec<Markup>>, search: Sear
     let (looked_at, offsets, ended) = (found.looked_at, found.offsets, found.ended);
     let (rest, follow) = (places_text(&found.rest), places_text(&found.follow));
     let missing = std::mem::take(&mut found.missing);
+    let skipped = found.skipped.warning(found.outage.as_deref());
     let mut rows = found.rows();
     if is_newest_first {
         rows.reverse();
@@ -144,7 +134,8 @@ fn records(topic: &TopicDescription, mut found: Found<Vec<Markup>>, search: Sear
                     }
                 }
             }
-            (stacked("Records", &COLUMNS, &rows, when_empty))
+            (skipped)
+            (stacked("Records", &row::COLUMNS, &rows, when_empty))
             @for missing in &missing { p.problem { "Not shown: " (missing) } }
             @if ended != Ended::Complete && !rows.is_empty() {
                 p.hint { a href=(more) { (if is_newest_first { "Older records" } else { "Next" }) } }

@@ -52,13 +52,13 @@ pub(super) async fn list(view: View<'_>) -> Shown {
     let topics = admin.list_topics(false).await?;
     let name = view.parameter("name").to_lowercase();
     let named: Vec<&str> =
-        topics.iter().map(|topic| topic.name.as_str()).filter(|topic| topic.to_lowercase().contains(&name)).collect();
+        topics.iter().map(|topic| topic.name.as_str()).filter(|topic| view.names.contains(topic, &name)).collect();
     let lookups: Vec<_> = named.iter().take(TOPICS_MAX).map(|topic| admin.describe_topic(topic)).collect();
     // A topic that was deleted meanwhile is left out.
     let described: Vec<TopicDescription> =
         stream::iter(lookups).buffered(LOOKUPS_MAX).filter_map(|topic| future::ready(topic.ok())).collect().await;
     let (replicas, rates) = tokio::join!(Replicas::of_leaders(&admin, &described), rates(&admin, &described));
-    let rows = described.iter().map(|topic| row(topic, &replicas, rates.get(topic.name.as_str()).copied()));
+    let rows = described.iter().map(|topic| row(view, topic, &replicas, rates.get(topic.name.as_str()).copied()));
     let when_empty = if topics.is_empty() {
         "There are none. To create one, run: tidelog topic create NAME"
     } else {
@@ -81,14 +81,14 @@ pub(super) async fn list(view: View<'_>) -> Shown {
     })
 }
 
-fn row(topic: &TopicDescription, replicas: &Replicas, records_a_second: Option<f64>) -> Vec<Markup> {
+fn row(view: View<'_>, topic: &TopicDescription, replicas: &Replicas, records_a_second: Option<f64>) -> Vec<Markup> {
     let unled = topic.partitions.iter().filter(|partition| partition.leader.is_none()).count();
     let sum = |value: fn(&tidelog_client::ReplicaDescription) -> u64| {
         topic.partitions.iter().map(|partition| replicas.leaders(topic, partition).map(value)).sum::<Option<u64>>()
     };
     vec![
         html! {
-            a href={ "/topics/" (topic.name) } { (topic.name) }
+            (view.names.topic_link(topic.name.as_str()))
             @if unled > 0 { " " span.problem { (unled) " without a leader" } }
         },
         known_rate(records_a_second),

@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use maud::Markup;
+use maud::{Markup, html};
 use tidelog_client::{AdminError, Client, ErrorCode, Operation, QueueError, Resource};
 use tidelog_server::transport::http::{Page, StatusCode, Visitor};
 
 use super::components::form::Refusal;
+use super::content::{Codec, Schemas};
 use super::history::History;
+use super::names::Names;
 use super::request::{Parameters, field};
 use crate::views::error::RequestError;
 
@@ -33,9 +35,37 @@ pub(super) enum Failure {
     Form(Box<Refusal>),
 }
 
+impl Failure {
+    pub(super) const fn status(&self) -> StatusCode {
+        match self {
+            Self::NotFound(_) => StatusCode::NOT_FOUND,
+            Self::Forbidden(_) => StatusCode::FORBIDDEN,
+            Self::Refused(_) | Self::Form(_) => StatusCode::BAD_REQUEST,
+            Self::Cluster(_) => StatusCode::SERVICE_UNAVAILABLE,
+        }
+    }
+
+    /// Renders the reason, in place of a page or a section.
+    pub(super) fn explain(self) -> Markup {
+        let reason = match self {
+            Self::NotFound(reason) | Self::Forbidden(reason) => reason,
+            Self::Refused(why) => format!("Nothing was changed: {why}."),
+            Self::Form(refusal) => refusal.error.message,
+            Self::Cluster(why) => format!("The cluster does not answer: {why}"),
+        };
+        html! { p.problem { (reason) } }
+    }
+}
+
 impl From<AdminError> for Failure {
     fn from(error: AdminError) -> Self {
-        match RequestError::from(error) {
+        RequestError::from(error).into()
+    }
+}
+
+impl From<RequestError> for Failure {
+    fn from(error: RequestError) -> Self {
+        match error {
             RequestError::Admin(AdminError::Refused { error, .. }) if is_forbidden(error.code) => {
                 Self::Forbidden(error.message)
             }
@@ -79,11 +109,25 @@ pub(super) struct View<'a> {
     /// Whether the request is an automatic refresh, which needs only the sections that update periodically.
     pub(super) is_refresh: bool,
     pub(super) history: &'a History,
+    pub(super) schemas: &'a Schemas,
+    pub(super) names: &'a Names,
 }
 
 impl<'a> View<'a> {
     pub(super) fn may(&self, operation: Operation, resource: Resource<'_>) -> bool {
         self.visitor.may(operation, resource)
+    }
+
+    /// Checks that the visitor may read the internal topic from which a page or section is made.
+    pub(super) fn require_read(&self, topic: &str) -> Result<(), Failure> {
+        if self.may(Operation::Read, Resource::Topic(topic)) {
+            return Ok(());
+        }
+        Err(Failure::Forbidden(format!("This list needs the permission to read the topic {topic}.")))
+    }
+
+    pub(super) const fn codec(&self, topic: &'a str) -> Codec<'a> {
+        Codec::new(self.schemas, topic)
     }
 
     /// Checks whether to show a form that changes a group or queue by this operation.

@@ -1,11 +1,39 @@
 //! The console over HTTP. `tests/console/walk.mjs` tests it in a browser.
 
+mod decoding;
+mod features;
+mod schemas;
+
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::json;
 use tidelog_testkit::poll;
 
 use crate::broker::Broker;
 use crate::dev_cluster::DevCluster;
 use crate::http::{get, post, text};
+
+fn encoded(text: &str) -> String {
+    utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
+}
+
+/// Fetches a page, and checks that the markup of users stays text.
+#[track_caller]
+fn fetch(broker: &Broker, path: &str) -> String {
+    let (status, page) = get(&broker.http_address, path, "localhost");
+    assert!(status == 200 && !page.contains("<img"), "{path}: {status} {page}");
+    page.replace("&quot;", "\"")
+}
+
+/// Returns the line of each record that a search finds, and the warning about unreadable values.
+#[track_caller]
+fn search(broker: &Broker, path: &str, input: &str) -> (Vec<String>, String) {
+    let page = fetch(broker, &format!("{path}?filter={}", encoded(input)));
+    assert!(!page.contains("search-filter-error"), "{input}: {}", text(&page));
+    let between = |start: &str, end: &str| -> Vec<String> {
+        page.split(start).skip(1).map(|rest| text(&format!("<>{}", rest.split(end).next().unwrap()))).collect()
+    };
+    (between("<summary class=\"line\">", "</summary>"), between("<p class=\"problem skipped\">", "</p>").concat())
+}
 
 #[test]
 fn pages_show_the_cluster_and_escape_the_content_of_records() {

@@ -7,6 +7,7 @@ use tidelog_server::config::{BrokerConfig, BrokerConfigKey, ConfigValue, Kind, S
 use tidelog_server::security::check_files;
 
 use crate::commands::broker::serve::{ConfigFile, LogSettings};
+use crate::console::Schemas;
 use crate::error::CommandError;
 use crate::options::{Options, Outcome};
 use crate::session::running;
@@ -36,6 +37,7 @@ impl ConfigCommand {
                 let settings = check.file.settings()?;
                 let config = BrokerConfig::new(&settings)?;
                 BrokerConfig::check_strictly(&settings)?;
+                Schemas::load(&config)?;
                 LogSettings::from_environment()?;
                 running::run(async {
                     check_files(&config)

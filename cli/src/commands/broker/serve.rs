@@ -15,7 +15,7 @@ use tracing::dispatcher::{Dispatch, set_global_default};
 use tracing_subscriber::EnvFilter;
 
 use crate::commands::dev::DevCluster;
-use crate::console::Console;
+use crate::console::{Console, Schemas};
 use crate::error::CommandError;
 use crate::options::{Options, Outcome};
 use crate::records::RunError;
@@ -132,6 +132,7 @@ async fn serve(
     // A service manager sends SIGHUP whatever the settings are, so the signal must never end the broker.
     let mut hangups = signal(SignalKind::hangup()).map_err(RunError::Runtime)?;
     let reloads = config.tls != TlsMode::Off || config.accepts_jwts();
+    let schemas = Schemas::load(&config)?;
     let start = Broker::start(&settings);
     let broker = tokio::select! {
         // Startup can safely be cancelled at any point, because all acknowledged data is already on disk.
@@ -140,7 +141,7 @@ async fn serve(
     };
     let (address, http_address) = (broker.address(), broker.http_address());
     let local_cluster = |data_dir: &_| DevCluster::around(data_dir).map(DevCluster::for_console);
-    let console = Console::new(&config, address, broker.local_link(), broker.latency_metrics(), local_cluster);
+    let console = Console::new(&config, &broker, schemas, local_cluster);
     broker.set_pages(Arc::new(console));
     tracing::info!(node_id, %address, %http_address, "broker started");
     if let Some(warning) = unoptimised::WARNING {

@@ -4,12 +4,16 @@ use maud::{DOCTYPE, Markup, html};
 
 use crate::console::request::encoded;
 
-const TABS: [(&str, &str); 8] = [
+const TABS: [(&str, &str); 12] = [
     ("", "Overview"),
     ("topics", "Topics"),
     ("groups", "Groups"),
     ("queues", "Queues"),
+    ("schedules", "Schedules"),
+    ("amqp", "Exchanges"),
+    ("routes", "Routes"),
     ("transactions", "Transactions"),
+    ("connections", "Connections"),
     ("brokers", "Brokers"),
     ("users", "Users"),
     ("alerts", "Alerts"),

@@ -4,6 +4,9 @@ use maud::{Markup, html};
 
 use super::time::zone;
 
+/// The maximum number of rows in a [`capped`] table.
+const ROWS_MAX: usize = 500;
+
 /// The type of a column's cells.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
@@ -48,6 +51,20 @@ pub(crate) fn table(
     when_empty: &str,
 ) -> Markup {
     shown(caption, columns, &rows.into_iter().collect::<Vec<_>>(), when_empty, false)
+}
+
+/// Renders the first rows of a table on a page with a search by name, and says if there are more.
+pub(crate) fn capped(
+    caption: &str,
+    columns: &[Column],
+    rows: impl ExactSizeIterator<Item = Vec<Markup>>,
+    when_empty: &str,
+) -> Markup {
+    let count = rows.len();
+    html! {
+        (table(caption, columns, rows.take(ROWS_MAX), when_empty))
+        @if count > ROWS_MAX { p.hint { "Only " (ROWS_MAX) " of " (count) " are listed. Search by name for others." } }
+    }
 }
 
 /// Renders a table for long texts. On a phone, each row becomes a block in which every cell is labelled with its column

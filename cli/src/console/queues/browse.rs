@@ -2,17 +2,18 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use maud::{Markup, html};
-use tidelog_client::{Queue, QueueRecord, RecordSelection};
+use tidelog_client::{Queue, QueueRecord, RecordPages, RecordSelection, RecordStatus};
 use tokio::time::{Instant, timeout_at};
 
 use crate::console::components::form::Field;
-use crate::console::records::{expression, is_plain};
-use crate::console::request::{FieldError, Parameters, encoded, field, optional};
-use crate::views::values;
+use crate::console::content::{Codec, Query, Readable, Sieve, Skipped};
+use crate::console::request::{FieldError, Parameters, encoded, field};
+use crate::records::clock::clock;
 
 /// The maximum number of records on a page.
-pub(super) const PAGE_RECORDS: u32 = 50;
+const PAGE_RECORDS: u32 = 50;
 
 /// A page is full once its keys and values total this many bytes.
 const PAGE_BYTES: usize = 4 * 1024 * 1024;
@@ -20,43 +21,72 @@ const PAGE_BYTES: usize = 4 * 1024 * 1024;
 /// The time limit of a search.
 const SEARCH_TIME: Duration = Duration::from_secs(3);
 
+/// A decoded record with its delivery state.
+#[derive(Debug)]
+pub(super) struct Listed {
+    pub(super) readable: Readable,
+    pub(super) status: RecordStatus,
+}
+
 /// A page of records.
 #[derive(Debug, Default)]
 pub(super) struct Found {
-    pub(super) records: Vec<QueueRecord>,
+    pub(super) records: Vec<Listed>,
+    pub(super) skipped: Skipped,
     /// The partition and the offset at which the next page starts.
     next: Option<(u32, u64)>,
     is_timed_out: bool,
 }
 
 impl Found {
-    /// Reads up to `records_max` records, from `start` on.
-    pub(super) async fn read(
+    /// Reads the page of `selection` that the URL parameters `filter` and `next` ask for.
+    pub(super) async fn search(
         queue: &Queue,
+        codec: &Codec<'_>,
         selection: RecordSelection,
-        start: Option<(u32, u64)>,
-        records_max: u32,
+        parameters: &Parameters,
     ) -> Result<Self, FieldError> {
-        let mut pages = queue.records(selection).page_size(records_max + 1);
-        if let Some((partition, offset)) = start {
+        let query = query(parameters)?;
+        let filter = query.for_brokers(codec).map(str::to_owned);
+        let do_all_match = filter.is_some() || matches!(query, Query::All);
+        let mut pages = queue.records(RecordSelection { filter, ..selection });
+        if do_all_match {
+            pages = pages.page_size(PAGE_RECORDS + 1);
+        }
+        if let Some((partition, offset)) = start(parameters) {
             pages = pages.resume_at(partition, offset);
         }
-        let (deadline, mut found, mut bytes) = (Instant::now() + SEARCH_TIME, Self::default(), 0);
-        while let Ok(page) = timeout_at(deadline, pages.next()).await {
-            let Some(page) = page? else { return Ok(found) };
-            for listed in page {
-                let record = &listed.record;
-                if found.records.len() >= records_max as usize || bytes >= PAGE_BYTES {
-                    return Ok(Self { next: Some((record.partition.get(), record.offset.get())), ..found });
+        Self::read(pages, Sieve::for_queue(&query, codec), PAGE_RECORDS).await
+    }
+
+    /// Reads up to `records_max` matches.
+    pub(super) async fn read(
+        mut pages: RecordPages,
+        mut sieve: Sieve<'_>,
+        records_max: u32,
+    ) -> Result<Self, FieldError> {
+        let deadline = Instant::now() + SEARCH_TIME;
+        let mut found = Self::default();
+        let mut bytes = 0;
+        'pages: while let Ok(page) = timeout_at(deadline, pages.next()).await {
+            let Some(page) = page? else { return Ok(Self { next: None, skipped: sieve.skipped, ..found }) };
+            for QueueRecord { record, status } in page {
+                let partition = record.partition.get();
+                let offset = record.offset.get();
+                if let Some(readable) = sieve.pass(record).await {
+                    if found.records.len() >= records_max as usize || bytes >= PAGE_BYTES {
+                        return Ok(Self { next: Some((partition, offset)), skipped: sieve.skipped, ..found });
+                    }
+                    bytes += size(&readable);
+                    found.records.push(Listed { readable: detached(readable), status });
                 }
-                let headers = record.headers.iter().flat_map(|header| [Some(header.key.as_bytes()), header.value]);
-                let parts = headers.chain([record.key.as_deref(), record.value.as_deref()]);
-                bytes += parts.flatten().map(<[u8]>::len).sum::<usize>();
-                found.records.push(listed);
+                found.next = Some((partition, offset + 1));
+                if Instant::now() >= deadline {
+                    break 'pages;
+                }
             }
         }
-        let next = found.records.last().map(|last| (last.record.partition.get(), last.record.offset.get() + 1));
-        Ok(Self { next, is_timed_out: true, ..found })
+        Ok(Self { is_timed_out: true, skipped: sieve.skipped, ..found })
     }
 
     pub(super) const fn is_complete(&self) -> bool {
@@ -71,12 +101,6 @@ impl Found {
     /// Renders the link to the next page of results. If the search timed out, suggests running `command` in a shell.
     pub(super) fn footer(&self, parameters: &Parameters, command: &str) -> Markup {
         html! {
-            @if is_plain(field(parameters, "filter")) {
-                p.hint {
-                    "A text is looked for in keys, values and the causes of dead letters. To search a header, write "
-                    code { "header.NAME ~ \"text\"" } "."
-                }
-            }
             @if self.is_timed_out {
                 p.hint {
                     "The search stopped after " (SEARCH_TIME.as_secs()) " s. To search everything, run " code {
@@ -93,15 +117,29 @@ impl Found {
 }
 
 /// Parses the URL parameter `next` into the partition and offset at which the page starts.
-pub(super) fn start(parameters: &Parameters) -> Option<(u32, u64)> {
+fn start(parameters: &Parameters) -> Option<(u32, u64)> {
     let (partition, offset) = field(parameters, "next").split_once(':')?;
     partition.parse().ok().zip(offset.parse().ok())
 }
 
-/// Parses the form field `filter`. Relative times are converted to absolute ones, so that the returned expression
-/// selects the same records in a later request.
-pub(super) fn filter(fields: &Parameters) -> Result<Option<String>, FieldError> {
-    optional(fields, "filter", |text| values::filter(&expression(text)).map(|filter| filter.as_str().to_owned()))
+fn size(readable: &Readable) -> usize {
+    let Readable { record, key, value } = readable;
+    let headers = record.headers.iter().flat_map(|header| [Some(header.key.as_bytes()), header.value]);
+    let parts = headers.chain([record.key.as_deref(), record.value.as_deref(), key.json(), value.json()]);
+    parts.flatten().map(<[u8]>::len).sum()
+}
+
+/// Copies the key and the value, so that a match does not keep the whole response of a broker in memory.
+fn detached(mut readable: Readable) -> Readable {
+    for bytes in [&mut readable.record.key, &mut readable.record.value].into_iter().flatten() {
+        *bytes = Bytes::copy_from_slice(bytes);
+    }
+    readable
+}
+
+/// Parses the form field `filter`.
+pub(super) fn query(fields: &Parameters) -> Result<Query, FieldError> {
+    Query::parse(field(fields, "filter"), &clock())
 }
 
 pub(super) fn filter_field<'a>(value: &'a str, placeholder: &'a str) -> Field<'a> {

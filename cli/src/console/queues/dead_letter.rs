@@ -8,7 +8,8 @@ use super::task;
 use crate::console::components::form::{Form, read_only};
 use crate::console::components::table::{Column, stacked, text, times};
 use crate::console::components::time::moment;
-use crate::console::records::{Typed, facts, from_fields};
+use crate::console::content::{Readable, Schemas, facts};
+use crate::console::records::{Typed, from_fields};
 use crate::console::request::{FieldError, Parameters};
 use crate::console::view::{Failure, Shown, View};
 use crate::views::queues::{is_redriven, letter_name};
@@ -28,9 +29,10 @@ pub(super) async fn show(view: View<'_>, queue: &Queue, (partition, offset): (u3
         vec![moment(it.time_ms), html! { (it.member) }, html! { (it.cause) }, html! { div.free { (it.reason) } }]
     };
     let failures: Vec<_> = letter.history.iter().map(failure).collect();
+    let readable = view.codec(queue.topic()).read(letter.record.clone()).await;
     Ok(html! {
         h1 {
-            a href={ "/queues/" (queue.name()) } { (queue.name()) } ": "
+            (view.names.queue_link(queue.name())) ": "
             a href={ "/queues/" (queue.name()) "/dlq" } { "dead letter" } " " (letter_name(&letter))
         }
         dl.facts {
@@ -39,16 +41,16 @@ pub(super) async fn show(view: View<'_>, queue: &Queue, (partition, offset): (u3
             dt { "Failures" } dd { (letter.attempts) }
         }
         @if let Some(cause) = &letter.incomplete { p.problem { "The value and the headers are not stored: " (cause) } }
-        (facts(&letter.record, |header| !header.starts_with(DLQ_PREFIX)))
-        @if view.may_change { (forms(view, queue, &letter)) } @else { (read_only("tidelog queue dlq")) }
+        (facts(&readable, |header| !header.starts_with(DLQ_PREFIX)))
+        @if view.may_change { (forms(view, queue, &letter, &readable)) } @else { (read_only("tidelog queue dlq")) }
         h2 { "Last failures" }
         (stacked("Last failures", &COLUMNS, &failures, "None are recorded."))
     })
 }
 
-fn forms(view: View<'_>, queue: &Queue, letter: &DeadLetter) -> Markup {
+fn forms(view: View<'_>, queue: &Queue, letter: &DeadLetter, readable: &Readable) -> Markup {
     let (form, address) = (Form::new("edit", view.refusal), address(queue.name(), letter));
-    let is_small = letter.record.value.as_ref().is_none_or(|value| value.len() <= EDITED_BYTES_MAX);
+    let is_small = readable.value_bytes().is_none_or(|value| value.len() <= EDITED_BYTES_MAX);
     let warning = html! {
         p.hint.whole {
             "The edited record is produced to topic " (queue.topic()) ", so its consumer groups read it too."
@@ -60,8 +62,8 @@ fn forms(view: View<'_>, queue: &Queue, letter: &DeadLetter) -> Markup {
             button.danger formaction={ (address) "/drop" } { "Drop" }
             (Form::new("apply", view.refusal).problem())
         }
-        @if let Some(typed) = Typed::of(&letter.record, is_redriven).filter(|_| is_small) {
-            @let fields = html! { (typed.fields(form, &html! {})) (warning) };
+        @if let Some(typed) = Typed::of(readable, is_redriven).filter(|_| is_small) {
+            @let fields = html! { (typed.fields(form, &view.codec(queue.topic()), &html! {})) (warning) };
             @let button = html! { button { "Redrive as edited" } };
             (form.section("edit", "Edit", &format!("{address}/edit"), &fields, &button))
         } @else {
@@ -76,12 +78,13 @@ fn forms(view: View<'_>, queue: &Queue, letter: &DeadLetter) -> Markup {
 /// Redrives a dead letter with the user's edits, and returns the URL of the new task's page.
 pub(super) async fn edit(
     queue: &Queue,
+    schemas: &Schemas,
     (partition, offset): (u32, u64),
     fields: &Parameters,
 ) -> Result<String, FieldError> {
     let letters = queue.dead_letters().await?;
     let letter = letters.get(partition, offset).await?.ok_or_else(|| FieldError::form(MISSING))?;
-    let id = letters.redrive_edited(&letter, from_fields(queue.topic(), fields)?).await?;
+    let id = letters.redrive_edited(&letter, from_fields(schemas, queue.topic(), fields).await?).await?;
     Ok(format!("{}?done=edited", task::address(&id)))
 }
 

@@ -34,7 +34,7 @@ const COLUMNS: [Column; 14] = [
 pub(super) async fn show(view: View<'_>, queues: &Queues<'_>) -> Shown {
     let name = view.parameter("name").to_lowercase();
     let mut named = queues.sources();
-    named.retain(|queue| queue.name.to_lowercase().contains(&name));
+    named.retain(|queue| view.names.contains(&queue.name, &name));
     let summaries = queues.summaries(&named[..named.len().min(QUEUES_MAX)], ANSWER_TIMEOUT).await;
     let when_empty = if queues.listings.is_empty() {
         "There are none. To create one, run: tidelog queue create NAME --topic TOPIC"
@@ -44,7 +44,6 @@ pub(super) async fn show(view: View<'_>, queues: &Queues<'_>) -> Shown {
     Ok(html! {
         @if !view.is_refresh {
             h1 { "Queues" }
-            p { a href="/amqp" { "Exchanges, queues and bindings of AMQP clients" } }
             (name_search(view.parameter("name")))
         }
         section data-live id="queues" {
@@ -76,7 +75,7 @@ fn row(view: View<'_>, queue: &Summary) -> Vec<Markup> {
     let flow = view.history.queue_flow(name);
     vec![
         html! {
-            a href={ "/queues/" (name) } { (name) }
+            (view.names.queue_link(name))
             @if queue.state() != "active" { " " span.problem.word { (queue.state()) } }
         },
         known(queue.sum(ready)),
@@ -85,7 +84,7 @@ fn row(view: View<'_>, queue: &Summary) -> Vec<Markup> {
             Some(_) => { a href={ "/queues/" (name) "/dlq" } { (known(queue.dead_letters)) } },
             None => "–",
         } },
-        html! { a href={ "/topics/" (topic) } { (topic) } },
+        view.names.topic_link(topic),
         known(queue.sum(|partition| partition.acquired)),
         known(queue.sum(|partition| partition.delayed)),
         known(queue.sum(|partition| partition.backoff)),

@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use tidelog_client::{Operation, Queue, QueueListing, QueueMember, QueuePartition};
 use tokio::time::Instant;
 
-use super::{changes, records, seek, task};
+use super::{changes, records, schedules, seek, task};
 use crate::console::components::number::{known, number, size};
 use crate::console::components::table::{numbers, table, text, times};
 use crate::console::components::time::{moment_seconds, span};
@@ -12,9 +12,10 @@ use crate::console::request::encoded;
 use crate::console::view::{ANSWER_TIMEOUT, View};
 use crate::views::queues::{Queues, Summary, config_text, filter_of, ready};
 
-const SECTIONS: [(&str, &str); 6] = [
+const SECTIONS: [(&str, &str); 7] = [
     ("members", "Members"),
     ("partitions", "Partitions"),
+    ("schedules", "Schedules"),
     ("records", "Records"),
     ("tasks", "Tasks"),
     ("seek", "Seek"),
@@ -24,14 +25,15 @@ const SECTIONS: [(&str, &str); 6] = [
 pub(super) async fn show(view: View<'_>, queues: &Queues<'_>, queue: &Queue) -> Markup {
     let (name, listing) = (queue.name(), queue.listing());
     let summary = queues.summary(listing, Instant::now() + ANSWER_TIMEOUT).await;
+    let codec = view.codec(queue.topic());
     html! {
-        h1 { (name) }
+        (view.names.heading(name))
         nav.sections aria-label="Sections" {
             @for (id, title) in SECTIONS { a href={ "#" (id) } { (title) } }
             @if listing.dead_letter_topic.is_some() { a href={ "/queues/" (name) "/dlq" } { "Dead letters" } }
         }
         section data-live id="queue" {
-            (head(&summary))
+            (head(view, &summary))
             @if view.may_change_group(Operation::Alter, name) { (changes::pause_form(view, name, summary.is_paused())) }
             @if let Some(charts) = view.history.queue_charts(name) { (charts) }
         }
@@ -41,10 +43,11 @@ pub(super) async fn show(view: View<'_>, queues: &Queues<'_>, queue: &Queue) -> 
         section data-live id="partitions" {
             @if let Some(described) = &summary.described { h2 { "Partitions" } (partitions(&described.partitions)) }
         }
+        section data-live id="schedules" { h2 { "Schedules" } (schedules::section(view, queue, &codec).await) }
         // Skip these sections in an automatic refresh, because they read records, which is expensive.
         @if !view.is_refresh {
-            (records::sections(view, queue, &summary).await)
-            (task::section(view, name))
+            (records::sections(view, queue, &codec, &summary).await)
+            (task::section(view, name, &codec))
             (seek::section(view, queue).await)
             section id="configs" { h2 { "Configs" } (configs(listing)) }
             @if view.may_change_group(Operation::Alter, name) { (changes::alter_form(view, listing)) }
@@ -53,14 +56,14 @@ pub(super) async fn show(view: View<'_>, queues: &Queues<'_>, queue: &Queue) -> 
     }
 }
 
-fn head(queue: &Summary) -> Markup {
+fn head(view: View<'_>, queue: &Summary) -> Markup {
     let QueueListing { name, topic, dead_letter_topic, .. } = &queue.listing;
     let tile = |title: &str, state: &str, count: fn(&QueuePartition) -> u64| {
         html! { div { dt { a href={ "?state=" (state) "#records" } { (title) } } dd { (known(queue.sum(count))) } } }
     };
     html! {
         p {
-            "Delivers the records of topic " a href={ "/topics/" (topic) } { (topic) }
+            "Delivers the records of topic " (view.names.topic_link(topic))
             @if let Some(filter) = filter_of(&queue.listing) { " that match " code { (filter) } }
             "."
         }

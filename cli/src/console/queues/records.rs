@@ -3,14 +3,14 @@
 use std::cmp::Reverse;
 
 use maud::{Markup, html};
-use tidelog_client::{Queue, QueueRecord, RecordSelection, RecordState, RecordStatus};
+use tidelog_client::{Queue, RecordSelection, RecordState, RecordStatus};
 
-use super::browse::{self, Found, PAGE_RECORDS};
+use super::browse::{self, Found, Listed};
 use crate::console::components::form::{Field, Form, Refusal};
 use crate::console::components::number::number;
 use crate::console::components::table::{Column, numbers, stacked, text};
 use crate::console::components::time::{moment_seconds, span, zone};
-use crate::console::records::content;
+use crate::console::content::{Codec, Query, Shape, Sieve, key_line, unfolding};
 use crate::console::request::{FieldError, Parameters, optional};
 use crate::console::view::View;
 use crate::views::queues::{Summary, config};
@@ -21,23 +21,26 @@ const SAMPLE_RECORDS: u32 = 500;
 /// The maximum number of rows in the table of failing keys and in the table of upcoming deliveries.
 const TOP_ROWS: usize = 10;
 
+/// A longer name of a queue is left out of the task IDs in a table, to leave room for the values.
+const NAME_BYTES_MAX: usize = 20;
+
 const COLUMNS: [Column; 6] =
     [text("Task"), text("State"), numbers("Failures"), text("Key"), text("Value"), text("Details")];
 
-pub(super) async fn sections(view: View<'_>, queue: &Queue, summary: &Summary) -> Markup {
+pub(super) async fn sections(view: View<'_>, queue: &Queue, codec: &Codec<'_>, summary: &Summary) -> Markup {
     let has_failures = summary.sum(|partition| partition.backoff + partition.blocked) > Some(0);
     let has_delays = summary.sum(|partition| partition.delayed) > Some(0);
     let is_blocked_by_dead = config(queue.listing(), "on_dead_letter") == "block" && has_failures;
     let (backoff, unsettled, mut delayed, found) = tokio::join!(
-        sample(queue, vec![RecordState::Backoff], has_failures),
+        sample(queue, codec, vec![RecordState::Backoff], has_failures),
         // With an empty state list, the result includes a dead record only if it blocks its key. Asking for the state
         // `Dead` would return all dead records.
-        sample(queue, Vec::new(), is_blocked_by_dead),
-        sample(queue, vec![RecordState::Delayed], has_delays),
-        search(view.parameters, queue),
+        sample(queue, codec, Vec::new(), is_blocked_by_dead),
+        sample(queue, codec, vec![RecordState::Delayed], has_delays),
+        search(view.parameters, queue, codec),
     );
     let dead = unsettled.records.iter().filter(|listed| listed.status.state == RecordState::Dead);
-    let mut failing: Vec<&QueueRecord> = backoff.records.iter().chain(dead).collect();
+    let mut failing: Vec<&Listed> = backoff.records.iter().chain(dead).collect();
     failing.sort_by_key(|listed| Reverse((listed.status.blocks, listed.status.attempts)));
     delayed.records.sort_by_key(|listed| listed.status.due_ms);
     let refusal = Refusal::of("search", view.parameters, found.as_ref().err());
@@ -51,8 +54,8 @@ pub(super) async fn sections(view: View<'_>, queue: &Queue, summary: &Summary) -
         }
         @if !delayed.records.is_empty() {
             section id="schedule" {
-                h2 { "Schedule" }
-                (rows("Schedule", queue, delayed.records.iter().take(TOP_ROWS), ""))
+                h2 { "Due next" }
+                (rows("Due next", queue, delayed.records.iter().take(TOP_ROWS), ""))
                 (top_hint("The delayed records that are due next", &delayed))
             }
         }
@@ -60,6 +63,7 @@ pub(super) async fn sections(view: View<'_>, queue: &Queue, summary: &Summary) -
             h2 { "Records" }
             (form(view, refusal.as_ref()))
             @if let Ok(found) = &found {
+                (found.skipped.warning(codec.outage()))
                 (rows("Records", queue, found.records.iter(), found.when_empty()))
                 (found.footer(view.parameters, &format!("tidelog queue records {}", queue.name())))
             }
@@ -74,24 +78,25 @@ pub(super) fn details(status: &RecordStatus) -> Markup {
         @if let Some(member) = &status.member_id {
             div.free { "Held by " (member) " for " (span(status.held_ms.unwrap_or_default())) }
         }
-        @if let Some(due_ms) = status.due_ms { div { "Due at " (moment_seconds(due_ms)) " " (zone()) } }
-        @if status.blocks > 0 { div { "Blocks " (number(status.blocks)) " of its key" } }
         @if let Some(cause) = &status.cause {
             div.free {
                 (cause) @if let Some(reason) = status.reason.as_ref().filter(|it| !it.is_empty()) { ": " (reason) }
             }
         }
+        @if let Some(due_ms) = status.due_ms { div { "Due at " (moment_seconds(due_ms)) " " (zone()) } }
+        @if status.blocks > 0 { div { "Blocks " (number(status.blocks)) " of its key" } }
     }
 }
 
 /// Reads the first records that are in one of `states`. On an error, returns no records: the search section of the same
 /// page reports the error.
-async fn sample(queue: &Queue, states: Vec<RecordState>, is_needed: bool) -> Found {
+async fn sample(queue: &Queue, codec: &Codec<'_>, states: Vec<RecordState>, is_needed: bool) -> Found {
     if !is_needed {
         return Found::default();
     }
     let selection = RecordSelection { states, ..RecordSelection::default() };
-    Found::read(queue, selection, None, SAMPLE_RECORDS).await.unwrap_or_default()
+    let pages = queue.records(selection).page_size(SAMPLE_RECORDS + 1);
+    Found::read(pages, Sieve::for_queue(&Query::All, codec), SAMPLE_RECORDS).await.unwrap_or_default()
 }
 
 fn top_hint(order: &str, sample: &Found) -> Markup {
@@ -100,15 +105,14 @@ fn top_hint(order: &str, sample: &Found) -> Markup {
     }
 }
 
-async fn search(parameters: &Parameters, queue: &Queue) -> Result<Found, FieldError> {
+async fn search(parameters: &Parameters, queue: &Queue, codec: &Codec<'_>) -> Result<Found, FieldError> {
     let state = optional(parameters, "state", |name| RecordState::from_name(name).ok_or("there is no such state"))?;
     let selection = RecordSelection {
         states: state.into_iter().collect(),
-        filter: browse::filter(parameters)?,
         member: optional(parameters, "member", str::parse)?,
         ..RecordSelection::default()
     };
-    Found::read(queue, selection, browse::start(parameters), PAGE_RECORDS).await
+    Found::search(queue, codec, selection, parameters).await
 }
 
 fn form(view: View<'_>, refusal: Option<&Refusal>) -> Markup {
@@ -127,16 +131,17 @@ fn form(view: View<'_>, refusal: Option<&Refusal>) -> Markup {
     }
 }
 
-fn rows<'a>(caption: &str, queue: &Queue, records: impl Iterator<Item = &'a QueueRecord>, when_empty: &str) -> Markup {
-    let row = |QueueRecord { record, status }: &QueueRecord| {
-        let position = format!("{}/{}", record.partition, record.offset);
+fn rows<'a>(caption: &str, queue: &Queue, records: impl Iterator<Item = &'a Listed>, when_empty: &str) -> Markup {
+    let prefix = if queue.name().len() <= NAME_BYTES_MAX { queue.name() } else { "…" };
+    let row = |Listed { readable, status }: &Listed| {
+        let position = format!("{}/{}", readable.record.partition, readable.record.offset);
         vec![
-            html! { a href={ "/queues/" (queue.name()) "/tasks/" (position) } { (queue.name()) "/" (position) } },
+            html! { a href={ "/queues/" (queue.name()) "/tasks/" (position) } { (prefix) "/" (position) } },
             html! { (status.state) },
             number(status.attempts.into()),
-            html! { div.key { (content(record.key.as_deref(), "")) } },
-            content(record.value.as_deref(), ""),
-            details(status),
+            key_line(readable, Shape::Automatic),
+            unfolding(readable, Shape::Automatic, |_| true, &details(status)),
+            html! { div.line.remark { (details(status)) } },
         ]
     };
     stacked(caption, &COLUMNS, &records.map(row).collect::<Vec<_>>(), when_empty)

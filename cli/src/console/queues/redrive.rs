@@ -11,15 +11,14 @@ use tidelog_client::{ChangeSummary, DeadLetters, Offset, Pace, Position, Queue, 
 use tokio::time::timeout;
 
 use super::browse;
+use super::matching::{CHANGES_MAX, Matching};
 use crate::console::components::form::{Field, Form, check_confirmation, read_only};
+use crate::console::content::{Codec, Query, Schemas};
 use crate::console::request::{FieldError, Parameters, field, optional};
 use crate::console::view::View;
 use crate::views::queues::{COMPACTION_WARNING, change_each};
 use crate::views::text::{Counted, listed};
 use crate::views::values;
-
-/// The maximum number of dead letters that one request changes. It is limited because the browser waits for the result.
-const CHANGES_MAX: u64 = 10_000;
 
 /// The time limit of a dry run. A redrive is also rejected if its rate limit would make it take longer than this.
 const DURATION_MAX: Duration = Duration::from_secs(30);
@@ -83,16 +82,25 @@ pub(super) fn is_dry_run(parameters: &Parameters) -> bool {
 }
 
 /// If the URL parameter `dry_run` names an action, renders a preview of its effect and a form to confirm it.
-pub(super) async fn dry_run(view: View<'_>, queue: &str, letters: &DeadLetters) -> Result<Option<Markup>, FieldError> {
+pub(super) async fn dry_run(
+    view: View<'_>,
+    queue: &str,
+    letters: &DeadLetters,
+    codec: &Codec<'_>,
+) -> Result<Option<Markup>, FieldError> {
     let Some(action) = Action::named(view.parameter("dry_run")) else { return Ok(None) };
-    let (filter, ends) = (browse::filter(view.parameters)?, letters.queue().offsets_at(Position::End).await?);
-    let summary = action.count(letters, &selections(filter.as_deref(), &ends)).await?;
+    let query = browse::query(view.parameters)?;
+    let matching = matching(letters, &query, codec, letters.queue().offsets_at(Position::End).await?).await?;
+    let summary = action.count(letters, &matching.selections).await?;
     let (form, selected) = (Form::new("apply", view.refusal), Counted(summary.selected, "dead letter", "dead letters"));
     let rate = Field { label: "Records per second", name: "rate", placeholder: "no limit", ..Field::default() };
     Ok(Some(html! {
         div.dry-run id="dry-run" {
             p { b { "Dry run: " (selected) " would be " (action.done()) "." } " Nothing was changed." }
-            @if summary.selected == CHANGES_MAX { p { "That is the most for one step. Repeat it for the rest." } }
+            @if summary.selected == CHANGES_MAX || matching.is_cut {
+                p { "That is the most for one step. Repeat it for the rest." }
+            }
+            (matching.skipped.warning(None))
             @if summary.copied > 0 {
                 p.problem {
                     (Counted(summary.copied, "original record is", "original records are"))
@@ -107,8 +115,8 @@ pub(super) async fn dry_run(view: View<'_>, queue: &str, letters: &DeadLetters) 
             } @else if summary.selected > 0 {
                 form method="post" action={ "/queues/" (queue) "/dlq/" (action.name()) } {
                     input type="hidden" name="dry_run" value=(action.name());
-                    input type="hidden" name="filter" value=[filter];
-                    input type="hidden" name="ends" value=(listed(ends));
+                    input type="hidden" name="filter" value=(query.as_str());
+                    input type="hidden" name="ends" value=(listed(&matching.ends));
                     @match action {
                         Action::Redrive => { (form.input(rate)) button { "Redrive " (selected) } },
                         Action::Drop => { (form.confirmation(queue)) button.danger { "Drop " (selected) } },
@@ -120,15 +128,21 @@ pub(super) async fn dry_run(view: View<'_>, queue: &str, letters: &DeadLetters) 
 }
 
 /// Performs the action that the user confirmed after a dry run, and returns the URL of the dead-letter list.
-pub(super) async fn apply(queue: &Queue, action: Action, fields: &Parameters) -> Result<String, FieldError> {
+pub(super) async fn apply(
+    queue: &Queue,
+    schemas: &Schemas,
+    action: Action,
+    fields: &Parameters,
+) -> Result<String, FieldError> {
     let end = |text: &str| text.trim().parse().ok().filter(|end| *end <= Offset::MAX.get());
     let ends: Option<Vec<u64>> = field(fields, "ends").split(',').map(end).collect();
     let ends = ends.ok_or_else(|| FieldError::form("the form has invalid offsets; repeat the dry run"))?;
-    let selections = selections(browse::filter(fields)?.as_deref(), &ends);
+    let query = browse::query(fields)?;
     let (letters, rate) = (queue.dead_letters().await?, optional(fields, "rate", values::record_rate)?);
     if action == Action::Drop {
         check_confirmation("queue", queue.name(), fields)?;
     }
+    let selections = matching(&letters, &query, &Codec::new(schemas, queue.topic()), ends).await?.selections;
     if let Some(rate) = rate
         && action.count(&letters, &selections).await?.selected as f64 > rate * DURATION_MAX.as_secs_f64()
     {
@@ -151,13 +165,13 @@ pub(super) async fn apply_to_one(
     Ok(action.address(queue, action.run(&letters, selection, Pace::default()).await?))
 }
 
-/// Selects the dead letters that match `filter`. In each partition, the selection stops at its offset in `ends`.
-fn selections(filter: Option<&str>, ends: &[u64]) -> Vec<RecordSelection> {
-    let selection = |(partition, end): (u32, &u64)| RecordSelection {
-        partition: Some(partition),
-        to: Some(Position::Offset(Offset::new(*end))),
-        filter: filter.map(str::to_owned),
-        ..RecordSelection::default()
-    };
-    (0..).zip(ends).map(selection).collect()
+/// Selects the dead letters that match `query`, within the time limit.
+async fn matching(
+    letters: &DeadLetters,
+    query: &Query,
+    codec: &Codec<'_>,
+    ends: Vec<u64>,
+) -> Result<Matching, FieldError> {
+    let late = |_| FieldError::form("the search takes too long for the console; use tidelog queue dlq");
+    timeout(DURATION_MAX, Matching::find(letters, query, codec, ends)).await.map_err(late)?
 }

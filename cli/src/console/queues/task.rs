@@ -7,7 +7,8 @@ use tokio::time::timeout;
 
 use super::records::details;
 use crate::console::components::form::{Field, Form};
-use crate::console::records::{Typed, WRITE_TIMEOUT, content, facts, from_fields};
+use crate::console::content::{Codec, Part, Schemas, facts, whole};
+use crate::console::records::{Typed, WRITE_TIMEOUT, from_fields};
 use crate::console::request::{FieldError, Parameters, optional};
 use crate::console::view::{Failure, Shown, View};
 use crate::records::clock::clock;
@@ -15,11 +16,11 @@ use crate::views::queues::{Delivery, priority};
 use crate::views::values;
 
 /// Renders two forms: one to look up a task, and one to submit a task.
-pub(super) fn section(view: View<'_>, queue: &str) -> Markup {
+pub(super) fn section(view: View<'_>, queue: &str, codec: &Codec<'_>) -> Markup {
     let (form, address) = (Form::new("submit", view.refusal), format!("/queues/{queue}/tasks"));
     let input = |label, name, placeholder| form.input(Field { label, name, placeholder, ..Field::default() });
     let fields = html! {
-        (Typed::default().fields(form, &input("Message ID", "message_id", "none")))
+        (Typed::default().fields(form, codec, &input("Message ID", "message_id", "none")))
         (input("Delay", "delay", "none; or 5m"))
         (input("Or deliver at", "at", "2027-03-01T06:30:00Z"))
         (input("Expires after it is due", "ttl", "never; or 1h"))
@@ -39,7 +40,7 @@ pub(super) fn section(view: View<'_>, queue: &str) -> Markup {
 }
 
 /// Submits a task and returns the URL of its page.
-pub(super) async fn submit(queue: &Queue, fields: &Parameters) -> Result<String, FieldError> {
+pub(super) async fn submit(queue: &Queue, schemas: &Schemas, fields: &Parameters) -> Result<String, FieldError> {
     let delivery = Delivery {
         delay: optional(fields, "delay", values::seconds)?,
         at: optional(fields, "at", zoned_time_ms)?,
@@ -50,7 +51,8 @@ pub(super) async fn submit(queue: &Queue, fields: &Parameters) -> Result<String,
     if delivery.delay.is_some() && delivery.at.is_some() {
         return Err(FieldError::new("at", "a delay and a time exclude each other"));
     }
-    let submitted = timeout(WRITE_TIMEOUT, queue.submit(delivery.apply(from_fields(queue.topic(), fields)?))).await;
+    let record = from_fields(schemas, queue.topic(), fields).await?;
+    let submitted = timeout(WRITE_TIMEOUT, queue.submit(delivery.apply(record))).await;
     let task =
         submitted.map_err(|_| FieldError::form("the brokers did not answer; the task may still be stored"))??;
     Ok(format!("{}?done=submitted", address(task.id())))
@@ -69,7 +71,7 @@ pub(super) async fn show(view: View<'_>, queue: &Queue, (partition, offset): (u3
     let TaskStatus { status, result } = task.status().await?;
     let selection = RecordSelection { states: RecordState::ALL.into(), ..RecordSelection::record(partition, offset) };
     Ok(html! {
-        h1 { a href={ "/queues/" (queue.name()) } { (queue.name()) } ": task " (task.id()) }
+        h1 { (view.names.queue_link(queue.name())) ": task " (task.id()) }
         (Form::new("cancel", view.refusal).problem())
         section data-live id="task" {
             dl.numbers {
@@ -82,12 +84,12 @@ pub(super) async fn show(view: View<'_>, queue: &Queue, (partition, offset): (u3
                     button { "Cancel the task" }
                 }
             }
-            @if result.is_some() { h2 { "Result" } (content(result.as_deref(), "")) }
+            @if result.is_some() { h2 { "Result" } (whole(result.as_deref(), &Part::Stored)) }
         }
         @if !view.is_refresh {
             h2 { "Record" }
-            @match queue.records(selection).collect(1).await?.first() {
-                Some(listed) => (facts(&listed.record, |_| true)),
+            @match queue.records(selection).collect(1).await?.pop() {
+                Some(listed) => (facts(&view.codec(queue.topic()).read(listed.record).await, |_| true)),
                 None => p.empty { "The record is no longer in the topic." },
             }
         }

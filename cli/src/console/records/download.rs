@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use tidelog_client::{Client, ConsumedRecord};
+use tidelog_client::{Client, Offset};
 use tidelog_proto::text::Timestamp;
 use tidelog_server::transport::http::{Page, StatusCode};
 
-use super::found::Ended;
+use super::found::{Ended, Found};
 use super::reader::{Limits, Reader};
 use super::search::Search;
-use super::write::record;
+use crate::console::content::{Part, Readable, Schemas};
 use crate::console::request::{FieldError, Parameters};
 use crate::console::view::page;
 use crate::records::format::OutputRecord;
@@ -22,18 +22,23 @@ pub(super) const FORMATS: [(&str, &str); 2] = [("jsonl", "JSON"), ("csv", "CSV")
 const LIMITS: Limits = Limits { records: 10_000, bytes: 16 * 1024 * 1024, time: Duration::from_secs(20) };
 
 /// Builds the download for a URL path; `None` if the path is not a download URL.
-pub(crate) async fn download(client: &Client, path: &[String], parameters: &Parameters) -> Option<Page> {
+pub(crate) async fn download(
+    client: &Client,
+    schemas: &Schemas,
+    path: &[String],
+    parameters: &Parameters,
+) -> Option<Page> {
     let parts: Vec<&str> = path.iter().map(String::as_str).collect();
     let (content_type, text) = match parts[..] {
         ["topics", topic, "records.jsonl"] => {
-            ("application/x-ndjson", results(client, topic, parameters, json, incomplete_json).await)
+            ("application/x-ndjson", results(client, schemas, topic, parameters, json, incomplete_json).await)
         }
         ["topics", topic, "records.csv"] => {
-            let rows = results(client, topic, parameters, csv, incomplete_csv).await;
+            let rows = results(client, schemas, topic, parameters, csv, incomplete_csv).await;
             ("text/csv; charset=utf-8", rows.map(|rows| format!("{CSV_HEADINGS}{rows}")))
         }
         ["topics", topic, "records", partition, offset] => {
-            ("application/json", one(client, topic, partition, offset).await)
+            ("application/json", one(client, schemas, topic, partition, offset).await)
         }
         _ => return None,
     };
@@ -46,10 +51,11 @@ pub(crate) async fn download(client: &Client, path: &[String], parameters: &Para
 /// Returns the results of a search, oldest first. If the search is incomplete, the last line says so.
 async fn results(
     client: &Client,
+    schemas: &Schemas,
     topic: &str,
     parameters: &Parameters,
-    line: fn(&ConsumedRecord) -> String,
-    incomplete: fn(u64, u64) -> String,
+    line: fn(&Readable) -> String,
+    incomplete: fn(&Found<String>) -> String,
 ) -> Result<String, FieldError> {
     let topic = client.admin().describe_topic(topic).await.map_err(FieldError::form)?;
     let search = Search::new(parameters);
@@ -58,37 +64,51 @@ async fn results(
         let bytes = line.len();
         (line, bytes)
     };
-    let found = search.run(&Reader::new(client, &topic, search.text), LIMITS, render).await?;
-    let is_whole = found.ended == Ended::Complete && found.missing.is_empty();
-    let end = if is_whole { String::new() } else { incomplete(found.looked_at, found.offsets) };
+    let found = search.run(&Reader::new(client, &topic, schemas), LIMITS, render).await?;
+    let is_decided = found.skipped.count == 0 && (found.outage.is_none() || search.text.is_empty());
+    let is_whole = found.ended == Ended::Complete && found.missing.is_empty() && is_decided;
+    let end = if is_whole { String::new() } else { incomplete(&found) };
     Ok(found.rows().concat() + &end)
 }
 
-async fn one(client: &Client, topic: &str, partition: &str, offset: &str) -> Result<String, FieldError> {
+async fn one(
+    client: &Client,
+    schemas: &Schemas,
+    topic: &str,
+    partition: &str,
+    offset: &str,
+) -> Result<String, FieldError> {
     let topic = client.admin().describe_topic(topic).await.map_err(FieldError::form)?;
-    let reader = Reader::new(client, &topic, "");
+    let reader = Reader::new(client, &topic, schemas);
     let missing = || FieldError::form(format!("there is no record at offset {offset} of partition {partition}"));
     let number = offset.parse().ok().filter(|offset| *offset < i64::MAX.unsigned_abs()).ok_or_else(missing)?;
     let partition = reader.partitions(partition)?.into_iter().next().ok_or_else(missing)?;
-    record(&reader, partition, number).await?.map(|record| json(&record)).ok_or_else(missing)
+    reader.record(partition, Offset::new(number)).await?.map(|record| json(&record)).ok_or_else(missing)
 }
 
-/// Formats a record like `tidelog consume --output json`.
-fn json(record: &ConsumedRecord) -> String {
+/// Formats the stored bytes of a record like `tidelog consume --output json`.
+fn json(readable: &Readable) -> String {
     let mut line = Vec::new();
-    OutputRecord::Json.write(record, &mut line);
+    OutputRecord::Json.write(&readable.record, &mut line);
     String::from_utf8_lossy(&line).into_owned()
 }
 
-fn incomplete_json(looked_at: u64, offsets: u64) -> String {
-    format!("{{\"type\":\"incomplete\",\"looked_at\":{looked_at},\"offsets\":{offsets}}}\n")
+fn incomplete_json(Found { looked_at, offsets, skipped, .. }: &Found<String>) -> String {
+    let unreadable = skipped.count;
+    format!("{{\"type\":\"incomplete\",\"looked_at\":{looked_at},\"offsets\":{offsets},\"unreadable\":{unreadable}}}\n")
 }
 
 const CSV_HEADINGS: &str = "time,partition,offset,key,value,headers,encoding\r\n";
 
 /// Formats a record as a row. Its last cell names the parts that are not written as they are.
-fn csv(record: &ConsumedRecord) -> String {
+fn csv(readable: &Readable) -> String {
+    let record = &readable.record;
     let mut notes = Vec::new();
+    for (name, part) in [("key", &readable.key), ("value", &readable.value)] {
+        if let Part::Decoded(decoded) = part {
+            notes.push(format!("{name}: decoded from {}", decoded.format));
+        }
+    }
     let mut text = |name: &str, bytes: Option<&[u8]>| match bytes.map(|bytes| as_text(bytes).ok_or(bytes)) {
         Some(Ok(text)) => text.to_owned(),
         Some(Err(bytes)) => {
@@ -100,7 +120,8 @@ fn csv(record: &ConsumedRecord) -> String {
             String::new()
         }
     };
-    let (key, value) = (text("key", record.key.as_deref()), text("value", record.value.as_deref()));
+    let key = text("key", readable.key_bytes());
+    let value = text("value", readable.value_bytes());
     let headers = record.headers.iter().map(|header| {
         let name = printable(header.key);
         format!("{name}: {}", text(&format!("header {name}"), header.value))
@@ -112,8 +133,9 @@ fn csv(record: &ConsumedRecord) -> String {
     format!("{time},{partition},{offset},{key},{value},{headers},{notes}\r\n")
 }
 
-fn incomplete_csv(looked_at: u64, offsets: u64) -> String {
-    cell(&format!("incomplete: searched {looked_at} of {offsets} offsets")) + "\r\n"
+fn incomplete_csv(Found { looked_at, offsets, skipped, .. }: &Found<String>) -> String {
+    let unreadable = if skipped.count > 0 { format!("; unreadable values: {}", skipped.count) } else { String::new() };
+    cell(&format!("incomplete: searched {looked_at} of {offsets} offsets{unreadable}")) + "\r\n"
 }
 
 /// Quotes text as a CSV cell. If the text starts like a formula, even after spaces, an apostrophe is prepended so that

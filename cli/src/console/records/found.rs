@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use tidelog_client::Offset;
 
+use crate::console::content::Skipped;
+
 /// Offsets by partition.
 pub(super) type Places = BTreeMap<u32, Offset>;
 
@@ -32,10 +34,13 @@ pub(super) struct Found<R> {
     pub(super) follow: Places,
     /// Partitions that could not be read, with the error.
     pub(super) missing: Vec<String>,
+    pub(super) skipped: Skipped,
+    /// The failure of the schema registry during the search.
+    pub(super) outage: Option<String>,
 }
 
 impl<R> Found<R> {
-    pub(super) const fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self {
             records: BTreeMap::new(),
             ended: Ended::Complete,
@@ -44,6 +49,8 @@ impl<R> Found<R> {
             rest: Places::new(),
             follow: Places::new(),
             missing: Vec::new(),
+            skipped: Skipped::default(),
+            outage: None,
         }
     }
 

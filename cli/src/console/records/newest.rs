@@ -8,13 +8,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tidelog_client::{ConsumedRecord, Offset};
-use tokio::time::{Instant, timeout_at};
+use tidelog_client::Offset;
+use tokio::time::Instant;
 
 use super::found::{Ended, Found, Places};
 use super::reader::{Limits, Ranges, Reader};
+use crate::console::content::{Query, Readable};
 use crate::console::request::FieldError;
-use crate::views::error::RequestError;
 use crate::views::offsets::Place;
 
 /// The factor by which the window of offsets grows if the previous window was read within [`FAST`].
@@ -35,32 +35,23 @@ struct Kept<R> {
 /// Reads backwards until a limit is reached. Searches only below the offsets in `before`.
 pub(super) async fn find<R>(
     reader: &Reader<'_>,
+    query: &Query,
     partitions: &[u32],
     before: &Places,
     limits: Limits,
-    render: impl Fn(&ConsumedRecord) -> (R, usize),
+    render: impl Fn(&Readable) -> (R, usize),
 ) -> Result<Found<R>, FieldError> {
     let deadline = Instant::now() + limits.time;
     let mut found = Found::new();
     // The offset range of each partition that remains to be searched. Its end moves down with each window.
     let mut left = Ranges::new();
-    for number in partitions {
-        let range = async {
-            let (start, end) = (reader.offset(*number, Place::Start), reader.offset(*number, Place::End));
-            Ok::<(Offset, Offset), RequestError>((start.await?, end.await?))
-        };
-        match timeout_at(deadline, range).await {
-            Ok(Ok((start, end))) => {
-                let top = before.get(number).map_or(end, |before| end.min(*before));
-                found.offsets += end.get().saturating_sub(start.get());
-                found.looked_at += end.get().saturating_sub(top.get().max(start.get()));
-                found.follow.insert(*number, end);
-                found.rest.insert(*number, top);
-                left.insert(*number, (start, top));
-            }
-            Ok(Err(error)) => found.missing.push(format!("partition {number}: {error}")),
-            Err(_) => found.ended = Ended::OutOfTime,
-        }
+    for (number, (start, end)) in reader.ranges(partitions, Place::Start, limits, &mut found.missing).await {
+        let top = before.get(&number).map_or(end, |before| end.min(*before));
+        found.offsets += end.get().saturating_sub(start.get());
+        found.looked_at += end.get().saturating_sub(top.get().max(start.get()));
+        found.follow.insert(number, end);
+        found.rest.insert(number, top);
+        left.insert(number, (start, top));
     }
     let mut kept = Kept { records: BTreeMap::new(), count: 0, bytes: 0, limits, floors: Places::new() };
     let mut window = (limits.records * 20 / partitions.len().max(1)).clamp(1, limits.records) as u64;
@@ -72,8 +63,8 @@ pub(super) async fn find<R>(
         let low = |(start, top): &(Offset, Offset)| Offset::new(top.get().saturating_sub(window)).max(*start);
         let ranges: Ranges = left.iter().map(|(number, range)| (*number, (low(range), range.1))).collect();
         let begun = Instant::now();
-        let pass = reader.read(&ranges, deadline, |record| {
-            kept.keep(record, &render);
+        let pass = reader.read(query, &ranges, deadline, |record| {
+            kept.keep(&record, &render);
             true
         });
         let pass = pass.await?;
@@ -89,6 +80,7 @@ pub(super) async fn find<R>(
             }
         }
         found.missing.extend(pass.problems);
+        found.skipped.extend(pass.skipped);
         if pass.is_out_of_time {
             found.ended = Ended::OutOfTime;
             break;
@@ -112,12 +104,13 @@ pub(super) async fn find<R>(
 
 impl<R> Kept<R> {
     /// Adds a record, then drops the oldest records while the count or byte limit is exceeded.
-    fn keep(&mut self, record: &ConsumedRecord, render: impl Fn(&ConsumedRecord) -> (R, usize)) {
+    fn keep(&mut self, readable: &Readable, render: impl Fn(&Readable) -> (R, usize)) {
+        let record = &readable.record;
         let (number, offset) = (record.partition.get(), record.offset.get());
         if self.floors.get(&number).is_some_and(|floor| offset < floor.get()) {
             return;
         }
-        let (row, bytes) = render(record);
+        let (row, bytes) = render(readable);
         self.add(number, offset, (record.timestamp_ms, bytes, row));
     }
 

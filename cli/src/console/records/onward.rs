@@ -1,48 +1,40 @@
 //! Searches forwards from an offset or time, oldest records first.
 
-use tidelog_client::{ConsumedRecord, Offset};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 use super::found::{Ended, Found, Places};
 use super::reader::{Limits, Ranges, Reader};
+use crate::console::content::{Query, Readable};
 use crate::console::request::FieldError;
-use crate::views::error::RequestError;
 use crate::views::offsets::Place;
 
 /// Reads forwards until a limit is reached. A partition listed in `next` starts at that offset; the others start at
 /// `from`.
 pub(super) async fn find<R>(
     reader: &Reader<'_>,
+    query: &Query,
     partitions: &[u32],
     (from, next): (Place, &Places),
     limits: Limits,
-    render: impl Fn(&ConsumedRecord) -> (R, usize),
+    render: impl Fn(&Readable) -> (R, usize),
 ) -> Result<Found<R>, FieldError> {
     let deadline = Instant::now() + limits.time;
     let mut found = Found::new();
     found.rest.clone_from(next);
     let mut ranges = Ranges::new();
-    for number in partitions {
-        let range = async {
-            let from = if let Some(from) = next.get(number) { *from } else { reader.offset(*number, from).await? };
-            Ok::<(Offset, Offset), RequestError>((from, reader.offset(*number, Place::End).await?))
-        };
-        match timeout_at(deadline, range).await {
-            Ok(Ok((from, end))) => {
-                found.rest.insert(*number, from);
-                if from < end {
-                    ranges.insert(*number, (from, end));
-                    found.offsets += end.get() - from.get();
-                }
-            }
-            Ok(Err(error)) => found.missing.push(format!("partition {number}: {error}")),
-            Err(_) => found.ended = Ended::OutOfTime,
+    for (number, (from, end)) in reader.ranges(partitions, from, limits, &mut found.missing).await {
+        let from = next.get(&number).copied().unwrap_or(from);
+        found.rest.insert(number, from);
+        if from < end {
+            ranges.insert(number, (from, end));
+            found.offsets += end.get() - from.get();
         }
     }
     if !ranges.is_empty() {
         let (mut bytes, mut is_full) = (0, false);
-        let pass = reader.read(&ranges, deadline, |record| {
-            let (rendered, rendered_bytes) = render(record);
+        let pass = reader.read(query, &ranges, deadline, |readable| {
+            let record = &readable.record;
+            let (rendered, rendered_bytes) = render(&readable);
             bytes += rendered_bytes;
             let place = (record.partition.get(), record.offset.get());
             found.records.insert(place, (record.timestamp_ms, rendered));
@@ -55,6 +47,7 @@ pub(super) async fn find<R>(
             found.rest.insert(number, pass.reached[&number]);
         }
         found.missing.extend(pass.problems);
+        found.skipped.extend(pass.skipped);
         found.ended = match (is_full && found.looked_at < found.offsets, pass.is_out_of_time) {
             (true, _) => Ended::Full,
             (_, true) => Ended::OutOfTime,

@@ -3,24 +3,30 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tidelog_client::{
-    Client, ConsumedRecord, ConsumerConfigError, DecodeLimits, IsolationLevel, Offset, OutOfRange, Position,
-    TopicDescription,
-};
-use tokio::time::{Instant, timeout_at};
+use futures_util::{StreamExt as _, stream};
+use tidelog_client::{Client, DecodeLimits, IsolationLevel, Offset, OutOfRange, Position, TopicDescription};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::found::Places;
-use super::search::is_plain;
-use super::text_search::TextSearch;
+use crate::console::content::{Codec, Query, Readable, Schemas, Sieve, Skipped};
 use crate::console::request::FieldError;
 use crate::views::error::RequestError;
 use crate::views::offsets::Place;
-use crate::views::partitions::{chosen, offset_at};
+use crate::views::partitions::{chosen, offsets_at};
 
 /// Size limits for the consumer's buffer and for a decompressed batch. Both are small, because the console runs inside
 /// the broker and shares its memory.
 const BUFFER_BYTES: u32 = 1024 * 1024;
 const BATCH_BYTES_MAX: u32 = 16 * 1024 * 1024;
+
+/// The time limit for reading a single record.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How long the lookup of all offsets may take before each partition is also asked on its own.
+const LOOKUP_PATIENCE: Duration = Duration::from_millis(500);
+
+/// The maximum number of partitions that are asked on their own at once.
+const LOOKUPS_MAX: usize = 64;
 
 /// The limits of a search.
 #[derive(Clone, Copy, Debug)]
@@ -42,22 +48,20 @@ pub(super) struct Pass {
     pub(super) whole: Vec<u32>,
     pub(super) is_out_of_time: bool,
     pub(super) problems: Vec<String>,
+    pub(super) skipped: Skipped,
 }
 
-/// Reads the records of a topic that match a filter, or contain a plain text.
+/// Reads and decodes the records of a topic.
 #[derive(Debug)]
 pub(super) struct Reader<'a> {
     client: &'a Client,
     topic: &'a TopicDescription,
-    filter: &'a str,
-    text: &'a str,
+    pub(super) codec: Codec<'a>,
 }
 
 impl<'a> Reader<'a> {
-    /// Creates a reader. `search` is the input of the search box.
-    pub(super) fn new(client: &'a Client, topic: &'a TopicDescription, search: &'a str) -> Self {
-        let (filter, text) = if is_plain(search) { ("", search) } else { (search, "") };
-        Self { client, topic, filter, text }
+    pub(super) fn new(client: &'a Client, topic: &'a TopicDescription, schemas: &'a Schemas) -> Self {
+        Self { client, topic, codec: Codec::new(schemas, topic.name.as_str()) }
     }
 
     /// Returns the partition whose number is in `asked`, or all partitions if `asked` is empty.
@@ -69,40 +73,93 @@ impl<'a> Reader<'a> {
         chosen(self.topic, &asked).map_err(|error| FieldError::new("partition", error))
     }
 
-    /// Resolves a position, such as the start or a time, to an offset of a partition.
-    pub(super) async fn offset(&self, partition: u32, place: Place) -> Result<Offset, RequestError> {
-        let admin = self.client.admin();
-        let isolation = IsolationLevel::ReadCommitted;
-        offset_at(&admin, (self.topic.name.as_str(), partition), place, isolation).await
+    /// Returns the offsets from `from` to the end of each partition. A partition that does not answer is reported in
+    /// `missing`, and leaves a third of the time for reading the others.
+    pub(super) async fn ranges(
+        &self,
+        partitions: &[u32],
+        from: Place,
+        limits: Limits,
+        missing: &mut Vec<String>,
+    ) -> Ranges {
+        let deadline = Instant::now() + limits.time * 2 / 3;
+        let separately = async {
+            sleep(LOOKUP_PATIENCE).await;
+            let look_up = |number| async move { timeout_at(deadline, self.look_up(&[number], from)).await };
+            stream::iter(partitions.to_vec()).map(look_up).buffered(LOOKUPS_MAX).collect::<Vec<_>>().await
+        };
+        let answers = tokio::select! {
+            Ok(ranges) = self.look_up(partitions, from) => return ranges,
+            answers = separately => answers,
+        };
+        let mut ranges = Ranges::new();
+        for (number, answer) in partitions.iter().zip(answers) {
+            match answer {
+                Ok(Ok(range)) => ranges.extend(range),
+                Ok(Err(error)) => missing.push(format!("partition {number}: {error}")),
+                Err(_) => missing.push(format!("partition {number}: no leader has answered in time")),
+            }
+        }
+        ranges
     }
 
-    /// Reads each range to its end. Stops early at the deadline, or if `take` returns false.
+    async fn look_up(&self, partitions: &[u32], from: Place) -> Result<Ranges, RequestError> {
+        let admin = self.client.admin();
+        let at = |place| offsets_at(&admin, self.topic.name.as_str(), partitions, place, IsolationLevel::ReadCommitted);
+        let starts = at(from).await?;
+        let ends = at(Place::End).await?;
+        Ok(partitions.iter().copied().zip(starts.into_iter().zip(ends)).collect())
+    }
+
+    /// Reads a single record; `None` if there is none at this offset.
+    pub(super) async fn record(&self, partition: u32, offset: Offset) -> Result<Option<Readable>, FieldError> {
+        let stored = self.look_up(&[partition], Place::Start).await.map_err(FieldError::form)?;
+        if !stored.values().any(|(start, end)| (*start..*end).contains(&offset)) {
+            return Ok(None);
+        }
+        let mut found = None;
+        let ranges = Ranges::from([(partition, (offset, Offset::new(offset.get() + 1)))]);
+        let take = |readable: Readable| {
+            found = Some(readable).filter(|readable| readable.record.offset == offset);
+            false
+        };
+        self.read(&Query::All, &ranges, Instant::now() + RECORD_TIMEOUT, take).await?;
+        Ok(found)
+    }
+
+    /// Passes the matches in each range to `take`. Stops early at the deadline, or if `take` returns false.
     pub(super) async fn read(
         &self,
+        query: &Query,
         ranges: &Ranges,
         deadline: Instant,
-        mut take: impl FnMut(&ConsumedRecord) -> bool,
+        mut take: impl FnMut(Readable) -> bool,
     ) -> Result<Pass, FieldError> {
         let limits = DecodeLimits { decompressed_bytes_max: BATCH_BYTES_MAX, ..DecodeLimits::DEFAULT };
         let mut builder = self.client.consumer().out_of_range(OutOfRange::Earliest).decode_limits(limits);
         builder = builder.isolation_level(IsolationLevel::ReadCommitted).buffer_bytes(BUFFER_BYTES);
-        if !self.filter.is_empty() {
-            builder = builder.filter(self.filter);
+        if let Some(filter) = query.for_brokers(&self.codec) {
+            builder = builder.filter(filter);
         }
         let topic = self.topic.name.as_str();
         for (partition, (from, end)) in ranges {
             builder = builder.assign_until(topic, *partition, Position::Offset(*from), *end);
         }
-        let mut consumer = builder.build().await.map_err(|error| match error {
-            ConsumerConfigError::Filter(error) => FieldError::new("filter", error),
-            error => FieldError::form(error),
-        })?;
+        let mut consumer = builder.build().await.map_err(FieldError::form)?;
         let (mut pass, mut is_ended, mut stopped) = (Pass::default(), false, Vec::new());
-        let mut search = TextSearch::new(self.text);
+        let mut sieve = Sieve::new(query, &self.codec);
         loop {
-            match timeout_at(deadline, search.next(&mut consumer)).await {
-                Ok(Some(Ok(record))) if take(&record) => {}
-                Ok(Some(Ok(_))) => break,
+            match timeout_at(deadline, consumer.next()).await {
+                Ok(Some(Ok(record))) => {
+                    // The position is past this record, so the deadline must not interrupt its decoding.
+                    if sieve.pass(record).await.is_some_and(|readable| !take(readable)) {
+                        break;
+                    }
+                    if Instant::now() >= deadline {
+                        pass.is_out_of_time = true;
+                        break;
+                    }
+                }
                 Ok(Some(Err(error))) => {
                     stopped.extend(error.partition().map(|(_, partition)| partition.get()));
                     pass.problems.push(error.to_string());
@@ -129,6 +186,6 @@ impl<'a> Reader<'a> {
             pass.reached.insert(*partition, if is_whole { *end } else { position.clamp(*from, *end) });
         }
         drop(consumer.close().await);
-        Ok(pass)
+        Ok(Pass { skipped: sieve.skipped, ..pass })
     }
 }

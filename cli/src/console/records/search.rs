@@ -1,12 +1,13 @@
 //! A search, as described by the URL parameters of a page, and its results.
 
-use tidelog_client::{ConsumedRecord, Filter};
-use tidelog_proto::queue::{DLQ_CAUSE, DLQ_REASON};
+use tidelog_proto::text::Clock;
 
 use super::found::{Found, places};
 use super::reader::{Limits, Reader};
 use super::{newest, onward};
+use crate::console::content::{Query, Readable};
 use crate::console::request::{FieldError, Parameters, encoded, field};
+use crate::records::clock::now_ms;
 use crate::views::offsets::OffsetsError;
 
 /// The parameters of a search.
@@ -49,7 +50,7 @@ impl<'a> Search<'a> {
         &self,
         reader: &Reader<'_>,
         limits: Limits,
-        render: impl Fn(&ConsumedRecord) -> (R, usize),
+        render: impl Fn(&Readable) -> (R, usize),
     ) -> Result<Found<R>, FieldError> {
         let read = |name, text| {
             let message = || format!("{name}={text:?} is not a list of offsets such as 0:12,1:34");
@@ -57,13 +58,17 @@ impl<'a> Search<'a> {
         };
         let (next, before) = (read("next", self.next)?, read("before", self.before)?);
         let partitions = reader.partitions(self.partition)?;
-        if self.is_newest_first() {
-            return newest::find(reader, &partitions, &before, limits, render).await;
-        }
-        // If `from` is empty, `next` has an offset for every partition, so the fallback "end" is only a placeholder.
-        let from = if self.from.is_empty() { "end" } else { self.from };
-        let from = from.parse().map_err(|error: OffsetsError| FieldError::new("from", error))?;
-        onward::find(reader, &partitions, (from, &next), limits, render).await
+        let query = Query::parse(self.text, &Clock::utc(now_ms()))?;
+        let mut found = if self.is_newest_first() {
+            newest::find(reader, &query, &partitions, &before, limits, render).await?
+        } else {
+            // If `from` is empty, `next` has an offset for every partition, so the fallback "end" is a placeholder.
+            let from = if self.from.is_empty() { "end" } else { self.from };
+            let from = from.parse().map_err(|error: OffsetsError| FieldError::new("from", error))?;
+            onward::find(reader, &query, &partitions, (from, &next), limits, render).await?
+        };
+        found.outage = reader.codec.outage().map(str::to_owned);
+        Ok(found)
     }
 
     /// Returns the URL of this search, with the parameters in `more` added.
@@ -95,56 +100,10 @@ impl<'a> Search<'a> {
     }
 }
 
-/// Checks whether the input of a search box is plain text rather than a filter.
-pub(crate) fn is_plain(text: &str) -> bool {
-    !text.is_empty()
-        && !text.contains(['=', '<', '>', '~', '&', '|', '!', '(', '"', '['])
-        && text.parse::<Filter>().is_err()
-}
-
-/// Converts the input of a queue's search box to a filter, which brokers evaluate. Plain text matches keys, values and
-/// the failures of dead letters, ignoring case.
-pub(crate) fn expression(text: &str) -> String {
-    if !is_plain(text) {
-        return text.to_owned();
-    }
-    let escape = |character: char| {
-        // Brokers have no tables for `(?i)`, so the pattern lists both cases.
-        let cases = [character.to_lowercase().to_string(), character.to_uppercase().to_string(), character.to_string()];
-        let mut cases: Vec<String> = cases.into_iter().filter(|case| case.chars().count() == 1).collect();
-        cases.sort();
-        cases.dedup();
-        match character {
-            _ if cases.len() > 1 => format!("[{}]", cases.concat()),
-            _ if !character.is_ascii_punctuation() => character.to_string(),
-            // A backslash is escaped twice: once for the pattern, and again for the string literal around the pattern.
-            '\\' => "\\\\\\\\".to_owned(),
-            _ => format!("\\{character}"),
-        }
-    };
-    let pattern: String = text.chars().map(escape).collect();
-    let fields = ["value".to_owned(), "key".to_owned(), format!("header.{DLQ_CAUSE}"), format!("header.{DLQ_REASON}")];
-    fields.map(|field| format!("{field} ~ \"{pattern}\"")).join(" || ")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::console::request::parameters;
-
-    #[test]
-    fn plain_text_becomes_a_filter_and_filters_stay_unchanged() {
-        let filter = |text: &str| {
-            let filter = expression(text);
-            assert!(filter.is_empty() || filter.parse::<Filter>().is_ok(), "{filter}");
-            filter
-        };
-        assert!(filter("Zü – 7-").starts_with(r#"value ~ "[Zz][Üü] – 7\-" || key ~ "#));
-        assert!(filter("1\\2.ß").ends_with(r#"header.tidelog-dlq-reason ~ "1\\\\2\.ß""#));
-        for text in ["", "key", "header.region == \"eu\""] {
-            assert_eq!(filter(text), text);
-        }
-    }
 
     #[test]
     fn addresses_of_further_pages_keep_the_search() {

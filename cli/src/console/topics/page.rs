@@ -45,7 +45,7 @@ pub(crate) async fn show(view: View<'_>, topic: &str) -> Shown {
     let may = |operation| may_change && view.may(operation, Resource::Topic(described.name.as_str()));
     Ok(html! {
         @if !view.is_refresh {
-            h1 { (described.name) }
+            (view.names.heading(topic))
             nav.sections aria-label="On this page" {
                 a href="#records" { "Records" }
                 a href="#partitions" { "Partitions" }

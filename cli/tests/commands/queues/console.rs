@@ -134,3 +134,18 @@ fn the_console_changes_only_the_dead_letters_of_its_dry_run() {
     assert_eq!(keys(), "f");
     assert_eq!(broker.take("emails", 3), ["429", "500", "fixed"]);
 }
+
+#[test]
+fn a_drop_takes_exactly_the_dead_letters_that_a_search_of_decoded_text_lists() {
+    let broker = Broker::with_queue("console_changes=true", "");
+    let values = ["Müller", "other", "Müller", r"M\u00fcller", "other", "MÜLLER", "other", r"M\u00fcller"];
+    broker
+        .add_dead_letters(&('a'..).zip(values).map(|(key, name)| format!("{key}:[\"{name}\"]\n")).collect::<String>());
+    // Every dead letter has the name of its queue in a header that the page does not show.
+    page(&broker, "/queues/emails/dlq?dry_run=drop&filter=emails", "0 dead letters would be dropped");
+    let listed = page(&broker, "/queues/emails/dlq?dry_run=drop&filter=m%C3%BCller", "5 dead letters would be");
+    assert_eq!(listed.matches("data-label=\"Value\"").count(), 5);
+    let fields = "filter=m%C3%BCller&ends=7&confirmation=emails";
+    send(&broker, "/queues/emails/dlq/drop", fields, "4 dead letters are dropped");
+    assert_eq!(broker.done("queue dlq emails -f %k"), "begh");
+}

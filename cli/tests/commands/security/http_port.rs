@@ -9,7 +9,8 @@ use super::{PASSWORD, secured, token};
 use crate::broker::Broker;
 use crate::http::{ask, post, text};
 
-const PAGES: &str = "/ /brokers /alerts /topics /groups /groups/payroll /queues/payslips /queues/payslips/dlq /users";
+const PAGES: &str = "/ /brokers /alerts /topics /groups /groups/payroll /queues/payslips /queues/payslips/dlq \
+                     /users /schedules /routes /amqp /connections";
 
 /// The paths that show a record.
 const RECORDS: &str = "/topics/salaries /topics/salaries/records.jsonl /topics/salaries/records.csv \
@@ -35,6 +36,7 @@ fn each_path_serves_what_the_rules_of_its_caller_allow() {
     admin.done("produce salaries --value confidential");
     admin.done("consume salaries -g payroll -o start -n 1");
     admin.done("queue create payslips --topic salaries --start earliest");
+    admin.done("queue schedule create payslips yearly @yearly -v confidential");
     let [nothing, monitor, root] = ["nothing", "monitor --role monitor", "root --role admin"];
     let [nothing, monitor, root] = [nothing, monitor, root].map(|user| bearer(&token(&admin, user)));
     let (anonymous, invalid, stale) = ("accept: */*", bearer("tidelog_invalid"), "cookie: tidelog-local=tidelog_s_x");
@@ -58,6 +60,9 @@ fn each_path_serves_what_the_rules_of_its_caller_allow() {
     for path in RECORDS.split(' ') {
         assert!(get(&broker, path, &root).1.contains("confidential"), "{path}");
     }
+    assert_eq!(status("/connections", &nothing), 403);
+    let names_users = |header: &str| get(&broker, "/connections", header).1.contains("<td>root</td>");
+    assert!(names_users(&root) && !names_users(&monitor));
 
     for (event, principal, call) in [("unauthenticated", "(anonymous)", "/metrics"), ("refused", "nothing", "/metrics")]
     {

@@ -133,6 +133,12 @@ document.addEventListener("click", async (event) => {
   setTimeout(() => { link.textContent = "Copy"; }, 2000);
 });
 
+// A click on any cell of a record opens or closes it, unless the click follows a link or selects text.
+document.addEventListener("click", (event) => {
+  const record = event.target.closest?.("tr")?.querySelector("details.record");
+  if (record && !event.target.closest("a, details") && getSelection().isCollapsed) record.open = !record.open;
+});
+
 // Adds new records to the page while the "Follow" button is switched on.
 const follow = document.getElementById("follow");
 if (follow) {
@@ -157,6 +163,13 @@ if (follow) {
       // The hints about searched offsets and the next page are out of date now.
       for (const hint of shown.querySelectorAll(":scope > .hint")) hint.remove();
       if (!isNewestFirst) shown.querySelector(".scroll").scrollTo(0, 1e9);
+    }
+    const skipped = found?.querySelector(".skipped");
+    if (skipped) {
+      shown.querySelector(".skipped.latest")?.remove();
+      skipped.classList.add("latest");
+      skipped.prepend(`New at ${new Date().toTimeString().slice(0, 8)}: `);
+      shown.prepend(skipped);
     }
     if (found) shown.dataset.next = found.dataset.next;
     setTimeout(look, found && "more" in found.dataset ? 0 : 1000, mine);

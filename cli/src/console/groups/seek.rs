@@ -3,11 +3,11 @@
 use maud::{Markup, html};
 use tidelog_client::{Admin, Client, GroupMember, Offset};
 
-use super::components::form::{Field, Form, Refusal, read_only};
-use super::components::number::known;
-use super::components::table::{Column, numbers, table, text};
-use super::request::{FieldError, Parameters, encoded, field, optional};
-use super::view::View;
+use crate::console::components::form::{Field, Form, Refusal, read_only};
+use crate::console::components::number::known;
+use crate::console::components::table::{Column, numbers, table, text};
+use crate::console::request::{FieldError, Parameters, encoded, field, optional};
+use crate::console::view::View;
 use crate::views::error::RequestError;
 use crate::views::groups::{self, Offsets};
 use crate::views::offsets::OffsetsError;
@@ -112,7 +112,7 @@ fn shown(view: View<'_>, group: &str, members: &[GroupMember], before: &Offsets,
 }
 
 /// Commits the previewed offsets for a group, and returns the URL of the group's page.
-pub(super) async fn set(client: &Client, group: &str, fields: &Parameters) -> Result<String, FieldError> {
+pub(crate) async fn set(client: &Client, group: &str, fields: &Parameters) -> Result<String, FieldError> {
     let target = |(name, offset): (&String, &String)| {
         let (topic, partition) = name.rsplit_once('/')?;
         let offset = Offset::new(offset.parse().ok()?);
