@@ -148,7 +148,7 @@ try {
   await follow("orders");
   await says("Set by");
   await expect("the title names the topic", `document.title.startsWith("orders · Topics")`);
-  await expect("each record has one line", `[...document.querySelectorAll("#found tbody tr")].every((row) => row.offsetHeight < 40)`);
+  await expect("each record has one line", `document.querySelector("#found tbody tr") && [...document.querySelectorAll("#found tbody tr")].every((row) => row.offsetHeight < 40)`);
   await run(`document.querySelector("#found tbody td").click()`);
   await says("Write again");
   await shoot("topic");
@@ -194,7 +194,7 @@ try {
   await expect("new records appear without a reload", `${rows} > ${before} + 200`);
   await expect("the newest ones are first", `${newest} > ${JSON.stringify(time)}`);
   await shoot("follow");
-  await expect("long values have one line too", `[...document.querySelectorAll("#found tbody tr")].every((row) => row.offsetHeight < 40)`);
+  await expect("long values have one line too", `document.querySelector("#found tbody tr") && [...document.querySelectorAll("#found tbody tr")].every((row) => row.offsetHeight < 40)`);
   await press("Follow");
   await submit("#records form", { from: "start" });
   await expect("a page from the start is full", `location.search.includes("from=start") && document.body.innerText.includes("Next") && ${rows} === 100`);

@@ -113,8 +113,9 @@ fn records(topic: &TopicDescription, mut found: Found<Vec<Markup>>, search: Sear
         rows.reverse();
     }
     let more = if is_newest_first { search.older(&rest) } else { search.next(&rest) };
-    let is_all = ended == Ended::Complete && is_newest_first;
-    let when_empty = if ended == Ended::Complete { "There are none." } else { "There are none so far." };
+    let is_whole = ended == Ended::Complete && missing.is_empty();
+    let is_all = is_whole && is_newest_first;
+    let when_empty = if is_whole { "There are none." } else { "There are none so far." };
     html! {
         div id="found" data-next=(follow) data-order=(if is_newest_first { "newest" } else { "oldest" })
             data-more[ended == Ended::Full] {
