@@ -82,6 +82,14 @@ impl<'a> User<'a> {
         Self { home, brokers: BTreeMap::new(), replaced, failures: Vec::new() }
     }
 
+    /// Returns a user whose commands connect to `broker`, also where a document names the default address.
+    fn connected_to(broker: &'a Broker) -> Self {
+        let mut user = Self::new(broker.dir.path(), vec![("127.0.0.1:7420".to_owned(), broker.address.clone())]);
+        user.follow(&format!("tidelog context add manual {} && tidelog context use manual", broker.address));
+        assert!(user.failures.is_empty(), "{:?}", user.failures);
+        user
+    }
+
     #[track_caller]
     fn finish(self) {
         assert!(self.failures.is_empty(), "{}", self.failures.join("\n\n"));
@@ -208,10 +216,9 @@ fn every_command_of_the_readme_works() {
 #[test]
 fn every_command_of_the_queue_manual_works() {
     let broker = Broker::start();
-    let mut user = User::new(broker.dir.path(), Vec::new());
-    user.follow(&format!("tidelog context add manual {} && tidelog context use manual", broker.address));
+    let mut user = User::connected_to(&broker);
     let commands = commands("docs/QUEUES.md");
-    assert!(commands.len() > 3 && user.failures.is_empty(), "{commands:?} {:?}", user.failures);
+    assert!(commands.len() > 3, "{commands:?}");
     commands.iter().for_each(|command| user.follow(command));
     user.finish();
 }
@@ -219,10 +226,19 @@ fn every_command_of_the_queue_manual_works() {
 #[test]
 fn the_manual_of_transactions_prints_what_it_shows() {
     let broker = Broker::start();
-    let mut user = User::new(broker.dir.path(), Vec::new());
-    user.follow(&format!("tidelog context add manual {} && tidelog context use manual", broker.address));
-    assert!(user.failures.is_empty(), "{:?}", user.failures);
-    tutorial::follow(&user, "docs/TRANSACTIONS.md");
+    tutorial::follow(&User::connected_to(&broker), "docs/TRANSACTIONS.md");
+}
+
+#[test]
+fn the_guide_to_the_command_line_prints_what_it_shows() {
+    let broker = Broker::start();
+    tutorial::follow(&User::connected_to(&broker), "docs/COMMANDS.md");
+}
+
+#[test]
+fn the_guide_for_users_of_redis_prints_what_it_shows() {
+    let broker = Broker::start();
+    tutorial::follow(&User::connected_to(&broker), "docs/REDIS.md");
 }
 
 #[test]

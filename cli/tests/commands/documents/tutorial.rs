@@ -9,7 +9,7 @@ use crate::dev_cluster::DevCluster;
 use crate::shell::Run;
 
 /// Commands that show a state which follows shortly after the previous step. A reader is slower than this test.
-const REPEATED: [&str; 3] = [" describe ", " list", "cluster health |"];
+const REPEATED: [&str; 4] = [" describe ", " list", "queue records ", "cluster health |"];
 
 /// Returns each command of the console blocks, with the lines of its output.
 fn steps(text: &str) -> Vec<(String, Vec<&str>)> {
@@ -47,7 +47,7 @@ pub(super) fn follow(user: &User<'_>, path: &str) {
     let steps = steps(&text);
     assert!(steps.len() > 5, "{steps:?}");
     for (command, shown) in steps {
-        let line = format!("exec 2>&1; {}", command.replacen("tidelog ", "timeout 120 tidelog ", 1));
+        let line = format!("exec 2>&1; {}", user.replaced(&command).replacen("tidelog ", "timeout 120 tidelog ", 1));
         let patience = if REPEATED.iter().any(|part| command.contains(part)) { PATIENCE } else { Duration::ZERO };
         let mut printed = String::new();
         let as_shown = within(patience, || {
