@@ -253,7 +253,9 @@ fn every_procedure_of_the_operations_manual_works() {
     // This consumer group must still work after all procedures in the manual have run.
     let consume = "tidelog consume orders --group billing -o start -n 1";
     for command in &commands {
-        if command.starts_with("tidelog bench produce") {
+        if command.starts_with("tidelog backup") {
+            // The manual later deletes the records of partition 0.
+            user.follow("tidelog produce orders -p 1 -v before -v after");
             user.follow(consume);
         }
         user.follow(command);
