@@ -236,6 +236,12 @@ fn the_guide_to_the_command_line_prints_what_it_shows() {
 }
 
 #[test]
+fn the_manual_of_apply_prints_what_it_shows() {
+    let broker = Broker::start();
+    tutorial::follow(&User::connected_to(&broker), "docs/APPLY.md");
+}
+
+#[test]
 fn the_guide_for_users_of_redis_prints_what_it_shows() {
     let broker = Broker::start();
     tutorial::follow(&User::connected_to(&broker), "docs/REDIS.md");
