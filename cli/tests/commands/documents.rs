@@ -230,6 +230,12 @@ fn the_manual_of_transactions_prints_what_it_shows() {
 }
 
 #[test]
+fn the_manual_of_filters_prints_what_it_shows() {
+    let cluster = DevCluster::up(3);
+    tutorial::follow(&User::new(cluster.home.path(), Vec::new()), "docs/FILTERS.md");
+}
+
+#[test]
 fn the_guide_to_the_command_line_prints_what_it_shows() {
     let broker = Broker::start();
     tutorial::follow(&User::connected_to(&broker), "docs/COMMANDS.md");
