@@ -24,7 +24,8 @@ const ENDLESS: [&str; 5] =
 const ENDS: [&str; 6] = [":end", ":yesterday", " -n ", "--rounds", "--last", "--duration 2"];
 
 /// Setup for examples in help texts. Each pair has the prefix of an example, and a command to run before that example.
-const BEFORE: [(&str, &str); 24] = [
+const BEFORE: [(&str, &str); 25] = [
+    ("tidelog amqp import", r#"echo '{"queues":[{"vhost":"/","name":"invoices"}]}' > definitions.json"#),
     ("tidelog backup", "tidelog consume orders --group billing -o start -n 1"),
     ("tidelog topic create", "tidelog topic delete orders"),
     ("tidelog topic delete-records", "tidelog topic create orders -p 12 -r 3; seq 2000 | tidelog produce orders -p 0"),
@@ -65,8 +66,9 @@ const BEFORE: [(&str, &str); 24] = [
     ("tidelog dev up", "tidelog dev purge --yes"),
 ];
 
-/// These commands are allowed to fail here, because they work only after brokers are lost for good.
-const MAY_BE_REFUSED: [&str; 2] = ["tidelog cluster recover", "tidelog transaction end"];
+/// These commands are allowed to fail here, because they need brokers that are lost for good, or an open connection.
+const MAY_BE_REFUSED: [&str; 3] =
+    ["tidelog cluster recover", "tidelog transaction end", "tidelog amqp connection close"];
 
 /// A simulated user: a home directory, and the brokers started from it.
 struct User<'a> {
