@@ -69,6 +69,7 @@ fn avro_types_have_one_json_form() {
         (r#"["null", "string"]"#, r#""a""#, &b"\x02\x02a"[..]),
         (r#"["int", "bytes", "string"]"#, r#""1234""#, b"\x04\x081234"),
         (r#""long""#, "-9223372036854775808", b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01"),
+        (r#"["int", "float"]"#, "2.0", b"\x02\0\0\0\x40"),
         (r#""float""#, "0.1", b"\xcd\xcc\xcc\x3d"),
         (r#""float""#, r#""NaN""#, b"\0\0\xc0\x7f"),
         (r#""bytes""#, r#""/w==""#, b"\x02\xff"),
@@ -90,6 +91,7 @@ fn avro_types_have_one_json_form() {
         assert_eq!(codec.decode(bytes).unwrap(), json);
         assert_eq!(codec.encode(json).unwrap(), bytes, "{json}");
     }
+    assert_eq!(Codec::of(r#""long""#).unwrap().round_trip("7.0"), "7");
     assert_eq!(Codec::of(DECIMAL).unwrap().round_trip("12345678901234567890.1"), r#""12345678901234567890.10""#);
 }
 

@@ -113,7 +113,7 @@ impl<'a> Conversion<'a> {
             }
         }
         let members = members(json).unwrap_or_default();
-        if let Some(Fit { index, value, .. }) = best(fits, members.len())? {
+        if let Some(Fit { index, value, .. }) = best(fits, json, members.len())? {
             return Ok(Value::Union(index, Box::new(value)));
         }
         if let Some((name, member)) = members.first_key_value().filter(|_| members.len() == 1)
@@ -132,6 +132,8 @@ impl<'a> Conversion<'a> {
         let text: Option<String> = json.starts_with('"').then(|| serde_json::from_str(json).ok()).flatten();
         // Numbers and booleans may be in quotes, as those of a CSV row are.
         let word = text.as_deref().unwrap_or(json);
+        // Data frames write whole numbers as 7.0. In a union, such a number prefers a double.
+        let whole = word.strip_suffix(".0").unwrap_or(word);
         let is_special = matches!(word, "NaN" | "Infinity" | "-Infinity");
         let bytes = || -> Option<Vec<u8>> {
             let text = text.as_ref()?;
@@ -144,8 +146,8 @@ impl<'a> Conversion<'a> {
         match schema {
             Schema::Null => (json == "null").then_some(Value::Null),
             Schema::Boolean => word.parse().ok().map(Value::Boolean),
-            Schema::Int => word.parse().ok().map(Value::Int),
-            Schema::Long => word.parse().ok().map(Value::Long),
+            Schema::Int => whole.parse().ok().map(Value::Int),
+            Schema::Long => whole.parse().ok().map(Value::Long),
             Schema::Float => word.parse().ok().filter(|it: &f32| it.is_finite() || is_special).map(Value::Float),
             Schema::Double => word.parse().ok().filter(|it: &f64| it.is_finite() || is_special).map(Value::Double),
             Schema::String => text.map(Value::String),
@@ -175,13 +177,14 @@ impl<'a> Conversion<'a> {
 }
 
 /// Returns the branch that changes a value least. Fails if two records fit equally: they are different events.
-fn best(mut fits: Vec<Fit<'_>>, member_count: usize) -> Result<Option<Fit<'_>>, EncodeError> {
+fn best<'a>(mut fits: Vec<Fit<'a>>, json: &str, member_count: usize) -> Result<Option<Fit<'a>>, EncodeError> {
     let rank = |fit: &Fit<'_>| match fit.schema {
         Schema::Record(record) if record.fields.len() == member_count => 0,
         Schema::Enum(_) => 0,
         Schema::String | Schema::Map(_) => 1,
         Schema::Double => 3,
         Schema::Float => 4,
+        Schema::Int | Schema::Long if json.contains('.') => 5,
         _ => 2,
     };
     fits.sort_by_key(rank);
