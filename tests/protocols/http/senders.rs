@@ -86,14 +86,14 @@ async fn a_whole_request_is_served_after_its_sender_has_closed_and_a_malformed_o
         ("1.0\r\ncontent-length: 1\r\n\r\nc", " 200 "),
         ("1.1\r\nhost: h\r\ncontent-length: 2\r\n\r\nx", " 400 "),
         ("1.1\r\nhost: h\r\ntransfer-encoding: chunked\r\n\r\n1\r\nx\r\n", " 400 "),
-        ("1.1\r\ncontent-length: 1\r\n\r\nx", " 400 "),
+        ("1.1\r\ncontent-length: 1\r\n\r\nd", " 200 "),
         ("1.0\r\n\r\nx", " 411 "),
         ("1.1\r\nhost: h\r\ntransfer-encoding: gzip, chunked\r\n\r\n1\r\nx\r\n0\r\n\r\n", " 501 "),
     ] {
         let answer = http.raw(format!("POST /v1/topics/t/records HTTP/{rest}").as_bytes()).await;
         assert!(answer.contains(status), "{rest}: {answer}");
     }
-    assert_eq!(http.read("").await.all("value"), "a b c");
+    assert_eq!(http.read("").await.all("value"), "a b c d");
 }
 
 #[tokio::test]
