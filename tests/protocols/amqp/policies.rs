@@ -7,7 +7,7 @@ use tidelog_raft::metadata::ClusterVersion;
 
 use super::client::*;
 use super::cluster::Cluster;
-use crate::users::until;
+use crate::users::{Users as _, until};
 
 const POLICY: &str = "policies/%2F/p";
 
@@ -74,6 +74,24 @@ async fn a_policy_outlasts_a_restart_and_leaves_nothing_behind() {
     assert!(cluster.state().queues().all(|queue| queue.configs.policy().length_max.is_none()));
     client.run(&[delete("w")]).await;
     assert!(cluster.state().topics().all(|topic| !topic.name.as_str().starts_with('w')));
+}
+
+#[tokio::test]
+async fn a_policy_does_not_borrow_the_rights_of_an_owner() {
+    let cluster = Cluster::secured(1).await;
+    cluster.create_native("native", "t").await;
+    let mut admin = cluster.client(1).await;
+    admin.run(&[queue("w1", "", &[]), queue("w2", "exclusive", &[])]).await;
+    cluster.brokers.allow("all vhost:/").await;
+    let definition = json!({ "dead-letter-exchange": "", "dead-letter-routing-key": "native" });
+    let policy = json!({ "pattern": "^w", "definition": definition });
+    assert_eq!(cluster.manage(&cluster.ana, "PUT", POLICY, policy).await.0, 201);
+    for name in ["w1", "w2"] {
+        reject(&mut admin, name, "m").await;
+        let findings = || tidelog_amqp::findings(cluster.broker(1).node());
+        until("the letter is barred", async || findings().iter().any(|it| it.group.as_deref() == Some(name))).await;
+    }
+    assert_eq!(admin.count("native").await, Ok(0));
 }
 
 #[tokio::test]

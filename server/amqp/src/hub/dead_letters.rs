@@ -341,6 +341,14 @@ impl Hub {
         }
         let check =
             |refusal: Option<String>| refusal.map_or(Ok(()), |reason| Err(Code::AccessRefused.because(&reason)));
+        // The author of a policy has shown rights only in the virtual host, and must not borrow those of the owner.
+        let is_confined = self.metadata().security().mode == AccessMode::Login
+            && (options.next_exchange != queue.own_options.next_exchange
+                || options.dead_letter_key != queue.own_options.dead_letter_key);
+        let barred = |topic: &TopicName, virtual_host: Option<&str>| match virtual_host {
+            None if is_confined => Some(format!("a policy reaches topic:{topic} only through a named exchange")),
+            _ => barred(topic, virtual_host),
+        };
         let may_claim = |target: &Declared| check(barred(target.topic(), None));
         let mut targets = match self.route(&queue.virtual_host, &mut message, &may_claim).await {
             Err(fault) if fault.code == Code::NotFound => {
