@@ -112,6 +112,25 @@ async fn a_policy_takes_no_topic_of_another_protocol() {
 }
 
 #[tokio::test]
+async fn a_refused_policy_leaves_native_dead_letters_alone() {
+    use tidelog_proto::api::v1::PutQueueRequest;
+    use tidelog_proto::api::v1::queues_client::QueuesClient;
+
+    use super::cluster::signed;
+
+    let cluster = Cluster::secured(1).await;
+    cluster.client(1).await.run(&[queue("w", "", &[])]).await;
+    let dead_letter_topic = Some("failures".into());
+    let request =
+        PutQueueRequest { name: "w".into(), dead_letter_topic, attach_dead_letter_topic: true, ..Default::default() };
+    QueuesClient::new(cluster.channel(1).await).put_queue(signed(&cluster.admin, request)).await.unwrap();
+    let before = cluster.topology_changes().await;
+    assert_eq!(set(&cluster, "^w", json!({ "dead-letter-exchange": "amq.fanout" })).await, 400);
+    assert_eq!(cluster.topology_changes().await, before);
+    assert!(cluster.state().topics().all(|topic| topic.name.as_str() != "w.dlq"));
+}
+
+#[tokio::test]
 async fn a_full_queue_can_make_dead_letters_of_what_it_refuses() {
     let cluster = Cluster::secured(1).await;
     let mut dead = listener(&cluster).await;

@@ -115,6 +115,9 @@ impl Hub {
 
     async fn try_attach_letters(&self, queue: &Declared, native: &Queue) -> Result<()> {
         let name = names::dead_letters(&queue.native);
+        // With the mark `LetterTopic`, the forwarder would take the letters of that other topic.
+        let current = native.dead_letter_topic.and_then(|id| self.metadata().topic(id).map(|it| it.name.clone()));
+        ensure!(current.is_none_or(|it| it == name), PreconditionFailed, "{queue} has another dead-letter topic");
         let topic_id = self.letter_topic(queue, &name).await?;
         if native.dead_letter_topic != Some(topic_id) {
             if self.governable(queue).is_none() {
