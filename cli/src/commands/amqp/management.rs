@@ -39,10 +39,10 @@ pub(super) struct Management {
 impl Management {
     /// Connects to the first bootstrap broker that answers.
     pub(super) async fn connect(connection: &Connection) -> Result<Self, CommandError> {
-        // This explains wrong addresses and credentials as all commands do.
-        connection.connect().await?;
         let cluster = connection.cluster()?;
         let trust = connection.trust(&cluster)?;
+        // This reads a token file, and explains wrong addresses and credentials as all commands do.
+        connection.connect_with(|builder| builder.credentials(trust.credentials.clone())).await?;
         let mut failure = unreachable(&cluster.addresses, io::ErrorKind::AddrNotAvailable);
         for address in Client::builder(&cluster.addresses).addresses().unwrap_or_default() {
             match timeout(LOGIN_TIMEOUT, Self::log_in(&address, &trust)).await {

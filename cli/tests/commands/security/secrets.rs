@@ -29,6 +29,13 @@ fn session(broker: &Broker) -> String {
 }
 
 #[test]
+fn amqp_commands_send_the_token_of_a_file() {
+    let (broker, admin) = secured("");
+    let file = private(broker.dir.path(), "token", token(&admin, "ana --role admin"));
+    admin.done(&format!("amqp bind amq.topic --exchange amq.fanout --token-file {file}"));
+}
+
+#[test]
 fn planted_secrets_do_not_appear_in_output() {
     // A bundle has the metrics only if the HTTP port is known.
     let ([http], webhook) = (free_addresses(), "http://127.0.0.1:9/sesame-of-the-webhook");
