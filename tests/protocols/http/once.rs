@@ -58,3 +58,16 @@ async fn repeats_at_any_broker_are_dropped_at_the_same_time_and_after_a_kill() {
     assert_eq!(repeat.text, replies[2].text.replace("false", "true"));
     assert_eq!(http.expect("GET topics/u/records", 200, "").await.text.lines().count(), 40);
 }
+
+/// The key `f` moves to the partition that `b` leaves, and was confirmed with the offset of `b`.
+#[tokio::test]
+async fn a_repeat_after_more_partitions_is_not_taken_for_other_records() {
+    let (cluster, http) = Cluster::start(1, &[]).await;
+    cluster.create(NewTopic::new("u").partitions(2)).await;
+    let caller = http.with("idempotency-key: k");
+    let request = r#"POST topics/u/records.json [{"key":"b","value":"1"},{"key":"f","value":"2"}]"#;
+    caller.expect(request, 200, r#"[{"partition":0,"offset":0,"#).await;
+    cluster.native.admin().create_partitions("u", 3).await.unwrap();
+    http.expect("GET topics/u/records?partition=2", 200, "").await;
+    caller.expect(request, 200, r#"{"partition":0,"offset":1,"duplicate":false}]"#).await;
+}

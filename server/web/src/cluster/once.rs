@@ -80,6 +80,19 @@ impl Fingerprint {
         u32::from_be_bytes(first_bytes(self.name.clone())) % topic.partition_count()
     }
 
+    /// Narrows the fingerprint to the records of one partition, which are others once the topic has grown.
+    fn of_part(&self, records: &[&JsonRecord], places: &[usize]) -> Self {
+        let mut name = self.name.clone();
+        for key in records.iter().map(|record| record.key.as_deref()).collect::<BTreeSet<_>>() {
+            add_field(&mut name, key);
+        }
+        let mut content = self.content.clone();
+        for place in places {
+            content.update((*place as u64).to_be_bytes());
+        }
+        Self { name, content }
+    }
+
     /// Returns the ID of the batch with these records of a partition.
     fn id(&self, records: &Range<usize>) -> WriteId {
         let name = self.name.clone().chain_update((records.start as u64).to_be_bytes());
@@ -105,6 +118,7 @@ impl Cluster {
         let mut parts = Vec::new();
         for (partition, places) in by_partition {
             let own: Vec<_> = places.iter().map(|place| &records[*place]).collect();
+            let fingerprint = fingerprint.of_part(&own, &places);
             let mut batches = Vec::new();
             let mut start = 0;
             while start < own.len() {
