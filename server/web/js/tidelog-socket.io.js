@@ -291,13 +291,13 @@ class Bus {
     /** @type {ClusterMessage[]} */
     let messages;
     try {
-      messages = [...JSON.parse(this.#assemble(record) ?? "[]", restoreBinary)];
+      messages = [...JSON.parse(this.#assemble(record) ?? "[]")];
     } catch (error) {
       return this.#report(what, error);
     }
     for (const message of messages) {
       try {
-        this.#adapters.get(message.nsp)?.onMessage(message);
+        this.#adapters.get(message.nsp)?.onMessage(restoreBinary(message));
       } catch (error) {
         this.#report(what, error);
       }
@@ -367,10 +367,14 @@ function markBinary(name, value) {
 }
 
 /**
- * @param {string} _name
- * @param {unknown} value
+ * Undoes `markBinary` in one message. As a reviver, it would fail a whole record if one message is nested too deeply.
+ * @param {any} value
+ * @returns {any}
  */
-function restoreBinary(_name, value) {
+function restoreBinary(value) {
+  if (typeof value === "object" && value !== null) {
+    for (const name of Object.keys(value)) value[name] = restoreBinary(value[name]);
+  }
   if (typeof value !== "string" || !value.startsWith(MARK)) return value;
   const rest = value.slice(MARK.length);
   return rest.startsWith(MARK) ? rest : Buffer.from(rest, "base64");

@@ -107,6 +107,17 @@ function broadcasts() {
     await hears(bob, ada.heard);
   });
 
+  it("arrive beside a deeply nested one", async (t) => {
+    const [one, two] = await twoServers(t);
+    const bob = await visit(t, two.url, "bob");
+    one.emit("said", "before");
+    one.to("beach").emit("said", JSON.parse(`${'{"a":'.repeat(3000)}1${"}".repeat(3000)}`));
+    one.emit("said", "after");
+    await until(() => bob.heard.length === 2 || two.errors.length > 0);
+    assert.deepEqual(two.errors, []);
+    await hears(bob, ["before", "after"]);
+  });
+
   it("keep their order with joins, leaves and disconnects at both servers", async (t) => {
     const [one, two] = await twoServers(t);
     const pages = [await visit(t, one.url, "ada"), await visit(t, two.url, "bob")];
