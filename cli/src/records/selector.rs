@@ -114,12 +114,19 @@ impl Selector {
         if self.converts_keys {
             decode(decoder, &mut decoded.key).await.map_err(|error| self.error(record, Part::Key, error))?;
         }
+        let key = decoded.key.clone();
+        // A filter sees a key whose schema is a string without the quotes of JSON, as in the console.
+        if self.converts_keys
+            && let Some(text) = key.as_deref().and_then(|json| serde_json::from_slice::<String>(json).ok())
+        {
+            decoded.key = Some(text.into());
+        }
         let verdict = self.filter.as_ref().map_or(Some(true), |filter| filter.matches_without_value(&view(&decoded)));
         if verdict.is_none_or(|is_selected| is_selected && self.converts_values) {
             decode(decoder, &mut decoded.value).await.map_err(|error| self.error(record, Part::Value, error))?;
         }
         let is_selected = verdict.unwrap_or_else(|| self.filter.iter().all(|it| it.matches_view(&view(&decoded))));
-        record.key = decoded.key;
+        record.key = key;
         if self.converts_values {
             record.value = decoded.value;
         }

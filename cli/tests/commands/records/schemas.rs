@@ -72,6 +72,7 @@ fn one_filter_selects_the_same_records_in_avro_protobuf_and_json() {
         assert_eq!(shell.done(&format!("{command} --decode {filter}")), SOUP.repeat(3), "{command}");
     }
     assert_eq!(shell.done("consume t -o :2 --decode-key -f %k"), "\"soup\"\"tea\"");
+    assert_eq!(shell.done(r#"consume t -o :2 --decode-key --filter 'key == "tea"' -f %k"#), "\"tea\"");
     shell.done(&format!("route bytes --from t --into out --exit-at-end {filter}"));
     assert_eq!(shell.done("consume out -o :2 -f %v{hex},"), "000000000108736f7570b817,00000000020202080110dc0b,");
     shell.done(&format!("route json --from t --into out --exit-at-end --decode {filter}"));
