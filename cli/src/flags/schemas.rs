@@ -27,7 +27,7 @@ pub(crate) struct Decoding {
     decode_key: bool,
     #[command(flatten)]
     source: SchemaSource,
-    /// Protobuf message of the values [default: the one that each value names, or the only one of the file].
+    /// Protobuf message of the values that name none [default: the only one of the file].
     #[arg(long, value_name = "NAME", requires = "schema", conflicts_with = "registry", help_heading = HEADING)]
     message: Option<String>,
     /// What precedes each value [default: detected].

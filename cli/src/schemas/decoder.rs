@@ -141,7 +141,11 @@ fn decode(
         Schema::Protobuf(schema) => {
             let indexes = schema_id.map(|_| protobuf::read_indexes(&mut bytes)).transpose()?;
             let message = match (message, indexes) {
-                (Some(message), _) => message.clone(),
+                // A topic can hold several messages. A frame cannot name one of another file.
+                (Some(message), indexes) => indexes
+                    .and_then(|indexes| schema.at(&indexes).ok())
+                    .filter(|framed| framed.parent_file() == message.parent_file())
+                    .unwrap_or_else(|| message.clone()),
                 (None, Some(indexes)) => schema.at(&indexes)?,
                 (None, None) => schema.only()?,
             };

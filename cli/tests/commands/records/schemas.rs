@@ -100,6 +100,16 @@ fn groups_and_replays_resume_at_the_unreadable_record() {
 }
 
 #[test]
+fn a_value_that_names_its_message_is_not_read_as_another() {
+    let broker = with_topics();
+    let file = broker.file("s.proto", "syntax = 'proto3'; message A { int32 a = 1; } message B { int32 b = 1; }");
+    broker.produce(&format!("t --encode --schema {file} --schema-id 1 --message B"), r#"{"b":1}"#);
+    broker.produce(&format!("t --encode --schema {file} --message A"), r#"{"a":2}"#);
+    let read = broker.done(&format!("consume t -o :end --decode --schema {file} --message A -f %v"));
+    assert_eq!(read, r#"{"b":1}{"a":2}"#);
+}
+
+#[test]
 fn a_fault_of_the_registry_skips_no_record() {
     let broker = with_topics();
     let url = registry(schemas);
