@@ -63,6 +63,11 @@ impl Encoder {
         Ok(bytes)
     }
 
+    /// Checks whether this encoder writes the schema ID and the message of a stored value.
+    pub(crate) fn writes_frame_of(&self, stored: &[u8], schema_id: Option<u32>) -> bool {
+        self.frame.is_empty() == schema_id.is_none() && stored.starts_with(&self.frame)
+    }
+
     fn new(schema: Schema, message: Option<&str>, schema_id: Option<u32>) -> Result<Self, SchemaFault> {
         let message = schema.message(message)?;
         let mut frame = Vec::new();

@@ -89,6 +89,19 @@ impl<'a> Codec<'a> {
         Part::Unreadable(self.outage.get_or_init(|| outage).clone())
     }
 
+    /// Checks whether a form would write the decoded parts of a record with their own schema and message.
+    pub(crate) async fn keeps_types(&self, readable: &Readable) -> bool {
+        let Readable { record, key, value } = readable;
+        for (side, part, stored) in [(Side::Key, key, &record.key), (Side::Value, value, &record.value)] {
+            let (Part::Decoded(decoded), Some(stored)) = (part, stored) else { continue };
+            let found = timeout(Duration::from_millis(REGISTRY_WAIT_MS), self.encoder(side)).await;
+            if !matches!(found, Ok(Ok(Some(encoder))) if encoder.writes_frame_of(stored, decoded.schema_id)) {
+                return false;
+            }
+        }
+        true
+    }
+
     /// Returns the encoder of the topic's schema file, or else of the latest version of its subject. Returns `None` if
     /// the topic has neither.
     pub(crate) async fn encoder(&self, side: Side) -> Result<Option<Encoder>, SchemaError> {

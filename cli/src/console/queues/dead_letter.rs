@@ -42,15 +42,17 @@ pub(super) async fn show(view: View<'_>, queue: &Queue, (partition, offset): (u3
         }
         @if let Some(cause) = &letter.incomplete { p.problem { "The value and the headers are not stored: " (cause) } }
         (facts(&readable, |header| !header.starts_with(DLQ_PREFIX)))
-        @if view.may_change { (forms(view, queue, &letter, &readable)) } @else { (read_only("tidelog queue dlq")) }
+        @if view.may_change { (forms(view, queue, &letter, &readable).await) }
+        @else { (read_only("tidelog queue dlq")) }
         h2 { "Last failures" }
         (stacked("Last failures", &COLUMNS, &failures, "None are recorded."))
     })
 }
 
-fn forms(view: View<'_>, queue: &Queue, letter: &DeadLetter, readable: &Readable) -> Markup {
+async fn forms(view: View<'_>, queue: &Queue, letter: &DeadLetter, readable: &Readable) -> Markup {
     let (form, address) = (Form::new("edit", view.refusal), address(queue.name(), letter));
     let is_small = readable.value_bytes().is_none_or(|value| value.len() <= EDITED_BYTES_MAX);
+    let keeps_types = view.codec(queue.topic()).keeps_types(readable).await;
     let warning = html! {
         p.hint.whole {
             "The edited record is produced to topic " (queue.topic()) ", so its consumer groups read it too."
@@ -62,7 +64,7 @@ fn forms(view: View<'_>, queue: &Queue, letter: &DeadLetter, readable: &Readable
             button.danger formaction={ (address) "/drop" } { "Drop" }
             (Form::new("apply", view.refusal).problem())
         }
-        @if let Some(typed) = Typed::of(readable, is_redriven).filter(|_| is_small) {
+        @if let Some(typed) = Typed::of(readable, is_redriven).filter(|_| is_small && keeps_types) {
             @let fields = html! { (typed.fields(form, &view.codec(queue.topic()), &html! {})) (warning) };
             @let button = html! { button { "Redrive as edited" } };
             (form.section("edit", "Edit", &format!("{address}/edit"), &fields, &button))

@@ -37,7 +37,10 @@ pub(crate) async fn form(view: View<'_>, topic: &TopicDescription) -> Markup {
     let again =
         if again.is_empty() { None } else { Some((again, read(view.client, view.schemas, topic, again).await)) };
     let record = match &again {
-        Some((_, Ok(record))) => Typed::of(record, |_| true),
+        Some((_, Ok(record))) => {
+            let keeps_types = view.codec(topic.name.as_str()).keeps_types(record).await;
+            Typed::of(record, |_| true).filter(|_| keeps_types)
+        }
         _ => Some(Typed::default()),
     };
     // Encoding again takes the current schema, and drops fields that it lacks.

@@ -89,6 +89,16 @@ fn schema_files_decode_filter_and_encode_keys_and_values() {
 }
 
 #[test]
+fn a_record_that_a_form_would_give_another_type_is_not_editable() {
+    let broker = broker_with("topics.orders.value = { schema = 'shop.proto', schema_id = 7 }");
+    // The second message of the file, then the first.
+    broker.produce("orders -f %v{hex}", "000000000702020a037465611005");
+    broker.produce("orders -f %v{hex}", "000000000700");
+    assert!(fetch(&broker, "/topics/orders?again=0:0").contains("cannot be edited"));
+    assert!(!fetch(&broker, "/topics/orders?again=0:1").contains("cannot be edited"));
+}
+
+#[test]
 fn a_registry_decodes_by_id_and_encodes_by_subject() {
     let broker = broker_with(&format!("registry.url = 'http://{}'", registry()));
     submit(&broker, "/topics/orders/records", TEA, "key=k", 303);
