@@ -58,6 +58,8 @@ struct Lane {
     rank: i128,
     piece_bytes: usize,
     piece_records: u64,
+    /// Whether a piece was read. No record is visited before all lanes have one, so a search does not stop earlier.
+    is_started: bool,
 }
 
 struct Found {
@@ -99,7 +101,7 @@ impl<'a> Search<'a> {
             let Some(lane) = lanes.iter_mut().min_by_key(|lane| lane.next_rank()) else { return Ok(()) };
             let wants_more = match lane.found.pop_front() {
                 Some(found) => self.pass_on(lane.partition, found, visit).await,
-                None if is_over(self.skipped_bytes) && self.offsets != start => Ok(false),
+                None if lane.is_started && is_over(self.skipped_bytes) && self.offsets != start => Ok(false),
                 None => self.advance(lane, found_bytes_max).await.map(|()| true),
             };
             match wants_more {
@@ -122,6 +124,7 @@ impl<'a> Search<'a> {
                 rank: i128::MIN,
                 piece_bytes: PIECE_BYTES_MIN,
                 piece_records: PIECE_RECORDS,
+                is_started: false,
             });
         }
         if self.direction == Direction::Backward {
@@ -154,6 +157,7 @@ impl<'a> Search<'a> {
             span.offsets.start = span.offsets.start.max(span.offsets.end.saturating_sub(lane.piece_records));
         }
         let piece = self.read_piece(lane, &span, found_bytes_max).await?;
+        lane.is_started = true;
         lane.piece_bytes = PIECE_BYTES_MAX.min(lane.piece_bytes * 4);
         if self.direction == Direction::Forward {
             lane.unread.start = piece.offsets.end;
