@@ -201,7 +201,11 @@ impl OnceWrite {
                 break failure;
             }
         };
-        Err(if may_be_stored && failure.status != 422 { Failure { status: 504, ..failure } } else { failure })
+        if may_be_stored && failure.status != 422 {
+            // A WebSocket has no status, so the code must say that the outcome is unknown.
+            return Err(Failure { status: 504, code: ErrorCode::RequestTimedOut, ..failure });
+        }
+        Err(failure)
     }
 
     async fn try_batch(
