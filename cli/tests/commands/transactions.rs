@@ -142,9 +142,8 @@ fn no_command_or_page_returns_open_or_aborted_records() {
     held_back(&broker, &format!("replay t --from start --to end --into file:{file}"));
     assert_eq!(std::fs::read_to_string(file).unwrap(), "one\ntwo\n");
     assert_eq!(held_back(&broker, "consume t -o :end"), "one\ntwo\n");
-    for source in ["t --last 9", "copy -o :end --read-uncommitted"] {
-        assert_eq!(broker.done(&format!("consume {source}")), "one\ntwo\n", "{source}");
-    }
+    assert_eq!(held_back(&broker, "consume t --last 9"), "one\ntwo\n");
+    assert_eq!(broker.done("consume copy -o :end --read-uncommitted"), "one\ntwo\n");
     for path in ["/topics/t", "/topics/t?from=start", "/topics/t?filter=o"] {
         let page = get(&broker.http_address, path, "localhost").1;
         assert!(page.contains("<code>two</code>") && !page.contains("ghost"), "{path}: {}", text(&page));
