@@ -102,7 +102,8 @@ impl ExclusiveQueue {
 
     /// Adds a message. Returns `false` if the queue refuses it.
     pub(crate) fn push(self: &Arc<Self>, message: &Message) -> bool {
-        let (options, properties) = (self.declared.options(), message.properties());
+        let options = self.declared.options();
+        let properties = message.properties();
         let total_max = self.session.rights.gate.config.queue_memory_bytes_max;
         if self.meter.exceeds(SPARED_BYTES, BYTES_MAX, total_max) || self.meter.exceeds(0, BYTES_MAX, 2 * total_max) {
             let limits = "64 MiB, or its share of queue_memory_bytes_max";

@@ -80,7 +80,10 @@ fn needs_escape(character: char) -> bool {
 /// Returns a JSON text with each member on its own line; `None` if the result is longer than `bytes_max`. Does not
 /// parse the JSON, because that would round numbers, reorder members and drop duplicate keys.
 pub(super) fn indented(text: &str, bytes_max: usize) -> Option<String> {
-    let (mut lines, mut depth, mut is_string, mut is_escaped) = (String::new(), 0_usize, false, false);
+    let mut lines = String::new();
+    let mut depth = 0_usize;
+    let mut is_string = false;
+    let mut is_escaped = false;
     for character in text.chars() {
         if lines.len() > bytes_max {
             return None;

@@ -227,7 +227,8 @@ pub(super) fn record_headers<'a>(queue: &'a Declared, message: &'a Message, cloc
     let now_ms = clock.now_ms();
     let doubt_ms = if message.delay_ms > 0 { (now_ms - clock.earliest_ms()).max(0) } else { 0 };
     let only_for = (*queue.topic() != queue.native).then(|| queue.native.as_str());
-    let (ttl_ms, priority_max) = (queue.options().ttl_ms, queue.own_options.priority_max);
+    let ttl_ms = queue.options().ttl_ms;
+    let priority_max = queue.own_options.priority_max;
     let has_two_priorities = queue.creates_topic && queue.own_options.has_two_priorities();
     message.record_headers(&Terms { ttl_ms, priority_max, has_two_priorities, only_for, now_ms, doubt_ms })
 }
