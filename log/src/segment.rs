@@ -80,7 +80,7 @@ impl SegmentIndexes {
 
     /// Creates files for indexes that are in memory.
     pub(crate) fn create_files(&self, context: &SegmentContext, name: SegmentName) -> io::Result<()> {
-        let environment = context.environment.as_ref();
+        let environment = &context.environment;
         self.offsets.create_file(environment, &context.path(name, OFFSET_INDEX_ENDING))?;
         self.times.create_file(environment, &context.path(name, TIME_INDEX_ENDING))
     }
@@ -92,7 +92,7 @@ impl SegmentIndexes {
         summary: &SegmentSummary,
         mode: OpenMode,
     ) -> io::Result<Option<Self>> {
-        let environment = context.environment.as_ref();
+        let environment = &context.environment;
         let offset_path = context.path(name, OFFSET_INDEX_ENDING);
         let time_path = context.path(name, TIME_INDEX_ENDING);
         let offsets = SparseIndex::open(environment, &offset_path, context.identity, name, mode)?;
@@ -132,7 +132,7 @@ impl SegmentIndexes {
         Ok(copy)
     }
 
-    /// Writes buffered entries if the disk has room.
+    /// Writes buffered entries if they exceed a page, and the disk has room.
     pub(crate) fn write_pending(&self) -> io::Result<()> {
         self.offsets.write_pending()?;
         self.times.write_pending()

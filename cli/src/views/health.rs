@@ -100,7 +100,8 @@ impl Findings {
                 "broker",
                 format!(
                     "broker {id} cannot open all of its partitions: its limit is {limit} open files, and a partition \
-                     needs three; raise the limit (ulimit -n, or LimitNOFILE of its service), and restart the broker"
+                     needs up to three; raise the limit (ulimit -n, or LimitNOFILE of its service), and restart the \
+                     broker"
                 ),
             );
         }

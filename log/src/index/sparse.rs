@@ -16,8 +16,10 @@ use std::sync::{Arc, OnceLock};
 use crc32fast::Hasher;
 use parking_lot::RwLock;
 
+use crate::environment::shortage::is_passing;
 use crate::environment::{Environment, Mapping, OpenMode, StorageFile, open_if_there, remove_if_there};
 use crate::identity::{LogIdentity, SegmentName};
+use crate::index::file::IndexFile;
 use crate::index::header::{INDEX_HEADER_BYTES, IndexHeader, IndexKind, SegmentSummary};
 
 /// Length of an entry of either index.
@@ -123,7 +125,7 @@ fn is_sound(entry: &[u8; ENTRY_BYTES]) -> bool {
 pub(crate) struct SparseIndex<E> {
     /// The file that entries are written to. Unset before [`SparseIndex::create_file`], and for a read-only index,
     /// which needs only its mapping.
-    file: OnceLock<Arc<dyn StorageFile>>,
+    file: OnceLock<IndexFile>,
     /// Readers hold the lock for a binary search, but never during I/O.
     entries: RwLock<Entries<E>>,
 }
@@ -155,7 +157,7 @@ impl<E: IndexEntry> SparseIndex<E> {
     ///
     /// # Errors
     /// The file could not be created.
-    pub(crate) fn create(environment: &dyn Environment, path: &Path) -> io::Result<Self> {
+    pub(crate) fn create(environment: &Arc<dyn Environment>, path: &Path) -> io::Result<Self> {
         let index = Self::in_memory();
         index.create_file(environment, path)?;
         Ok(index)
@@ -166,10 +168,10 @@ impl<E: IndexEntry> SparseIndex<E> {
     ///
     /// # Errors
     /// The file could not be created.
-    pub(crate) fn create_file(&self, environment: &dyn Environment, path: &Path) -> io::Result<()> {
-        remove_if_there(environment, path)?;
-        let file = environment.open_file(path, OpenMode::CreateNew)?;
-        self.file.set(file).map_err(|_| io::ErrorKind::AlreadyExists.into())
+    pub(crate) fn create_file(&self, environment: &Arc<dyn Environment>, path: &Path) -> io::Result<()> {
+        remove_if_there(environment.as_ref(), path)?;
+        environment.open_file(path, OpenMode::CreateNew)?;
+        self.file.set(IndexFile::new(environment, path, None)).map_err(|_| io::ErrorKind::AlreadyExists.into())
     }
 
     /// Opens the index at `path` if its header matches the segment and its entries match the header. With
@@ -178,22 +180,30 @@ impl<E: IndexEntry> SparseIndex<E> {
     /// # Errors
     /// The file could not be read. A missing, foreign or damaged index is `None`, not an error.
     pub(crate) fn open(
-        environment: &dyn Environment,
+        environment: &Arc<dyn Environment>,
         path: &Path,
         identity: LogIdentity,
         name: SegmentName,
         mode: OpenMode,
     ) -> io::Result<Option<(Self, IndexHeader)>> {
-        let Some((file, header)) = open_header(environment, path, E::KIND, identity, name, mode)? else {
+        let Some((file, header)) = open_header(environment.as_ref(), path, E::KIND, identity, name, mode)? else {
             return Ok(None);
         };
         let written = header.entry_count as usize;
         if entries_crc(file.as_ref(), written)? != Some(header.entries_crc) {
             return Ok(None);
         }
+        if mode != OpenMode::Read && written <= PENDING_MAX {
+            let mut bytes = vec![[0; ENTRY_BYTES]; written];
+            file.read_exact_at(bytes.as_flattened_mut(), file_bytes(0))?;
+            let pending = bytes.into_iter().map(E::decode).collect();
+            let entries = RwLock::new(Entries { mapping: None, written: 0, pending });
+            return Ok(Some((Self { file: IndexFile::new(environment, path, None).into(), entries }, header)));
+        }
         let mapping = Some(file.map(file_bytes(written))?);
         let entries = RwLock::new(Entries { mapping, written, pending: Vec::new() });
-        let file = if mode == OpenMode::Read { OnceLock::new() } else { OnceLock::from(file) };
+        let file =
+            if mode == OpenMode::Read { OnceLock::new() } else { IndexFile::new(environment, path, Some(file)).into() };
         Ok(Some((Self { file, entries }, header)))
     }
 
@@ -210,14 +220,17 @@ impl<E: IndexEntry> SparseIndex<E> {
         if is_page && self.file.get().is_some() { self.write_pending() } else { Ok(()) }
     }
 
-    /// Writes the buffered entries. On a full disk they stay in memory. The buffer cannot keep growing then, because a
-    /// full disk also stops appends.
+    /// Writes the buffered entries if they exceed a page. Without disk space or a descriptor they stay in memory, at
+    /// most until the segment is full.
     ///
     /// # Errors
-    /// An I/O error other than a full disk.
+    /// An I/O error other than these two.
     pub(crate) fn write_pending(&self) -> io::Result<()> {
+        if self.entries.read().pending.len() <= PENDING_MAX {
+            return Ok(());
+        }
         match self.write_all_pending() {
-            Err(error) if error.kind() == io::ErrorKind::StorageFull => Ok(()),
+            Err(error) if is_passing(&error) => Ok(()),
             outcome => outcome,
         }
     }
@@ -315,12 +328,13 @@ impl<E: IndexEntry> SparseIndex<E> {
 
     /// Writes the buffered entries while readers continue to search. There is only one writer.
     fn write_all_pending(&self) -> io::Result<()> {
+        let file = self.file()?;
         let (bytes, position_bytes) = {
             let entries = self.entries.read();
             let bytes: Vec<u8> = entries.pending.iter().flat_map(|entry| entry.encode()).collect();
             (bytes, file_bytes(entries.written))
         };
-        self.file()?.write_all_at(&bytes, position_bytes)?;
+        file.write_all_at(&bytes, position_bytes)?;
         let mut entries = self.entries.write();
         entries.written += entries.pending.len();
         // Replace the vector instead of clearing it, to free its memory. It can be large: after recovery, it holds the
@@ -330,7 +344,7 @@ impl<E: IndexEntry> SparseIndex<E> {
     }
 
     fn file(&self) -> io::Result<&Arc<dyn StorageFile>> {
-        self.file.get().ok_or_else(|| io::ErrorKind::PermissionDenied.into())
+        self.file.get().ok_or(io::ErrorKind::PermissionDenied)?.open()
     }
 }
 
@@ -453,7 +467,7 @@ mod tests {
 
     /// Creates an index of `keys`. If there are many keys, all but the last few entries are written to the file.
     fn index_of(keys: &[i64]) -> SparseIndex<TimeEntry> {
-        let machine = SimulatedEnvironment::new(1);
+        let machine: Arc<dyn Environment> = Arc::new(SimulatedEnvironment::new(1));
         let index = SparseIndex::create(&machine, Path::new("times")).unwrap();
         for (relative_offset, &max_timestamp) in (0..).zip(keys) {
             index.push(TimeEntry { max_timestamp, relative_offset }).unwrap();

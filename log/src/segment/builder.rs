@@ -46,7 +46,7 @@ impl NewSegment {
         name: SegmentName,
         density: Density,
     ) -> Result<Self, ScanError> {
-        let environment = context.environment.as_ref();
+        let environment = &context.environment;
         let io_error = |error| ScanError::io(context.path(name, COMPACTED_ENDING), error);
         let header = context.header(name);
         let file =

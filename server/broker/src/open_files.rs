@@ -7,8 +7,9 @@ use crate::metrics::process::open_descriptors;
 /// The process counts as running out of file descriptors once it uses this percentage of its limit.
 const SHORT_PERCENT: u64 = 95;
 
-/// The descriptors that an open replica holds: its active segment and two indexes.
-const REPLICA_DESCRIPTORS: u64 = 3;
+/// Each open replica holds its active segment, and after about a megabyte also two indexes. Descriptors for indexes are
+/// kept for this many replicas.
+const BUSY_REPLICAS_MAX: u64 = 3_000;
 
 /// The descriptors that are kept for short uses such as segment rolls and snapshots, for connections to other brokers,
 /// and for the HTTP port. A sixteenth of the limit is kept too.
@@ -43,7 +44,8 @@ pub fn limit() -> Option<u64> {
 
 /// Returns how many connections the gRPC port may have under a limit of open files, beside `replica_count` replicas.
 pub(crate) fn connections_max(limit: u64, replica_count: u64) -> u64 {
-    limit.saturating_sub(replica_count * REPLICA_DESCRIPTORS + RESERVE + limit / 16).max(CONNECTIONS_MIN)
+    let indexes = 2 * replica_count.min(BUSY_REPLICAS_MAX);
+    limit.saturating_sub(replica_count + indexes + RESERVE + limit / 16).max(CONNECTIONS_MIN)
 }
 
 #[cfg(test)]
@@ -53,6 +55,7 @@ mod tests {
     #[test]
     fn connections_leave_descriptors_for_replicas() {
         assert_eq!([0, 100, 1000].map(|replica_count| connections_max(1024, replica_count)), [832, 532, 32]);
+        assert_eq!(connections_max(20_000, 10_000), 2622);
     }
 
     #[test]

@@ -180,7 +180,7 @@ async fn serve(
     Ok(Outcome::Done)
 }
 
-/// Raises the limit on open files to the hard limit. Each partition keeps three files open, so the usual soft limit
+/// Raises the limit on open files to the hard limit. A busy partition keeps three files open, so the usual soft limit
 /// allows only about 300 partitions.
 fn raise_descriptor_limit() {
     let limit = getrlimit(Resource::Nofile);
