@@ -21,7 +21,7 @@ const HEADER_BYTES: usize = 16;
 const CRC_BYTES: usize = 4;
 
 /// Largest payload.
-pub const PAYLOAD_BYTES_MAX: usize = 48 * 1024 * 1024;
+pub const PAYLOAD_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// Identifies what a small metadata file contains. The number is stored in the file's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

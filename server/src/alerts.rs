@@ -3,6 +3,7 @@
 //! - `rules`: checks the broker periodically and returns findings (`finding`)
 //! - `webhook`: delivers the alerts that fire or resolve
 
+mod limits;
 pub(crate) mod rules;
 mod webhook;
 

@@ -172,7 +172,7 @@ fn large_cluster_places_and_moves_replicas_evenly() {
 
     step("snapshot", || {
         let snapshot = metadata.leader.encode();
-        assert!(snapshot.len() < SNAPSHOT_BYTES_MAX / 2);
+        assert!(snapshot.len() < SNAPSHOT_BYTES_MAX / 8);
         let found = format!("{} bytes", snapshot.len());
         // From here on, the follower is a broker that has started from the snapshot.
         metadata.follower = MetadataState::decode(snapshot).unwrap();

@@ -6,6 +6,7 @@ pub enum AlertRule {
     Certificate,
     CleanUpPaused,
     ClockSkew,
+    ClusterLimit,
     ConfigMismatch,
     DamagedLog,
     DiskSpace,
@@ -42,6 +43,7 @@ impl AlertRule {
             Self::Certificate
                 | Self::ClockSkew
                 | Self::DamagedLog
+                | Self::ClusterLimit
                 | Self::LogConflict
                 | Self::OpenFiles
                 | Self::QueueMissed
@@ -71,6 +73,7 @@ impl AlertRule {
             Self::Certificate => "certificate",
             Self::CleanUpPaused => "clean-up-paused",
             Self::ClockSkew => "clock-skew",
+            Self::ClusterLimit => "cluster-limit",
             Self::ConfigMismatch => "config-mismatch",
             Self::DamagedLog => "damaged-log",
             Self::DiskSpace => "disk-space",

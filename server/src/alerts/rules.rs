@@ -18,7 +18,7 @@ use tidelog_raft::METADATA_LOG;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use crate::alerts::{CHANGES_WAITING_MAX, Webhook};
+use crate::alerts::{CHANGES_WAITING_MAX, Webhook, limits};
 
 /// The longest interval between two checks.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -103,6 +103,10 @@ fn check_rules(node: &Node, sync_p99: Option<Duration>) -> Vec<Finding> {
         let remedy =
             "partitions and connections fail to open; raise the limit (LimitNOFILE, ulimit -n) and restart the broker";
         wrong(AlertRule::OpenFiles, format!("{open} of {limit} file descriptors are in use: {remedy}"));
+    }
+
+    if let Some(message) = limits::problem(node) {
+        wrong(AlertRule::ClusterLimit, message);
     }
 
     // The histogram contains only completed syncs, so a sync that is still stalled is measured separately.

@@ -1,7 +1,7 @@
 //! What a change of the metadata has touched, and the totals that follow from it. Their cost depends on the changed
 //! topics and not on all topics.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tidelog_proto::ids::{BrokerId, TopicId};
@@ -20,7 +20,9 @@ pub(super) struct Totals {
     /// The assigned replicas and the preferred leaderships of each broker that has replicas.
     pub(super) loads: BTreeMap<BrokerId, (usize, usize)>,
     /// See [`MetadataState::unsettled_topics`].
-    unsettled: BTreeSet<TopicId>,
+    unsettled: SharedMap<TopicId, ()>,
+    /// The number of partitions that are being reassigned.
+    moves: usize,
 }
 
 impl MetadataState {
@@ -38,7 +40,13 @@ impl MetadataState {
 
     /// Lists the topics that have a partition being reassigned or wait for more replicas, ordered by ID.
     pub fn unsettled_topics(&self) -> impl Iterator<Item = &Arc<Topic>> {
-        self.totals.unsettled.iter().filter_map(|topic_id| self.topic(*topic_id))
+        self.totals.unsettled.iter().filter_map(|(topic_id, ())| self.topic(*topic_id))
+    }
+
+    /// Checks whether any partition is being reassigned.
+    #[must_use]
+    pub fn has_moves(&self) -> bool {
+        self.totals.moves > 0
     }
 
     /// Updates the totals, which were right for the topics in `before`.
@@ -52,7 +60,7 @@ impl MetadataState {
             if let Some(new) = new {
                 totals.count(new, |total, amount| total + amount);
                 if new.replicas_wanted.is_some() || new.partitions.iter().any(|partition| partition.is_moving) {
-                    totals.unsettled.insert(new.id);
+                    totals.unsettled.insert(new.id, ());
                 }
             }
         }
@@ -60,8 +68,9 @@ impl MetadataState {
 }
 
 impl Totals {
-    /// Adds the replicas of a topic to the loads, or subtracts them.
+    /// Adds the replicas and moves of a topic, or subtracts them.
     fn count(&mut self, topic: &Topic, combine: fn(usize, usize) -> usize) {
+        self.moves = combine(self.moves, topic.partitions.iter().filter(|partition| partition.is_moving).count());
         for (position, replica) in topic.partitions.iter().flat_map(|partition| partition.replicas.iter().enumerate()) {
             let load = self.loads.entry(replica.broker()).or_default();
             *load = (combine(load.0, 1), combine(load.1, usize::from(position == 0)));

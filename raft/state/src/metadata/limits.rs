@@ -6,6 +6,8 @@
 
 use tidelog_proto::error_code::ErrorCode;
 
+use super::ClusterVersion;
+
 /// A limit of the metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MetadataLimit {
@@ -67,11 +69,21 @@ impl MetadataLimit {
         self.definition().1
     }
 
+    /// Returns the maximum value in a cluster of this version.
+    #[must_use]
+    pub fn allowed_in(self, version: ClusterVersion) -> u64 {
+        match self {
+            Self::Topics if version < ClusterVersion::FOURTH => 10_000,
+            Self::Queues if version < ClusterVersion::FOURTH => 2_000,
+            _ => self.allowed(),
+        }
+    }
+
     /// Returns the name and the maximum value.
     const fn definition(self) -> (&'static str, u64) {
         match self {
             // Every broker keeps all topics in memory, and some replies list every topic.
-            Self::Topics => ("topics_max", 10_000),
+            Self::Topics => ("topics_max", 25_000),
             // One command contains the assignments of all partitions and must stay small.
             Self::PartitionsPerTopic => ("partitions_per_topic_max", 4_096),
             Self::Partitions => ("partitions_max", 100_000),
@@ -85,7 +97,7 @@ impl MetadataLimit {
             // Far more than is needed to set every config to its longest value.
             Self::ConfigsBytes => ("configs_bytes", 16 * 1024),
             // Each partition leader keeps the state of all queues on its topic in memory. Dead-letter queues count too.
-            Self::Queues => ("queues_max", 2_000),
+            Self::Queues => ("queues_max", 25_000),
             // This limit exists because the metadata stores a start offset for every partition of every queue.
             Self::QueuePartitions => ("queue_partitions_max", 1_000_000),
             // Each tick changes the metadata.

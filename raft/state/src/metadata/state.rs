@@ -13,8 +13,8 @@ use super::changes::Totals;
 use super::security::Security;
 use super::shared_map::SharedMap;
 use super::{
-    Broker, ClusterConfigs, ClusterId, ClusterVersion, DeletedTopic, DirectoryId, MetadataError, Queue, RemovedBroker,
-    Topic,
+    Broker, ClusterConfigs, ClusterId, ClusterVersion, DeletedTopic, DirectoryId, MetadataError, MetadataLimit, Queue,
+    RemovedBroker, Topic,
 };
 use crate::queues::QueueNumber;
 use crate::replica_id::ReplicaId;
@@ -71,6 +71,12 @@ impl Cluster {
             return Err(MetadataError::NeedsClusterVersion { current: self.version, needs });
         }
         Ok(())
+    }
+
+    /// Checks a count against a limit that older cluster versions have lower.
+    pub(super) fn check(self, limit: MetadataLimit, count: usize) -> Result<(), MetadataError> {
+        limit.check(count)?;
+        if count as u64 > limit.allowed_in(self.version) { self.require(ClusterVersion::FOURTH) } else { Ok(()) }
     }
 }
 

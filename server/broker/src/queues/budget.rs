@@ -46,10 +46,11 @@ struct Account {
 impl Budget {
     pub(super) fn share(&self, partition: LogIdentity, memory_bytes_max: usize) -> Share {
         let mut partitions = self.partitions.lock();
-        let total = partitions.get(&partition).and_then(Weak::upgrade).unwrap_or_else(|| {
+        // Ended entries are removed whenever the map has doubled.
+        if partitions.len().is_power_of_two() && !partitions.contains_key(&partition) {
             partitions.retain(|_, total| total.strong_count() > 0);
-            Arc::default()
-        });
+        }
+        let total = partitions.get(&partition).and_then(Weak::upgrade).unwrap_or_default();
         partitions.insert(partition, Arc::downgrade(&total));
         Share {
             state: Account { total, own: 0, limit: PARTITION_BYTES_MAX },

@@ -53,7 +53,10 @@ async fn step(node: &Node) -> Duration {
             true
         }
     };
-    add_wanted_replicas(node).await;
+    // On a single broker every topic waits for more replicas, and none can get one.
+    if node.metadata.state().borrow().brokers().len() > 1 {
+        add_wanted_replicas(node).await;
+    }
     if move_partitions(node).await | is_changing { STEP } else { LOOK }
 }
 
@@ -81,9 +84,7 @@ async fn add_wanted_replicas(node: &Node) {
 async fn spread_internal(node: &Node, spread_over: &mut usize) {
     let state = node.metadata.state().borrow().clone();
     let rack_count = state.racks().len();
-    let is_moving =
-        || state.unsettled_topics().flat_map(|topic| &topic.partitions).any(|partition| partition.is_moving);
-    if rack_count == *spread_over || !*node.registered.borrow() || is_moving() {
+    if rack_count == *spread_over || !*node.registered.borrow() || state.has_moves() {
         return;
     }
     let moves = state.spread_internal_over_racks();
@@ -105,6 +106,9 @@ async fn spread_internal(node: &Node, spread_over: &mut usize) {
 
 /// Advances the replica moves of up to `MOVES_MAX` partitions that this broker leads. Returns whether any moves remain.
 async fn move_partitions(node: &Node) -> bool {
+    if !node.metadata.state().borrow().has_moves() {
+        return false;
+    }
     let moving: Vec<(Arc<OpenPartition>, Partition)> = {
         let state = node.metadata.state().borrow().clone();
         let open = node.partitions();

@@ -17,7 +17,7 @@ impl MetadataState {
             MetadataLimit::ReplicasPerPartition.check(wanted as usize)?;
         }
         self.check_new_name(cluster, command)?;
-        MetadataLimit::Topics.check(self.topics.len() + 1)?;
+        cluster.check(MetadataLimit::Topics, self.topics.len() + 1)?;
         MetadataLimit::PartitionsPerTopic.check(command.assignments.len())?;
         MetadataLimit::Partitions.check(self.partition_count + command.assignments.len())?;
         check_configs_bytes(&command.configs)?;

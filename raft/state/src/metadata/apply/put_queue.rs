@@ -35,7 +35,7 @@ impl MetadataState {
                 ..Queue::clone(queue)
             },
             None => {
-                MetadataLimit::Queues.check(self.queues.len() + 1)?;
+                cluster.check(MetadataLimit::Queues, self.queues.len() + 1)?;
                 MetadataLimit::QueuePartitions.check(self.queue_partition_count + command.starts.len())?;
                 let topic = self.changeable_topic(command.topic_id)?;
                 if command.starts.len() > topic.partitions.len() {

@@ -345,12 +345,22 @@ fn topics_and_deleted_topics_are_limited() {
     let mut cluster = Cluster::of(1);
     let most = u32::try_from(MetadataLimit::Topics.allowed()).unwrap();
     for number in 0..most {
+        if number == 10_000 {
+            let refused = cluster.apply(&create(number, "more", &[&[1]]));
+            assert!(matches!(refused, Err(MetadataError::NeedsClusterVersion { .. })), "{refused:?}");
+            cluster.apply_unchecked(&MetadataCommand::SetClusterVersion { cluster_version: ClusterVersion::FOURTH });
+        }
         cluster.apply_unchecked(&create(number, &format!("t{number}"), &[&[1]]));
     }
     let passed = |limit, most| LimitPassed { limit, actual: u64::from(most) + 1 };
     assert_eq!(cluster.apply(&create(most, "more", &[])), Err(passed(MetadataLimit::Topics, most).into()));
     let most = u32::try_from(MetadataLimit::DeletedTopics.allowed()).unwrap();
     for number in 0..most {
+        if number == 10_000 {
+            let refused = cluster.apply(&create(number, "more", &[&[1]]));
+            assert!(matches!(refused, Err(MetadataError::NeedsClusterVersion { .. })), "{refused:?}");
+            cluster.apply_unchecked(&MetadataCommand::SetClusterVersion { cluster_version: ClusterVersion::FOURTH });
+        }
         cluster.apply_unchecked(&delete(number));
     }
     cluster.apply(&create(most, "last", &[&[1]])).unwrap();

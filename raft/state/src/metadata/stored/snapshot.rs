@@ -17,7 +17,7 @@ use crate::metadata::{
 use crate::stored::{Stored, StoredEntry, StoredError, stored_entries, stored_structs};
 
 /// Maximum size of a snapshot in bytes. It suffices even for a cluster that has reached all metadata limits.
-pub const SNAPSHOT_BYTES_MAX: usize = 64 * 1024 * 1024;
+pub const SNAPSHOT_BYTES_MAX: usize = 255 * 1024 * 1024;
 
 /// Version of the layout. No other version is supported.
 const FORMAT: u32 = 1;

@@ -164,8 +164,8 @@ fn oversized_snapshot_is_not_decoded() {
     assert_eq!(MetadataState::decode(vec![0; bytes].into()), Err(SnapshotError::Stored(error)));
     // Build a snapshot that exceeds the topic limit by one, using an empty message for each topic. The limit must be
     // checked before any topic is decoded.
-    let topics = seal(b"\x22\x00".repeat(10_001).into());
-    let passed = LimitPassed { limit: MetadataLimit::Topics, actual: 10_001 };
+    let topics = seal(b"\x22\x00".repeat(25_001).into());
+    let passed = LimitPassed { limit: MetadataLimit::Topics, actual: 25_001 };
     let error = SnapshotError::Contradiction(Contradiction::Limit(passed));
     assert_eq!(MetadataState::decode(topics), Err(error));
 }
@@ -264,7 +264,7 @@ fn snapshot_of_a_cluster_at_its_limits_fits() {
     let configs: Vec<_> = TopicConfigKey::ALL.iter().copied().map(widest).chain(of_kafka).collect();
     let brokers: &[u32] = &[122, 123, 124, 125, 126, 127, 128];
     for number in 0..u32::try_from(MetadataLimit::Topics.allowed()).unwrap() {
-        let mut full = topic(number, &format!("{number:a>249}"), &[brokers; 10]);
+        let mut full = topic(number, &format!("{number:a>249}"), &[brokers; 4]);
         full.configs.clone_from(&configs);
         cluster.apply_unchecked(&MetadataCommand::CreateTopic(full));
     }
@@ -294,7 +294,9 @@ fn snapshot_of_a_cluster_at_its_limits_fits() {
     }
     cluster.state.last_queue = u32::try_from(count).unwrap();
     let bytes = cluster.state.encode();
-    assert!(bytes.len() < SNAPSHOT_BYTES_MAX, "{}", bytes.len());
+    // Each queue can also have a filter of 4 KiB, other configs and an owner.
+    let rest_bytes = usize::try_from(count).unwrap() * 6 * 1024;
+    assert!(bytes.len() + rest_bytes < SNAPSHOT_BYTES_MAX, "{}", bytes.len());
     assert!(MetadataState::decode(bytes) == Ok(cluster.state));
 }
 

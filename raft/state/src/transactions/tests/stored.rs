@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use prost::Message;
-use tidelog_log::small_file::PAYLOAD_BYTES_MAX;
 use tidelog_proto::group::TransactionalId;
 use tidelog_proto::ids::{Offset, ProducerEpoch, ProducerId};
 
@@ -103,6 +102,7 @@ fn the_limits_of_all_parts_of_a_state_fit_into_a_snapshot() {
     };
     let (producers, queues) = (10_000 * (3 + sequences.encoded_len()), 20 * 1024 * 1024);
     for bytes in [GroupLimit::StateBytes.max() + ids_bytes_max + ledger, producers + queues + ledger + ranges] {
-        assert!(bytes + 1024 * 1024 < PAYLOAD_BYTES_MAX, "{bytes} bytes");
+        // A broker of 0.3.0 stores no state above 48 MiB.
+        assert!(bytes < 47 * 1024 * 1024, "{bytes} bytes");
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tidelog_proto::queue::PRIORITY_MAX;
-use tidelog_raft::metadata::MetadataLimit;
+use tidelog_raft::metadata::{ClusterVersion, MetadataLimit};
 
 use super::Planner;
 use crate::definitions::fields::{Fields, to_table};
@@ -87,8 +87,12 @@ impl Planner<'_> {
     pub(super) fn reserve(&mut self, mut queues: Vec<String>) -> Result<()> {
         queues.retain(|name| !self.native.queues.contains(name) && !self.new_queues.contains(name));
         let limit = MetadataLimit::Queues;
+        let count = self.native.queues.len() + self.new_queues.len() + queues.len();
+        if count as u64 > limit.allowed_in(ClusterVersion::THIRD) {
+            self.check_upgraded(&format!("a total of {count} queues"))?;
+        }
         ensure!(
-            limit.check(self.native.queues.len() + self.new_queues.len() + queues.len()).is_ok(),
+            limit.check(count).is_ok(),
             PreconditionFailed,
             "the cluster would exceed its limit of {} queues; one with a dead-letter exchange counts twice",
             limit.allowed()
