@@ -193,7 +193,8 @@ pub(crate) fn own_configs(topic: &TopicDescription) -> Configs {
 /// Returns a warning if the topic still has the configs that mark a restore in progress.
 pub(crate) fn unfinished_restore(topic: &TopicDescription) -> Option<String> {
     let own = own_configs(topic);
-    RESTORING.iter().all(|(key, value)| own.get(*key).is_some_and(|own| own == value)).then(|| {
+    // A restore raises the size of batches further if the cluster allows that.
+    RESTORING.iter().all(|(key, value)| own.get(*key).is_some_and(|own| own == value || *key == "batch_bytes_max")).then(|| {
         format!(
             "topic {} has the temporary configs of an unfinished restore, so it may lack records; unless that restore \
              is still running, delete the topic and restore it again",

@@ -11,6 +11,9 @@ pub const EXPIRES_AT: &str = "tidelog-expires-at";
 pub const TTL: &str = "tidelog-ttl";
 /// Header: the priority, from 0 (the default) to [`PRIORITY_MAX`].
 pub const PRIORITY: &str = "tidelog-priority";
+/// Header: the order among the records of one priority, from 0 (the default, and the first) to 255. Only a queue with
+/// `priority=strict` reads it.
+pub const PRIORITY_STEP: &str = "tidelog-priority-step";
 /// Header: an ID by which queues detect duplicates within a partition.
 pub const MESSAGE_ID: &str = "tidelog-message-id";
 /// Header: the name of a queue. Only that queue delivers the record; other queues on the topic skip it.

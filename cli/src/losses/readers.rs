@@ -107,13 +107,13 @@ pub(super) async fn unsettled(client: &Client, topic: &str, ranges: &Ranges) -> 
 /// the default.
 pub(crate) fn may_be_stricter(key: &str, old: &str, new: &str) -> bool {
     match key {
-        "ttl_ms" | "length_max" | "filter" if new.is_empty() || new == queues::NONE => false,
-        "ttl_ms" | "length_max" | "attempts_max" | "retention_hold_ms" => {
+        "ttl_ms" | "length_max" | "length_bytes_max" | "filter" if new.is_empty() || new == queues::NONE => false,
+        "ttl_ms" | "length_max" | "length_bytes_max" | "attempts_max" | "retention_hold_ms" => {
             Limit::parse(key, new) < Limit::parse(key, old)
         }
         "filter" => new != old,
         "on_expiry" => new != old && new == "drop",
-        "on_overflow" => new != old && old == "refuse",
+        "on_overflow" => matches!(old, "refuse" | "alert") && !matches!(new, "refuse" | "alert"),
         "on_disk_low" => new != old && old == "hold",
         _ => false,
     }

@@ -20,7 +20,7 @@ use crate::security::credentials::Credentials;
 use crate::security::login::refusal;
 
 /// The largest message in either direction, the same as the brokers' limit.
-pub(crate) const MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
+pub(crate) const MESSAGE_BYTES_MAX: usize = 17 * 1024 * 1024;
 
 /// The limit of brokers for the headers of a call.
 const HEADER_BYTES_MAX: usize = 16 * 1024;

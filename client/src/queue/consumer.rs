@@ -63,6 +63,7 @@ impl Queue {
             prefetch: 32,
             bytes_max: 0,
             auto_renew: true,
+            priority: 0,
             requested: None,
         };
         QueueConsumerBuilder { queue: self.clone(), settings }

@@ -37,9 +37,16 @@ impl ProxyMember {
     /// Joins a queue.
     #[must_use]
     pub fn new(queue: &Queue, client_id: String) -> Self {
+        Self::with_priority(queue, client_id, 0)
+    }
+
+    /// Joins a queue. The member gets records only while none with a higher priority asks for them.
+    #[must_use]
+    pub fn with_priority(queue: &Queue, client_id: String, priority: i32) -> Self {
         let bytes_max = u32::try_from(HELD_BYTES_MAX).unwrap_or(u32::MAX);
         let mut builder = queue.consumer().client_id(client_id).prefetch(1).prefetch_bytes(bytes_max);
         builder.settings.requested = Some(0);
+        builder.settings.priority = priority;
         Self { consumer: builder.build(), unreported: Vec::new(), unreported_bytes: 0 }
     }
 

@@ -19,7 +19,7 @@ const POLL_MAX: Duration = Duration::from_secs(10);
 
 /// The batch size limit of the producer that submits tasks. It is the highest `batch_bytes_max` that a topic can have,
 /// so the producer never refuses a task that the topic would accept.
-const BATCH_BYTES_MAX: u32 = 8_323_072;
+const BATCH_BYTES_MAX: u32 = 17_760_256;
 
 /// The sender's handle to a record in a queue. Dropping the handle does not affect the record.
 #[derive(Clone, Debug)]

@@ -135,3 +135,22 @@ fn compaction_waits_out_a_shortage() {
         }
     }
 }
+
+#[test]
+fn indexes_stay_in_memory_until_their_files_can_be_opened() {
+    let machine = SimulatedEnvironment::new(1);
+    let mut log = open_large(&machine);
+    append(&mut log, 0..10);
+    log.writer.close().unwrap();
+    let mut log = open_large(&machine);
+    append(&mut log, 10..11);
+    let indexes = log.writer.segments[0].indexes().unwrap();
+    machine.fail(FaultTarget::Open, 0..u64::MAX);
+    append(&mut log, 11..5000);
+    machine.clear_faults();
+    assert!(indexes.offsets.pending_bytes() > 16 * 1024);
+    append(&mut log, 5000..5010);
+    assert!(indexes.offsets.pending_bytes() < 1024);
+    log.writer.close().unwrap();
+    assert_eq!(entries(&open_large(&machine)), numbers(0..5010));
+}

@@ -3737,10 +3737,10 @@ pub struct FetchRecordsRequest {
     /// The isolation level. READ_COMMITTED excludes records of aborted transactions.
     #[prost(enumeration = "IsolationLevel", tag = "8")]
     pub isolation_level: i32,
-    /// Maximum response size that the client accepts, in bytes, at most 8 MiB. Most gRPC libraries accept 4 MiB by
+    /// Maximum response size that the client accepts, in bytes, at most 17 MiB. Most gRPC libraries accept 4 MiB by
     /// default. A larger record ends the call with INVALID_RECORD and the limit `response_bytes_max`: the client can raise
-    /// this limit and that of its library, or resume after the record. Absent: 4 MiB, but a single larger record is sent
-    /// alone.
+    /// this limit and that of its library, or resume after the record. Absent: 4 MiB, but a single record of up to 8 MiB is
+    /// sent alone.
     #[prost(uint32, optional, tag = "9")]
     pub response_bytes_max: ::core::option::Option<u32>,
     /// Start position. Exactly one must be set.
@@ -4273,17 +4273,17 @@ pub mod broker_client {
     > = Method::new("/tidelog.v1.Broker/ProduceRecords");
     /// Produces and fetches records. Every broker serves the partitions that it hosts.
     ///
-    /// Messages are limited to 8 MiB in both directions. Larger requests fail with RESOURCE_EXHAUSTED. Most gRPC libraries
+    /// Messages are limited to 17 MiB in both directions. Larger requests fail with RESOURCE_EXHAUSTED. Most gRPC libraries
     /// receive at most 4 MiB by default. Responses exceed that only if a single record or record batch does. Clients of
     /// topics with such records raise the limit of their library:
     ///
-    ///   Go       grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(8 << 20))
-    ///   Python   grpc.insecure_channel(address, options=[("grpc.max_receive_message_length", 8 << 20)])
-    ///   Java     ManagedChannelBuilder.maxInboundMessageSize(8 << 20)
-    ///   C#       new GrpcChannelOptions { MaxReceiveMessageSize = 8 << 20 }
-    ///   Node.js  new Client(address, credentials, { "grpc.max_receive_message_length": 8 << 20 })
-    ///   C++      ChannelArguments::SetMaxReceiveMessageSize(8 << 20)
-    ///   grpcurl  -max-msg-sz 8388608
+    ///   Go       grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(17 << 20))
+    ///   Python   grpc.insecure_channel(address, options=[("grpc.max_receive_message_length", 17 << 20)])
+    ///   Java     ManagedChannelBuilder.maxInboundMessageSize(17 << 20)
+    ///   C#       new GrpcChannelOptions { MaxReceiveMessageSize = 17 << 20 }
+    ///   Node.js  new Client(address, credentials, { "grpc.max_receive_message_length": 17 << 20 })
+    ///   C++      ChannelArguments::SetMaxReceiveMessageSize(17 << 20)
+    ///   grpcurl  -max-msg-sz 17825792
     ///
     /// Unary calls that exceed their gRPC deadline end with DEADLINE_EXCEEDED. Streams stay open until either side closes
     /// them.
@@ -4643,17 +4643,17 @@ pub mod broker_server {
     }
     /// Produces and fetches records. Every broker serves the partitions that it hosts.
     ///
-    /// Messages are limited to 8 MiB in both directions. Larger requests fail with RESOURCE_EXHAUSTED. Most gRPC libraries
+    /// Messages are limited to 17 MiB in both directions. Larger requests fail with RESOURCE_EXHAUSTED. Most gRPC libraries
     /// receive at most 4 MiB by default. Responses exceed that only if a single record or record batch does. Clients of
     /// topics with such records raise the limit of their library:
     ///
-    ///   Go       grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(8 << 20))
-    ///   Python   grpc.insecure_channel(address, options=[("grpc.max_receive_message_length", 8 << 20)])
-    ///   Java     ManagedChannelBuilder.maxInboundMessageSize(8 << 20)
-    ///   C#       new GrpcChannelOptions { MaxReceiveMessageSize = 8 << 20 }
-    ///   Node.js  new Client(address, credentials, { "grpc.max_receive_message_length": 8 << 20 })
-    ///   C++      ChannelArguments::SetMaxReceiveMessageSize(8 << 20)
-    ///   grpcurl  -max-msg-sz 8388608
+    ///   Go       grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(17 << 20))
+    ///   Python   grpc.insecure_channel(address, options=[("grpc.max_receive_message_length", 17 << 20)])
+    ///   Java     ManagedChannelBuilder.maxInboundMessageSize(17 << 20)
+    ///   C#       new GrpcChannelOptions { MaxReceiveMessageSize = 17 << 20 }
+    ///   Node.js  new Client(address, credentials, { "grpc.max_receive_message_length": 17 << 20 })
+    ///   C++      ChannelArguments::SetMaxReceiveMessageSize(17 << 20)
+    ///   grpcurl  -max-msg-sz 17825792
     ///
     /// Unary calls that exceed their gRPC deadline end with DEADLINE_EXCEEDED. Streams stay open until either side closes
     /// them.
@@ -6318,6 +6318,10 @@ pub struct ConsumeOpen {
     /// cluster version 3.
     #[prost(bool, tag = "7")]
     pub detached: bool,
+    /// The broker delivers a record to this member only while no member with a higher priority has credit. Brokers before
+    /// 0.4.0 ignore it.
+    #[prost(sint32, tag = "8")]
+    pub priority: i32,
 }
 /// Consecutive records with consecutive lock IDs.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6731,6 +6735,22 @@ pub struct QueuePartition {
     /// The time of the next delayed record, in milliseconds since the Unix epoch.
     #[prost(int64, optional, tag = "22")]
     pub next_due_ms: ::core::option::Option<i64>,
+    /// What counts towards the limits of the length. Only in a queue with `length_bytes_max`.
+    #[prost(message, optional, tag = "23")]
+    pub length: ::core::option::Option<QueueLength>,
+}
+/// The records that wait in one partition of a queue.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueueLength {
+    /// The number of records.
+    #[prost(uint64, tag = "1")]
+    pub records: u64,
+    /// The size of their values, in bytes.
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+    /// The leader has counted all records below this offset.
+    #[prost(uint64, tag = "3")]
+    pub end_offset: u64,
 }
 /// A member of a queue.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

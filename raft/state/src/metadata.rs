@@ -100,9 +100,9 @@ pub use stored::contradiction::Contradiction;
 pub use stored::snapshot::{SNAPSHOT_BYTES_MAX, SnapshotError};
 pub use topic::{DeletedTopic, INTERNAL_PREFIX, METADATA_LOG, METADATA_TOPIC_ID, Partition, Topic};
 pub use topic_configs::{
-    ConfigInForce, ConfigKind, ConfigSource, ConfigValue, FlushMode, KafkaConfig, QuantityRule, TOPIC_BATCH_BYTES_MAX,
-    TopicConfigError, TopicConfigKey, TopicConfigs, TopicSettings, annotated_quantity, canonical_config, nearest,
-    parse_quantity,
+    ConfigInForce, ConfigKind, ConfigSource, ConfigValue, FlushMode, KafkaConfig, ORDINARY_BATCH_BYTES_MAX,
+    QuantityRule, TOPIC_BATCH_BYTES_MAX, TopicConfigError, TopicConfigKey, TopicConfigs, TopicSettings,
+    annotated_quantity, canonical_config, nearest, parse_quantity,
 };
 
 pub use crate::stored::StoredError;

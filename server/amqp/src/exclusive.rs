@@ -1,5 +1,6 @@
 //! An exclusive queue. It ends with its connection, so it lives in the memory of that connection's broker.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,6 +66,8 @@ pub(crate) struct Item {
 #[derive(Debug, Default)]
 struct State {
     ready: BTreeMap<(i64, u64), Item>,
+    /// The bytes of their bodies.
+    ready_bytes: u64,
     /// By the time at which they are due, and their number.
     delayed: BTreeMap<(i64, u64), Item>,
     last_number: u64,
@@ -81,9 +84,29 @@ struct State {
 struct Consumer {
     id: Id,
     is_exclusive: bool,
+    priority: i32,
     credit: usize,
     /// Bounded by the credit.
     items: mpsc::UnboundedSender<Item>,
+}
+
+impl State {
+    fn add(&mut self, item: Item) {
+        self.ready_bytes += item.message.body.len() as u64;
+        self.ready.insert(item.place, item);
+    }
+
+    fn take(&mut self) -> Option<Item> {
+        let (_, item) = self.ready.pop_first()?;
+        self.ready_bytes -= item.message.body.len() as u64;
+        Some(item)
+    }
+
+    /// Returns the place of the consumer that gets the next message.
+    fn turn(&self, has_single_consumer: bool) -> Option<usize> {
+        let active = self.consumers.iter().enumerate().take(if has_single_consumer { 1 } else { usize::MAX });
+        active.filter(|(_, it)| it.credit > 0).min_by_key(|(_, it)| Reverse(it.priority)).map(|(place, _)| place)
+    }
 }
 
 impl ExclusiveQueue {
@@ -112,7 +135,9 @@ impl ExclusiveQueue {
         }
         let mut state = self.state.lock();
         let is_wanted = state.consumers.iter().any(|consumer| consumer.credit > 0);
-        let is_refused = options.overflow.rejects() && !is_wanted && self.is_too_long(state.ready.len() + 1);
+        let is_full =
+            options.is_exceeded_by(state.ready.len() as u64 + 1, state.ready_bytes + message.body.len() as u64);
+        let is_refused = options.overflow.rejects() && !is_wanted && is_full;
         if is_refused && options.overflow == Overflow::Reject {
             return false;
         }
@@ -142,7 +167,7 @@ impl ExclusiveQueue {
     pub(crate) fn requeue(self: &Arc<Self>, items: Vec<Item>) {
         let mut state = self.state.lock();
         for item in items {
-            state.ready.insert(item.place, item);
+            state.add(item);
         }
         self.advance(&mut state);
     }
@@ -176,16 +201,16 @@ impl ExclusiveQueue {
     pub(crate) fn take(self: &Arc<Self>) -> Option<Item> {
         let mut state = self.state.lock();
         self.advance(&mut state);
-        state.ready.pop_first().map(|(_, item)| item)
+        state.take()
     }
 
     /// Adds a consumer without credit. The receiver ends when the queue is deleted.
-    pub(crate) fn subscribe(&self, id: Id, is_exclusive: bool) -> Result<mpsc::UnboundedReceiver<Item>> {
+    pub(crate) fn subscribe(&self, id: Id, is_exclusive: bool, priority: i32) -> Result<mpsc::UnboundedReceiver<Item>> {
         let (mut state, (items, receiver)) = (self.state.lock(), mpsc::unbounded_channel());
         let is_free = state.consumers.front().is_none_or(|other| !other.is_exclusive && !is_exclusive);
         ensure!(is_free, AccessRefused, "{} in exclusive use", self.declared);
         ensure!(!state.is_deleted, NotFound, "no {}", self.declared);
-        state.consumers.push_back(Consumer { id, is_exclusive, credit: 0, items });
+        state.consumers.push_back(Consumer { id, is_exclusive, priority, credit: 0, items });
         Ok(receiver)
     }
 
@@ -217,7 +242,9 @@ impl ExclusiveQueue {
     }
 
     pub(crate) fn purge(&self) -> u64 {
-        std::mem::take(&mut self.state.lock().ready).len() as u64
+        let mut state = self.state.lock();
+        state.ready_bytes = 0;
+        std::mem::take(&mut state.ready).len() as u64
     }
 
     pub(crate) fn has_expired(&self) -> bool {
@@ -242,10 +269,6 @@ impl ExclusiveQueue {
         }
     }
 
-    fn is_too_long(&self, length: usize) -> bool {
-        self.declared.options().length_max.is_some_and(|max| length as u64 > max.unsigned_abs())
-    }
-
     /// Delivers, expires and drops the first messages, as far as possible now.
     fn advance(self: &Arc<Self>, state: &mut State) {
         if state.is_deleted {
@@ -255,20 +278,26 @@ impl ExclusiveQueue {
         let now_ms = self.clock.now_ms();
         let confirmed_ms = self.clock.confirmed().map(ConfirmedTime::ms);
         while let Some(due) = state.delayed.first_entry().filter(|first| first.key().0 <= now_ms) {
-            state.ready.insert(due.get().place, due.remove());
+            let item = due.remove();
+            state.add(item);
         }
-        while let (length, Some(first)) = (state.ready.len(), state.ready.first_entry()) {
-            let active = if options.has_single_consumer { 1 } else { usize::MAX };
-            if first.get().expires_ms.zip(confirmed_ms).is_some_and(|(at, confirmed_ms)| at <= confirmed_ms) {
-                self.discard(first.remove(), death::EXPIRED);
-            } else if let Some(turn) = state.consumers.iter().take(active).position(|consumer| consumer.credit > 0) {
+        loop {
+            let is_too_long = options.is_exceeded_by(state.ready.len() as u64, state.ready_bytes);
+            let Some(first) = state.take() else { break };
+            if first.expires_ms.zip(confirmed_ms).is_some_and(|(at, confirmed_ms)| at <= confirmed_ms) {
+                self.discard(first, death::EXPIRED);
+            } else if let Some(turn) = state.turn(options.has_single_consumer) {
                 state.consumers[turn].credit -= 1;
                 // A consumer unsubscribes before it drops its receiver.
-                drop(state.consumers[turn].items.send(first.remove()));
-                state.consumers.rotate_left(if options.has_single_consumer { 0 } else { turn + 1 });
-            } else if !options.overflow.rejects() && self.is_too_long(length) {
-                self.discard(first.remove(), death::OVERFLOW);
+                drop(state.consumers[turn].items.send(first));
+                if !options.has_single_consumer {
+                    let served = state.consumers.remove(turn);
+                    state.consumers.extend(served);
+                }
+            } else if !options.overflow.rejects() && is_too_long {
+                self.discard(first, death::OVERFLOW);
             } else {
+                state.add(first);
                 break;
             }
         }

@@ -53,7 +53,7 @@ use crate::topology::entry::{Id, new_id};
 use crate::wire::fault::{Fault, Result};
 
 /// The largest `batch_bytes_max` of a topic.
-const BATCH_BYTES_MAX: u32 = 8_323_072;
+const BATCH_BYTES_MAX: u32 = 17_760_256;
 
 /// The buffer never fills, so that a queue without a leader stops no other. Connections limit what they publish.
 const PRODUCER: ProducerSettings = ProducerSettings {

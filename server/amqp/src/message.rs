@@ -14,7 +14,10 @@ use crate::wire::properties::{Properties, Property};
 use crate::wire::table::Value;
 
 /// The largest body. With its properties and the headers of a dead letter, it fits the largest batch.
-pub(crate) const BODY_BYTES_MAX: usize = 8_000_000;
+pub(crate) const BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// The same for a topic that was created before cluster version 4.
+pub(crate) const ORDINARY_BODY_BYTES_MAX: usize = 8_000_000;
 
 /// The longest time to live: ten years, as in RabbitMQ.
 pub(crate) const TTL_MS_MAX: i64 = 315_360_000_000;

@@ -80,6 +80,9 @@ impl Topology {
             queue.is_ended.store(true, Ordering::Relaxed);
             touched.extend(self.of(queue.id, Kind::Consumer).map(|consumer| consumer.id));
         }
+        if new.kind() == Kind::Consumer && new.priority < 0 {
+            touched.extend(self.of(new.target, Kind::Consumer).map(|consumer| consumer.id));
+        }
         self.index.extend(self.places(&new));
         self.counts[new.kind() as usize] += 1;
         self.entries.insert(id, Arc::new(new));

@@ -1,7 +1,10 @@
 //! Size limits of the network API's messages, as documented in `broker.proto`.
 
 /// The largest message in either direction, in bytes.
-pub const MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
+pub const MESSAGE_BYTES_MAX: usize = 17 * 1024 * 1024;
+
+/// The largest message that clients of 0.3.0 accept. Records exceed it only if their topic allows so large a batch.
+pub const ORDINARY_MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// The largest message that the gRPC libraries of most languages accept by default.
 pub const USUAL_MESSAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -11,7 +14,7 @@ pub const USUAL_MESSAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 const AROUND_A_BATCH_BYTES: u32 = 1024;
 
 /// The largest batch that fits into a message. This limit applies even if the topic allows larger batches.
-pub const BATCH_BYTES_CEILING: u32 = 8 * 1024 * 1024 - AROUND_A_BATCH_BYTES;
+pub const BATCH_BYTES_CEILING: u32 = 17 * 1024 * 1024 - AROUND_A_BATCH_BYTES;
 
 const _: () = assert!(BATCH_BYTES_CEILING as usize + AROUND_A_BATCH_BYTES as usize == MESSAGE_BYTES_MAX);
 

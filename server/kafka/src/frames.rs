@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use tidelog_broker::limits::{ELEMENTS_MAX, MESSAGE_BYTES_MAX};
+use tidelog_broker::limits::{ELEMENTS_MAX, ORDINARY_MESSAGE_BYTES_MAX};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
@@ -97,7 +97,7 @@ pub(crate) async fn read(
     let length = usize::try_from(declared).ok().filter(|length| *length <= limits.bytes_max);
     let length = length.ok_or(Closing::Length(declared))?;
     let mut room = None;
-    if length > MESSAGE_BYTES_MAX {
+    if length > ORDINARY_MESSAGE_BYTES_MAX {
         room = Arc::clone(large_requests).acquire_many_owned(declared.unsigned_abs()).await.ok();
     }
     let mut bytes = BytesMut::with_capacity(length).limit(length);

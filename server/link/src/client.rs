@@ -129,8 +129,14 @@ impl OwnClient {
     }
 
     /// Joins a queue whose topic the client knows. In AMQP, the permits may have another name of the queue.
-    pub fn join(&self, _: &MemberPermits, queue: QueueListing, client_id: String) -> Result<ProxyMember, QueueError> {
-        Ok(ProxyMember::new(&self.0.listed_queue(queue)?, client_id))
+    pub fn join(
+        &self,
+        _: &MemberPermits,
+        queue: QueueListing,
+        client_id: String,
+        priority: i32,
+    ) -> Result<ProxyMember, QueueError> {
+        Ok(ProxyMember::with_priority(&self.0.listed_queue(queue)?, client_id, priority))
     }
 
     /// Opens a `Consume` stream to the broker at an address, without a timeout.

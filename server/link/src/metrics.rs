@@ -4,17 +4,24 @@ use prometheus_client::metrics::gauge::Gauge;
 
 /// Adds one to a gauge until it is dropped.
 #[derive(Debug)]
-pub struct Counted(Gauge);
+pub struct Counted {
+    gauge: Gauge,
+    amount: i64,
+}
 
 impl Counted {
     pub fn new(gauge: &Gauge) -> Self {
-        gauge.inc();
-        Self(gauge.clone())
+        Self::by(gauge, 1)
+    }
+
+    pub fn by(gauge: &Gauge, amount: i64) -> Self {
+        gauge.inc_by(amount);
+        Self { gauge: gauge.clone(), amount }
     }
 }
 
 impl Drop for Counted {
     fn drop(&mut self) {
-        self.0.dec();
+        self.gauge.dec_by(self.amount);
     }
 }

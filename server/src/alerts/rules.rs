@@ -79,34 +79,24 @@ fn check_rules(node: &Node, sync_p99: Option<Duration>) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut wrong = |rule, message| findings.push(Finding { rule, group: None, message });
 
-    if let Some(message) = lack_of_space(node) {
-        wrong(AlertRule::DiskSpace, message);
-    }
-
-    if let Some(warning) = node.plane.gate.exposure() {
-        wrong(AlertRule::OpenAccess, warning);
-    }
-
-    if let Some(message) = Acceptor::of(&node.plane).and_then(near_expiry) {
-        wrong(AlertRule::Certificate, message);
-    }
-
-    if let Some(message) = node.plane.gate.jwt.problem() {
-        wrong(AlertRule::JwtKeys, message);
-    }
-
-    if let Some(message) = clock_skew::problem(node) {
-        wrong(AlertRule::ClockSkew, message);
+    let problems = [
+        (AlertRule::DiskSpace, lack_of_space(node)),
+        (AlertRule::OpenAccess, node.plane.gate.exposure()),
+        (AlertRule::Certificate, Acceptor::of(&node.plane).and_then(near_expiry)),
+        (AlertRule::JwtKeys, node.plane.gate.jwt.problem()),
+        (AlertRule::ClockSkew, clock_skew::problem(node)),
+        (AlertRule::ClusterLimit, limits::problem(node)),
+    ];
+    for (rule, problem) in problems {
+        if let Some(message) = problem {
+            wrong(rule, message);
+        }
     }
 
     if let Some(OpenFiles { open, limit }) = OpenFiles::read().filter(|files| files.is_short()) {
         let remedy =
             "partitions and connections fail to open; raise the limit (LimitNOFILE, ulimit -n) and restart the broker";
         wrong(AlertRule::OpenFiles, format!("{open} of {limit} file descriptors are in use: {remedy}"));
-    }
-
-    if let Some(message) = limits::problem(node) {
-        wrong(AlertRule::ClusterLimit, message);
     }
 
     // The histogram contains only completed syncs, so a sync that is still stalled is measured separately.

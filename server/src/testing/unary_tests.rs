@@ -193,11 +193,11 @@ async fn contradictory_call_fails_as_a_whole() {
 #[tokio::test]
 async fn oversized_message_fails_with_resource_exhausted_and_names_the_limit() {
     let mut server = TestServer::start(1).await;
-    let large = v1::NewRecord { value: Some(Bytes::from(vec![0; 9 << 20])), ..Default::default() };
+    let large = v1::NewRecord { value: Some(Bytes::from(vec![0; 18 << 20])), ..Default::default() };
     let status = server.client.produce_records(produce(Some(0), vec![large])).await.unwrap_err();
     assert_eq!(status.code(), Code::ResourceExhausted);
     let error = decode_status_details(Bytes::copy_from_slice(status.details())).unwrap();
-    assert_eq!(error.limit.map(|limit| (limit.name, limit.allowed)), Some(("message_bytes_max".to_owned(), 8 << 20)));
+    assert_eq!(error.limit.map(|limit| (limit.name, limit.allowed)), Some(("message_bytes_max".to_owned(), 17 << 20)));
 }
 
 #[tokio::test]

@@ -27,7 +27,7 @@ CONFIGS = [
         {"cleanup.policy": "compact,delete", "min.cleanable.dirty.ratio": "1.0E-4"},
         {"min.cleanable.dirty.ratio": "0.0001"},
     ),
-    ({"max.message.bytes": "10485760", "retention.ms": "-1"}, {"max.message.bytes": "8323072"}),
+    ({"max.message.bytes": "20971520", "retention.ms": "-1"}, {"max.message.bytes": "17760256"}),
     ({"retention.bytes": "-2", "index.interval.bytes": "1"}, {"retention.bytes": "-1", "index.interval.bytes": "512"}),
     ({"compression.type": "gzip", "compression.gzip.level": "9"}, {}),
     ({"remote.storage.enable": "false", "local.retention.ms": "1000000"}, {}),

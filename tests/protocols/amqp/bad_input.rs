@@ -105,10 +105,10 @@ async fn a_consumer_that_never_reads_leaves_the_messages_to_others() {
 
 #[tokio::test]
 async fn an_overfull_exclusive_queue_closes_only_its_own_connection() {
-    let (cluster, body) = (Cluster::start(1).await, "x".repeat(8_000_000));
+    let (cluster, body) = (Cluster::start(1).await, "x".repeat(16 * 1024 * 1024));
     let (mut owner, mut other) = (cluster.client(1).await, cluster.client(1).await);
     owner.run(&[queue("own", "exclusive", &[])]).await;
-    for _ in 0..10 {
+    for _ in 0..5 {
         other.publish("", "own", &body).await;
     }
     assert_eq!(owner.answer().await, Err(506));

@@ -1,6 +1,8 @@
 //! Transactions, dead letters and priorities on one broker.
 
 mod arguments;
+mod limits;
+mod priorities;
 mod waiting;
 
 use tidelog_amqp::wire::method::Method;

@@ -110,7 +110,7 @@ async fn a_value_of_kafka_becomes_the_nearest_valid_one() {
     let mut client = Client::of(&broker).await;
     client.call(create("t", 1)).await;
     for (name, value, expected) in [
-        ("max.message.bytes", "10485760", "8323072"),
+        ("max.message.bytes", "20971520", "17760256"),
         ("min.cleanable.dirty.ratio", "1.0E-4", "0.0001"),
         ("min.cleanable.dirty.ratio", ".01", "0.01"),
         ("min.cleanable.dirty.ratio", "0.33333333", "0.333333"),

@@ -196,7 +196,7 @@ fn not_grpc() -> Vec<Row> {
         sends("that declares 4 GiB on a stream", too_long(), PRODUCE, prefixed(0, u32::MAX, &[1, 2, 3])),
         sends("that declares 4 GiB on Metadata", too_long(), METADATA, prefixed(0, u32::MAX, &[1, 2, 3])),
         sends("that declares 4 GiB on CreateTopics", too_long(), CREATE, prefixed(0, u32::MAX, &[1, 2, 3])),
-        sends("that declares a byte too many", too_long(), PRODUCE, prefixed(0, (8 << 20) + 1, &[])),
+        sends("that declares a byte too many", too_long(), PRODUCE, prefixed(0, (17 << 20) + 1, &[])),
         sends("that ends within its message", internal.clone(), METADATA, prefixed(0, 100, &[1, 2, 3])),
         sends("that ends within its prefix", internal.clone(), METADATA, vec![0, 0]),
         sends("without a message", internal.clone(), METADATA, vec![]),

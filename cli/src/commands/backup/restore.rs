@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use serde_json::json;
-use tidelog_client::{Client, Compression, ConfigChange, NewTopic, Partitioning, QueueError};
+use tidelog_client::{AdminError, Client, Compression, ConfigChange, ErrorCode, NewTopic, Partitioning, QueueError};
 use tidelog_proto::queue::DLQ_SUFFIX;
 
 use super::groups;
@@ -21,7 +21,10 @@ use crate::terminal::{Counted, Output, Progress, Table, note, or_dash, printable
 use crate::topic_configs::{RESTORING, unfinished_restore};
 
 /// The largest batch that a topic can be configured to accept.
-const BATCH_BYTES_MAX: u32 = 8_323_072;
+const BATCH_BYTES_MAX: u32 = 17_760_256;
+
+/// The same before cluster version 4.
+const ORDINARY_BATCH_BYTES_MAX: u32 = 8_323_072;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Restore {
@@ -148,8 +151,16 @@ impl Restore {
         let others = own.filter(|(key, _)| RESTORING.iter().all(|(open, _)| open != key));
         // Setting this config needs cluster version 3, which only a restore of queues may assume.
         let others = others.filter(|config| self.queues || *config != ("queue_hold_max_ms", "none"));
-        let topic = others.chain(RESTORING).fold(topic, |topic, (key, value)| topic.config(key, value));
-        admin.create_topic(topic).await?;
+        let configs = others.chain(RESTORING).filter(|(key, _)| *key != "batch_bytes_max");
+        let topic = configs.fold(topic, |topic, (key, value)| topic.config(key, value));
+        match admin.create_topic(topic.clone().config("batch_bytes_max", BATCH_BYTES_MAX.to_string())).await {
+            Err(AdminError::Refused { error, .. })
+                if matches!(error.code, Some(ErrorCode::InvalidConfig | ErrorCode::UnsupportedVersion)) =>
+            {
+                admin.create_topic(topic.config("batch_bytes_max", ORDINARY_BATCH_BYTES_MAX.to_string())).await?
+            }
+            created => created?,
+        };
 
         let mut totals = Totals::default();
         let filled = tokio::select! {

@@ -46,12 +46,16 @@ pub(super) struct Policy {
     /// Brokers have fixed shares of it, so a backlog in only some partitions can get less.
     #[arg(long, value_name = "N", value_parser = rate)]
     rate: Option<String>,
-    /// Maximum number of records that wait in each partition, up to 100000, or `none` for no limit.
+    /// Maximum number of records that wait in each partition, or `none` for no limit.
     #[arg(long, value_name = "N", alias = "max-length")]
     length_max: Option<String>,
-    /// What happens at --length-max. With `drop-oldest`, the default, the oldest records become dead letters. With
+    /// Maximum size of the values that wait in each partition, such as 1GiB, or `none` for no limit.
+    #[arg(long, value_name = "SIZE", alias = "max-length-bytes")]
+    length_bytes_max: Option<String>,
+    /// What happens at these limits. With `drop-oldest`, the default, the oldest records become dead letters. With
     /// `refuse`, the partition refuses new records, also for other readers, and producers retry until their timeout.
-    #[arg(long, value_parser = ["drop-oldest", "refuse"])]
+    /// With `alert`, only the alert queue-full fires.
+    #[arg(long, value_parser = ["drop-oldest", "refuse", "alert"])]
     on_overflow: Option<String>,
     /// Deliver only the records that match this expression; see `tidelog consume --help` for the syntax. `none` removes
     /// the filter.
@@ -149,6 +153,7 @@ impl Policy {
             ("ttl_ms", self.ttl.clone()),
             ("rate", self.rate.clone()),
             ("length_max", self.length_max.clone()),
+            ("length_bytes_max", self.length_bytes_max.clone()),
             ("on_overflow", self.on_overflow.clone()),
         ];
         configs.into_iter().filter_map(|(key, value)| Some((key, value?)))

@@ -35,7 +35,7 @@ const JOIN_WAITS_MS: [u64; 6] = [10, 30, 100, 300, 1000, 2000];
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The largest `batch_bytes_max` of a topic. The target decides whether a record is too large.
-const BATCH_BYTES_MAX: u32 = 8_323_072;
+const BATCH_BYTES_MAX: u32 = 17_760_256;
 
 /// The size of a batch, unless the target's limit is lower.
 const BATCH_BYTES: u32 = 256 * 1024;

@@ -17,7 +17,7 @@ use crate::views::partitions::{chosen, offsets_at};
 /// Size limits for the consumer's buffer and for a decompressed batch. Both are small, because the console runs inside
 /// the broker and shares its memory.
 const BUFFER_BYTES: u32 = 1024 * 1024;
-const BATCH_BYTES_MAX: u32 = 16 * 1024 * 1024;
+const BATCH_BYTES_MAX: u32 = 17 * 1024 * 1024;
 
 /// The time limit for reading a single record.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(3);

@@ -49,6 +49,7 @@ pub(crate) struct MemberSettings {
     /// The total size of unsettled records at which a broker pauses delivery; 0 selects the broker's default.
     pub(crate) bytes_max: u32,
     pub(crate) auto_renew: bool,
+    pub(crate) priority: i32,
     /// Set for a proxy member: the number of records that it still waits for. It replaces the prefetch.
     pub(crate) requested: Option<usize>,
 }
@@ -284,7 +285,8 @@ impl MemberTask {
     }
 
     fn open_stream(&mut self, broker: BrokerId, address: Arc<str>) {
-        let MemberSettings { member_id, client_id, prefetch, bytes_max, auto_renew, .. } = self.settings.clone();
+        let MemberSettings { member_id, client_id, prefetch, bytes_max, auto_renew, priority, .. } =
+            self.settings.clone();
         // Renewals say which records are started. With a prefetch of 1, no record waits behind another.
         let reports_starts = auto_renew && prefetch > 1;
         let (queue, acquired) = (self.queue.name().to_owned(), self.held.acquired());
@@ -295,8 +297,16 @@ impl MemberTask {
                 self.held.renew(run.partition);
             }
         }
-        let open =
-            v1::ConsumeOpen { queue, member_id, client_id, acquired, bytes_max, reports_starts, detached: false };
+        let open = v1::ConsumeOpen {
+            queue,
+            member_id,
+            client_id,
+            acquired,
+            bytes_max,
+            reports_starts,
+            detached: false,
+            priority,
+        };
         self.streams.open(broker, address, open);
         self.credits.open(broker);
     }

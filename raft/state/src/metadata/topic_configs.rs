@@ -24,7 +24,7 @@ mod value;
 
 pub use error::TopicConfigError;
 pub use kafka::KafkaConfig;
-pub use key::{TOPIC_BATCH_BYTES_MAX, TopicConfigKey};
+pub use key::{ORDINARY_BATCH_BYTES_MAX, TOPIC_BATCH_BYTES_MAX, TopicConfigKey};
 pub use nearest::nearest;
 pub use quantity::{QuantityRule, annotated_quantity, parse_quantity};
 pub use settings::{FlushMode, TopicSettings};
@@ -121,6 +121,12 @@ impl TopicConfigs {
 
     /// Returns the cluster version that the changes need. Older brokers also refuse to reset a config that they lack.
     pub(super) fn cluster_version(changes: &[ConfigChange]) -> ClusterVersion {
+        let key = TopicConfigKey::BatchBytesMax;
+        let sizes = changes.iter().filter(|change| change.key == key.as_str());
+        let mut sizes = sizes.filter_map(|change| key.kind().parse(change.value.as_deref()?));
+        if sizes.any(|size| matches!(size, ConfigValue::Number(bytes) if bytes > ORDINARY_BATCH_BYTES_MAX)) {
+            return ClusterVersion::FOURTH;
+        }
         if changes.iter().any(|change| KafkaConfig::from_key(&change.key).is_some()) {
             return ClusterVersion::THIRD;
         }

@@ -59,7 +59,12 @@ impl Channel {
         let has_room = self.session.consumers.get() < CONSUMERS_MAX;
         ensure!(has_room, NotAllowed, "the connection has reached its limit of {CONSUMERS_MAX} consumers");
         let priority = arguments.entries().get("x-priority").map_or(Some(0), Value::integer);
-        ensure!(priority == Some(0), PreconditionFailed, "x-priority is not supported: consumers have no priorities");
+        let priority = priority.and_then(|priority| i32::try_from(priority).ok());
+        let priority =
+            priority.ok_or_else(|| fault!(PreconditionFailed, "x-priority must be an integer of 32 bits"))?;
+        if priority != 0 {
+            self.hub.check_upgraded("x-priority")?;
+        }
         ensure!(
             arguments.entries().get("x-stream-offset").is_none(),
             PreconditionFailed,
@@ -74,12 +79,13 @@ impl Channel {
         };
         let (feed, lease) = if let Some(in_memory) = self.hub.exclusive(queue.id) {
             let id = new_id();
-            let items = in_memory.subscribe(id, exclusive)?;
+            let items = in_memory.subscribe(id, exclusive, priority)?;
             (Feed::Exclusive(in_memory, Some((id, items))), None)
         } else {
-            let entry = Entry { exclusive, ..self.session.named(Kind::Consumer, tag.clone()) };
+            let entry =
+                Entry { exclusive, priority: priority.into(), ..self.session.named(Kind::Consumer, tag.clone()) };
             let permits = permits.ok_or_else(|| fault!(NotFound, "no {queue}"))?;
-            (self.feed(&permits, &queue, &tag)?, Some(self.hub.attach(&queue, entry, &self.signal).await?))
+            (self.feed(&permits, &queue, &tag, priority)?, Some(self.hub.attach(&queue, entry, &self.signal).await?))
         };
         let _counted = [&self.session.consumers, &self.hub.metrics.consumers].map(Counted::new);
         let timeout = ack_timeout(&self.hub, &queue, exclusive);
@@ -87,6 +93,7 @@ impl Channel {
             tag: tag.clone(),
             no_ack,
             prefetch: self.prefetch,
+            is_preferred: priority > 0,
             lease,
             is_active: true,
             is_exclusive: exclusive,
@@ -315,14 +322,22 @@ impl Channel {
 
     fn follow_topology(&mut self) -> Result<()> {
         for source in self.sources.values_mut() {
-            let Role::Consumer(Consumer { lease: Some(lease), is_active, is_exclusive, timeout, tag, .. }) =
-                &mut source.role
+            let Role::Consumer(Consumer {
+                lease: Some(lease),
+                is_active,
+                is_exclusive,
+                is_preferred,
+                timeout,
+                tag,
+                ..
+            }) = &mut source.role
             else {
                 continue;
             };
             *timeout = ack_timeout(&self.hub, &source.queue, *is_exclusive);
             let topology = self.hub.topology.read();
             let first = topology.of(source.queue.id, Kind::Consumer).next().map(|first| first.id);
+            *is_preferred |= topology.of(source.queue.id, Kind::Consumer).any(|other| other.priority < 0);
             *is_active = !source.queue.own_options.has_single_consumer || first == Some(lease.id);
             if topology.get(source.queue.id).is_none_or(|queue| queue.has_ended()) {
                 source.end();
@@ -354,10 +369,10 @@ impl Channel {
         }
         let oldest = getters().next().filter(|_| getters().count() >= GETTERS_MAX).map(|(id, _)| *id);
         oldest.and_then(|id| self.sources.get_mut(&id)).into_iter().for_each(|source| source.role = Role::Cancelled);
-        Ok(self.add_source(Source::new(Arc::clone(queue), self.feed(permits, queue, "basic.get")?, Role::Get)))
+        Ok(self.add_source(Source::new(Arc::clone(queue), self.feed(permits, queue, "basic.get", 0)?, Role::Get)))
     }
 
-    fn feed(&self, permits: &MemberPermits, queue: &Declared, purpose: &str) -> Result<Feed> {
+    fn feed(&self, permits: &MemberPermits, queue: &Declared, purpose: &str, priority: i32) -> Result<Feed> {
         if queue.exclusive {
             return Ok(Feed::Exclusive(
                 self.hub.exclusive(queue.id).ok_or_else(|| fault!(NotFound, "no {queue}"))?,
@@ -365,7 +380,7 @@ impl Channel {
             ));
         }
         let name = format!("{} at {}, {purpose}", self.session.client_name(), self.session.rights.origin.address);
-        self.hub.join(permits, &queue.native, queue.topic(), &name).map(Feed::Stored)
+        self.hub.join(permits, &queue.native, queue.topic(), &name, priority).map(Feed::Stored)
     }
 
     fn add_source(&mut self, source: Source) -> u64 {

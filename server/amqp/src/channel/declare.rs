@@ -12,7 +12,7 @@ use crate::errors::{Retries, unavailable};
 use crate::hub::permitted::MayClaim;
 use crate::hub::send::reply_queue;
 use crate::session::rights::{access_to, on_topic};
-use crate::topology::arguments::{Options, Overflow};
+use crate::topology::arguments::Options;
 use crate::topology::entry::{Declared, Entry, Kind, key_of, new_id};
 use crate::topology::names::{self, REPLY_TO};
 use crate::topology::routing::check_binding;
@@ -250,8 +250,8 @@ impl Channel {
 
     /// Gives a new queue its type, and checks that all brokers will understand its arguments.
     fn complete_new(&self, wanted: &mut Entry, options: &Options) -> Result<()> {
-        if options.overflow == Overflow::RejectAsDeadLetter {
-            self.hub.check_upgraded("x-overflow=reject-publish-dlx")?;
+        if let Some(feature) = options.new_feature(wanted.exclusive) {
+            self.hub.check_upgraded(feature)?;
         }
         self.hub.topology.read().choose_type(wanted);
         wanted.check_new()

@@ -47,6 +47,7 @@ impl Channel {
         let targets = self.hub.route(&self.session.virtual_host, &mut message, &may_claim).await?;
         let destinations = self.authorize(&message, &targets)?;
         for queue in &targets {
+            self.hub.check_size(queue, &message)?;
             if queue.own_options.has_two_priorities() && Message::is_urgent(&message.properties()) {
                 Box::pin(self.hub.enable_priorities(queue)).await?;
             }
@@ -99,7 +100,7 @@ impl Channel {
                 }
                 charge.add(message.bytes());
             }
-            let has_room = !queue.options().overflow.rejects() || Box::pin(self.has_room(queue)).await?;
+            let has_room = !queue.options().overflow.rejects() || Box::pin(self.has_room(queue, message)).await?;
             if !has_room && queue.options().overflow == Overflow::RejectAsDeadLetter {
                 Box::pin(self.hub.forward_refused(queue, message)).await;
             }
@@ -111,12 +112,12 @@ impl Channel {
     }
 
     /// Checks the length of a queue. Messages in flight may count twice, so a refusal waits for those of this channel.
-    pub(super) async fn has_room(&mut self, queue: &Arc<Declared>) -> Result<bool> {
-        if self.hub.has_room(queue).await? {
+    pub(super) async fn has_room(&mut self, queue: &Arc<Declared>, message: &Message) -> Result<bool> {
+        if self.hub.has_room(queue, message).await? {
             return Ok(true);
         }
         poll_fn(|context| self.poll_confirms(context)).await?;
-        self.hub.has_room(queue).await
+        self.hub.has_room(queue, message).await
     }
 
     pub(super) fn return_unroutable(&self, message: &Message) {

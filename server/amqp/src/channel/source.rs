@@ -66,6 +66,8 @@ pub(super) struct Consumer {
     pub(super) no_ack: bool,
     /// 0: unlimited.
     pub(super) prefetch: u16,
+    /// Whether another consumer may have a lower priority.
+    pub(super) is_preferred: bool,
     /// `None` for an exclusive queue.
     pub(super) lease: Option<Lease>,
     /// False while another is the single active consumer.
@@ -143,10 +145,12 @@ impl Source {
         let bytes = WINDOW_BYTES.min(WINDOWS_BYTES / consumers.max(1));
         // A requeued message must be back in its place before the next one is chosen.
         let requeuing: usize = self.settling.iter().map(|(_, count)| count).sum();
-        // A queue that drops waiting messages must know all the room of its consumers.
+        // A queue that drops waiting messages, or prefers this consumer, must know all its room.
         let options = self.queue.options();
-        let is_urgent =
-            self.queue.exclusive || options.length_max.is_some() || options.ttl_ms.is_some_and(|ms| ms < 1000);
+        let is_urgent = self.queue.exclusive
+            || options.limits_length()
+            || self.consumer().is_some_and(|it| it.is_preferred)
+            || options.ttl_ms.is_some_and(|ms| ms < 1000);
         let window = if is_urgent { free } else { (bytes / self.message_bytes).max(1) };
         let window = window.min(free.saturating_sub(requeuing));
         if self.requested >= window || self.requested * 2 > window && !is_urgent {

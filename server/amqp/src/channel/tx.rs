@@ -14,7 +14,6 @@ use super::source::{Lock, Unacked};
 use crate::hub::send::Targets;
 use crate::hub::transactions::NO_EFFECT;
 use crate::message::Message;
-use crate::metrics::Counted;
 use crate::session::Session;
 use crate::session::meter::Charge;
 use crate::topology::entry::Declared;
@@ -89,9 +88,15 @@ impl Channel {
         // A single record is atomic by itself.
         if stored.len() > 1 || !jobs.is_empty() {
             let mut reserved = Vec::new();
-            for queue in &stored {
-                ensure!(self.hub.has_room(queue).await?, PreconditionFailed, "{NO_EFFECT}: {queue} is full");
-                reserved.extend(queue.storage.get().map(|storage| Counted::new(&storage.unconfirmed)));
+            for (message, destinations) in &messages {
+                for queue in destinations.iter().map(|to| &to.queue) {
+                    ensure!(
+                        self.hub.has_room(queue, message).await?,
+                        PreconditionFailed,
+                        "{NO_EFFECT}: {queue} is full"
+                    );
+                    reserved.extend(queue.storage.get().map(|storage| storage.reserve(&message.body)));
+                }
             }
             Box::pin(self.hub.commit(&messages, jobs.into_values().collect())).await?;
             messages.iter_mut().for_each(|(_, targets)| targets.retain(|to| to.queue.exclusive));

@@ -31,11 +31,12 @@ const FRAME_MIN: u32 = 4096;
 /// The class and the method of `connection.open`.
 const OPEN: (u16, u16) = (10, 40);
 
-const CAPABILITIES: [&str; 8] = [
+const CAPABILITIES: [&str; 9] = [
     "authentication_failure_close",
     "basic.nack",
     "connection.blocked",
     "consumer_cancel_notify",
+    "consumer_priorities",
     "direct_reply_to",
     "exchange_exchange_bindings",
     "per_consumer_qos",

@@ -14,7 +14,8 @@ use tidelog_raft::metadata::Queue;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Hub;
-use super::storage::{length_max, ready};
+use super::length::is_measured;
+use super::storage::{kept, length_max, ready};
 use crate::errors::{PATIENCE, Retries};
 use crate::message::record::header;
 use crate::topology::entry::{Declared, Kind};
@@ -94,9 +95,7 @@ impl Hub {
     pub(super) async fn owes_letters(&self, queue: &Declared, native: &Queue, mark: &Declared) -> Result<bool> {
         let is_due = |record: &v1::Record| expires_ms(record).is_some_and(|at| at <= mark.time_ms + mark.grace_ms);
         for partition in self.confirmed_partitions(native).await? {
-            if ready(&partition) > length_max(queue, native)
-                || self.has_record(native, &partition, &WAITING, &is_due).await?
-            {
+            if overflows(queue, native, &partition) || self.has_record(native, &partition, &WAITING, &is_due).await? {
                 return Ok(true);
             }
         }
@@ -130,7 +129,7 @@ impl Hub {
         let Some(native) = self.native_of(queue) else { return Ok(()) };
         let is_due = |record: &v1::Record| expires_ms(record).is_some_and(|at| at <= end_ms);
         for partition in self.confirmed_partitions(&native).await? {
-            self.await_counts(&native, &partition, &|now| ready(now) <= length_max(queue, &native)).await?;
+            self.await_counts(&native, &partition, &|now| !overflows(queue, &native, now)).await?;
             let began = Instant::now();
             let mut first_unsettled = None;
             loop {
@@ -262,6 +261,17 @@ impl Hub {
         let permit = self.own_access.permit(native.name.clone())?;
         self.call(&permit, native.topic_id, partition.partition, queues_client::LIST_RECORDS, request).await
     }
+}
+
+/// Checks whether a partition may still have to drop messages for a limit of its length.
+fn overflows(queue: &Declared, native: &Queue, partition: &v1::QueuePartition) -> bool {
+    let drops_bytes = |length: v1::QueueLength| {
+        let policy = native.configs.policy();
+        let is_pending = !is_measured(partition, partition.end_offset)
+            || partition.unread == 0 && kept(partition) < ready(partition);
+        policy.drops_overflow && (is_pending || policy.length_bytes_max.is_some_and(|max| length.bytes > max))
+    };
+    ready(partition) > length_max(queue, native) || partition.length.is_some_and(drops_bytes)
 }
 
 fn expires_ms(record: &v1::Record) -> Option<i64> {

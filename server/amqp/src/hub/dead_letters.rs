@@ -232,7 +232,7 @@ impl Hub {
             queue: on_queue(&self.own_access, &letters)?,
             topic: on_topic(&self.own_access, &topic.name)?,
         };
-        let mut member = self.join(&permits, &letters, &topic.name, "dead-letter exchange")?;
+        let mut member = self.join(&permits, &letters, &topic.name, "dead-letter exchange", 0)?;
         member.request(BATCH);
         let place = |job: &Job| (job.record().partition, job.record().offset);
         let mut partly_served: HashMap<_, Served> = HashMap::new();
@@ -371,7 +371,7 @@ impl Hub {
         check(refusal)?;
         let mut with_room = Vec::new();
         for target in targets {
-            if self.has_room(&target).await? {
+            if self.has_room(&target, &message).await? {
                 // `barred` has checked the rights of the queue's owner, which has no session.
                 let permit = Arc::new(on_topic(&self.own_access, target.topic())?);
                 with_room.push(Destination::new(target, permit));

@@ -62,7 +62,7 @@ pub(crate) enum Outcome {
 /// A copy on its way to a queue.
 pub(crate) enum Sending {
     Ended(Outcome),
-    Stored { delivery: Delivery, queue: Arc<Declared>, _counted: Option<Counted> },
+    Stored { delivery: Delivery, queue: Arc<Declared>, _counted: Option<[Counted; 2]> },
     Relayed(oneshot::Receiver<Outcome>),
 }
 
@@ -94,7 +94,7 @@ impl Hub {
         if !self.is_open(queue) && self.is_deleted(queue) {
             return Sending::Ended(self.missed(queue));
         }
-        let _counted = queue.storage.get().map(|storage| Counted::new(&storage.unconfirmed));
+        let _counted = queue.storage.get().map(|storage| storage.reserve(&message.body));
         let headers = record_headers(queue, message, self.node().clock());
         let headers = headers.borrowed();
         let failure =

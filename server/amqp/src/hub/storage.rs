@@ -18,7 +18,7 @@ use tidelog_proto::api::TopicSelector;
 use tidelog_proto::api::grpc::Method;
 use tidelog_proto::api::v1::{self, RecordState, queues_client};
 use tidelog_proto::ids::{TopicId, TopicName};
-use tidelog_raft::metadata::{MetadataCommand, Queue, TopicSettings};
+use tidelog_raft::metadata::{MetadataCommand, ORDINARY_BATCH_BYTES_MAX, Queue, TOPIC_BATCH_BYTES_MAX, TopicSettings};
 use tokio::time::timeout;
 
 use super::queues::Phase;
@@ -32,8 +32,7 @@ use crate::wire::fault::{Code, Result, ensure, fault};
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Acknowledged messages stay for a day, up to `amqp_history_bytes`, so that they can be replayed.
-const TOPIC_CONFIGS: [(&str, &str); 7] = [
-    ("batch_bytes_max", "8323072"),
+const TOPIC_CONFIGS: [(&str, &str); 6] = [
     ("cleanup_policy", "delete"),
     ("flush_mode", "commit"),
     ("headers_max", "4096"),
@@ -53,6 +52,8 @@ pub(super) const HOLD: [(&str, &str); 2] = [("on_disk_low", "hold"), ("retention
 /// The messages and consumers of a queue.
 pub(super) struct Counts {
     pub(super) ready: u64,
+    /// The bytes of their bodies, if the queue is stored and limits them.
+    pub(super) ready_bytes: u64,
     pub(super) delayed: u64,
     pub(super) consumers: u64,
 }
@@ -88,11 +89,12 @@ impl Hub {
         queue: &TopicName,
         topic: &TopicName,
         purpose: &str,
+        priority: i32,
     ) -> Result<ProxyMember> {
         let (name, topic) = (queue.to_string(), topic.to_string());
         let listing = QueueListing { name, topic, dead_letter_topic: None, configs: Default::default() };
         let client_id = format!("{MEMBER_PREFIX}{}", purpose.replace(char::is_control, " "));
-        self.client.join(permits, listing, client_id).map_err(unavailable)
+        self.client.join(permits, listing, client_id, priority).map_err(unavailable)
     }
 
     /// Returns the numbers of ready messages and of consumers.
@@ -110,19 +112,25 @@ impl Hub {
         if let Some(exclusive) = self.exclusive(queue.id) {
             let delayed = exclusive.delayed();
             let (ready, consumers) = exclusive.counts();
-            return Ok(Counts { ready, delayed, consumers });
+            return Ok(Counts { ready, ready_bytes: 0, delayed, consumers });
         }
         let native = self.ready(queue)?;
-        let described = self.describe(&native).await?;
+        let described = self.describe_measured(&native).await?;
         Ok(self.counts_of(queue, &native, &described))
     }
 
     fn counts_of(&self, queue: &Declared, native: &Queue, described: &v1::DescribeQueueResponse) -> Counts {
         let length_max = length_max(queue, native);
-        let messages = described.partitions.iter().map(|partition| ready(partition).min(length_max)).sum();
+        let messages = described.partitions.iter().map(|partition| kept(partition).min(length_max)).sum();
+        let ready_bytes = described.partitions.iter().filter_map(|it| it.length).map(|length| length.bytes).sum();
         let native = described.members.iter().filter(|member| !member.client_id.starts_with(MEMBER_PREFIX));
         let consumers = (native.count() + self.topology.read().of(queue.id, Kind::Consumer).count()) as u64;
-        Counts { ready: messages, delayed: described.partitions.iter().map(|it| it.delayed).sum(), consumers }
+        Counts {
+            ready: messages,
+            ready_bytes,
+            delayed: described.partitions.iter().map(|it| it.delayed).sum(),
+            consumers,
+        }
     }
 
     /// Discards the ready messages, and returns their number.
@@ -309,12 +317,20 @@ impl Hub {
 
     pub(super) async fn create_topics(&self, access: &Access, names: &[&TopicName]) -> Result<()> {
         let history_bytes = self.node().config.amqp_history_bytes.to_string();
+        let is_upgraded = self.node().plane.has_fourth_version();
+        let batch_bytes = if is_upgraded { TOPIC_BATCH_BYTES_MAX } else { ORDINARY_BATCH_BYTES_MAX };
         let new = |name: &&TopicName| v1::NewTopic {
             name: name.to_string(),
             partition_count: Some(1),
             replication_factor: None,
             creation_id: None,
-            configs: new_configs(&[&TOPIC_CONFIGS[..], &[("retention_bytes", &history_bytes)]].concat()),
+            configs: new_configs(
+                &[
+                    &TOPIC_CONFIGS[..],
+                    &[("retention_bytes", &history_bytes), ("batch_bytes_max", &batch_bytes.to_string())],
+                ]
+                .concat(),
+            ),
         };
         let request = v1::CreateTopicsRequest {
             topics: names.iter().filter(|name| !self.has_topic(name)).map(new).collect(),
@@ -408,6 +424,12 @@ impl Hub {
 pub(super) fn length_max(queue: &Declared, native: &Queue) -> u64 {
     let config = native.configs.iter().find(|(key, _)| *key == "length_max" && queue.options().length_max.is_some());
     config.and_then(|(_, value)| value.parse().ok()).unwrap_or(u64::MAX)
+}
+
+/// Counts the ready messages, without those that a limit of bytes has begun to drop.
+pub(super) fn kept(partition: &v1::QueuePartition) -> u64 {
+    let uncounted = |length: v1::QueueLength| partition.end_offset.saturating_sub(length.end_offset);
+    partition.length.map_or(u64::MAX, |length| length.records + uncounted(length)).min(ready(partition))
 }
 
 pub(super) const fn unsettled(partition: &v1::QueuePartition) -> u64 {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tidelog_client::{RecordHeader, RecordRef};
 use tidelog_link::headers::{SENDER, is_interpreted, is_reserved};
 use tidelog_proto::api::v1;
-use tidelog_proto::queue::{DELIVER_AT, EXPIRES_AT, ONLY_FOR_QUEUE, PRIORITY, PRIORITY_MAX, TTL};
+use tidelog_proto::queue::{DELIVER_AT, EXPIRES_AT, ONLY_FOR_QUEUE, PRIORITY, PRIORITY_MAX, PRIORITY_STEP, TTL};
 
 use super::Message;
 use super::json::json;
@@ -83,11 +83,12 @@ impl Message {
         let expires_ms = Self::expires_ms(&properties, terms.ttl_ms, due_ms);
         add(EXPIRES_AT, expires_ms.map(number));
         add(TTL, expires_ms.map(|ms| number((ms - due_ms).saturating_add(terms.doubt_ms.min(self.delay_ms)))));
-        // Rounding up keeps every priority above none.
-        let priority = u32::from(Self::priority(&properties, terms.priority_max)) * u32::from(PRIORITY_MAX);
-        let priority = priority.div_ceil(terms.priority_max.max(PRIORITY_MAX).into());
-        let priority = if terms.has_two_priorities { Self::is_urgent(&properties).into() } else { priority };
-        add(PRIORITY, (priority > 0).then(|| number(priority.into())));
+        let (level, step) = match terms.has_two_priorities {
+            true => (Self::is_urgent(&properties).into(), 0),
+            false => level_and_step(Self::priority(&properties, terms.priority_max), terms.priority_max),
+        };
+        add(PRIORITY, (level > 0).then(|| number(level.into())));
+        add(PRIORITY_STEP, (step > 0).then(|| number(step.into())));
         for (key, property) in READABLE {
             add(key, properties[property].map(Cow::Borrowed));
         }
@@ -123,6 +124,15 @@ impl Message {
             delay_ms: 0,
         }
     }
+}
+
+/// Returns the native priority of a message, and how far it is below the highest one that gets the same.
+fn level_and_step(priority: u8, priority_max: u8) -> (u32, u32) {
+    let levels = u32::from(PRIORITY_MAX);
+    let highest = u32::from(priority_max).max(levels);
+    // Rounding up keeps every priority above none.
+    let level = (u32::from(priority) * levels).div_ceil(highest);
+    (level, level * highest / levels - u32::from(priority))
 }
 
 /// Returns the last header with this key.

@@ -150,7 +150,7 @@ fn a_plan_names_every_part_that_will_not_work() {
             { "source": "amq.topic", "destination": "q", "destination_type": "queue", "routingkey": "k" },
         ],
         "policies": [
-            { "name": "low", "pattern": "", "definition": { "max-length-bytes": 1, "expires": 9 } },
+            { "name": "low", "pattern": "", "definition": { "federation-upstream": "a", "expires": 9 } },
             { "name": "high", "pattern": "", "priority": 1, "definition": { "ha-mode": "all" } },
         ],
         "parameters": [{ "component": "shovel", "name": "s", "value": {} }],

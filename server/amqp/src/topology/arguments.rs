@@ -2,6 +2,8 @@
 
 use std::ops::RangeInclusive;
 
+use tidelog_raft::metadata::QueueConfigs;
+
 use super::entry::{Entry, Kind};
 use crate::message::TTL_MS_MAX;
 use crate::message::json::json;
@@ -11,21 +13,23 @@ use crate::wire::table::Value;
 /// The largest table of a declaration or a binding. Every broker keeps all of them in memory.
 const BYTES_MAX: usize = 4096;
 
-/// The bounds that follow from the native configs `length_max`, `attempts_max` and `lock_max_ms`.
-pub(crate) const LENGTHS: RangeInclusive<i64> = 1..=100_000;
-pub(super) const DELIVERY_LIMITS: RangeInclusive<i64> = -1..=999;
-pub(super) const CONSUMER_TIMEOUTS_MS: RangeInclusive<i64> = 30_000..=604_800_000;
+pub(super) const LENGTHS: RangeInclusive<i64> = 0..=i64::MAX;
+
+/// The bounds that follow from the native configs `attempts_max` and `lock_max_ms`.
+pub(super) const DELIVERY_LIMITS: RangeInclusive<i64> = -1..=i32::MAX as i64;
+pub(super) const CONSUMER_TIMEOUTS_MS: RangeInclusive<i64> = 30_000..=TTL_MS_MAX;
 
 pub(crate) const QUEUE_TYPE: &str = "x-queue-type";
 
 /// The arguments that must be the same when a queue is declared again.
-const COMPARED: [&str; 10] = [
+const COMPARED: [&str; 11] = [
     "x-dead-letter-exchange",
     "x-dead-letter-routing-key",
     "x-dead-letter-strategy",
     "x-delivery-limit",
     "x-expires",
     "x-max-length",
+    "x-max-length-bytes",
     "x-max-priority",
     "x-message-ttl",
     "x-overflow",
@@ -70,6 +74,7 @@ pub(crate) struct Options {
     pub(crate) expires_ms: Option<i64>,
     pub(crate) consumer_timeout_ms: Option<i64>,
     pub(crate) length_max: Option<i64>,
+    pub(crate) length_bytes_max: Option<i64>,
     pub(crate) overflow: Overflow,
     pub(crate) priority_max: u8,
     pub(crate) delivery_limit: Option<i64>,
@@ -99,12 +104,46 @@ impl Options {
     /// Returns the configs of the native queue that stand for the arguments.
     pub(crate) fn configs(&self) -> Vec<(&'static str, String)> {
         let numbers = [
-            ("length_max", self.length_max.filter(|length| !self.overflow.rejects() && LENGTHS.contains(length))),
+            ("length_max", self.length_max.filter(|_| !self.overflow.rejects())),
+            ("length_bytes_max", self.length_bytes_max),
             ("attempts_max", self.delivery_limit.map(|limit| limit + 1)),
             ("lock_max_ms", self.consumer_timeout_ms),
         ];
         let numbers = numbers.into_iter().filter_map(|(key, number)| Some((key, number?.to_string())));
-        numbers.chain((self.priority_max > 0).then(|| ("priority", "strict".to_owned()))).collect()
+        let mut configs: Vec<_> = numbers.collect();
+        if self.priority_max > 0 {
+            configs.push(("priority", "strict".to_owned()));
+        }
+        // The native queue only counts the bytes. The publisher's broker rejects.
+        if self.overflow.rejects() && self.length_bytes_max.is_some() {
+            configs.push(("on_overflow", "alert".to_owned()));
+        }
+        configs
+    }
+
+    pub(crate) const fn limits_length(&self) -> bool {
+        self.length_max.is_some() || self.length_bytes_max.is_some()
+    }
+
+    /// Checks whether so many messages, with so many bytes in their bodies, exceed a limit.
+    pub(crate) fn is_exceeded_by(&self, messages: u64, bytes: u64) -> bool {
+        self.length_max.is_some_and(|max| messages > max.unsigned_abs())
+            || self.length_bytes_max.is_some_and(|max| bytes > max.unsigned_abs())
+    }
+
+    /// Names an option of a queue that needs cluster version 4.
+    pub(crate) fn new_feature(&self, is_exclusive: bool) -> Option<&'static str> {
+        if self.overflow == Overflow::RejectAsDeadLetter {
+            return Some("x-overflow=reject-publish-dlx");
+        }
+        let mut configs = self.configs();
+        configs.retain(|(key, value)| QueueConfigs::needs_fourth_version(key, Some(value)));
+        configs.into_iter().find_map(|(key, _)| match key {
+            "length_max" => (!is_exclusive).then_some("an x-max-length outside 1 to 100000"),
+            "attempts_max" => Some("an x-delivery-limit above 999"),
+            "lock_max_ms" => Some("an x-consumer-timeout above 7 days"),
+            _ => Some("x-max-length-bytes"),
+        })
     }
 
     fn of_exchange(entry: &Entry) -> Result<Self> {
@@ -125,7 +164,7 @@ impl Options {
         let for_stored_queues = ["x-delivery-limit", "x-consumer-timeout", "x-dead-letter-strategy"]
             .into_iter()
             .filter(|_| entry.exclusive);
-        for name in for_stored_queues.chain(["x-max-length-bytes", "x-message-deduplication"]) {
+        for name in for_stored_queues.chain(["x-message-deduplication"]) {
             ensure!(
                 entry.table().get(name).is_none_or(|value| value.flag() == Some(false)),
                 PreconditionFailed,
@@ -145,7 +184,6 @@ impl Options {
         if key.is_some() && next_exchange.is_none() {
             return Err(entry.invalid("x-dead-letter-routing-key", &"used with x-dead-letter-exchange"));
         }
-        let lengths = if entry.exclusive || overflow.rejects() { 0..=i64::MAX } else { LENGTHS };
         let delivery_limit = entry.number("x-delivery-limit", DELIVERY_LIMITS)?.filter(|limit| *limit >= 0);
         let single = entry.table().get("x-single-active-consumer").map_or(Some(false), Value::flag);
         Ok(Self {
@@ -155,7 +193,8 @@ impl Options {
             ttl_ms: entry.number("x-message-ttl", 0..=TTL_MS_MAX)?,
             expires_ms: entry.number("x-expires", 1..=TTL_MS_MAX)?,
             consumer_timeout_ms: entry.number("x-consumer-timeout", CONSUMER_TIMEOUTS_MS)?,
-            length_max: entry.number("x-max-length", lengths)?,
+            length_max: entry.number("x-max-length", LENGTHS)?,
+            length_bytes_max: entry.number("x-max-length-bytes", LENGTHS)?,
             overflow,
             is_quorum,
             priority_max: entry.number("x-max-priority", 0..=255)?.and_then(|it| it.try_into().ok()).unwrap_or(0),

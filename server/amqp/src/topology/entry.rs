@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use super::arguments::Options;
 use super::names;
+use crate::metrics::Counted;
 use crate::wire::table::{Entries, Table, Value};
 
 pub(crate) type Id = u64;
@@ -194,8 +195,18 @@ pub(crate) struct Storage {
     pub(crate) seen_in: AtomicU64,
     /// This broker's messages that are not confirmed yet.
     pub(crate) unconfirmed: Gauge,
-    /// With `reject-publish`: how many more messages fit, and when the queue was counted.
-    pub(crate) room: Mutex<Option<(u64, Instant)>>,
+    /// The bytes of their bodies.
+    pub(crate) unconfirmed_bytes: Gauge,
+    /// With `reject-publish`: the last count, and what this broker has sent since.
+    pub(crate) length: Mutex<Option<Length>>,
+}
+
+/// The ready messages of a stored queue.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Length {
+    pub(crate) messages: u64,
+    pub(crate) bytes: u64,
+    pub(crate) counted: Instant,
 }
 
 impl Storage {
@@ -206,8 +217,15 @@ impl Storage {
             is_own,
             seen_in: AtomicU64::new(0),
             unconfirmed: Gauge::default(),
-            room: Mutex::default(),
+            unconfirmed_bytes: Gauge::default(),
+            length: Mutex::default(),
         }
+    }
+
+    /// Counts a message as unconfirmed until the result is dropped.
+    pub(crate) fn reserve(&self, body: &[u8]) -> [Counted; 2] {
+        let bytes = body.len().try_into().unwrap_or(i64::MAX);
+        [Counted::new(&self.unconfirmed), Counted::by(&self.unconfirmed_bytes, bytes)]
     }
 }
 

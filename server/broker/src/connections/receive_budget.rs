@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::limits::MESSAGE_BYTES_MAX;
+use crate::limits::ORDINARY_MESSAGE_BYTES_MAX;
 
-/// How many received but unprocessed bytes a connection may have: enough for two messages of the maximum size.
-const CONNECTION_BYTES_MAX: usize = 2 * MESSAGE_BYTES_MAX;
+/// How many received but unprocessed bytes a connection may have. A larger message is received alone.
+const CONNECTION_BYTES_MAX: usize = 2 * ORDINARY_MESSAGE_BYTES_MAX;
 
 /// Messages up to this size bypass the budget, so that fetch commands and credit grants never wait behind large
 /// batches.

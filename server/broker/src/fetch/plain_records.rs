@@ -19,7 +19,7 @@ use crate::access::Access;
 use crate::access::permission::ReadTopic;
 use crate::access::permit::Denied;
 use crate::data_plane::{DataPlane, ended};
-use crate::limits::{MESSAGE_BYTES_MAX, USUAL_MESSAGE_BYTES_MAX};
+use crate::limits::{MESSAGE_BYTES_MAX, ORDINARY_MESSAGE_BYTES_MAX, USUAL_MESSAGE_BYTES_MAX};
 use crate::metrics::OpenStream;
 use crate::partitions::hosted::HostedPartition;
 use crate::reply_error::{self, CallError};
@@ -86,13 +86,13 @@ pub async fn serve_records(
         return Err(reply_error::invalid_request("records_max is 0", Some("records_max".to_owned())));
     }
     let response_bytes_max = match request.response_bytes_max {
-        None => (USUAL_MESSAGE_BYTES_MAX, MESSAGE_BYTES_MAX),
+        None => (USUAL_MESSAGE_BYTES_MAX, ORDINARY_MESSAGE_BYTES_MAX),
         Some(0) => {
             return Err(reply_error::invalid_request("response_bytes_max is 0", Some("response_bytes_max".to_owned())));
         }
         Some(bytes) => {
             let bytes = usize::try_from(bytes).unwrap_or(usize::MAX).min(MESSAGE_BYTES_MAX);
-            (bytes, bytes)
+            (bytes.min(ORDINARY_MESSAGE_BYTES_MAX), bytes)
         }
     };
     let started = async {

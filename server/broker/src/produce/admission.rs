@@ -183,7 +183,7 @@ impl Refusal {
                 ))
             }
             Self::QueueFull(queue) => {
-                let message = format!("queue {queue} has reached its length_max in this partition");
+                let message = format!("queue {queue} has reached its length_max or length_bytes_max in this partition");
                 v1::Error {
                     retry_after_ms: Some(QUEUE_FULL_RETRY_MS),
                     ..v1::Error::new(ErrorCode::QueueStateFull, message)

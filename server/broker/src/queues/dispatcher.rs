@@ -36,8 +36,10 @@ mod message_ids;
 mod operations;
 mod removals;
 mod saved;
+mod sizes;
 mod status;
 mod suspects;
+mod tally;
 #[cfg(test)]
 mod tests;
 mod tracked;
@@ -52,7 +54,9 @@ pub(crate) use locks::{Outcome, Settled};
 pub(crate) use lost_time::LostTime;
 use message_ids::MessageIds;
 pub(crate) use operations::{Changed, CleanUp, DeadRecord};
+use sizes::{Sizes, is_weighed};
 use suspects::Suspects;
+use tally::Tally;
 use tracked::{Decision, Step, Tracked};
 pub(crate) use tracked::{Holder, Notice, Now, Ticket};
 
@@ -99,6 +103,8 @@ pub(crate) struct Dispatcher {
     scheduled: usize,
     /// How many tracked and parked records count towards `length_max`. Reflects uncommitted decisions.
     length: usize,
+    sizes: Sizes,
+    tally: Tally,
     available: Lanes,
     suspects: Suspects,
     loaded: Loaded,
@@ -175,6 +181,8 @@ impl Dispatcher {
             records: BTreeMap::new(),
             scheduled: 0,
             length: summary.delayed.len() + summary.blocked.len(),
+            sizes: Sizes::default(),
+            tally: Tally::default(),
             available: Lanes::default(),
             suspects: Suspects::default(),
             loaded: Loaded::default(),
@@ -225,6 +233,9 @@ impl Dispatcher {
             // Discard the cached records, because their expiry and other `Terms` were computed from the old configs.
             self.loaded.clear();
         }
+        if policy.filter != self.policy.filter || !policy.limits_unread() {
+            self.tally = Tally::default();
+        }
         (self.policy, self.retention) = (policy, retention);
     }
 
@@ -257,12 +268,12 @@ impl Dispatcher {
     }
 
     /// Starts to track a record. The caller must then call [`Dispatcher::enter`] or [`Dispatcher::decide`].
-    fn track(&mut self, offset: Offset, state: UnsettledRecord) {
+    fn track(&mut self, offset: Offset, state: UnsettledRecord) -> &mut Tracked {
         self.keys.activate(state.order);
         let is_new = !self.is_parked(offset);
         let arrived = self.waits.arrived.filter(|_| is_new);
         self.length += usize::from(is_new);
-        self.records.insert(offset, Tracked { arrived, ..Tracked::new(state) });
+        self.records.entry(offset).insert_entry(Tracked { arrived, ..Tracked::new(state) }).into_mut()
     }
 
     /// Creates an entry in `records` for a parked (delayed or blocked) record. Returns `false` if there is no such
@@ -316,6 +327,7 @@ impl Dispatcher {
         let Some(record) = self.records.get_mut(&offset) else { return };
         record.is_pending = false;
         record.set_waiting(is_waiting(record.state.phase), &mut self.length);
+        self.sizes.set(offset, record, is_weighed(&record.state));
         match record.state.phase {
             RecordPhase::Available if record.is_suspect && !self.suspects.admit(offset) => {}
             RecordPhase::Available => self.available.insert(offset, record),
@@ -367,8 +379,8 @@ impl Dispatcher {
     /// Queues a change to a record's state for the next commit. The record must be in `records`, and must have no other
     /// uncommitted decision.
     fn decide(&mut self, offset: Offset, decision: Decision) {
-        let mut length = self.length;
-        let Some(record) = self.leave(offset) else { return };
+        self.leave(offset);
+        let Some(record) = self.records.get_mut(&offset) else { return };
         debug_assert!(!record.is_pending, "record {offset} has two decisions");
         record.is_pending = true;
         let waits = match &decision {
@@ -376,9 +388,9 @@ impl Dispatcher {
             Decision::Keep(state, _) => is_waiting(state.phase),
             Decision::Delay(_) | Decision::Block => true,
         };
-        record.set_waiting(waits, &mut length);
+        record.set_waiting(waits, &mut self.length);
+        self.sizes.set(offset, record, matches!(&decision, Decision::Keep(state, _) if is_weighed(state)));
         let order = record.state.order;
-        self.length = length;
         if matches!(decision, Decision::Block) {
             self.keys.block(order, offset);
             self.keys.deactivate(order);

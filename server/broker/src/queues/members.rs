@@ -46,10 +46,10 @@ pub(super) type Answers = mpsc::UnboundedSender<Result<(v1::ConsumeResponse, Own
 pub(super) struct Members {
     by_stream: BTreeMap<StreamId, Member>,
     by_id: BTreeMap<Arc<str>, StreamId>,
-    /// The members that have asked for more records, in the round-robin order in which they are served.
-    turns: VecDeque<StreamId>,
+    /// The members that have asked for more records, by falling priority, and then in round-robin order.
+    turns: VecDeque<(i32, StreamId)>,
     /// The members that have asked for more records, but already hold their maximum number of bytes.
-    laden: Vec<StreamId>,
+    laden: Vec<(i32, StreamId)>,
     /// The members that are not asking for records. When records become available, each is sent `has_available` once.
     uninformed: BTreeSet<StreamId>,
     /// The members that sent `drain_records`. Their unused credit is cancelled as soon as no record is available.
@@ -70,6 +70,7 @@ pub(super) struct Member {
     unread: Arc<Semaphore>,
     /// Whether the member is in `turns` or `laden`.
     is_queued: bool,
+    priority: i32,
     /// `granted` counts the records that the member has asked for on this stream, and `delivered` those sent to it.
     granted: u64,
     delivered: u64,
@@ -103,6 +104,7 @@ impl Members {
             answers: Some(answers),
             unread: Arc::new(Semaphore::new(UNREAD_BYTES_MAX)),
             is_queued: false,
+            priority: open.priority,
             granted: 0,
             delivered: 0,
             bytes_max: if open.bytes_max == 0 {
@@ -166,7 +168,7 @@ impl Members {
         if member.has_credit() {
             self.uninformed.remove(&stream);
             if !std::mem::replace(&mut member.is_queued, true) {
-                self.turns.push_back(stream);
+                line_up(&mut self.turns, member.priority, stream);
             }
         }
     }
@@ -201,12 +203,14 @@ impl Members {
     /// Puts byte-limited members (`laden`) back into the delivery rotation, because they may have settled records
     /// since.
     pub(super) fn recheck_laden(&mut self) {
-        self.turns.extend(self.laden.drain(..));
+        for (priority, stream) in self.laden.drain(..) {
+            line_up(&mut self.turns, priority, stream);
+        }
     }
 
     /// Checks whether any member can take a record.
     pub(super) fn has_room(&self) -> bool {
-        self.turns.iter().chain(&self.laden).any(|stream| self.by_stream.get(stream).is_some_and(Member::can_take))
+        self.turns.iter().chain(&self.laden).any(|(_, stream)| self.by_stream.get(stream).is_some_and(Member::can_take))
     }
 
     /// Checks whether members have asked for records, but are all at their limit of bytes.
@@ -214,24 +218,24 @@ impl Members {
         !self.laden.is_empty() && !self.has_room()
     }
 
-    /// Calls `deliver` with the next member that can take a record, and with the number of members waiting for records.
+    /// Calls `deliver` with the next member that can take a record, and with the number that wait at its priority.
     /// Returns `false` if no member can take one.
     pub(super) fn take_turn(&mut self, deliver: impl FnOnce(&mut Member, usize)) -> bool {
         let mut deliver = Some(deliver);
         while deliver.is_some()
-            && let Some(stream) = self.turns.pop_front()
+            && let Some((priority, stream)) = self.turns.pop_front()
         {
             let Some(member) = self.by_stream.get_mut(&stream) else { continue };
             if let Some(deliver) = deliver.take_if(|_| member.can_take()) {
-                deliver(member, self.turns.len() + 1);
+                deliver(member, self.turns.partition_point(|(other, _)| *other >= priority) + 1);
                 self.touched.insert(stream);
                 self.uninformed.extend((!member.has_credit()).then_some(stream));
             }
             member.is_queued = member.has_credit();
             if member.can_take() {
-                self.turns.push_back(stream);
+                line_up(&mut self.turns, member.priority, stream);
             } else if member.is_queued {
-                self.laden.push(stream);
+                self.laden.push((priority, stream));
             }
         }
         deliver.is_none()
@@ -307,7 +311,7 @@ impl Members {
     /// Removes a stream from `turns` and `uninformed`. Without this, the lists would grow without bound in an idle
     /// queue, because only deliveries would clean them.
     fn unlist(&mut self, stream: StreamId) {
-        self.turns.retain(|other| *other != stream);
+        self.turns.retain(|(_, other)| *other != stream);
         self.uninformed.remove(&stream);
     }
 }
@@ -352,6 +356,12 @@ impl Member {
         }
         permit
     }
+}
+
+/// Gives a member the last turn of its priority.
+fn line_up(turns: &mut VecDeque<(i32, StreamId)>, priority: i32, stream: StreamId) {
+    let place = turns.partition_point(|(other, _)| *other >= priority);
+    turns.insert(place, (priority, stream));
 }
 
 #[cfg(test)]

@@ -14,13 +14,13 @@ use tidelog_proto::filter::Filter;
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::Offset;
 use tidelog_raft::ClusterClock;
-use tidelog_raft::metadata::QueuePolicy;
+use tidelog_raft::metadata::{ORDINARY_BATCH_BYTES_MAX, QueuePolicy};
 use tidelog_raft::queues::FailureCause;
 use tokio::time::Instant;
 
 use super::record::{QueuedRecord, Terms, millis};
 use super::sightings::Sightings;
-use crate::limits::MESSAGE_BYTES_MAX;
+use crate::limits::{MESSAGE_BYTES_MAX, ORDINARY_MESSAGE_BYTES_MAX};
 use crate::partitions::hosted::HostedPartition;
 
 /// How many bytes of batches one read requests from the log.
@@ -34,7 +34,10 @@ const SIMULTANEOUS_MS: i64 = 2_000;
 
 /// Maximum size of a record that can be delivered. A compressed batch can contain a larger record, but that would not
 /// fit into a gRPC message.
-pub(super) const RECORD_BYTES_MAX: usize = MESSAGE_BYTES_MAX - 16 * 1024;
+const RECORD_BYTES_MAX: usize = MESSAGE_BYTES_MAX - 16 * 1024;
+
+/// The same in a topic with ordinary batches, whose members may be clients of 0.3.0.
+const ORDINARY_RECORD_BYTES_MAX: usize = ORDINARY_MESSAGE_BYTES_MAX - 16 * 1024;
 
 /// Reads the records of one partition, and evaluates them with the filter and configs of one queue.
 #[derive(Clone, Debug)]
@@ -72,6 +75,13 @@ struct AppendTime {
     /// The time, or an upper bound for it.
     latest_ms: i64,
     is_known: bool,
+}
+
+impl QueuedRecord {
+    /// Checks whether the content is too large to be sent.
+    pub(super) fn is_too_large(&self) -> bool {
+        self.bytes > ORDINARY_RECORD_BYTES_MAX && matches!(self.terms.defect, Some((FailureCause::Undecodable, _)))
+    }
 }
 
 impl RecordReader {
@@ -258,6 +268,11 @@ impl RecordReader {
         }
     }
 
+    /// Checks whether the topic takes larger batches than ordinary ones, or did so when it got this one.
+    fn allows_large_records(&self, batch: &RecordBatch) -> bool {
+        u64::from(self.hosted.settings().batch_bytes_max).max(batch.bytes().len() as u64) > ORDINARY_BATCH_BYTES_MAX
+    }
+
     fn queued(&self, open: &mut OpenBatch, mut record: Record) -> QueuedRecord {
         let append_ms = || open.appended.get_or_insert_with(|| self.append_time(&open.batch)).latest_ms;
         let mut terms = Terms::of(&record, self.queue.as_str(), &self.policy, append_ms);
@@ -275,7 +290,7 @@ impl RecordReader {
         }
         let content = v1::Record::from_batch(record, header.attributes().timestamp_type());
         let bytes = content.encoded_len();
-        if bytes > RECORD_BYTES_MAX {
+        if bytes > ORDINARY_RECORD_BYTES_MAX && (bytes > RECORD_BYTES_MAX || !self.allows_large_records(&open.batch)) {
             terms.defect = Some((FailureCause::Undecodable, "the record is too large to be delivered".into()));
         }
         QueuedRecord { content, bytes, terms }

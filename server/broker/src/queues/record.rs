@@ -7,7 +7,8 @@ use siphasher::{sip, sip128};
 use tidelog_proto::api::v1;
 use tidelog_proto::batch::Record;
 use tidelog_proto::queue::{
-    DELAY_MAX, DELIVER_AT, DLQ_SOURCE, EXPIRES_AT, MESSAGE_ID, ONLY_FOR_QUEUE, PRIORITY, PRIORITY_MAX, TIME_MS_MIN, TTL,
+    DELAY_MAX, DELIVER_AT, DLQ_SOURCE, EXPIRES_AT, MESSAGE_ID, ONLY_FOR_QUEUE, PRIORITY, PRIORITY_MAX, PRIORITY_STEP,
+    TIME_MS_MIN, TTL,
 };
 use tidelog_raft::metadata::{QueuePolicy, TopicSettings};
 use tidelog_raft::queues::{FailureCause, RecordOrder};
@@ -28,6 +29,9 @@ pub(crate) struct Terms {
     /// Whether the filter or `tidelog-only-for-queue` excludes the record.
     pub(crate) is_excluded: bool,
     pub(crate) order: RecordOrder,
+    pub(crate) priority_step: u8,
+    /// The size of the value.
+    pub(crate) value_bytes: u32,
     pub(crate) deliver_ms: Option<i64>,
     /// The time from which the record is not delivered, whatever has kept it waiting.
     pub(crate) deadline_ms: Option<i64>,
@@ -50,7 +54,9 @@ impl Terms {
     /// Evaluates a record for a queue. Calls `append_ms` only if the append time matters.
     pub(crate) fn of(record: &Record, queue: &str, policy: &QueuePolicy, mut append_ms: impl FnMut() -> i64) -> Self {
         let is_excluded = policy.filter.as_ref().is_some_and(|filter| !filter.matches(record));
-        let (mut terms, mut priority) = (Self { is_excluded, ..Self::default() }, 0);
+        let value_bytes = record.value.as_ref().map_or(0, |value| value.len().try_into().unwrap_or(u32::MAX));
+        let mut terms = Self { is_excluded, value_bytes, ..Self::default() };
+        let mut priority = 0;
         // Ignore the delivery headers of a dead letter, such as its expiry. They were meant for the queue in which the
         // record failed.
         let is_dead_letter = record.headers.iter().any(|header| header.key == DLQ_SOURCE);
@@ -64,6 +70,10 @@ impl Terms {
                 PRIORITY if policy.has_priority => match number(value).filter(|number| *number <= PRIORITY_MAX) {
                     Some(number) => priority = number,
                     None => terms.invalid(PRIORITY, "a number from 0 to 9"),
+                },
+                PRIORITY_STEP if policy.has_strict_priority => match number(value) {
+                    Some(number) => terms.priority_step = number,
+                    None => terms.invalid(PRIORITY_STEP, "a number from 0 to 255"),
                 },
                 MESSAGE_ID if !policy.dedup_window.is_zero() => {
                     terms.message_id = Some((sip128::SipHasher13::new().hash(value).as_u128(), append_ms()));

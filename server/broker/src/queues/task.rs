@@ -11,7 +11,7 @@ use futures_util::future::{BoxFuture, FutureExt as _};
 use futures_util::stream::FuturesUnordered;
 use tidelog_log::ReadError;
 use tidelog_proto::api::v1;
-use tidelog_proto::ids::{BrokerId, LeaderEpoch, PartitionId, RaftIndex};
+use tidelog_proto::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, RaftIndex};
 use tidelog_raft::metadata::{MetadataState, Queue, QueuePolicy};
 use tidelog_raft::queues::QueueChange;
 use tidelog_raft::{ProduceError, TransferDelay};
@@ -68,6 +68,10 @@ enum Done {
     Grown,
     Read(NewRecords),
     Reloaded(FoundRecords),
+    /// Records were read for their sizes.
+    Measured(FoundRecords),
+    /// Records were read from this offset on, only to be counted.
+    Counted(Offset, NewRecords),
     ReadFailed(ReadError),
     /// The partition's last append time before the broker's start, if it has one.
     LastStored(Option<i64>),
@@ -254,6 +258,15 @@ impl QueueTask {
                         led.follow_log_start();
                         led.dispatcher.load(records);
                     }
+                    Done::Measured(records) => {
+                        led.activity.is_reading = false;
+                        led.dispatcher.measure(records);
+                    }
+                    Done::Counted(from, (records, next)) => {
+                        led.activity.is_reading = false;
+                        led.follow_log_start();
+                        led.dispatcher.count(from, &records, next.offset(), now(self.node.clock()));
+                    }
                     Done::LastStored(time_ms) => {
                         led.activity.is_reading = false;
                         self.node.queues().last_stored_ms.fetch_max(time_ms.unwrap_or(0), Ordering::Relaxed);
@@ -291,6 +304,7 @@ impl QueueTask {
         for number in numbers {
             self.led.get_mut(&number).into_iter().for_each(|led| led.limit_length(now));
             self.read_more(number, now);
+            self.read_length(number);
             self.copy_dead(number);
             self.commit(number, now);
             self.send_notices(number);

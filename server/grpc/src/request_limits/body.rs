@@ -151,6 +151,7 @@ fn refusal(too_much: TooMuch) -> Status {
 mod tests {
     use http_body_util::{BodyExt, Full};
     use tidelog_broker::connections::origin::Origin;
+    use tidelog_broker::limits::ORDINARY_MESSAGE_BYTES_MAX;
 
     use super::*;
     use crate::testing::{config, data_plane};
@@ -192,12 +193,13 @@ mod tests {
     #[test]
     fn third_large_message_waits_for_memory_and_small_ones_never_do() {
         let connection = caller();
-        let mut whole = produce(&connection, [prefix(MESSAGE_BYTES_MAX), vec![0; MESSAGE_BYTES_MAX]].concat());
-        let mut others = [(); 2].map(|()| begun(&connection, MESSAGE_BYTES_MAX));
+        let mut whole =
+            produce(&connection, [prefix(ORDINARY_MESSAGE_BYTES_MAX), vec![0; ORDINARY_MESSAGE_BYTES_MAX]].concat());
+        let mut others = [(); 2].map(|()| begun(&connection, ORDINARY_MESSAGE_BYTES_MAX));
         assert!(arrives(&mut whole) && arrives(&mut others[0]));
         assert!(!arrives(&mut others[1]));
         assert!(arrives(&mut begun(&connection, 64 * 1024)));
-        assert!(arrives(&mut begun(&caller(), MESSAGE_BYTES_MAX)), "another connection has its own memory");
+        assert!(arrives(&mut begun(&caller(), ORDINARY_MESSAGE_BYTES_MAX)), "another connection has its own memory");
 
         // Polling for the next message releases the first message's memory, so the waiting request can now proceed.
         assert!(whole.body_mut().frame().now_or_never().unwrap().is_none());
@@ -206,13 +208,13 @@ mod tests {
 
     #[test]
     fn message_in_the_same_frame_as_the_previous_one_waits_for_it() {
-        let largest = prefix(MESSAGE_BYTES_MAX);
+        let largest = prefix(ORDINARY_MESSAGE_BYTES_MAX);
         let connection = caller();
         let mut call = produce(&connection, [prefix(0), largest.clone()].concat());
         assert_eq!(next(&mut call), prefix(0));
         // Releasing the first message must not release the memory of the second.
         assert_eq!(next(&mut call), largest);
-        let mut others = [(); 2].map(|()| begun(&connection, MESSAGE_BYTES_MAX));
+        let mut others = [(); 2].map(|()| begun(&connection, ORDINARY_MESSAGE_BYTES_MAX));
         assert!(arrives(&mut others[0]) && !arrives(&mut others[1]));
     }
 
@@ -231,7 +233,7 @@ mod tests {
     #[test]
     fn ended_call_releases_its_memory() {
         let connection = caller();
-        let mut calls = [(); 3].map(|()| begun(&connection, MESSAGE_BYTES_MAX));
+        let mut calls = [(); 3].map(|()| begun(&connection, ORDINARY_MESSAGE_BYTES_MAX));
         assert!(arrives(&mut calls[0]) && arrives(&mut calls[1]) && !arrives(&mut calls[2]));
         let [first, _, mut third] = calls;
         drop(first);

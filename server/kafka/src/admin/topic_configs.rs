@@ -7,7 +7,9 @@ use std::collections::BTreeSet;
 
 use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
-use tidelog_raft::metadata::{ClusterVersion, ConfigKind, KafkaConfig, TopicConfigKey, canonical_config};
+use tidelog_raft::metadata::{
+    ClusterVersion, ConfigKind, KafkaConfig, ORDINARY_BATCH_BYTES_MAX, TopicConfigKey, canonical_config,
+};
 
 use crate::call::shortened;
 use crate::failure::Failure;
@@ -67,17 +69,20 @@ pub(super) fn change(
     if key.cluster_version() > cluster_version && value.is_none_or(|value| value == LONG_MAX) {
         return Ok(None);
     }
-    let value = value.map(|value| nearest(topic, key, value).unwrap_or_else(|| value.to_owned()));
+    let value = value.map(|value| nearest(cluster_version, topic, key, value).unwrap_or_else(|| value.to_owned()));
     Ok(Some(v1::ConfigChange { key: key.to_string(), value }))
 }
 
 /// Returns the value that comes nearest to one that Kafka takes; `None` for any other value.
-fn nearest(topic: &str, key: TopicConfigKey, value: &str) -> Option<String> {
+fn nearest(version: ClusterVersion, topic: &str, key: TopicConfigKey, value: &str) -> Option<String> {
     let (min, max) = match key.kind() {
         ConfigKind::Word(_) => return Some(Vec::from_iter(list(value)).join(",")),
         ConfigKind::Share => {
             let share = value.parse::<f64>().ok().filter(|share| (0.0..=1.0).contains(share))?;
             return Some(format!("{:.6}", share.abs()));
+        }
+        ConfigKind::Number { min, .. } if key == TopicConfigKey::BatchBytesMax && version < ClusterVersion::FOURTH => {
+            (min, ORDINARY_BATCH_BYTES_MAX)
         }
         ConfigKind::Number { min, max } | ConfigKind::NumberOrNone { min, max } => (min, max),
     };

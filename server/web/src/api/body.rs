@@ -10,7 +10,7 @@ use http::Version;
 use http::request::Parts;
 use http_body::Body as _;
 use http_body_util::BodyExt;
-use tidelog_broker::limits::MESSAGE_BYTES_MAX;
+use tidelog_broker::limits::ORDINARY_MESSAGE_BYTES_MAX;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -19,7 +19,7 @@ use tonic::body::Body;
 use super::{Call, header, tokens};
 use crate::failure::{Result, ensure, failure, invalid};
 
-pub(super) const BYTES_MAX: usize = MESSAGE_BYTES_MAX;
+pub(super) const BYTES_MAX: usize = ORDINARY_MESSAGE_BYTES_MAX;
 
 /// A body of this size needs no budget, so that large uploads cannot lock out other callers.
 pub(super) const SMALL_BYTES_MAX: usize = 64 * 1024;

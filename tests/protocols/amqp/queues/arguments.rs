@@ -12,7 +12,7 @@ async fn an_unsupported_argument_closes_only_the_channel() {
     let mut client = cluster.client(1).await;
     let minute = Value(b'u', &[0xea, 0x60]);
     let mistyped = ("x-dead-letter-strategy", Value::of_text("at-least-one"));
-    for argument in [("x-max-length-bytes", minute), ("x-queue-type", Value::of_text("stream")), mistyped] {
+    for argument in [("x-message-deduplication", Value::TRUE), ("x-queue-type", Value::of_text("stream")), mistyped] {
         assert_eq!(client.call(queue("q", "", &[argument])).await, Err(406));
     }
     client.run(&[queue("q", "", &[("x-queue-type", Value::of_text("undefined"))])]).await;

@@ -20,6 +20,9 @@ impl MetadataState {
         cluster.require(ClusterVersion::SECOND)?;
         check_configs_bytes(&command.configs)?;
         self.check_owner(cluster, command.owner.as_ref())?;
+        if command.configs.iter().any(|it| QueueConfigs::needs_fourth_version(&it.key, it.value.as_deref())) {
+            cluster.require(ClusterVersion::FOURTH)?;
+        }
         if QueueConfigs::default().altered(&command.configs).is_ok_and(|set| set.need_third_version()) {
             cluster.require(ClusterVersion::THIRD)?;
         }

@@ -16,6 +16,10 @@ const SECOND_MS: u64 = 1000;
 const DAY_MS: u64 = 24 * 60 * 60 * SECOND_MS;
 const RATES: RangeInclusive<f64> = 0.01..=1_000_000.0;
 const NONE: &str = "none";
+const LENGTH_MAX: u64 = i64::MAX.unsigned_abs();
+
+/// Up to this `length_max`, a queue keeps state for all records that count towards it.
+const TRACKED_LENGTH_MAX: usize = 100_000;
 
 /// A queue config.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +53,11 @@ const fn key(
     default: &'static str,
     description: &'static str,
 ) -> QueueConfigKey {
-    let unit = if matches!(name.as_bytes(), [.., b'_', b'm', b's']) { Some("milliseconds") } else { None };
+    let unit = match name.as_bytes() {
+        [.., b'_', b'm', b's'] => Some("milliseconds"),
+        b"length_bytes_max" => Some("bytes"),
+        _ => None,
+    };
     QueueConfigKey { name, unit, kind, default, description }
 }
 
@@ -67,8 +75,8 @@ const fn word(words: &'static [&'static str]) -> QueueConfigKind {
 
 /// All queue configs, ordered by key.
 #[rustfmt::skip]
-pub const QUEUE_CONFIGS: [QueueConfigKey; 21] = [
-    key("attempts_max", limit(1, 1_000), "5",
+pub const QUEUE_CONFIGS: [QueueConfigKey; 22] = [
+    key("attempts_max", limit(1, u32::MAX as u64), "5",
         "Number of failed attempts after which a record becomes a dead letter. An attempt fails when the member asks \
          for a retry, the lock expires, or the member is lost, unless another record may have been the cause. After \
          100 releases of a record, a release counts as a retry. A rejected record becomes a dead letter at once."),
@@ -81,10 +89,12 @@ pub const QUEUE_CONFIGS: [QueueConfigKey; 21] = [
          the same partition with this ID within that time; 0 disables deduplication."),
     key("filter", QueueConfigKind::Filter, "none",
         "The queue skips records that do not match. A change applies to the records that it has not read yet."),
-    key("length_max", limit(1, 100_000), "none",
+    key("length_bytes_max", limit(0, LENGTH_MAX), "none",
+        "Maximum size of the values of the records that are ready or in backoff, in each partition."),
+    key("length_max", limit(0, LENGTH_MAX), "none",
         "Maximum number of records that wait in each partition: ready, blocked or in backoff; with \
-         `on_overflow=refuse` also delayed. Records that members hold do not count. Needs cluster version 3."),
-    key("lock_max_ms", number(SECOND_MS, 7 * DAY_MS), "3600000",
+         `on_overflow=refuse` also delayed. Records that members hold do not count."),
+    key("lock_max_ms", number(SECOND_MS, 3_650 * DAY_MS), "3600000",
         "How long a member can keep a record by renewing its lock."),
     key("lock_ms", number(SECOND_MS, DAY_MS / 2), "30000",
         "How long a member can process a record without renewing its lock."),
@@ -92,12 +102,12 @@ pub const QUEUE_CONFIGS: [QueueConfigKey; 21] = [
         "With order by key: whether a dead letter blocks its key until it is redriven or dropped."),
     key("on_disk_low", word(&["evict", "hold"]), "evict",
         "What happens to unsettled records beyond the topic's retention when the disk is nearly full: they become \
-         dead letters, or they stay while producers wait for space. Needs cluster version 3."),
+         dead letters, or they stay while producers wait for space."),
     key("on_expiry", word(&["dead_letter", "drop"]), "dead_letter",
         "What happens to an expired record."),
-    key("on_overflow", word(&["drop_oldest", "refuse"]), "drop_oldest",
-        "What happens at `length_max`: the oldest records become dead letters, or the partition refuses new records \
-         until the queue is shorter. Needs cluster version 3."),
+    key("on_overflow", word(&["drop_oldest", "refuse", "alert"]), "drop_oldest",
+        "What happens at `length_max` and `length_bytes_max`: the oldest records become dead letters, the partition \
+         refuses new records until the queue is shorter, or only the alert `queue-full` fires."),
     key("order", word(&["none", "key"]), "none",
         "With `key`, a record is delivered only after all earlier records of its key are settled."),
     key("paused", word(&["false", "true", "restoring"]), "false",
@@ -105,7 +115,7 @@ pub const QUEUE_CONFIGS: [QueueConfigKey; 21] = [
          a moment, the queue also stops reading its topic."),
     key("priority", word(&["false", "true", "strict"]), "false",
         "Delivers records with a higher priority first. With `true`, every 8th delivery takes the oldest record \
-         instead. `strict` needs cluster version 3."),
+         instead."),
     key("rate", QueueConfigKind::Rate, "none",
         "Maximum deliveries per second. Each broker gets a fixed share for each partition that it leads, so a \
          backlog in some partitions gets only their share. After a pause, each broker delivers one record at once."),
@@ -122,7 +132,7 @@ pub const QUEUE_CONFIGS: [QueueConfigKey; 21] = [
     key("unsettled_max", number(10, 100_000), "50000",
         "The queue stops reading a partition when this many of its records are in progress: available, acquired, \
          waiting for a retry, or being copied to the dead-letter topic. Delayed records do not count, and dead letters \
-         only while they block a key. It is at least twice `length_max`."),
+         only while they block a key. It is at least twice a `length_max` of up to 100,000."),
 ];
 
 /// Configs set for a queue. Every value is valid for its key.
@@ -141,6 +151,8 @@ pub struct QueuePolicy {
     pub dedup_window: Duration,
     pub filter: Option<Filter>,
     pub length_max: Option<usize>,
+    pub length_bytes_max: Option<u64>,
+    pub drops_overflow: bool,
     pub refuses_overflow: bool,
     pub lock: Duration,
     pub lock_max: Duration,
@@ -158,6 +170,20 @@ pub struct QueuePolicy {
     pub retention_hold: Duration,
     pub ttl: Option<Duration>,
     pub unsettled_max: usize,
+}
+
+impl QueuePolicy {
+    /// Checks whether the number or the size of the waiting records is limited.
+    #[must_use]
+    pub const fn limits_length(&self) -> bool {
+        self.length_max.is_some() || self.length_bytes_max.is_some()
+    }
+
+    /// Checks whether that limit may cover more records than the queue keeps state for.
+    #[must_use]
+    pub fn limits_unread(&self) -> bool {
+        self.length_bytes_max.is_some() || self.length_max > Some(TRACKED_LENGTH_MAX)
+    }
 }
 
 impl QueueConfigKey {
@@ -222,6 +248,21 @@ impl QueueConfigs {
         })
     }
 
+    /// Checks whether brokers of cluster version 3 would reject a change that this release accepts.
+    #[must_use]
+    pub fn needs_fourth_version(key: &str, value: Option<&str>) -> bool {
+        let stored = find(key).zip(value).and_then(|(key, value)| key.parse(value).ok());
+        let number: Option<u64> = stored.as_ref().and_then(|value| value.parse().ok());
+        match key {
+            "attempts_max" => number > Some(1_000),
+            "length_bytes_max" => true,
+            "length_max" => number == Some(0) || number > Some(100_000),
+            "lock_max_ms" => number > Some(7 * DAY_MS),
+            "on_overflow" => stored.as_deref() == Some("alert"),
+            _ => false,
+        }
+    }
+
     /// Checks whether `on_disk_low` is `hold`.
     #[must_use]
     pub fn hold_on_low_disk(&self) -> bool {
@@ -242,6 +283,7 @@ impl QueueConfigs {
         let limit = |name| text(name).parse().ok().map(Duration::from_millis);
         let time = |name| limit(name).unwrap_or_default();
         let length_max: Option<usize> = text("length_max").parse().ok();
+        let tracked_length = length_max.filter(|length| *length <= TRACKED_LENGTH_MAX).unwrap_or(0);
         QueuePolicy {
             attempts_max: text("attempts_max").parse().ok(),
             backoff: time("backoff_ms"),
@@ -252,6 +294,8 @@ impl QueueConfigs {
             dedup_window: time("dedup_window_ms"),
             filter: stored_filter(text("filter")).ok(),
             length_max,
+            length_bytes_max: text("length_bytes_max").parse().ok(),
+            drops_overflow: text("on_overflow") == "drop_oldest",
             refuses_overflow: text("on_overflow") == "refuse",
             lock: time("lock_ms"),
             lock_max: time("lock_max_ms").max(time("lock_ms")),
@@ -268,7 +312,7 @@ impl QueueConfigs {
             result_retention: time("result_retention_ms"),
             retention_hold: self.retention_hold(),
             ttl: limit("ttl_ms"),
-            unsettled_max: text("unsettled_max").parse().unwrap_or(0).max(2 * length_max.unwrap_or(0)),
+            unsettled_max: text("unsettled_max").parse().unwrap_or(0).max(2 * tracked_length),
         }
     }
 }
@@ -378,7 +422,23 @@ mod tests {
     }
 
     #[test]
+    fn values_beyond_the_ranges_of_cluster_version_3_need_version_4() {
+        for (key, old, new) in [
+            ("attempts_max", "1000", "1001"),
+            ("length_max", "1", "0"),
+            ("length_max", "100000", "100001"),
+            ("lock_max_ms", "604800000", "604800001"),
+            ("on_overflow", "refuse", "alert"),
+        ] {
+            let needs = [None, Some(old), Some(new)].map(|value| QueueConfigs::needs_fourth_version(key, value));
+            assert_eq!(needs, [false, false, true], "{key}");
+        }
+        assert!(QueueConfigs::needs_fourth_version("length_bytes_max", None));
+    }
+
+    #[test]
     fn values_accept_units() {
+        assert_eq!(altered("length_bytes_max", "2KiB").unwrap().policy().length_bytes_max, Some(2048));
         assert_eq!(altered("lock.ms", "2m").unwrap().policy().lock, Duration::from_secs(120));
         assert_eq!(altered("rate", "0.5/s").unwrap().policy().rate, Some(0.5));
         assert!(altered("on-expiry", " Drop").unwrap().policy().drops_expired);

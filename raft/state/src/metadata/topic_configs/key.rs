@@ -20,8 +20,11 @@ const DAY_MS: u64 = 24 * HOUR_MS;
 const NUMBER_MAX: u64 = i64::MAX.unsigned_abs();
 
 /// The highest value allowed for the config `batch_bytes_max`. The batch and its surrounding fields must fit into a
-/// gRPC message of 8 MiB.
-pub const TOPIC_BATCH_BYTES_MAX: u64 = 8 * MIB - 64 * KIB;
+/// gRPC message of 17 MiB.
+pub const TOPIC_BATCH_BYTES_MAX: u64 = 17 * MIB - 64 * KIB;
+
+/// The highest `batch_bytes_max` that brokers and clients of 0.3.0 support. A higher one needs cluster version 4.
+pub const ORDINARY_BATCH_BYTES_MAX: u64 = 8 * MIB - 64 * KIB;
 
 const _: () = assert!(TOPIC_BATCH_BYTES_MAX <= BATCH_BYTES_MAX as u64, "every batch fits a frame");
 

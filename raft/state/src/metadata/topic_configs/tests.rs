@@ -62,7 +62,7 @@ fn every_config_accepts_exactly_the_values_within_its_bounds() {
 #[test]
 fn bounds_and_defaults_match_the_documentation() {
     let documented = [
-        ("batch_bytes_max", "1048576", "a whole number from 61 to 8323072"),
+        ("batch_bytes_max", "1048576", "a whole number from 61 to 17760256"),
         ("cleanup_policy", "delete", "one of compact | compact,delete | delete"),
         ("decompressed_batch_bytes_max", "67108864", "a whole number from 1024 to 67108864"),
         ("delete_retention_ms", "86400000", "a whole number from 0 to 9223372036854775807"),

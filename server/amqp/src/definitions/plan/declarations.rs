@@ -2,14 +2,13 @@
 
 use std::sync::Arc;
 
-use tidelog_proto::queue::PRIORITY_MAX;
 use tidelog_raft::metadata::{ClusterVersion, MetadataLimit};
 
 use super::Planner;
 use crate::definitions::fields::{Fields, to_table};
 use crate::definitions::objects::{Binding, read_declaration};
 use crate::definitions::request::Request;
-use crate::topology::arguments::{Options, Overflow};
+use crate::topology::arguments::Options;
 use crate::topology::entry::{Declared, Entry, Kind, new_id};
 use crate::topology::names;
 use crate::topology::routing::check_binding;
@@ -44,11 +43,8 @@ impl Planner<'_> {
         }
         self.check_new(&queue)?;
         let options = Options::of(&queue)?;
-        if options.overflow == Overflow::RejectAsDeadLetter {
-            self.check_upgraded("x-overflow=reject-publish-dlx")?;
-        }
-        if options.priority_max > PRIORITY_MAX {
-            self.note(format!("{queue} has priorities up to {}, which share 10 levels", options.priority_max));
+        if let Some(feature) = options.new_feature(queue.exclusive) {
+            self.check_upgraded(feature)?;
         }
         self.choose_storage(&mut queue, &options)?;
         self.topology.choose_type(&mut queue);

@@ -9,7 +9,6 @@ use crate::definitions::fields::{Fields, missing};
 use crate::definitions::file::File;
 use crate::definitions::objects::{json_of, read_policy};
 use crate::definitions::request::Request;
-use crate::topology::arguments::LENGTHS;
 use crate::topology::entry::{Entry, Kind};
 use crate::topology::names;
 use crate::topology::policy::Policy;
@@ -42,9 +41,6 @@ impl Planner<'_> {
                 && self.topology.next_exchange(&entry).is_none()
             {
                 self.note(format!("{entry} passes messages to the exchange '{name}', which does not exist yet"));
-            }
-            if let Some(length) = options.length_max.filter(|it| !options.overflow.rejects() && !LENGTHS.contains(it)) {
-                self.refuse(format!("{entry} cannot drop its oldest messages at a length of {length}"));
             }
             unlimited += usize::from(options.is_quorum && options.delivery_limit.is_none());
         }

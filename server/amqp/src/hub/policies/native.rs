@@ -24,7 +24,7 @@ use crate::wire::fault::{Code, Result, ensure};
 const INTERVAL: Duration = Duration::from_secs(2);
 
 /// The configs that a policy can change.
-const KEYS: [&str; 3] = ["attempts_max", "length_max", "lock_max_ms"];
+const KEYS: [&str; 5] = ["attempts_max", "length_bytes_max", "length_max", "lock_max_ms", "on_overflow"];
 
 impl Hub {
     pub(in crate::hub) async fn supervise_policies(self: Arc<Self>) {

@@ -6,7 +6,7 @@ use crate::topology::entry::{Entry, Kind};
 use crate::wire::fault::{Result, ensure};
 
 /// The keys that an operator policy may have too.
-const LIMITS: [&str; 5] = ["delivery-limit", "expires", "max-length", "message-ttl", "overflow"];
+const LIMITS: [&str; 6] = ["delivery-limit", "expires", "max-length", "max-length-bytes", "message-ttl", "overflow"];
 
 const OTHER_KEYS: [&str; 5] = [
     "alternate-exchange",
@@ -27,6 +27,7 @@ pub(super) struct Settings {
     expires_ms: Option<i64>,
     consumer_timeout_ms: Option<i64>,
     length_max: Option<i64>,
+    length_bytes_max: Option<i64>,
     delivery_limit: Option<i64>,
 }
 
@@ -37,7 +38,6 @@ impl Settings {
             ensure!(is_known, PreconditionFailed, "the key '{key}' of {policy} is not supported");
         }
         let overflow = policy.overflow("overflow")?;
-        let lengths = if overflow.is_some_and(Overflow::rejects) { 0..=i64::MAX } else { LENGTHS };
         Ok(Self {
             alternate_exchange: policy.alternate_exchange()?,
             dead_letter_exchange: policy.text("dead-letter-exchange")?.map(str::to_owned),
@@ -47,7 +47,8 @@ impl Settings {
             ttl_ms: policy.number("message-ttl", 0..=TTL_MS_MAX)?,
             expires_ms: policy.number("expires", 1..=TTL_MS_MAX)?,
             consumer_timeout_ms: policy.number("consumer-timeout", CONSUMER_TIMEOUTS_MS)?,
-            length_max: policy.number("max-length", lengths)?,
+            length_max: policy.number("max-length", LENGTHS)?,
+            length_bytes_max: policy.number("max-length-bytes", LENGTHS)?,
             delivery_limit: policy.number("delivery-limit", DELIVERY_LIMITS)?.filter(|limit| *limit >= 0),
         })
     }
@@ -73,6 +74,7 @@ impl Settings {
         lower(&mut options.expires_ms, self.expires_ms);
         lower(&mut options.consumer_timeout_ms, self.consumer_timeout_ms);
         lower(&mut options.length_max, self.length_max);
+        lower(&mut options.length_bytes_max, self.length_bytes_max);
         lower(&mut options.delivery_limit, self.delivery_limit);
     }
 }

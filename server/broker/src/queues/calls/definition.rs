@@ -13,8 +13,8 @@ use tidelog_proto::ids::{BrokerId, Offset, PartitionId, TopicId, TopicName};
 use tidelog_proto::queue::{DLQ_QUEUE, DLQ_SUFFIX};
 use tidelog_raft::ReplicatedLog as _;
 use tidelog_raft::metadata::{
-    ClusterVersion, MetadataCommand, MetadataOutcome, MetadataState, PutQueue, QUEUE_CONFIGS, Queue, QueueConfigKey,
-    QueueConfigs, Topic, canonical_queue_config,
+    ClusterVersion, MetadataCommand, MetadataOutcome, MetadataState, ORDINARY_BATCH_BYTES_MAX, PutQueue, QUEUE_CONFIGS,
+    Queue, QueueConfigKey, QueueConfigs, TOPIC_BATCH_BYTES_MAX, Topic, canonical_queue_config,
 };
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -39,9 +39,6 @@ const METADATA_LAG_MAX: Duration = Duration::from_secs(1);
 
 /// How long dead letters are kept by default, in milliseconds.
 const DEAD_LETTER_RETENTION_MS: &str = "2592000000";
-
-/// The `batch_bytes_max` of a new dead-letter topic: the largest value that the config allows.
-const DEAD_LETTER_BYTES_MAX: &str = "8323072";
 
 /// Authorizes an operation on a queue, and returns the queue.
 pub async fn permitted<P: Permission<Target = GroupId>>(
@@ -214,11 +211,15 @@ fn authorize_refusal(
     command: &PutQueue,
     topic: &Topic,
 ) -> Result<(), v1::Error> {
-    let limit = |configs: &QueueConfigs| Some(configs.policy()).filter(|it| it.refuses_overflow)?.length_max;
+    let limits = |configs: &QueueConfigs| {
+        let policy = configs.policy();
+        let limits = [policy.length_max.map(|length| length as u64), policy.length_bytes_max];
+        limits.map(|limit| limit.filter(|_| policy.refuses_overflow).unwrap_or(u64::MAX))
+    };
     let before = state.queue(&command.name).map(|queue| queue.configs.clone()).unwrap_or_default();
     // The metadata rejects invalid configs.
-    let after = before.altered(&command.configs).ok().filter(|after| *after != before).and_then(|after| limit(&after));
-    if after.is_some_and(|after| limit(&before).is_none_or(|before| after < before)) {
+    let Some(after) = before.altered(&command.configs).ok().filter(|after| *after != before) else { return Ok(()) };
+    if limits(&after).into_iter().zip(limits(&before)).any(|(after, before)| after < before) {
         access.topic::<AlterTopicConfigs>(&TopicSelector::Name(topic.name.clone()), None)?;
     }
     Ok(())
@@ -333,11 +334,13 @@ async fn dead_letter_topic(node: &Node, access: &Access, name: &str, source: &To
         }
         return Ok(topic_id);
     }
+    let is_large = u64::from(node.defaults().settings(&source.configs).batch_bytes_max) > ORDINARY_BATCH_BYTES_MAX;
+    let batch_bytes_max = if is_large { TOPIC_BATCH_BYTES_MAX } else { ORDINARY_BATCH_BYTES_MAX };
     // No default may refuse or remove a dead letter. It is stored uncompressed, so it can be larger than its batch was.
     let configs = [
         ("retention_ms", DEAD_LETTER_RETENTION_MS),
         ("retention_bytes", "none"),
-        ("batch_bytes_max", DEAD_LETTER_BYTES_MAX),
+        ("batch_bytes_max", &batch_bytes_max.to_string()),
         ("headers_max", "4096"),
         ("timestamp_ahead_max_ms", "none"),
         ("cleanup_policy", "delete"),

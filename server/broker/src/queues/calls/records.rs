@@ -22,7 +22,7 @@ use crate::queues::commands::Command;
 use crate::queues::dispatcher::Changed;
 use crate::queues::history::{self, History};
 use crate::queues::partition::{LedPartition, now};
-use crate::queues::reader::{RECORD_BYTES_MAX, RecordReader};
+use crate::queues::reader::RecordReader;
 use crate::queues::record::{Terms, millis};
 use crate::replicas::Node;
 use crate::reply_error::{self, CallError, check_limit, invalid_request};
@@ -87,7 +87,7 @@ pub async fn list(
         let records = selected.into_iter().take(count).map(|(offset, record, status, failure)| {
             let timestamp_ms = record.content.timestamp_ms;
             let empty = v1::Record { offset: offset.get(), timestamp_ms, ..v1::Record::default() };
-            let record = Some(if record.bytes > RECORD_BYTES_MAX { empty } else { record.content });
+            let record = Some(if record.is_too_large() { empty } else { record.content });
             Ok(v1::QueueRecord { record, status: Some(explain(status, offset, failure, &mut history)?) })
         });
         records.collect()

@@ -45,9 +45,9 @@ impl Dispatcher {
     /// available, or if a limit is reached.
     pub(crate) fn wanted(&self, has_members: bool) -> usize {
         let is_short = self.available.len() < READ_AHEAD && !self.loaded.is_full();
-        let reads_ahead = self.policy.has_priority || self.policy.length_max.is_some() || is_short;
+        let reads_ahead = self.policy.has_priority || self.policy.limits_length() || is_short;
         // Overdue records are older than unread ones, and go first. A queue with a maximum length must read to count.
-        let yields = self.has_overdue && (self.policy.length_max.is_none() || self.available.len() < READ_AHEAD);
+        let yields = self.has_overdue && (!self.policy.limits_length() || self.available.len() < READ_AHEAD);
         let is_busy = self.steps.len() >= STEPS_MAX || yields || self.seek.is_some();
         if is_busy || self.policy.is_restoring || !(reads_ahead || self.available.len() == 0) {
             return 0;
@@ -97,6 +97,7 @@ impl Dispatcher {
                 self.admit_one(record, now);
             }
         }
+        self.tally.forget(|offsets| offsets.end <= self.position);
         blocking.into_iter().for_each(|offset| self.enter(offset, now));
         if self.position.get() - self.passed.max(self.committed.frontier).get() >= UNPASSED_MAX {
             self.pass(self.position, 0);
@@ -108,6 +109,7 @@ impl Dispatcher {
         let (offset, order) = (Offset::new(record.content.offset), record.terms.order);
         let id = record.terms.message_id.map(|(hash, append_ms)| MessageId { offset, append_ms, hash });
         let first = id.and_then(|id| self.message_ids.add(id, millis(self.policy.dedup_window)));
+        self.tally.remove(offset, record.terms.value_bytes);
         // Most records lie behind all tracked ones, and need no search.
         if self.records.last_key_value().is_some_and(|(last, _)| offset <= *last) && self.records.contains_key(&offset)
         {
@@ -117,7 +119,9 @@ impl Dispatcher {
             return;
         }
         let (is_blocked, state) = (self.keys.is_busy(order), UnsettledRecord { order, ..UnsettledRecord::default() });
-        self.track(offset, state);
+        let tracked = self.track(offset, state);
+        tracked.value_bytes = Some(record.terms.value_bytes);
+        tracked.priority_step = record.terms.priority_step;
         if let Some(first) = first {
             self.end(offset, Ending::Duplicate { distance: offset.get().saturating_sub(first.get()) });
         } else if is_blocked {
@@ -176,11 +180,24 @@ impl Dispatcher {
             let known = self.records.get(&offset);
             if known.is_some_and(|known| known.state.phase == RecordPhase::Available && !known.is_pending) {
                 match record {
-                    Some(record) => self.loaded.offer(record),
+                    Some(record) => {
+                        self.learn_step(offset, record.terms.priority_step);
+                        self.loaded.offer(record);
+                    }
                     None if offset < self.log_start => self.end(offset, Ending::Missed),
                     None => self.end(offset, Ending::Compacted),
                 }
             }
+        }
+    }
+
+    /// Moves an available record to its place within its priority.
+    fn learn_step(&mut self, offset: Offset, step: u8) {
+        let Some(record) = self.records.get_mut(&offset).filter(|record| record.priority_step != step) else { return };
+        let is_listed = self.available.remove(offset, record);
+        record.priority_step = step;
+        if is_listed {
+            self.available.insert(offset, record);
         }
     }
 

@@ -114,7 +114,7 @@ impl Dispatcher {
         waits.wanted_since = is_wanted.then(|| waits.wanted_since.unwrap_or(now.instant));
         waits.members_awaited_until.take_if(|until| is_wanted || *until <= now.instant);
         let is_lost = is_interrupted || waits.members_awaited_until.is_some();
-        if is_wanted && !is_lost && waits.lost.is_ongoing() && self.policy.length_max.is_some() {
+        if is_wanted && !is_lost && waits.lost.is_ongoing() && self.policy.limits_length() {
             let wait = if waits.lost.is_unstable(now.instant) { UNSTABLE_WAIT } else { CATCH_UP };
             waits.catch_up_until.get_or_insert(now.instant + wait);
         }

@@ -10,8 +10,8 @@ use super::tracked::Tracked;
 /// One in this many deliveries takes the oldest record regardless of its priority, so that no record starves.
 const OLDEST_EVERY: u64 = 8;
 
-/// The available records of one priority, in delivery order: sorted by `Tracked::rank`, then by offset.
-type Lane = BTreeSet<(i64, Offset)>;
+/// The available records of one priority, in delivery order: sorted by step, `Tracked::rank` and offset.
+type Lane = BTreeSet<(u8, i64, Offset)>;
 
 /// The records that are available for delivery, in one sorted set (lane) per priority.
 #[derive(Debug, Default)]
@@ -26,21 +26,22 @@ impl Lanes {
     }
 
     pub(super) fn insert(&mut self, offset: Offset, record: &Tracked) {
-        self.lanes[usize::from(record.state.order.priority())].insert((record.rank, offset));
+        self.lanes[usize::from(record.state.order.priority())].insert((record.priority_step, record.rank, offset));
     }
 
-    pub(super) fn remove(&mut self, offset: Offset, record: &Tracked) {
-        self.lanes[usize::from(record.state.order.priority())].remove(&(record.rank, offset));
+    /// Returns whether the record was listed.
+    pub(super) fn remove(&mut self, offset: Offset, record: &Tracked) -> bool {
+        self.lanes[usize::from(record.state.order.priority())].remove(&(record.priority_step, record.rank, offset))
     }
 
     /// Returns the record to deliver next.
     pub(super) fn next(&self) -> Option<Offset> {
-        self.next_lane()?.first().map(|(_, offset)| *offset)
+        self.next_lane()?.first().map(|(.., offset)| *offset)
     }
 
     /// Lists the record to deliver next, followed by the other available records of the same priority.
     pub(super) fn upcoming(&self) -> impl Iterator<Item = Offset> {
-        self.next_lane().into_iter().flatten().map(|(_, offset)| *offset)
+        self.next_lane().into_iter().flatten().map(|(.., offset)| *offset)
     }
 
     /// Counts towards the turn of the oldest record, which never comes if priorities are strict.

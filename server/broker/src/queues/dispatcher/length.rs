@@ -1,10 +1,12 @@
-//! Keeps a partition's queue within `length_max`.
+//! Keeps a partition's queue within `length_max` and `length_bytes_max`.
 
+use tidelog_proto::api::v1;
 use tidelog_proto::ids::Offset;
 use tidelog_raft::queues::{FailureCause, RecordPhase};
 
 use super::operations::EVICTING_MAX;
 use super::{Decision, Dispatcher, Now, Step};
+use crate::queues::record::QueuedRecord;
 
 /// Checks whether a record in this phase counts towards the length.
 pub(super) const fn is_waiting(phase: RecordPhase) -> bool {
@@ -15,31 +17,39 @@ impl Dispatcher {
     /// Returns the log end offset from which the partition refuses records, if the queue makes it do so. Unread records
     /// count as waiting.
     pub(crate) fn full_at(&self) -> Option<Offset> {
-        let length_max = self.policy.length_max.filter(|_| self.policy.refuses_overflow)?;
-        Some(self.position + length_max.saturating_sub(self.length) as u64)
+        if !self.policy.refuses_overflow {
+            return None;
+        }
+        if self.policy.length_bytes_max.is_some_and(|max| self.waiting_bytes() >= max) {
+            return Some(self.position);
+        }
+        let room = self.policy.length_max?.saturating_sub(self.length + self.tally.records);
+        Some(Offset::new(self.tally_end().get().saturating_add(room as u64).min(Offset::MAX.get())))
+    }
+
+    /// Checks whether the queue exceeds a limit, and must only report that.
+    pub(crate) fn is_overfull(&self) -> bool {
+        !self.policy.drops_overflow && !self.policy.refuses_overflow && (self.excess() > 0 || self.has_excess_bytes())
     }
 
     /// Dead-letters the oldest waiting records while there are too many, a limited number per call. Spares records
     /// that are not due yet, and all records while it is the cluster that keeps them from the members.
     pub(crate) fn drop_overflow(&mut self, now: Now) {
-        let length_max = self.policy.length_max.filter(|_| !self.policy.refuses_overflow && self.seek.is_none());
-        let Some(length_max) = length_max else { return };
+        if !self.policy.limits_length() || !self.policy.drops_overflow || self.seek.is_some() {
+            return;
+        }
         let is_delivering = self.waits.wanted_since.is_some() && self.available.len() > 0;
         if is_delivering || self.waits.lost.is_ongoing() || self.waits.catch_up_until > Some(now.instant) {
             return;
         }
-        let excess = self.length.checked_sub(length_max).map_or(0, |over| over.saturating_sub(self.not_due()));
-        if excess == 0 {
+        let excess = self.excess();
+        if excess == 0 && !self.has_excess_bytes() {
             self.waits.catch_up_until = None;
             return;
         }
-        let count = excess.min(EVICTING_MAX.saturating_sub(self.steps.len() + self.dead.len()));
-        let tracked = self.records.iter().filter(|(_, record)| record.is_waiting && !record.is_scheduled);
-        let mut oldest: Vec<Offset> = tracked.map(|(offset, _)| *offset).take(count).collect();
-        let blocked = self.committed.blocked.iter().map(|(offset, _)| offset);
-        oldest.extend(blocked.filter(|offset| !self.records.contains_key(offset)).take(count));
-        oldest.sort_unstable();
-        for offset in oldest.into_iter().take(count) {
+        let room = EVICTING_MAX.saturating_sub(self.steps.len() + self.dead.len());
+        let oldest = if excess > 0 { self.oldest_waiting(excess.min(room)) } else { self.oldest_bytes(room) };
+        for offset in oldest {
             // The oldest record goes first, so wait for the commit of its decision.
             if self.records.get(&offset).is_some_and(|record| record.is_pending) {
                 return;
@@ -47,6 +57,91 @@ impl Dispatcher {
             self.unpark(offset);
             self.kill(offset, FailureCause::Overflow, None);
         }
+    }
+
+    /// Returns the offset from which the queue must count records that it has no room to track.
+    pub(crate) fn uncounted(&self) -> Option<Offset> {
+        (self.policy.limits_unread() && !self.policy.is_restoring).then(|| self.tally_end())
+    }
+
+    /// Counts the records that were read from `from` up to `next_offset`, except those that are not due.
+    pub(crate) fn count(&mut self, from: Offset, records: &[QueuedRecord], next_offset: Offset, now: Now) {
+        if self.uncounted() != Some(from) {
+            return;
+        }
+        for QueuedRecord { content, terms, .. } in records {
+            let offset = Offset::new(content.offset);
+            let has_state =
+                self.records.contains_key(&offset) || self.is_parked(offset) || self.committed.ending(offset).is_some();
+            if offset >= from && !has_state && !terms.is_excluded && terms.deliver_ms <= Some(now.ms) {
+                self.tally.add(offset, terms.value_bytes);
+            }
+        }
+        self.tally.end = from.max(next_offset);
+    }
+
+    /// Returns tracked records whose sizes the queue needs.
+    pub(crate) fn unmeasured(&self) -> Vec<Offset> {
+        if self.policy.length_bytes_max.is_some() { self.sizes.unknown().collect() } else { Vec::new() }
+    }
+
+    /// Notes the sizes of records. An entry is `None` if the log no longer has the record.
+    pub(crate) fn measure(&mut self, records: Vec<(Offset, Option<QueuedRecord>)>) {
+        for (offset, found) in records {
+            if let Some(record) = self.records.get_mut(&offset) {
+                self.sizes.learn(offset, record, found.map_or(0, |found| found.terms.value_bytes));
+            }
+        }
+    }
+
+    pub(super) fn describe_length(&self) -> v1::QueueLength {
+        v1::QueueLength {
+            records: (self.length + self.tally.records) as u64,
+            bytes: self.waiting_bytes(),
+            end_offset: self.sizes.unknown().take(1).fold(self.tally_end(), Offset::min).get(),
+        }
+    }
+
+    fn tally_end(&self) -> Offset {
+        self.tally.end.max(self.position)
+    }
+
+    fn waiting_bytes(&self) -> u64 {
+        self.sizes.bytes + self.tally.bytes
+    }
+
+    /// Counts the records beyond `length_max`.
+    fn excess(&self) -> usize {
+        let over = self.policy.length_max.and_then(|max| (self.length + self.tally.records).checked_sub(max));
+        over.map_or(0, |over| over.saturating_sub(self.not_due()))
+    }
+
+    fn has_excess_bytes(&self) -> bool {
+        self.policy.length_bytes_max.is_some_and(|max| self.waiting_bytes() > max)
+    }
+
+    fn oldest_waiting(&self, count: usize) -> Vec<Offset> {
+        let tracked = self.records.iter().filter(|(_, record)| record.is_waiting && !record.is_scheduled);
+        let mut oldest: Vec<Offset> = tracked.map(|(offset, _)| *offset).take(count).collect();
+        let blocked = self.committed.blocked.iter().map(|(offset, _)| offset);
+        oldest.extend(blocked.filter(|offset| !self.records.contains_key(offset)).take(count));
+        oldest.sort_unstable();
+        oldest.truncate(count);
+        oldest
+    }
+
+    /// Returns up to `count` of the oldest records, without which the others fit into `length_bytes_max`.
+    fn oldest_bytes(&self, count: usize) -> Vec<Offset> {
+        let mut bytes = self.waiting_bytes();
+        let mut oldest = Vec::new();
+        for (offset, record) in self.records.iter().filter(|(_, record)| record.is_weighed).take(count) {
+            if Some(bytes) <= self.policy.length_bytes_max {
+                break;
+            }
+            bytes -= u64::from(record.value_bytes.unwrap_or(0));
+            oldest.push(*offset);
+        }
+        oldest
     }
 
     /// Counts the records that only wait for their delivery time, or for the commit that begins or ends this wait.

@@ -81,6 +81,7 @@ impl Dispatcher {
         record.state.phase =
             RecordPhase::Locked { since_ms: now.ms, is_cancelled: false, is_detached: holder.is_detached };
         record.set_waiting(false, &mut self.length);
+        self.sizes.set(offset, record, false);
         record.lease = Some(Lease::new(holder, content.bytes, now.instant + self.policy.lock_max));
         // The lock's expiry timer is registered only when the lock is committed. Most records are settled sooner and
         // never need one.

@@ -87,6 +87,7 @@ impl Dispatcher {
                 return Changed::Full;
             }
             if !self.unpark(offset) {
+                self.tally.remove(offset, terms.map_or(0, |terms| terms.value_bytes));
                 self.track(offset, UnsettledRecord::default());
             }
         }
@@ -135,7 +136,7 @@ impl Dispatcher {
         };
         match phase {
             None if !has_room => return Changed::Full,
-            None => self.track(offset, UnsettledRecord { order, ..UnsettledRecord::default() }),
+            None => _ = self.track(offset, UnsettledRecord { order, ..UnsettledRecord::default() }),
             Some(_) => self.learn_order(offset, order),
         }
         let Some(record) = self.records.get_mut(&offset) else { return Changed::No };
@@ -293,6 +294,7 @@ impl Dispatcher {
         if self.position < end {
             let missed = self.unread(end);
             self.position = end;
+            self.tally.forget(|offsets| offsets.start < end);
             self.forget.endings_below = self.forget.endings_below.max(end);
             self.pass(end, missed);
         }

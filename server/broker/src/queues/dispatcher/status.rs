@@ -165,6 +165,7 @@ impl Dispatcher {
             state_bytes: (self.bytes().0 - summary.chunk_bytes()) as u64,
             is_full: self.room() == 0 && self.available.len() == 0 && (unread > 0 || self.has_overdue),
             next_due_ms: self.next_delayed_ms,
+            length: self.policy.length_bytes_max.map(|_| self.describe_length()),
             ..v1::QueuePartition::default()
         };
         for (offset, record) in &self.records {

@@ -143,6 +143,13 @@ pub(super) struct Tracked {
     pub(super) is_scheduled: bool,
     /// Whether the record counts in `Dispatcher::length`.
     pub(super) is_waiting: bool,
+    /// The size of the value, once this dispatcher has read the record.
+    pub(super) value_bytes: Option<u32>,
+    /// Whether that size counts towards `length_bytes_max`.
+    pub(super) is_weighed: bool,
+    /// The order within the priority. It is not replicated, and is 0 until the record is read. So an unread record comes
+    /// first, is read, and then moves to its place.
+    pub(super) priority_step: u8,
     /// The sort key for delivery, lowest first. For a delayed record it is the due time. All other records have the
     /// maximum value, so a delayed record goes first once it is due.
     pub(super) rank: i64,
@@ -164,6 +171,9 @@ impl Tracked {
             is_suspect: false,
             is_scheduled: false,
             is_waiting: true,
+            value_bytes: None,
+            is_weighed: false,
+            priority_step: 0,
             rank: i64::MAX,
             arrived: None,
             timer: None,

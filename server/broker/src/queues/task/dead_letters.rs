@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use crate::queues::dispatcher::DeadRecord;
 use crate::queues::history::History;
 use crate::queues::partition::LedPartition;
-use crate::queues::reader::{RECORD_BYTES_MAX, RecordReader};
+use crate::queues::reader::RecordReader;
 use crate::replicas::Node;
 use crate::replicas::append::{unavailable, write};
 
@@ -124,7 +124,7 @@ fn letters(reader: &RecordReader, topic: &str, dead: &[DeadRecord]) -> Result<Ve
         let original_ms = record.as_ref().map(|record| record.content.timestamp_ms);
         let letter = Letter { number: dead.number, record: v1::Record::default(), original_ms, added };
         Ok(match record {
-            Some(record) if record.bytes <= RECORD_BYTES_MAX => Letter { record: record.content, ..letter },
+            Some(record) if !record.is_too_large() => Letter { record: record.content, ..letter },
             Some(_) => letter.without_content("too_large", reader.clock.now_ms()),
             None => letter.without_content("deleted", reader.clock.now_ms()),
         })

@@ -16,6 +16,9 @@ use crate::queues::reader::NewRecords;
 /// Entries that seem this much older than the broker's start may have been written after it.
 const START_PRECISION_MS: i64 = 1000;
 
+/// Maximum number of records in a read that only counts them.
+const COUNTED_RECORDS: usize = 8192;
+
 impl QueueTask {
     /// Starts to look up when a partition was last written before the broker's start. Its records are read afterwards.
     pub(super) fn read_last_stored(&mut self, number: PartitionId, now: Now) {
@@ -65,6 +68,24 @@ impl QueueTask {
                 // The wait fails only if the replica is closed.
                 last_stable_offset.wait_for(|end| *end > position).await.is_ok().then_some(Done::Watched)
             });
+        }
+    }
+
+    /// Starts to read records only for the limits of the length, if no read for deliveries is due.
+    pub(super) fn read_length(&mut self, number: PartitionId) {
+        let Some(led) = self.led.get(&number).filter(|led| !led.activity.is_reading) else { return };
+        let Some(from) = led.dispatcher.uncounted() else { return };
+        let unmeasured = led.dispatcher.unmeasured();
+        let reader = led.reader.clone();
+        let end = led.end();
+        if !unmeasured.is_empty() {
+            self.read_in_pool(number, move || reader.read_each(&unmeasured).map(Done::Measured));
+        } else if from < end {
+            self.read_in_pool(number, move || {
+                reader.read_on(ReadPlace::at(from), end, COUNTED_RECORDS).map(|read| Done::Counted(from, read))
+            });
+        } else {
+            self.watch_ends(vec![(number, end.get(), led.high_watermark().get())]);
         }
     }
 

@@ -48,7 +48,12 @@ impl QueueTask {
             };
             if led.dispatcher.full_at().is_some_and(|full_at| led.high_watermark() >= full_at) {
                 counts.is_full = true;
-                find(AlertRule::QueueFull, "new records are refused because the queue has reached its length_max");
+                find(
+                    AlertRule::QueueFull,
+                    "new records are refused because the queue has reached its length_max or length_bytes_max",
+                );
+            } else if led.dispatcher.is_overfull() {
+                find(AlertRule::QueueFull, "the queue exceeds its length_max or length_bytes_max");
             } else if counts.is_full {
                 find(
                     AlertRule::QueueFull,
@@ -79,7 +84,7 @@ impl QueueTask {
 
     /// Waits until partitions pass the last stable offset or the high watermark of a report. A queue that has read
     /// enough would not notice that otherwise.
-    fn watch_ends(&mut self, reported: Vec<(PartitionId, u64, u64)>) {
+    pub(super) fn watch_ends(&mut self, reported: Vec<(PartitionId, u64, u64)>) {
         for (number, stable, stored) in reported {
             let Some(led) = self.led.get_mut(&number).filter(|led| !led.activity.is_watching_end) else { continue };
             led.activity.is_watching_end = true;

@@ -150,7 +150,17 @@ impl Leader {
         if from < end {
             self.dispatcher.admit((from..end).filter_map(|offset| self.queued(offset)).collect(), at(end), self.now);
         }
-        from < end
+        from < end || self.read_length(records_max)
+    }
+
+    fn read_length(&mut self, records_max: usize) -> bool {
+        let Some(from) = self.dispatcher.uncounted() else { return false };
+        let unmeasured = self.dispatcher.unmeasured();
+        self.dispatcher.measure(unmeasured.iter().map(|offset| (*offset, self.queued(offset.get()))).collect());
+        let end = self.log_end.min(from.get().saturating_add(records_max as u64));
+        let records: Vec<_> = (from.get()..end).filter_map(|offset| self.queued(offset)).collect();
+        self.dispatcher.count(from, &records, at(end), self.now);
+        from.get() < end || !unmeasured.is_empty()
     }
 
     /// Runs timers and reads the log until the dispatcher wants no more records.

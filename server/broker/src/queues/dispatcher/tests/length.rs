@@ -1,9 +1,15 @@
 //! The maximum length.
 
+use tidelog_proto::api::v1::RecordAction;
+use tidelog_proto::batch::Record;
 use tidelog_proto::queue::DELIVER_AT;
 use tidelog_raft::queues::FailureCause::Overflow;
 
-use super::leader::{ACCEPT, Leader, RETRY, START_MS, at};
+use super::leader::{ACCEPT, Leader, RETRY, START_MS, at, record};
+
+fn produce(leader: &mut Leader, key: &str, value_bytes: usize) {
+    leader.append(Record { value: Some(vec![0; value_bytes].into()), ..record(key, &[("size", value_bytes)]) });
+}
 
 #[test]
 fn the_oldest_waiting_records_overflow_unless_they_are_not_due() {
@@ -64,4 +70,58 @@ fn a_new_leader_drops_nothing_until_its_members_have_had_time_to_arrive_and_catc
     }
     leader.pass(4000);
     assert_eq!(leader.copy_dead(), [(0, Overflow)]);
+}
+
+#[test]
+fn a_length_beyond_the_tracked_records_is_exact_through_a_failover() {
+    let mut leader = Leader::new("length_max=100001 unsettled_max=10", &vec![""; 100_001]);
+    assert_eq!(leader.copy_dead(), []);
+    leader.fail_over();
+    (0..25).for_each(|_| leader.produce("", &[]));
+    while !leader.copy_dead().is_empty() {}
+    assert_eq!((leader.counts().undelivered, leader.counts().first_unsettled_offset), (100_001, 25));
+    assert_eq!(leader.dispatcher.records.len(), 10);
+}
+
+#[test]
+fn a_new_leader_reads_the_sizes_of_records_in_backoff_and_spares_held_ones() {
+    let mut leader = Leader::new("length_bytes_max=100", &[]);
+    produce(&mut leader, "held", 100);
+    leader.deliver(1).unwrap();
+    produce(&mut leader, "failed", 60);
+    leader.process(RETRY);
+    leader.fail_over();
+    produce(&mut leader, "", 40);
+    assert_eq!(leader.copy_dead(), []);
+    produce(&mut leader, "", 1);
+    assert_eq!(leader.copy_dead(), [(1, Overflow)]);
+}
+
+#[test]
+fn unread_records_that_are_excluded_cancelled_or_deleted_push_out_no_others() {
+    let mut leader = Leader::new(r#"length_bytes_max=3000 unsettled_max=10 filter=key=="a""#, &[]);
+    ["a", "b"].repeat(3000).into_iter().for_each(|key| produce(&mut leader, key, 1));
+    assert_eq!(leader.copy_dead(), []);
+    leader.change(5000, RecordAction::Cancel);
+    produce(&mut leader, "a", 1);
+    assert_eq!(leader.copy_dead(), []);
+    produce(&mut leader, "a", 2);
+    assert_eq!(leader.copy_dead(), [(0, Overflow), (2, Overflow)]);
+    leader.delete_below(204);
+    produce(&mut leader, "a", 100);
+    assert_eq!(leader.copy_dead(), []);
+    assert_eq!(leader.drain().len(), 2900);
+    assert_eq!(leader.counts().length.map(|length| (length.records, length.bytes)), Some((0, 0)));
+}
+
+#[test]
+fn a_queue_over_its_bytes_can_refuse_or_only_alert() {
+    for (action, full_at) in [("refuse", Some(at(1))), ("alert", None)] {
+        let mut leader = Leader::new(&format!("length_bytes_max=5 on_overflow={action}"), &[]);
+        produce(&mut leader, "", 6);
+        assert_eq!(leader.copy_dead(), []);
+        assert_eq!((leader.dispatcher.full_at(), leader.dispatcher.is_overfull()), (full_at, full_at.is_none()));
+        assert_eq!(leader.drain(), [0]);
+        assert_eq!((leader.dispatcher.full_at(), leader.dispatcher.is_overfull()), (None, false));
+    }
 }

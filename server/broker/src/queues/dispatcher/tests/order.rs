@@ -189,3 +189,15 @@ fn a_full_state_makes_room_by_forgetting_its_oldest_message_ids() {
     }
     assert_eq!(leader.drain(), [10]);
 }
+
+#[test]
+fn a_new_leader_keeps_the_order_of_the_steps_within_a_priority() {
+    let mut leader = Leader::new("priority=strict", &[]);
+    for step in [9, 3, 9, 3, 0] {
+        leader.produce("", &[(tidelog_proto::queue::PRIORITY_STEP, step)]);
+    }
+    assert_eq!(leader.process(ACCEPT).offset, 4);
+    leader.fail_over();
+    leader.pass(1000);
+    assert_eq!(leader.drain(), [1, 3, 0, 2]);
+}
