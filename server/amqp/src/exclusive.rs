@@ -60,6 +60,8 @@ pub(crate) struct Item {
     /// The negated priority, and the number of the message.
     place: (i64, u64),
     expires_ms: Option<i64>,
+    /// Whether the queue had a dead-letter exchange when the message got its time to live.
+    had_route: bool,
     _charge: Charge,
 }
 
@@ -152,6 +154,7 @@ impl ExclusiveQueue {
             is_redelivered: false,
             place: (-i64::from(Message::priority(&properties, options.priority_max)), number),
             expires_ms: Message::expires_ms(&properties, options.ttl_ms, due_ms),
+            had_route: options.next_exchange.is_some(),
             _charge: self.meter.charge(message.bytes()),
         };
         if is_refused {
@@ -173,7 +176,7 @@ impl ExclusiveQueue {
     }
 
     pub(crate) fn discard(self: &Arc<Self>, item: Item, reason: &'static str) {
-        if self.declared.options().next_exchange.is_some() {
+        if self.declared.options().next_exchange.is_some() || item.had_route && reason == death::EXPIRED {
             self.letters.lock().dead += 1;
             // Sending fails only while the broker stops.
             return drop(self.dead_letters.send((Arc::clone(self), item, reason)));

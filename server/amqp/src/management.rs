@@ -103,6 +103,8 @@ impl Call<'_> {
             ("PUT", ["queues", host, name]) => self.declare(Kind::Queue.named(host, name)).await,
             ("DELETE", ["queues", host, name]) => self.delete_queue(host, name).await,
             ("DELETE", ["queues", host, name, "contents"]) => self.purge(host, name).await,
+            ("PUT", ["queues", host, name, "policies"]) => self.entrust(host, name).await,
+            ("POST", ["policies", host]) => self.put_policies(host).await,
             ("GET", ["exchanges", host, name]) => self.show_exchange(host, name).await,
             ("PUT", ["exchanges", host, name]) => self.declare(Kind::Exchange.named(host, name)).await,
             ("DELETE", ["exchanges", host, name]) => self.delete_exchange(host, name).await,
@@ -138,6 +140,17 @@ impl Call<'_> {
         opened.map_err(
             |fault| if fault.code == Code::NotAllowed { Code::NotFound.because(&fault.reason()) } else { fault },
         )
+    }
+
+    /// Checks that a virtual host exists, so that a mistyped name does not pass for an empty one.
+    fn check_exists(&self, virtual_host: &str) -> Result<()> {
+        self.hub.admit(self.rights, virtual_host)?;
+        ensure!(
+            self.hub.has_virtual_host(virtual_host),
+            NotFound,
+            "no vhost '{virtual_host}'; an import or its first declaration creates it"
+        );
+        Ok(())
     }
 
     /// Returns a channel that sends no frames.

@@ -22,7 +22,7 @@ use std::sync::atomic::Ordering;
 
 use directory::Directory;
 use entry::{Declared, Entry, Id, Kind};
-use policy::Policies;
+use policy::{Policies, Policy};
 
 use self::arguments::QUEUE_TYPE;
 use crate::wire::table::Value;
@@ -36,6 +36,10 @@ const ROUTES: u64 = 100;
 /// The list of the root that holds the orphans.
 const ORPHANS: u64 = 101;
 
+/// The lists of the root that hold the exclusive queues, and the successors.
+const EXCLUSIVE: u64 = 102;
+const SUCCESSORS: u64 = 103;
+
 #[derive(Debug, Default)]
 pub(crate) struct Topology {
     entries: HashMap<Id, Arc<Declared>>,
@@ -44,6 +48,8 @@ pub(crate) struct Topology {
     /// `[parent, list, position, ID]`.
     index: BTreeSet<[u64; 4]>,
     pub(crate) policies: Policies,
+    /// The old and new policies of a batch that is not applied completely yet.
+    changed_policies: Vec<Arc<Policy>>,
     /// Rises with each change of a policy.
     pub(crate) policies_version: u64,
     counts: [usize; Kind::COUNT],
@@ -66,6 +72,9 @@ impl Topology {
         if let Some(policy) = new.as_ref().or(old.as_deref()).filter(|it| it.kind() == Kind::Policy) {
             self.replace_policy(policy, new.as_deref());
         }
+        if !new.as_ref().is_some_and(|it| it.is_continued) {
+            self.follow_policies();
+        }
         let Some(new) = new else { return touched };
         self.metadata_version = self.metadata_version.max(new.metadata_version);
         if [new.source, new.target].iter().any(|parent| *parent != ROOT && self.get(*parent).is_none()) {
@@ -82,6 +91,10 @@ impl Topology {
         }
         if new.kind() == Kind::Consumer && new.priority < 0 {
             touched.extend(self.of(new.target, Kind::Consumer).map(|consumer| consumer.id));
+        }
+        if let Some(queue) = self.get(new.target).filter(|_| new.kind() == Kind::Governed) {
+            queue.is_governed.store(true, Ordering::Relaxed);
+            self.configure(queue);
         }
         self.index.extend(self.places(&new));
         self.counts[new.kind() as usize] += 1;
@@ -141,6 +154,21 @@ impl Topology {
     /// Lists the entries of a kind, in the order of the log.
     pub(crate) fn all(&self, kind: Kind) -> impl Iterator<Item = &Arc<Declared>> {
         self.of(ROOT, kind)
+    }
+
+    /// Lists the entries of a kind from an offset of the log on, inclusive.
+    pub(crate) fn since(&self, kind: Kind, offset: u64) -> impl Iterator<Item = &Arc<Declared>> {
+        let list = kind as u64;
+        self.index.range([ROOT, list, offset, 0]..[ROOT, list + 1, 0, 0]).filter_map(|place| self.get(place[3]))
+    }
+
+    pub(crate) fn exclusive_queues(&self) -> impl Iterator<Item = &Arc<Declared>> {
+        self.listed(ROOT, EXCLUSIVE, None)
+    }
+
+    /// Lists the queues whose predecessor had their usual native name.
+    pub(crate) fn successors(&self) -> impl Iterator<Item = &Arc<Declared>> {
+        self.listed(ROOT, SUCCESSORS, None)
     }
 
     /// Lists the entries of a kind whose target is `id`, in the order of the log.
@@ -223,10 +251,17 @@ impl Topology {
     }
 
     /// Returns where the index lists an entry. A place may repeat.
-    fn places(&self, entry: &Declared) -> [[u64; 4]; 3] {
+    fn places(&self, entry: &Declared) -> [[u64; 4]; 5] {
         let below = |parent| [parent, entry.kind() as u64, entry.offset, entry.id];
         let route = |source: &Arc<Declared>| [source.id, ROUTES, routing::position(source, &entry.key), entry.id];
-        [below(ROOT), below(entry.target), self.get(entry.source).map_or(below(ROOT), route)]
+        let only_if = |is_listed, list| if is_listed { [ROOT, list, entry.offset, entry.id] } else { below(ROOT) };
+        [
+            below(ROOT),
+            below(entry.target),
+            self.get(entry.source).map_or(below(ROOT), route),
+            only_if(entry.kind() == Kind::Queue && entry.exclusive, EXCLUSIVE),
+            only_if(entry.is_successor, SUCCESSORS),
+        ]
     }
 
     fn directory(&self, kind: Kind) -> &Directory {

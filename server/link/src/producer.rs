@@ -89,14 +89,14 @@ impl OwnProducer {
         embedded::try_send(&self.0, topic.as_str(), record)
     }
 
-    /// Appends a record to the first partition of the permit's topic, if that ends at `expected`.
+    /// Appends one batch to the first partition of the permit's topic, if that ends at `expected`.
     pub async fn append_at(
         &self,
         permit: &Permit<WriteTopic>,
         expected: Offset,
-        record: RecordRef<'_>,
+        records: &[RecordRef<'_>],
     ) -> Result<Offset, AppendError> {
-        self.0.append_at(permit.target().name.as_str(), 0, expected, &[record]).await
+        self.0.append_at(permit.target().name.as_str(), 0, expected, records).await
     }
 
     /// If the waiting records of a topic take more of the buffer than is free, returns the partitions that cause this.

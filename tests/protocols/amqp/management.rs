@@ -36,7 +36,8 @@ async fn queues_are_counted_filtered_and_shown_only_to_their_users() {
 #[tokio::test]
 async fn each_call_needs_its_permissions() {
     let cluster = Cluster::secured(1).await;
-    let body = json!({ "pattern": "^none$", "definition": { "max-length": 1 }, "routing_key": "a/#" });
+    let mut body = json!({ "pattern": "^none$", "definition": { "max-length": 1 }, "routing_key": "a/#" });
+    body["policies"] = json!([{ "name": "o", "operator": true, "pattern": "^none$", "definition": {} }]);
     for (method, path, need, status) in [
         ("PUT", "vhosts/v", "create topic:v.*", 201),
         ("PUT", "vhosts/v", "describe vhost:v", 204),
@@ -49,10 +50,13 @@ async fn each_call_needs_its_permissions() {
         ("POST", "bindings/v/e/x/q/q", "read topic:v.x", 201),
         ("GET", "bindings/v/e/x/q/q", "describe group:v.q", 200),
         ("DELETE", "bindings/v/e/x/q/q/a%252F%2523", "alter group:v.q", 204),
+        ("POST", "bindings/v/e/x/q/q", "write topic:v.q", 201),
+        ("DELETE", "bindings/v/e/x/q/q/a%2F%23", "alter group:v.q", 204),
         ("PUT", "policies/v/p", "read topic:v.future", 201),
         ("GET", "policies/v/p", "describe group:v.*", 200),
         ("GET", "policies/v", "describe group:v.*", 200),
         ("DELETE", "policies/v/p", "write topic:v.x*", 204),
+        ("POST", "policies/v", "alter cluster", 204),
         ("PUT", "operator-policies/v/p", "alter cluster", 201),
         ("DELETE", "queues/v/q/contents", "read group:v.q", 204),
         ("DELETE", "queues/v/q", "delete group:v.q", 204),
@@ -81,7 +85,24 @@ async fn a_deleted_virtual_host_loses_its_queues_and_its_connections_on_all_brok
 
     let delete = async |path| cluster.manage(&cluster.admin, "DELETE", path, json!({})).await.0;
     assert_eq!(delete("vhosts//").await, 400);
-    assert_eq!(tokio::join!(delete("vhosts/v"), async move { client.answer().await }), (204, Err(320)));
+    let mut unlisted = Client::open(cluster.broker(2), &cluster.admin, "v").await.unwrap();
+    let answers = async move { [client.answer().await, unlisted.answer().await] };
+    assert_eq!(tokio::join!(delete("vhosts/v"), answers), (204, [Err(320), Err(320)]));
     assert_eq!(delete("vhosts/v").await, 404);
     assert_eq!(cluster.state().queues().map(|it| it.name.to_string()).collect::<Vec<_>>(), ["kept"]);
+}
+
+#[tokio::test]
+async fn a_mistyped_virtual_host_is_missing_and_an_undeclared_native_queue_is_not() {
+    let cluster = Cluster::secured(1).await;
+    let policy = json!({ "pattern": "", "definition": { "max-length": 1 } });
+    for (method, path) in [("GET", "queues/typo?page=1"), ("GET", "policies/typo"), ("PUT", "policies/typo/p")] {
+        assert_eq!(cluster.manage(&cluster.admin, method, path, policy.clone()).await.0, 404, "{path}");
+    }
+    cluster.create_native("native", "t").await;
+    let read = async || cluster.manage(&cluster.ana, "GET", "queues/%2F/native", json!({})).await;
+    until("the queue is counted", async || read().await.1["messages"] == 0).await;
+    cluster.brokers.allow("all vhost:/").await;
+    assert_eq!(read().await.0, 401);
+    assert_eq!(cluster.topology_changes().await, 0);
 }

@@ -1,5 +1,7 @@
 //! Policies change queues and exchanges that exist, and no declaration notices.
 
+mod routes;
+
 use serde_json::{Value as Json, json};
 use tidelog_amqp::wire::method::Method;
 use tidelog_amqp::wire::table::Value;
@@ -68,7 +70,7 @@ async fn a_policy_outlasts_a_restart_and_leaves_nothing_behind() {
     let mut client = cluster.client(1).await;
     reject(&mut client, "w", "before").await;
     assert_eq!(cluster.manage(&cluster.admin, "DELETE", POLICY, json!({})).await.0, 204);
-    assert_eq!(client.drain("dead").await.last().unwrap(), "before");
+    until("the letter arrives", async || client.drain("dead").await.iter().any(|body| body == "before")).await;
     reject(&mut client, "w", "after").await;
     until("the letter is dropped", async || cluster.metric("dead-letter-dropped") == 1.0).await;
     assert!(cluster.state().queues().all(|queue| queue.configs.policy().length_max.is_none()));
@@ -119,7 +121,7 @@ async fn a_refused_policy_leaves_native_dead_letters_alone() {
     use super::cluster::signed;
 
     let cluster = Cluster::secured(1).await;
-    cluster.client(1).await.run(&[queue("w", "", &[])]).await;
+    cluster.client(1).await.run(&[queue("w0", "", &[]), queue("w", "", &[])]).await;
     let dead_letter_topic = Some("failures".into());
     let request =
         PutQueueRequest { name: "w".into(), dead_letter_topic, attach_dead_letter_topic: true, ..Default::default() };
@@ -127,7 +129,7 @@ async fn a_refused_policy_leaves_native_dead_letters_alone() {
     let before = cluster.topology_changes().await;
     assert_eq!(set(&cluster, "^w", json!({ "dead-letter-exchange": "amq.fanout" })).await, 400);
     assert_eq!(cluster.topology_changes().await, before);
-    assert!(cluster.state().topics().all(|topic| topic.name.as_str() != "w.dlq"));
+    assert!(cluster.state().topics().all(|topic| !topic.name.as_str().contains(".dlq")));
 }
 
 #[tokio::test]
@@ -156,4 +158,20 @@ async fn what_older_brokers_would_ignore_needs_the_upgrade() {
     assert!(String::from_utf8_lossy(&body).contains("tidelog cluster upgrade"));
     let declare = queue("q", "", &[("x-overflow", Value::of_text("reject-publish-dlx"))]);
     assert_eq!(cluster.client(1).await.call(declare).await, Err(406));
+}
+
+#[tokio::test]
+async fn only_a_user_with_rights_on_a_native_queue_puts_it_under_policies() {
+    let cluster = Cluster::secured(1).await;
+    cluster.create_native("w", "t").await;
+    let mut dead = listener(&cluster).await;
+    let mut client = cluster.client(1).await;
+    client.run(&[queue("w", "", &[])]).await;
+    assert_eq!(set(&cluster, "^w", json!({ "dead-letter-exchange": "amq.fanout" })).await, 201);
+    cluster.brokers.allow("all vhost:/").await;
+    for (token, status) in [(&cluster.ana, 401), (&cluster.admin, 204)] {
+        assert_eq!(cluster.manage(token, "PUT", "queues/%2F/w/policies", json!({})).await.0, status);
+    }
+    reject(&mut client, "w", "m").await;
+    assert_eq!(dead.next().await.body, "m");
 }

@@ -1,10 +1,11 @@
 //! `tidelog amqp import` and `export`.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use clap::Args;
 use serde_json::json;
-use tidelog_client::{AdminError, Client};
+use tidelog_client::{AdminError, Client, ConfigEntry};
 use tidelog_proto::text::Counted;
 use tidelog_server::amqp_listing::definitions::{File, Finding, NativeState, Plan};
 
@@ -32,9 +33,13 @@ pub(crate) struct Import {
     /// List all that will not work, and change nothing. The exit code is 1 if a part is not supported.
     #[arg(long)]
     dry_run: bool,
-    /// Import the rest if parts are not supported. A policy then loses only its unsupported keys.
+    /// Import the rest if parts are not supported. A policy then loses only its unsupported keys. The command still
+    /// refuses if a policy could drop messages as a result.
     #[arg(long)]
     skip_unsupported: bool,
+    /// Let policies also apply to the file's queues that `tidelog restore` has created.
+    #[arg(long)]
+    restored: bool,
     /// Virtual host for the objects that name none, as in the export of a single virtual host.
     #[arg(long, value_name = "NAME")]
     vhost: Option<String>,
@@ -59,8 +64,12 @@ impl Import {
             return Err(refused("it names its virtual hosts itself, so --vhost cannot choose one".to_owned()).into());
         }
         let client = self.connection.connect().await?;
-        let plan = listing(&client).await?.plan(&file, self.vhost.as_deref(), &native_state(&client).await?);
+        let listing = listing(&client).await?;
+        let plan = listing.plan(&file, self.vhost.as_deref(), &native_state(&client, self.restored).await?);
         options.print(|output| plan.findings.iter().try_for_each(|finding| write_finding(output, finding)))?;
+        if !plan.obstacles.is_empty() {
+            return Err(refused(printable(&plan.obstacles.join("; "))).into());
+        }
         let unsupported = plan.findings.iter().filter(|finding| finding.is_unsupported).count() as u64;
         if unsupported > 0 && !self.skip_unsupported {
             let parts = Counted(unsupported, "part is", "parts are");
@@ -82,7 +91,7 @@ impl Import {
             json!({ "type": "import", "dry_run": self.dry_run, "unchanged": unchanged, "skipped": skipped });
         let mut counts = Vec::new();
         for [singular, plural] in KINDS {
-            let count = plan.steps.iter().filter(|step| step.kind == plural).count() as u64;
+            let count: u64 = plan.steps.iter().filter(|step| step.kind == plural).map(|step| step.count).sum();
             object[plural.replace(' ', "_")] = json!(count);
             counts.push(Counted(count, singular, plural).to_string());
         }
@@ -104,12 +113,23 @@ impl Export {
     }
 }
 
-async fn native_state(client: &Client) -> Result<NativeState, AdminError> {
+async fn native_state(client: &Client, is_restored: bool) -> Result<NativeState, AdminError> {
     let admin = client.admin();
+    let topics: BTreeSet<_> = admin.list_topics(true).await?.iter().map(|topic| topic.name.to_string()).collect();
+    let queues = client.queues().await.map_err(AdminError::Call)?.into_iter().map(|queue| queue.name).collect();
+    let without_queue: Vec<&str> = topics.difference(&queues).map(String::as_str).collect();
+    // The broker still refuses a compacted topic that cannot be described now.
+    let described = admin.describe_topics(&without_queue).await.into_iter().flatten();
+    let compacts = |config: &ConfigEntry| {
+        config.key == "cleanup_policy" && config.value.as_ref().is_some_and(|it| it.contains("compact"))
+    };
+    let compacted = described.filter(|topic| topic.configs.iter().any(compacts));
     Ok(NativeState {
+        is_restored,
         cluster_version: admin.describe_cluster().await?.cluster_version,
-        topics: admin.list_topics(true).await?.iter().map(|topic| topic.name.to_string()).collect(),
-        queues: client.queues().await.map_err(AdminError::Call)?.into_iter().map(|queue| queue.name).collect(),
+        compacted_topics: compacted.map(|topic| topic.name.to_string()).collect(),
+        topics,
+        queues,
         groups: admin.list_groups().await?.into_iter().map(|group| group.group_id).collect(),
     })
 }

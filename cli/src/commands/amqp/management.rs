@@ -23,7 +23,7 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// A policy can need a new topic for each of a thousand queues.
 const CALL_TIMEOUT: Duration = Duration::from_secs(900);
 
-const FRAME_MAX: usize = 128 * 1024;
+const FRAME_MAX: usize = Request::FRAME_MAX;
 
 trait Stream: AsyncRead + AsyncWrite + Unpin {}
 
@@ -37,7 +37,7 @@ pub(super) struct Management {
 }
 
 impl Management {
-    /// Connects to the first bootstrap broker that answers.
+    /// Connects to the first bootstrap broker that serves the API.
     pub(super) async fn connect(connection: &Connection) -> Result<Self, CommandError> {
         let cluster = connection.cluster()?;
         let trust = connection.trust(&cluster)?;
@@ -54,14 +54,18 @@ impl Management {
         Err(failure.into())
     }
 
-    pub(super) async fn call(&mut self, request: Request) -> Result<(), AmqpError> {
+    async fn ask(&mut self, request: Request) -> Result<Method, AmqpError> {
         let bytes =
             framed(&Method::Manage { method: request.method, target: request.target.into(), body: request.body });
         if bytes.len() > FRAME_MAX {
             return Err(refused(&format!("the request exceeds {FRAME_MAX} bytes")));
         }
         self.send(&bytes).await?;
-        match self.receive().await? {
+        self.receive().await
+    }
+
+    pub(super) async fn call(&mut self, request: Request) -> Result<(), AmqpError> {
+        match self.ask(request).await? {
             Method::ManageOk { status: 200..300, .. } => Ok(()),
             Method::ManageOk { body, .. } => {
                 let error: Value = serde_json::from_slice(&body).unwrap_or_default();
@@ -86,6 +90,7 @@ impl Management {
             management.receive().await?;
         }
         management.send(&framed(&Method::TuneOk { channel_max: 0, frame_max: 0, heartbeat: 0 })).await?;
+        management.ask(Request::probe()).await?;
         Ok(management)
     }
 

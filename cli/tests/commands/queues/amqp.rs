@@ -1,13 +1,18 @@
 //! What commands and the console show of AMQP clients.
 
+mod import;
+
 use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
+use std::net::{TcpListener, TcpStream};
 
 use serde_json::{Value, json};
+use tidelog_server::amqp_listing::wire::frame::{PROTOCOL_HEADER, write_method};
+use tidelog_server::amqp_listing::wire::method::Method;
 use tidelog_testkit::poll;
 
 use crate::broker::Broker;
 use crate::http::{ask, get};
+use crate::shell::Shell;
 
 /// Binds the queue `<img>ESC` to `amq.topic`, and consumes it until the connection is dropped.
 pub(crate) fn subscribe(address: &str) -> TcpStream {
@@ -127,4 +132,29 @@ fn without_logins_the_management_api_has_the_limits_of_the_console() {
         let (status, answer) = ask(&broker.http_address, &format!("{request} HTTP/1.1\r\n{headers}"), "");
         assert_eq!(status, expected, "{answer}");
     }
+}
+
+#[test]
+fn a_command_passes_over_a_broker_without_the_management_api() {
+    let broker = Broker::start();
+    let old = TcpListener::bind("127.0.0.1:0").unwrap();
+    let addresses = format!("{},{}", old.local_addr().unwrap(), broker.address);
+    // It accepts the login, and answers the first call as release 0.3.0 does.
+    let served = std::thread::spawn(move || {
+        let speaks_amqp = |mut stream: &TcpStream| {
+            let mut header = [0; 8];
+            stream.read_exact(&mut header).is_ok() && header == PROTOCOL_HEADER
+        };
+        let mut stream = old.incoming().map(Result::unwrap).find(speaks_amqp).unwrap();
+        let tune = Method::Tune { channel_max: 0, frame_max: 0, heartbeat: 0 };
+        let close = Method::Close { code: 501, text: Default::default(), class: 0, method: 0 };
+        let mut answers = Vec::new();
+        for method in [&tune, &tune, &close] {
+            write_method(&mut answers, 0, method);
+        }
+        stream.write_all(&answers).unwrap();
+        stream
+    });
+    Shell::at(&addresses).done("amqp bind amq.topic --exchange amq.fanout");
+    served.join().unwrap();
 }

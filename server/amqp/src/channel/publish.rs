@@ -129,10 +129,29 @@ impl Channel {
     /// Checks that the user may write to the exchange, or through the default exchange to each queue.
     pub(super) fn authorize(&mut self, message: &Message, targets: &Targets) -> Result<Vec<Destination>> {
         if !message.exchange.is_empty() {
+            self.authorize_dead_letter(message, targets)?;
             let permit = self.check_write(&names::native(&self.session.virtual_host, &message.exchange), true)?;
             return Ok(targets.iter().map(|queue| Destination::new(Arc::clone(queue), Arc::clone(&permit))).collect());
         }
         targets.iter().map(|queue| self.authorize_queue(queue)).collect()
+    }
+
+    /// Checks that the user may write to the queue that the routing key names, if a dead letter would go there.
+    fn authorize_dead_letter(&mut self, message: &Message, targets: &Targets) -> Result<()> {
+        let follows_key = |queue: &Arc<Declared>| {
+            let options = queue.options();
+            options.next_exchange.as_deref() == Some("")
+                && options.dead_letter_key.is_none()
+                && message.key != queue.name.as_bytes()
+        };
+        if !targets.iter().any(follows_key) {
+            return Ok(());
+        }
+        let named = self.session.named(Kind::Queue, String::from_utf8_lossy(&message.key).into_owned());
+        // The forwarder itself bars the topics of other protocols.
+        let Some(queue) = self.hub.known(&named).filter(|it| it.creates_topic || it.exclusive) else { return Ok(()) };
+        let usual = self.session.rights.deciding_topic(&queue, &queue.native, Operation::Write);
+        self.check_write(usual.as_ref().unwrap_or(&queue.native).as_str(), true).map(drop)
     }
 
     fn authorize_queue(&mut self, queue: &Arc<Declared>) -> Result<Destination> {

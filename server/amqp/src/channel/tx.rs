@@ -3,7 +3,7 @@
 //! Publishes to stored queues and acks of their messages are atomic. Nacks, and all that concerns exclusive queues,
 //! follow once these are committed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_broker::removal::Removal;
 use tidelog_client::Job;
@@ -88,15 +88,17 @@ impl Channel {
         // A single record is atomic by itself.
         if stored.len() > 1 || !jobs.is_empty() {
             let mut reserved = Vec::new();
-            for (message, destinations) in &messages {
-                for queue in destinations.iter().map(|to| &to.queue) {
-                    ensure!(
-                        self.hub.has_room(queue, message).await?,
-                        PreconditionFailed,
-                        "{NO_EFFECT}: {queue} is full"
-                    );
-                    reserved.extend(queue.storage.get().map(|storage| storage.reserve(&message.body)));
+            let mut awaited = BTreeSet::new();
+            let copies: Vec<_> =
+                messages.iter().flat_map(|(message, all)| all.iter().map(move |to| (message, &to.queue))).collect();
+            for (message, queue) in copies {
+                if !awaited.contains(&queue.id) && !self.hub.has_room(queue, message).await? {
+                    // No consumer can take a message before the commit, so a queue whose consumers keep up takes all.
+                    let (ready, consumers) = self.hub.counts(queue).await?;
+                    ensure!(ready == 0 && consumers > 0, PreconditionFailed, "{NO_EFFECT}: {queue} is full");
+                    awaited.insert(queue.id);
                 }
+                reserved.extend(queue.storage.get().map(|storage| storage.reserve(&message.body)));
             }
             Box::pin(self.hub.commit(&messages, jobs.into_values().collect())).await?;
             messages.iter_mut().for_each(|(_, targets)| targets.retain(|to| to.queue.exclusive));

@@ -77,10 +77,13 @@ pub(super) async fn open(
         }
         other => return Err(unexpected(&other, "connection.tune-ok")),
     };
+    let frame_max = input.frame_max;
     let virtual_host = loop {
         match next(input, patience).await? {
             Method::Open { virtual_host, .. } => break virtual_host,
             Method::Manage { method, target, body } => {
+                // An import sends all policies of a virtual host in one of its later calls.
+                input.frame_max = Request::FRAME_MAX;
                 let request = Request { method, target: String::from_utf8_lossy(&target).into_owned(), body };
                 let Reply { status, body } = Box::pin(management::answer(hub, &rights, &request)).await;
                 let answer = Method::ManageOk { status: status.as_u16(), body };
@@ -89,6 +92,7 @@ pub(super) async fn open(
             other => return Err(unexpected(&other, "connection.open")),
         }
     };
+    input.frame_max = frame_max;
     hub.prepare().await?;
     hub.open_virtual_host(&rights, &virtual_host).await.map_err(|fault| Fault { method: OPEN, ..fault })?;
     send(output, &Method::OpenOk).await?;

@@ -45,7 +45,7 @@ pub(crate) fn definitions(topology: &Topology, only: Option<&str>) -> Json {
         "parameters": selected(&mut policies(true).map(|it| parameter(it))),
         "exchanges": selected(&mut exchanges.map(|it| json_of(it))),
         "queues": selected(&mut queues.map(|it| queue(it))),
-        "bindings": selected(&mut bindings.filter_map(|it| Some(Binding::of(topology, it)?.json()))),
+        "bindings": selected(&mut bindings.filter_map(|it| Some(Binding::of(topology, it)?.exact_json(it)))),
     })
 }
 

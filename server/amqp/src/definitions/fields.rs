@@ -58,6 +58,14 @@ impl Fields {
         self.take(field).map(|value| Self::of(value).ok_or_else(|| invalid(field, "an object"))).transpose()
     }
 
+    pub(crate) fn objects(&mut self, field: &str) -> Result<Vec<Self>> {
+        let objects = match self.take(field).ok_or_else(|| missing(field))? {
+            Json::Array(items) => items.into_iter().map(Self::of).collect(),
+            _ => None,
+        };
+        objects.ok_or_else(|| invalid(field, "a list of objects"))
+    }
+
     fn take(&mut self, field: &str) -> Option<Json> {
         self.0.remove(field).filter(|value| !value.is_null())
     }

@@ -1,9 +1,11 @@
 //! Converts between entries and RabbitMQ's objects.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Map, Value as Json, json};
 
-use super::fields::{Fields, invalid, missing, to_object, to_table};
+use super::fields::{Fields, NAME_BYTES_MAX, invalid, missing, to_object, to_table};
 use crate::topology::Topology;
 use crate::topology::arguments::QUEUE_TYPE;
 use crate::topology::entry::{Entry, Kind, digest, key_of};
@@ -11,6 +13,10 @@ use crate::wire::fault::Result;
 use crate::wire::table::{Table, Value};
 
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
+
+/// The fields for what JSON cannot hold of a binding: its key, and its arguments as a field table.
+const EXACT_KEY: &str = "routing_key_base64";
+const EXACT_ARGUMENTS: &str = "arguments_base64";
 
 /// A binding, with the names of its ends.
 #[derive(Clone, Debug)]
@@ -36,7 +42,8 @@ impl Binding {
         })
     }
 
-    pub(super) fn read(virtual_host: String, fields: &mut Fields) -> Result<Self> {
+    /// Reads the ends of a binding whose key and arguments `selector` has.
+    pub(super) fn read(virtual_host: String, selector: &Entry, fields: &mut Fields) -> Result<Self> {
         let is_to_exchange = match fields.required_name("destination_type")?.as_str() {
             "exchange" => true,
             "queue" => false,
@@ -47,8 +54,8 @@ impl Binding {
             source: fields.required_name("source")?,
             destination: fields.required_name("destination")?,
             is_to_exchange,
-            key: fields.name("routing_key")?.unwrap_or_default(),
-            arguments: fields.object("arguments")?.unwrap_or_default().0,
+            key: String::from_utf8_lossy(&selector.key).into_owned(),
+            arguments: to_object(&selector.arguments),
         })
     }
 
@@ -63,6 +70,20 @@ impl Binding {
         })
     }
 
+    /// Returns the object with the bytes of its entry, where JSON would change them.
+    pub(super) fn exact_json(&self, entry: &Entry) -> Json {
+        let mut object = self.json();
+        if self.key.as_bytes() != entry.key {
+            object[EXACT_KEY] = json!(BASE64.encode(&entry.key));
+        }
+        let arguments = to_table(&self.arguments).unwrap_or_default().bytes().to_vec();
+        let reread = Entry { arguments, ..entry.clone() };
+        if reread.binding_id() != entry.binding_id() {
+            object[EXACT_ARGUMENTS] = json!(BASE64.encode(&entry.arguments));
+        }
+        object
+    }
+
     /// Returns the name of the binding among those with the same ends: its key, and a hash of its arguments.
     pub(crate) fn properties_key(&self) -> String {
         if self.arguments.is_empty() {
@@ -72,6 +93,30 @@ impl Binding {
         arguments.sort_all_objects();
         format!("{}~{}", escaped(&self.key), key_of(digest(arguments.to_string().as_bytes())))
     }
+}
+
+/// Reads the key and the arguments of a binding. Exact bytes must agree with the readable field beside them.
+pub(crate) fn read_selector(fields: &mut Fields) -> Result<Entry> {
+    let key = match fields.text(EXACT_KEY)? {
+        None => fields.name("routing_key")?.unwrap_or_default().into_bytes(),
+        Some(text) => {
+            let readable = fields.text("routing_key")?.unwrap_or_default();
+            let key = BASE64.decode(text).ok();
+            key.filter(|key| key.len() <= NAME_BYTES_MAX && String::from_utf8_lossy(key) == readable)
+                .ok_or_else(|| invalid(EXACT_KEY, "the same as 'routing_key'; remove it after an edit"))?
+        }
+    };
+    let readable = fields.object("arguments")?.unwrap_or_default().0;
+    let arguments = match fields.text(EXACT_ARGUMENTS)? {
+        None => to_table(&readable)?,
+        Some(text) => {
+            let table = BASE64.decode(text).ok().and_then(|bytes| Table::new(&bytes));
+            table
+                .filter(|table| to_object(table.bytes()) == readable)
+                .ok_or_else(|| invalid(EXACT_ARGUMENTS, "the same as 'arguments'; remove it after an edit"))?
+        }
+    };
+    Ok(Entry { key, arguments: arguments.bytes().to_vec(), ..Kind::Binding.entry() })
 }
 
 pub(crate) fn read_virtual_host(name: &str, fields: &mut Fields) -> Result<Entry> {

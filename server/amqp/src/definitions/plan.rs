@@ -1,6 +1,8 @@
 //! Rehearses an import on a copy of the topology, and so finds what will not work before anything changes.
 
 mod declarations;
+mod hazards;
+mod order;
 mod policies;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,8 +31,11 @@ const USUAL_PARAMETERS: [&str; 4] =
 pub struct NativeState {
     pub cluster_version: u32,
     pub topics: BTreeSet<String>,
+    pub compacted_topics: BTreeSet<String>,
     pub queues: BTreeSet<String>,
     pub groups: BTreeSet<String>,
+    /// Whether the native queues that the file names are restored ones, which its policies are meant for.
+    pub is_restored: bool,
 }
 
 /// What an import does.
@@ -39,6 +44,8 @@ pub struct Plan {
     /// The calls that import all that is supported, in their order.
     pub steps: Vec<Step>,
     pub findings: Vec<Finding>,
+    /// Why the steps must not run: without the unsupported parts, they could lose messages.
+    pub obstacles: Vec<String>,
     /// The number of objects that the cluster has already.
     pub unchanged: u64,
 }
@@ -49,7 +56,11 @@ pub struct Step {
     pub place: String,
     /// The kind of the object, in the plural.
     pub kind: &'static str,
+    /// The objects that the step creates or changes.
+    pub count: u64,
     pub request: Request,
+    /// What the step creates, or the target of its binding.
+    subject: Option<Id>,
 }
 
 #[derive(Debug)]
@@ -69,6 +80,12 @@ struct Planner<'a> {
     spellings: BTreeMap<String, String>,
     /// The policies of the file so far.
     policies: BTreeSet<Id>,
+    /// Those that are new or changed, by virtual host.
+    changed_policies: BTreeMap<String, Vec<Entry>>,
+    /// The places of the policies that lose no more than harmless keys.
+    intact_policies: BTreeSet<String>,
+    /// The steps that put restored queues under the policies, once those are imported.
+    last_steps: Vec<Step>,
     /// The native queues that the steps create.
     new_queues: BTreeSet<String>,
     /// The place of the current object.
@@ -84,10 +101,14 @@ impl Plan {
             default_host: default_host.map(str::to_owned).or_else(|| file.original_vhost_name.clone()),
             spellings: BTreeMap::new(),
             policies: BTreeSet::new(),
+            changed_policies: BTreeMap::new(),
+            intact_policies: BTreeSet::new(),
+            last_steps: Vec::new(),
             new_queues: BTreeSet::new(),
             place: String::new(),
             plan: Self::default(),
         };
+        let before = planner.queue_options();
         if let Some(name) = planner.default_host.clone().filter(|_| file.original_vhost_name.is_some()) {
             planner.check(
                 "metadata".into(),
@@ -96,11 +117,15 @@ impl Plan {
             );
         }
         planner.check_all("vhosts", &file.vhosts, Planner::virtual_host);
-        // A policy can make dead letters in existing queues at once, so their routes come first.
         planner.check_all("exchanges", &file.exchanges, Planner::exchange);
         planner.check_all("queues", &file.queues, Planner::queue);
         planner.check_all("bindings", &file.bindings, Planner::binding);
         planner.check_policies(file);
+        planner.order_steps(&before);
+        planner.plan.steps.append(&mut planner.last_steps);
+        planner.check_gaps(file);
+        planner.check_ties(file);
+        planner.check_lengths(&before);
         planner.check_effects();
         planner.check_rest(file);
         planner.plan
@@ -120,7 +145,7 @@ impl Planner<'_> {
         if let Err(fault) = read(self, &mut fields) {
             return self.refuse(fault.reason());
         }
-        for (name, _) in fields.0.iter().filter(|(name, it)| !DESCRIPTIONS.contains(&name.as_str()) && !is_blank(it)) {
+        for name in unknown_fields(&fields) {
             self.refuse(format!("the field '{name}' is not supported"));
         }
     }
@@ -192,11 +217,21 @@ impl Planner<'_> {
 
     /// Adds a step, and its effect to the copy of the topology.
     fn add(&mut self, id: Id, entry: &Entry, request: Request) -> Result<()> {
+        self.check_room(id, entry)?;
+        let subject = Some(if entry.kind() == Kind::Binding { entry.target } else { id });
+        self.plan.steps.push(Step { subject, ..self.step(entry.kind(), 1, request) });
+        self.assume(id, Some(entry));
+        Ok(())
+    }
+
+    fn step(&self, kind: Kind, count: u64, request: Request) -> Step {
+        Step { place: self.place.clone(), kind: kind.limit().plural, count, request, subject: None }
+    }
+
+    fn check_room(&self, id: Id, entry: &Entry) -> Result<()> {
         let Limit { count, plural } = entry.kind().limit();
         let has_room = self.topology.get(id).is_some() || self.topology.count(entry.kind()) < count;
         ensure!(has_room, PreconditionFailed, "the cluster would exceed its limit of {count} {plural}");
-        self.plan.steps.push(Step { place: self.place.clone(), kind: plural, request });
-        self.assume(id, Some(entry));
         Ok(())
     }
 
@@ -212,6 +247,11 @@ impl Planner<'_> {
     fn note(&mut self, text: String) {
         self.plan.findings.push(Finding { place: self.place.clone(), is_unsupported: false, text });
     }
+}
+
+/// Lists the fields that are left, unless they ask for nothing.
+fn unknown_fields(fields: &Fields) -> impl Iterator<Item = &String> {
+    fields.0.iter().filter(|(name, it)| !DESCRIPTIONS.contains(&name.as_str()) && !is_blank(it)).map(|(name, _)| name)
 }
 
 /// Checks whether a value asks for nothing.

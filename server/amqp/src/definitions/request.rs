@@ -17,6 +17,14 @@ pub struct Request {
 }
 
 impl Request {
+    /// The largest frame of a call over AMQP, after the first. The policies in it fit into one batch of `__amqp`.
+    pub const FRAME_MAX: usize = 768 * 1024;
+
+    /// Returns a call that has no effect. Any answer shows that the broker serves the API.
+    pub fn probe() -> Self {
+        Self { method: "GET".to_owned(), target: "/".to_owned(), body: Bytes::new() }
+    }
+
     pub fn put_policy(virtual_host: &str, name: &str, is_operator: bool, policy: &Json) -> Self {
         Self::new("PUT", &[policies(is_operator), virtual_host, name], policy)
     }
@@ -40,12 +48,29 @@ impl Request {
         Self::new("DELETE", &["connections", id], &json!({ "reason": reason }))
     }
 
-    /// Returns the call that creates a virtual host, a policy, an exchange or a queue.
+    pub(super) fn bind_exactly(binding: &Binding, entry: &Entry) -> Self {
+        Self::new("POST", &ends(binding), &binding.exact_json(entry))
+    }
+
+    /// Returns the call that sets policies of a virtual host in one step.
+    pub(super) fn put_policies(virtual_host: &str, policies: &[Entry]) -> Self {
+        let objects = policies.iter().map(|policy| {
+            let mut object = json_of(policy);
+            object["operator"] = json!(policy.is_operator);
+            object
+        });
+        Self::new("POST", &["policies", virtual_host], &json!({ "policies": objects.collect::<Json>() }))
+    }
+
+    pub(super) fn entrust(queue: &Entry) -> Self {
+        Self::new("PUT", &["queues", &queue.virtual_host, &queue.name, "policies"], &json!({}))
+    }
+
+    /// Returns the call that creates a virtual host, an exchange or a queue.
     pub(super) fn put(entry: &Entry) -> Self {
         let body = json_of(entry);
         let list = match entry.kind() {
             Kind::VirtualHost => return Self::new("PUT", &["vhosts", &entry.virtual_host], &body),
-            Kind::Policy => policies(entry.is_operator),
             Kind::Exchange => "exchanges",
             _ => "queues",
         };

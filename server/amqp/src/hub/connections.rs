@@ -50,13 +50,40 @@ impl Hub {
     pub(crate) async fn close_connections(&self, _: &MayManage, ids: &[Id], reason: &str) -> Result<()> {
         let mark = |target| Entry { target, name: format!("{reason:.200}"), ..Kind::Closing.entry() };
         let marks = ids.iter().map(|id| (Kind::Closing.mark_of(*id), Some(mark(*id)))).collect();
+        let brokers: Vec<_> = ids.iter().filter_map(|id| self.topology.read().get(*id).map(|it| it.broker())).collect();
         self.write(marks).await?;
         let began = Instant::now();
         while ids.iter().any(|id| self.topology.read().get(*id).is_some()) {
             ensure!(began.elapsed() < PATIENCE, Unavailable, "a connection was told to close, but has not ended yet");
             pause(began).await;
         }
+        // The sweep also removes the entries of a broker that only hangs.
+        for broker in brokers {
+            ensure!(
+                self.node().is_up(broker),
+                Unavailable,
+                "broker {broker} is offline, and may still have a connection"
+            );
+        }
         Ok(())
+    }
+
+    /// Closes all connections of a virtual host, including those that are not listed yet.
+    pub(crate) async fn close_virtual_host(&self, permit: &MayManage, virtual_host: &str) -> Result<()> {
+        self.check_upgraded("deleting a virtual host")?;
+        let reason = "the virtual host is deleted";
+        let id = new_id();
+        // A broker acts when it reads the mark, so later connections stay. The sweep removes it.
+        self.write(vec![(id, Some(Kind::Closing.named(virtual_host, reason)))]).await?;
+        let listed: Vec<_> = self.entries_in(virtual_host, Kind::Connection).iter().map(|it| it.id).collect();
+        self.close_connections(permit, &listed, reason).await
+    }
+
+    /// Closes this broker's connections in the virtual host of a mark.
+    pub(super) fn close_in_host(&self, mark: &Entry) {
+        for open in self.connections.0.lock().values().filter(|open| mark.is_in(&open.session.virtual_host)) {
+            open.session.fail(fault!(ConnectionForced, "{}", mark.name));
+        }
     }
 
     pub(super) async fn supervise_connections(self: Arc<Self>) {

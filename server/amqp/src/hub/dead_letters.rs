@@ -6,13 +6,15 @@
 //! Like a binding, a dead-letter exchange is authorized when it is declared, and outlasts its author. Only letters whose
 //! way the declaration has not fixed within the virtual host need the current rights of the queue's owner.
 
+mod routes;
+mod supervisor;
+
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt};
+use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tidelog_broker::access::Access;
 use tidelog_broker::connections::Attempts;
@@ -27,8 +29,9 @@ use tidelog_proto::ids::{TopicId, TopicName};
 use tidelog_proto::queue::{DLQ_CAUSE, DLQ_INCOMPLETE, DLQ_TOPIC_ID};
 use tidelog_proto::security::AccessMode;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
+use self::routes::{Barred, Letter};
 use super::Hub;
 use super::send::{Destination, Outcome, Sending};
 use crate::errors::{PATIENCE, unavailable};
@@ -36,11 +39,14 @@ use crate::exclusive::Dead;
 use crate::message::record::header;
 use crate::message::{Message, death};
 use crate::session::rights::{on_queue, on_topic};
-use crate::topology::entry::{Declared, Id, Kind};
+use crate::topology::entry::{Declared, Id, Kind, Route};
 use crate::topology::names;
 use crate::wire::fault::{Code, Result, ensure};
 
-/// How often a broker looks which dead-letter topics it leads.
+/// How long a forwarder stays a member of the queue of the letters after the last one.
+const LINGER: Duration = Duration::from_secs(5);
+
+/// How often a broker looks for new dead-letter topics.
 const INTERVAL: Duration = Duration::from_millis(250);
 
 /// The letters that are forwarded together.
@@ -51,10 +57,6 @@ const RETRY_MS: u32 = 5_000;
 
 /// The size that the properties of another producer's record may have.
 const FRAME_MAX: usize = 64 * 1024;
-
-/// Returns why the user of a queue may not write to a topic, if that is so. Also takes the virtual host that the topic
-/// belongs to, if any.
-type Barred<'a> = &'a (dyn Fn(&TopicName, Option<&str>) -> Option<String> + Sync);
 
 /// The copies of a letter on their way.
 #[derive(Default)]
@@ -86,7 +88,7 @@ impl Hub {
 
     /// Checks whether the letters of a queue depend on the rights of another user than the caller.
     pub(crate) fn depends_on_other_user(&self, access: &Access, queue: &Declared) -> bool {
-        let Some(native) = queue.options().next_exchange.as_ref().and_then(|_| self.native_of(queue)) else {
+        let Some((route, native)) = Route::of(&queue.options()).zip(self.native_of(queue)) else {
             return false;
         };
         let is_other = native
@@ -94,20 +96,18 @@ impl Hub {
             .as_ref()
             .zip(access.identity().user())
             .is_some_and(|(owner, user)| owner.is_deleted || owner.user != *user);
-        let options = queue.options();
-        let key = options.dead_letter_key.as_ref().filter(|_| options.next_exchange.as_deref() == Some(""));
+        let key = route.key.as_ref().filter(|_| route.exchange.is_empty());
         let leaves_host = key.is_some_and(|name| self.is_foreign(&queue.virtual_host, name));
-        is_other && (leaves_host || !self.has_fixed_way(queue) || !self.is_self_contained(&native))
+        is_other && (leaves_host || !self.has_fixed_way(queue, &route) || !self.is_self_contained(&native))
     }
 
     /// Checks whether the declaration of a queue has authorized the exchange or the queue that gets its letters.
-    fn has_fixed_way(&self, queue: &Declared) -> bool {
-        let options = queue.options();
-        if options.next_exchange.as_deref() != Some("") {
+    fn has_fixed_way(&self, queue: &Declared, route: &Route) -> bool {
+        if !route.exchange.is_empty() {
             return true;
         }
         // The letters' own routing keys can name any queue.
-        let Some(name) = &options.dead_letter_key else { return false };
+        let Some(name) = &route.key else { return false };
         // The declaration may have checked the usual name of the target, which belongs to another virtual host.
         let topology = self.topology.read();
         let target = topology.named(Kind::Queue, &queue.virtual_host, name);
@@ -120,35 +120,6 @@ impl Hub {
         let request = v1::PutQueueRequest { name: queue.native.to_string(), owner, ..Default::default() };
         timeout(PATIENCE, Box::pin(put_queue(self.node(), access, request))).await??;
         Ok(())
-    }
-
-    /// Forwards the letters of the dead-letter topics that this broker leads.
-    pub(super) async fn supervise_dead_letters(self: Arc<Self>) {
-        let (hub, failures) = (&self, &Attempts::default());
-        let (mut running, mut forwarders) = (HashSet::new(), FuturesUnordered::new());
-        loop {
-            for queue in self.with_dead_letter_exchange() {
-                // The topic for a policy is created again.
-                if queue.own_options.next_exchange.is_some() {
-                    self.check_topic(&queue);
-                }
-                if self.led_letters(&queue).is_some() && running.insert(queue.id) {
-                    forwarders.push(async move {
-                        if let Err(fault) = hub.forward_stored(&queue, failures).await {
-                            tracing::debug!(queue = queue.name, error = fault.text, "stopped to forward dead letters");
-                        }
-                        queue.id
-                    });
-                }
-            }
-            let mut pause = std::pin::pin!(sleep(INTERVAL));
-            loop {
-                tokio::select! {
-                    Some(id) = forwarders.next() => running.remove(&id),
-                    () = &mut pause => break,
-                };
-            }
-        }
     }
 
     /// Forwards the letters of exclusive queues. One that fails is repeated while the broker runs, unless its user lacks
@@ -166,17 +137,19 @@ impl Hub {
             let mut sent = Vec::new();
             for ((queue, item, reason), served) in &mut letters {
                 let access = queue.session.rights.access("basic.publish");
-                let barred = |topic: &TopicName, virtual_host: Option<&str>| {
+                let barred = |route: &Route, topic: &TopicName, virtual_host: Option<&str>| {
                     // The declaration has authorized a named exchange. A key may name another queue by now.
-                    if queue.declared.options().next_exchange.as_deref() != Some("") {
+                    if !route.exchange.is_empty() {
                         return None;
                     }
                     let access = virtual_host.map_or_else(|| access.clone(), |it| access.in_virtual_host(it));
                     let may_write = access.may(Operation::Write, Resource::Topic(topic.as_str()));
                     (!may_write).then(|| format!("its user is not authorized to write topic:{topic}"))
                 };
-                let keeps = queue.declared.options().keeps_letters;
-                sent.push(self.forward(&queue.declared, item.message.clone(), reason, keeps, &barred, served).await);
+                let declared = &queue.declared;
+                let route = Route::of(&declared.options()).or_else(|| declared.replaced_route.lock().clone());
+                let letter = Letter::new(item.message.clone(), reason, route);
+                sent.push(self.forward(declared, letter, &barred, served).await);
             }
             if failed.is_empty() {
                 retry_at = Instant::now() + Duration::from_millis(RETRY_MS.into());
@@ -194,26 +167,9 @@ impl Hub {
         }
     }
 
-    /// Reports a queue of this broker whose dead-letter topic an operator has deleted.
-    fn check_topic(&self, queue: &Declared) {
-        let Some(native) = self.native_of(queue).filter(|it| self.leader(it.topic_id, 0) == Ok(self.me())) else {
-            return;
-        };
-        if native.dead_letter_topic.is_none_or(|topic_id| self.metadata.borrow().topic(topic_id).is_none()) {
-            let remedy = format!("tidelog queue alter {0} --dead-letter-topic {0}.dlq", native.name);
-            self.report(queue, &format!("they are dropped, because their topic is deleted; run: {remedy}"));
-        }
-    }
-
     pub(super) fn report(&self, queue: &Declared, problem: &str) {
         let message = format!("the dead letters of queue {} do not reach their exchange: {problem}", queue.native);
         self.stuck.0.lock().insert(queue.native.to_string(), (Instant::now(), message));
-    }
-
-    fn with_dead_letter_exchange(&self) -> Vec<Arc<Declared>> {
-        let topology = self.topology.read();
-        let stored = topology.all(Kind::Created).filter_map(|mark| topology.get(mark.target));
-        stored.filter(|queue| topology.has_letter_topic(queue)).cloned().collect()
     }
 
     /// Returns the dead-letter topic of a queue, if this broker leads it.
@@ -236,7 +192,11 @@ impl Hub {
         member.request(BATCH);
         let place = |job: &Job| (job.record().partition, job.record().offset);
         let mut partly_served: HashMap<_, Served> = HashMap::new();
+        let mut last_letter = Instant::now();
         while self.led_letters(queue).is_some() {
+            if last_letter.elapsed() >= LINGER && !self.has_local_letters(queue) && !self.has_spread_letters(queue) {
+                break;
+            }
             let mut next = timeout(4 * INTERVAL, poll_fn(|context| member.poll_next(context))).await.ok();
             let mut sent: Vec<(Job, _, _)> = Vec::new();
             while let Some((job, record)) = next.transpose().map_err(unavailable)? {
@@ -258,6 +218,7 @@ impl Hub {
                     ));
                 }
                 member.request(1);
+                last_letter = Instant::now();
             }
         }
         Ok(())
@@ -280,14 +241,21 @@ impl Hub {
         let own_topic = self.own_topics(queue).first().map(ToString::to_string);
         let is_inherited =
             header(&record, DLQ_TOPIC_ID).zip(own_topic).is_some_and(|(source, own)| source[..] != *own.as_bytes());
-        let keeps = queue.options().keeps_letters || is_inherited;
-        self.forward_for_owner(queue, Message::of_record(record, &queue.name, FRAME_MAX), reason, keeps, served).await
+        // A broker that lags behind may not know the route of a new policy.
+        if !self.is_caught_up() {
+            Box::pin(self.catch_up()).await?;
+        }
+        let routes = self.routes_of(queue, reason, record.timestamp_ms);
+        let mut letter = Letter::new(Message::of_record(record, &queue.name, FRAME_MAX), reason, routes);
+        letter.is_kept |= is_inherited;
+        self.forward_for_owner(queue, letter, served).await
     }
 
     /// Makes a dead letter of a message that a full stored queue refuses. Tries once, as the publisher gets a nack.
     pub(crate) async fn forward_refused(self: &Arc<Self>, queue: &Declared, message: &Message) {
         let mut served = Served::new();
-        let copies = self.forward_for_owner(queue, message.clone(), death::OVERFLOW, false, &mut served).await;
+        let letter = Letter::new(message.clone(), death::OVERFLOW, Route::of(&queue.options()));
+        let copies = self.forward_for_owner(queue, Letter { is_kept: false, ..letter }, &mut served).await;
         self.has_arrived(queue, copies, &mut served, &self.failures).await;
     }
 
@@ -295,80 +263,38 @@ impl Hub {
     async fn forward_for_owner(
         self: &Arc<Self>,
         queue: &Declared,
-        message: Message,
-        reason: &str,
-        keeps: bool,
+        letter: Letter,
         served: &mut Served,
     ) -> Result<Copies> {
         let native = self.native_of(queue);
         let is_self_contained = native.as_ref().is_none_or(|native| self.is_self_contained(native));
-        let barred = |topic: &TopicName, virtual_host: Option<&str>| match &native {
-            _ if is_self_contained && virtual_host.is_some() && self.has_fixed_way(queue) => None,
+        let barred = |route: &Route, topic: &TopicName, virtual_host: Option<&str>| match &native {
+            _ if is_self_contained && virtual_host.is_some() && self.has_fixed_way(queue, route) => None,
             Some(native) => barred_from(&self.metadata(), native.owner.as_ref(), topic, virtual_host),
             None => {
                 (self.metadata().security().mode == AccessMode::Login).then(|| "it has no owner any more".to_owned())
             }
         };
-        self.forward(queue, message, reason, keeps, &barred, served).await
+        self.forward(queue, letter, &barred, served).await
     }
 
-    /// Sends the copies of a letter. Unless the queue `keeps` it, it is dropped without a route, and a full queue gets
-    /// no copy.
+    /// Sends the copies of a letter. Unless it is kept, it is dropped without a route, and a full queue gets no copy.
     async fn forward(
         self: &Arc<Self>,
         queue: &Declared,
-        mut message: Message,
-        reason: &str,
-        keeps: bool,
+        letter: Letter,
         barred: Barred<'_>,
         served: &mut Served,
     ) -> Result<Copies> {
         if !self.is_caught_up() {
             Box::pin(self.catch_up()).await?;
         }
-        let options = queue.options();
-        let Some(exchange) = &options.next_exchange else {
-            // The queue has lost its policy.
-            self.count(Removal::AmqpUnroutable, 1);
-            return Ok(Copies::default());
-        };
-        message.record_death(&queue.name, reason, self.now_ms());
-        message.exchange.clone_from(exchange);
-        message.delay_ms = 0;
-        if let Some(key) = &options.dead_letter_key {
-            message.key = key.clone().into();
-            message.set_header("CC", None);
-        }
-        let check =
-            |refusal: Option<String>| refusal.map_or(Ok(()), |reason| Err(Code::AccessRefused.because(&reason)));
-        // The author of a policy has shown rights only in the virtual host, and must not borrow those of the owner.
-        let is_confined = self.metadata().security().mode == AccessMode::Login
-            && (options.next_exchange != queue.own_options.next_exchange
-                || options.dead_letter_key != queue.own_options.dead_letter_key);
-        let barred = |topic: &TopicName, virtual_host: Option<&str>| match virtual_host {
-            None if is_confined => Some(format!("a policy reaches topic:{topic} only through a named exchange")),
-            _ => barred(topic, virtual_host),
-        };
-        let may_claim = |target: &Declared| check(barred(target.topic(), None));
-        let mut targets = match self.route(&queue.virtual_host, &mut message, &may_claim).await {
-            Err(fault) if fault.code == Code::NotFound => {
-                self.metrics.unroutable.inc();
-                Vec::new()
-            }
-            routed => routed?,
-        };
+        let keeps = letter.is_kept;
+        let (message, mut targets) = self.route_letter(queue, letter, barred).await?;
         ensure!(!(keeps && targets.is_empty()), NotFound, "no queue is bound for them");
         let is_unroutable = targets.is_empty() && served.is_empty();
         targets.retain(|target| !served.contains(&target.id));
         let mut dropped: Vec<_> = targets.extract_if(.., |target| message.would_circle(&target.name)).collect();
-        let refusal = match &*message.exchange {
-            "" => targets.iter().find_map(|target| {
-                let host = target.belongs_to_host().then_some(queue.virtual_host.as_str());
-                barred(target.topic(), host)
-            }),
-            name => barred(&names::topic(&queue.virtual_host, name), Some(&queue.virtual_host)),
-        };
-        check(refusal)?;
         let mut with_room = Vec::new();
         for target in targets {
             if self.has_room(&target, &message).await? {

@@ -67,7 +67,7 @@ impl Hub {
         let may_end = |topology: &Topology| !queue.has_ended() && is_unused(topology);
         let has_ended = self.write_if(&may_end, (Kind::Deleting.mark_of(queue.id), Some(mark))).await?;
         self.count(reason, has_ended.into());
-        if has_ended && queue.options().next_exchange.is_none() { self.finish_deletion(queue).await } else { Ok(()) }
+        if has_ended && !self.forwards_letters(queue) { self.finish_deletion(queue).await } else { Ok(()) }
     }
 
     /// Ends a queue that another protocol has deleted. If that has left its dead letters, they are still forwarded.
@@ -81,7 +81,7 @@ impl Hub {
 
     /// Waits until a queue that has ended is deleted. Returns `false` if its letters take longer than a client waits.
     pub(super) async fn await_deletion(&self, queue: &Declared) -> Result<bool> {
-        if queue.options().next_exchange.is_none() {
+        if !self.forwards_letters(queue) {
             return self.finish_deletion(queue).await.map(|()| true);
         }
         // Only the sweep drains a queue. The calls name it, so those of a second task could reach its successor.
@@ -136,7 +136,7 @@ impl Hub {
     /// Deletes a queue that has ended, however long its letters take.
     pub(super) async fn finish_deletion(&self, queue: &Declared) -> Result<()> {
         let Some(mark) = self.topology.read().mark(queue.id, Kind::Deleting).cloned() else { return Ok(()) };
-        if queue.options().next_exchange.is_some() {
+        if self.forwards_letters(queue) {
             // Exchanges with `auto-delete` do not wait for the letters.
             let bindings = self.topology.read().of(queue.id, Kind::Binding).map(|binding| binding.id).collect();
             self.remove(bindings).await?;

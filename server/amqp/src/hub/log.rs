@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use prost::Message as _;
 use tidelog_broker::cluster::create_topics::create_internal;
 use tidelog_broker::replicas::Node;
-use tidelog_client::{AppendError, Offset, RecordRef};
+use tidelog_client::{AppendError, ConsumedRecord, Offset, RecordRef};
 use tidelog_link::{OwnClient, OwnProducer};
 use tidelog_proto::api::v1::{self, broker_client, list_offsets_query, list_offsets_result};
 use tidelog_proto::api::{TopicSelector, peer};
@@ -28,7 +28,7 @@ use super::{Hub, Live};
 use crate::errors::{PATIENCE, Retries, unavailable};
 use crate::session::rights::on_topic;
 use crate::topology::Topology;
-use crate::topology::entry::{Change, Entry, Kind, key_of, new_id};
+use crate::topology::entry::{Change, Entry, Kind, id_of_key, key_of, new_id};
 use crate::wire::fault::{Result, ensure, fault};
 
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -133,7 +133,7 @@ impl Hub {
                 break;
             }
             let record = record(&key, value.as_deref(), self.timestamp_ms());
-            match self.log.conditional.append_at(&permit, expected, record).await {
+            match self.log.conditional.append_at(&permit, expected, &[record]).await {
                 Ok(end) => return self.announce(end.get()).await.map(|()| true),
                 Err(AppendError::Mismatch { end, .. }) => self.read_to(end.get()).await?,
                 Err(error) => return Err(unavailable(error)),
@@ -161,6 +161,30 @@ impl Hub {
             last = delivery.await.map_err(unavailable)?.offset;
         }
         self.announce(if let Some(last) = last { last.get() + 1 } else { self.log_end().await? }).await
+    }
+
+    /// Stores policies in one batch, which each broker applies in one step.
+    pub(super) async fn write_together(&self, mut changes: Vec<Change>) -> Result<()> {
+        if changes.len() < 2 {
+            return self.write(changes).await;
+        }
+        for entry in changes.iter_mut().rev().skip(1).filter_map(|(_, entry)| entry.as_mut()) {
+            entry.is_continued = true;
+        }
+        let encoded: Vec<_> = changes.into_iter().map(|change| self.encode(change)).collect();
+        let records: Vec<_> =
+            encoded.iter().map(|(key, value)| record(key, value.as_deref(), self.timestamp_ms())).collect();
+        let permit = on_topic(&self.own_access, &name())?;
+        let mut expected = Offset::new(*self.log.applied.borrow());
+        let began = Instant::now();
+        loop {
+            // The producer never splits a conditional append.
+            match self.log.conditional.append_at(&permit, expected, &records).await {
+                Ok(end) => return self.announce(end.get()).await,
+                Err(AppendError::Mismatch { end, .. }) if began.elapsed() < PATIENCE => expected = end,
+                Err(error) => return Err(unavailable(error)),
+            }
+        }
     }
 
     fn encode(&self, (id, entry): Change) -> (String, Option<Vec<u8>>) {
@@ -205,23 +229,47 @@ impl Hub {
         let permit = on_topic(&self.own_access, &name())?;
         let from = *self.log.applied.borrow();
         let mut reader = self.client.follow(&permit, from).await.map_err(unavailable)?;
+        let mut batch = Vec::new();
         loop {
             let next = if let Ok(record) = timeout(PAUSE, reader.next()).await {
                 let record = record.ok_or_else(|| unavailable("the reader has ended"))?.map_err(unavailable)?;
-                self.apply(&record);
-                Some(record.offset.next())
+                let next = record.offset.next();
+                let entry = record.value.as_deref().and_then(|value| Entry::decode(value).ok());
+                batch.push(record);
+                // If compaction has removed the end of a batch, a later record ends it.
+                if !entry.is_some_and(|entry| entry.is_continued) {
+                    self.apply(&std::mem::take(&mut batch));
+                }
+                Some(next)
             } else {
-                reader.position(AMQP_TOPIC, 0).map_err(unavailable)?
+                // The reader has passed the compacted end of a batch, and no record follows.
+                let position = reader.position(AMQP_TOPIC, 0).map_err(unavailable)?;
+                if let Some(last) = batch.last()
+                    && position > Some(last.offset.next())
+                {
+                    self.apply(&std::mem::take(&mut batch));
+                }
+                position
             };
-            next.map(|next| self.log.applied.send_replace(next.get()));
+            if let Some(next) = next.filter(|_| batch.is_empty()) {
+                self.log.applied.send_replace(next.get());
+            }
         }
     }
 
-    fn apply(&self, record: &tidelog_client::ConsumedRecord) {
+    fn apply(&self, records: &[ConsumedRecord]) {
         let mut topology = self.topology.write();
         let ended = topology.count(Kind::Deleting);
         let policies_version = topology.policies_version;
-        let touched = topology.apply(record.offset.get(), record.key.as_deref(), record.value.as_deref());
+        let mut touched = Vec::new();
+        for record in records {
+            touched.extend(topology.apply(record.offset.get(), record.key.as_deref(), record.value.as_deref()));
+            let entry = record.key.as_deref().and_then(id_of_key).and_then(|id| topology.get(id));
+            if let Some(mark) = entry.filter(|it| it.kind() == Kind::Closing && !it.virtual_host.is_empty()) {
+                self.close_in_host(mark);
+            }
+        }
+        topology.follow_policies();
         if topology.count(Kind::Deleting) > ended {
             self.ended.notify_one();
         }

@@ -4,16 +4,26 @@
 
 mod native;
 
+use std::collections::HashSet;
 use std::sync::Arc;
+use std::time::Duration;
 
-use futures_util::future::try_join_all;
-use tidelog_raft::metadata::ClusterVersion;
+use futures_util::future::join_all;
+use tidelog_raft::metadata::{ClusterVersion, MetadataLimit};
+use tokio::time::timeout;
 
 use super::Hub;
 use super::virtual_hosts::MayManage;
-use crate::topology::entry::{Declared, Entry, Kind};
-use crate::topology::policy::Policy;
+use crate::topology::entry::{Change, Declared, Entry, Kind, Limit, Route};
+use crate::topology::names;
+use crate::topology::policy::{Policies, Policy};
 use crate::wire::fault::{Code, Result, ensure, fault};
+
+/// How long a change waits for the present dead letters. Those that are stuck may need just this change.
+const LETTERS_WAIT: Duration = Duration::from_secs(3);
+
+/// The queues that one change works on at a time.
+const QUEUES_MAX: usize = 16;
 
 impl Hub {
     /// Checks that all brokers of the cluster know a feature.
@@ -23,25 +33,42 @@ impl Hub {
         Ok(())
     }
 
-    /// Adds or replaces a policy, and waits until its queues follow it.
-    pub(crate) async fn put_policy(&self, _: &MayManage, policy: Entry) -> Result<()> {
+    /// Adds or replaces policies of a virtual host in one step, and waits until its queues follow them.
+    pub(crate) async fn put_policies(&self, _: &MayManage, virtual_host: &str, entries: Vec<Entry>) -> Result<()> {
         self.check_upgraded("a policy")?;
-        let mut queues = self.prepare_queues(&policy, Some(Policy::of(&policy)?)).await?;
-        self.add(policy.named_id(), policy.clone(), None).await?;
-        // A queue may be newer than the preparation, or left over by an interrupted call.
-        let follows = |queue: &Arc<Declared>| {
-            let options = queue.options();
-            let name = if policy.is_operator { &options.operator_policy } else { &options.policy };
-            name.as_ref() == Some(&policy.name)
-        };
-        queues.extend(self.entries_in(&policy.virtual_host, Kind::Queue).into_iter().filter(follows));
-        self.enforce_on(&queues).await
+        let Limit { count: count_max, plural } = Kind::Policy.limit();
+        let mut count = self.topology.read().count(Kind::Policy);
+        let mut policies = self.topology.read().policies.clone();
+        for entry in &entries {
+            if policies.replace(entry, Some(Arc::new(Policy::of(entry)?))).is_none() {
+                count += 1;
+                ensure!(
+                    count <= count_max,
+                    PreconditionFailed,
+                    "the cluster has reached its limit of {count_max} {plural}"
+                );
+            }
+        }
+        let changes = entries.into_iter().map(|entry| (entry.named_id(), Some(entry))).collect();
+        self.change_policies(virtual_host, &policies, changes).await
     }
 
     pub(crate) async fn delete_policy(&self, _: &MayManage, policy: &Declared) -> Result<()> {
-        let queues = self.prepare_queues(policy, None).await?;
-        self.remove(vec![policy.id]).await?;
-        self.enforce_on(&queues).await
+        let mut policies = self.topology.read().policies.clone();
+        policies.replace(policy, None);
+        self.change_policies(&policy.virtual_host, &policies, vec![(policy.id, None)]).await
+    }
+
+    /// Puts a queue under the policies of its virtual host, although no declaration has created its topic.
+    pub(crate) async fn entrust(&self, _: &MayManage, queue: Arc<Declared>) -> Result<()> {
+        self.check_upgraded("a policy")?;
+        if !queue.takes_policies() {
+            if queue.own_options.next_exchange.is_none() {
+                self.check_letter_topic(&queue, true)?;
+            }
+            self.write(vec![Kind::Governed.on(queue.id)]).await?;
+        }
+        self.enforce_on(&[queue]).await
     }
 
     pub(crate) async fn put_virtual_host(&self, _: &MayManage, host: Entry) -> Result<()> {
@@ -60,44 +87,89 @@ impl Hub {
         self.topology.read().all(kind).filter(|entry| entry.is_in(virtual_host)).cloned().collect()
     }
 
-    /// Returns the queues that a change of a policy affects, once it can lose none of their dead letters: the present
-    /// ones have taken their route, and later ones have a topic.
-    async fn prepare_queues(&self, named: &Entry, new: Option<Policy>) -> Result<Vec<Arc<Declared>>> {
-        let mut policies = self.topology.read().policies.clone();
-        policies.replace(named, new.map(Arc::new));
-        let mut changed = Vec::new();
+    /// Stores the changes that lead to `policies`, once every dead letter that they can cause has a topic.
+    async fn change_policies(&self, virtual_host: &str, policies: &Policies, changes: Vec<Change>) -> Result<()> {
+        let mut lacking = Vec::new();
         let mut rerouted = Vec::new();
-        for queue in self.entries_in(&named.virtual_host, Kind::Queue) {
-            let before = queue.options();
+        let mut unaffected = HashSet::new();
+        for queue in self.entries_in(virtual_host, Kind::Queue) {
             let after = policies.options_for(&queue);
-            if after == **before {
+            if after == **queue.options() {
+                unaffected.insert(queue.id);
                 continue;
             }
-            let has_exchange = after.next_exchange.is_some();
-            if has_exchange {
-                self.attach_letters(&queue).await?;
+            if after.next_exchange.is_some() && self.lacks_letters(&queue) {
+                self.check_letter_topic(&queue, queue.is_entrusted())?;
+                lacking.push(Arc::clone(&queue));
             }
-            let keeps_route = after.next_exchange == before.next_exchange
-                && after.dead_letter_key == before.dead_letter_key
-                && after.keeps_letters == before.keeps_letters;
-            // Letters that wait for a route cannot be lost.
-            if before.next_exchange.is_some() && !keeps_route && !(has_exchange && after.keeps_letters) {
-                rerouted.push(Arc::clone(&queue));
+            if Route::of(&queue.options()).is_some_and(|route| Some(route) != Route::of(&after)) {
+                rerouted.push(queue);
             }
-            changed.push(queue);
         }
-        let waits: Vec<_> = rerouted.iter().map(|queue| self.await_routing(queue)).collect();
-        try_join_all(waits).await?;
-        Ok(changed)
+        self.attach_all(&lacking).await?;
+        self.leave_routes(&rerouted).await?;
+        self.write_together(changes).await?;
+        // A queue may be newer than the preparation, or left over by an interrupted call.
+        let (others, affected): (Vec<_>, Vec<_>) =
+            self.entries_in(virtual_host, Kind::Queue).into_iter().partition(|queue| unaffected.contains(&queue.id));
+        self.enforce_on(&affected).await?;
+        for queue in others {
+            self.enforce_or_alert(&queue).await?;
+        }
+        Ok(())
+    }
+
+    /// Gives all queues their dead-letter topics. After a refusal, deletes those that it has created.
+    async fn attach_all(&self, queues: &[Arc<Declared>]) -> Result<()> {
+        let new: Vec<_> = queues.iter().filter(|it| !self.has_topic(&names::dead_letters(&it.native))).collect();
+        let limit = MetadataLimit::Queues;
+        ensure!(
+            new.is_empty() || limit.check(self.metadata().queues().len() + new.len()).is_ok(),
+            PreconditionFailed,
+            "the cluster would exceed its limit of {} queues; one with a dead-letter exchange counts twice",
+            limit.allowed()
+        );
+        for queue in queues {
+            if let Err(fault) = self.attach_letters(queue).await {
+                if fault.code != Code::Unavailable {
+                    for queue in new {
+                        self.detach_letters(queue).await?;
+                    }
+                }
+                return Err(fault);
+            }
+        }
+        Ok(())
+    }
+
+    /// Records the routes that a change replaces, and gives the present letters some time to take them.
+    async fn leave_routes(&self, queues: &[Arc<Declared>]) -> Result<()> {
+        for queue in queues {
+            if !queue.exclusive {
+                self.record_route(queue, &queue.options()).await?;
+            }
+        }
+        let routed = async {
+            for some in queues.chunks(QUEUES_MAX) {
+                let waits: Vec<_> = some.iter().map(|queue| self.await_routing(queue)).collect();
+                join_all(waits).await;
+            }
+        };
+        timeout(LETTERS_WAIT, routed).await.ok();
+        Ok(())
     }
 
     async fn enforce_on(&self, queues: &[Arc<Declared>]) -> Result<()> {
-        for queue in queues {
-            if let Err(fault) = self.enforce_policies(queue).await
-                && fault.code != Code::NotFound
-            {
-                let reason = fault.reason();
-                return Err(fault!(Unavailable, "the change is stored, but {queue} does not follow it yet: {reason}"));
+        for some in queues.chunks(QUEUES_MAX) {
+            let calls: Vec<_> = some.iter().map(|queue| self.enforce_policies(queue)).collect();
+            for (result, queue) in join_all(calls).await.into_iter().zip(some) {
+                if let Some(fault) = result.err().filter(|fault| fault.code != Code::NotFound) {
+                    let reason = fault.reason();
+                    return Err(fault!(
+                        Unavailable,
+                        "the change is stored, but {queue} does not follow it yet: {reason}"
+                    ));
+                }
             }
         }
         Ok(())

@@ -119,7 +119,7 @@ impl Hub {
     /// Returns a successor in another virtual host that uses the rules of the native name of `wanted`.
     fn heir(&self, wanted: &Entry) -> Option<Arc<Declared>> {
         let topology = self.topology.read();
-        let mut successors = topology.all(Kind::Queue).filter(|it| it.is_successor && !it.is_named_like(wanted));
+        let mut successors = topology.successors().filter(|it| !it.is_named_like(wanted));
         successors.find(|it| it.usual_name() == Some(wanted.native())).cloned()
     }
 

@@ -3,6 +3,8 @@
 //!
 //! A time has passed only if the cluster confirms that, and the leader has watched it pass.
 
+pub(super) mod agenda;
+
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +18,7 @@ use tidelog_raft::metadata::Queue;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+use self::agenda::Agenda;
 use super::queues::Phase;
 use super::storage::unsettled;
 use super::{Hub, Live};
@@ -56,6 +59,7 @@ impl Hub {
         let mut last_up = BTreeMap::<BrokerId, Instant>::new();
         let mut since = Instant::now();
         let mut until = since;
+        let mut agendas = None;
         loop {
             sleep(INTERVAL).await;
             let is_leader = self.leads_topology() && self.catch_up().await.is_ok();
@@ -72,7 +76,11 @@ impl Hub {
                 |id| is_leader && last_up.get(&id).map_or(!self.node().is_up(id), |up| until - *up >= OFFLINE);
             let mut result = self.sweep_connections(&is_lost).await;
             if is_leader {
-                result = result.and(self.sweep_unused().await);
+                let agendas = agendas.get_or_insert_with(|| [Kind::Exchange, Kind::Queue].map(Agenda::new));
+                result = result.and(self.sweep_unused(agendas).await);
+            }
+            if !is_leader || result.is_err() {
+                agendas = None;
             }
             if let Err(fault) = result {
                 since = Instant::now();
@@ -87,12 +95,8 @@ impl Hub {
             Some(Live::Queue(queue)) => queue.has_expired(),
             None => entry.broker() == self.me() || is_lost(entry.broker()),
         };
-        let ended = |kind| -> Vec<_> {
-            let topology = self.topology.read();
-            let temporary = topology.all(kind).filter(|entry| kind == Kind::Consumer || entry.exclusive);
-            temporary.filter(|entry| has_ended(entry)).map(|entry| entry.id).collect()
-        };
-        let queues = ended(Kind::Queue);
+        let queues: Vec<_> =
+            self.topology.read().exclusive_queues().filter(|it| has_ended(it)).map(|it| it.id).collect();
         let expired = queues.iter().filter(|id| self.exclusive(**id).is_some()).count();
         // A connection of this process may be removing its queue just now.
         let is_foreign = |it: &Arc<Declared>| it.broker() != self.me() || it.time_ms < self.started_ms;
@@ -100,16 +104,19 @@ impl Hub {
         self.count(Removal::AmqpQueueExpired, expired as u64);
         self.remove(queues).await?;
         self.count(Removal::AmqpQueueLost, lost as u64);
-        self.detach(ended(Kind::Consumer)).await?;
+        let consumers = self.topology.read().all(Kind::Consumer).filter(|it| has_ended(it)).map(|it| it.id).collect();
+        self.detach(consumers).await?;
         let cut =
             self.topology.read().all(Kind::Connection).filter(|it| is_lost(it.broker())).map(|it| it.id).collect();
         self.remove(cut).await
     }
 
-    async fn sweep_unused(&self) -> Result<()> {
+    async fn sweep_unused(&self, agendas: &mut [Agenda; 2]) -> Result<()> {
         let orphans = self.topology.read().orphans().map(|id| (id, None)).collect();
         self.write(orphans).await?;
-        for entry in [Kind::Exchange, Kind::Queue, Kind::Closing].into_iter().flat_map(|kind| self.lasting(kind)) {
+        let mut entries: Vec<_> = agendas.iter_mut().flat_map(|agenda| self.next_round(agenda)).collect();
+        entries.extend(self.lasting(Kind::Closing));
+        for entry in entries {
             let is_ended = match (entry.kind() == Kind::Queue).then(|| self.phase(&entry)) {
                 None if entry.kind() == Kind::Closing => self.is_older(&entry, CLOSING_MS, Instant::now()),
                 // The writer of an entry that has lost its name may have failed before it removed that.
@@ -134,6 +141,7 @@ impl Hub {
     /// Ends unused queues and deletes ended ones, each on its own, so that a slow one delays no other.
     async fn supervise_endings(&self, mut changes: watch::Receiver<Option<Watched>>) {
         let mut running = HashSet::new();
+        let mut agenda = Agenda::new(Kind::Queue);
         let mut endings = FuturesUnordered::<BoxFuture<'_, Id>>::new();
         loop {
             tokio::select! {
@@ -147,10 +155,14 @@ impl Hub {
             let Some(watched) = changes.borrow().filter(|_| self.leads_topology()) else {
                 running.clear();
                 endings.clear();
+                agenda = Agenda::new(Kind::Queue);
                 continue;
             };
-            for queue in self.lasting(Kind::Queue) {
+            for queue in self.next_round(&mut agenda) {
                 let topology = self.topology.read();
+                if let Some(wait) = time_to_end(&topology, &queue, watched) {
+                    agenda.revisit(queue.id, wait);
+                }
                 if topology.mark(queue.id, Kind::Deleting).is_some_and(|mark| mark.read_at.elapsed() > SLOW_DELETION) {
                     self.report(&queue, "the queue is deleted, and keeps its topics until they are forwarded");
                 }
@@ -185,6 +197,9 @@ impl Hub {
             } else if self.topology.read().last_use(queue).has_delayed {
                 // The last delayed message may have become due just now.
                 self.write(vec![Kind::Used.on(queue.id)]).await?;
+            } else if !is_dormant && self.has_native_use(queue).await? {
+                tracing::debug!(%queue, "a native member postpones the expiry");
+                self.write(vec![Kind::Used.on(queue.id)]).await?;
             } else if !self.postpone_end(queue, &native, watched).await? {
                 self.delete_if(queue, Removal::AmqpQueueExpired, &|topology| {
                     self.has_expired(topology, queue, watched)
@@ -193,6 +208,12 @@ impl Hub {
             }
         }
         self.finish_deletion(queue).await
+    }
+
+    /// Checks whether a queue that expires by a policy has a member. Its programs have not asked for that end.
+    async fn has_native_use(&self, queue: &Declared) -> Result<bool> {
+        let is_by_policy = queue.options().expires_ms != queue.own_options.expires_ms;
+        Ok(is_by_policy && self.all_counts(queue).await?.consumers > 0)
     }
 
     /// Keeps an expired delay queue dormant until its messages are settled, because an ended one would block its native
@@ -227,8 +248,24 @@ impl Hub {
             && self.node().clock().confirmed().is_some_and(|now| entry.time_ms + ms < now.ms())
     }
 
+    /// Returns the entries that a background task must look at now.
+    pub(super) fn next_round(&self, agenda: &mut Agenda) -> Vec<Arc<Declared>> {
+        let metadata = self.metadata();
+        agenda.round(&self.topology.read(), metadata)
+    }
+
     /// Lists the entries of a kind that belong to no connection.
     pub(super) fn lasting(&self, kind: Kind) -> Vec<Arc<Declared>> {
         self.topology.read().all(kind).filter(|entry| !entry.exclusive).cloned().collect()
     }
+}
+
+/// Returns how long a queue lasts at least; `None` if it ends only after a new mark or policy.
+fn time_to_end(topology: &Topology, queue: &Declared, watched: Watched) -> Option<Duration> {
+    if queue.has_ended() || topology.is_dormant(queue) || topology.mark(queue.id, Kind::Attached).is_some() {
+        return Some(Duration::ZERO);
+    }
+    let ms = queue.options().expires_ms?.unsigned_abs();
+    let unused_since = topology.last_use(queue).read_at.max(watched.since).max(*queue.expires_since.lock());
+    Some(Duration::from_millis(ms + ms / 4).saturating_sub(unused_since.elapsed()))
 }

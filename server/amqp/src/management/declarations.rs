@@ -4,11 +4,10 @@ use std::sync::Arc;
 
 use serde_json::json;
 
-use super::{Call, Reply};
+use super::{Call, Reply, decoded};
 use crate::definitions::Binding;
-use crate::definitions::fields::to_table;
-use crate::definitions::objects::{json_of, read_declaration};
-use crate::topology::entry::{Declared, Entry, Kind};
+use crate::definitions::objects::{json_of, read_declaration, read_selector};
+use crate::topology::entry::{Declared, Entry, Kind, new_id};
 use crate::wire::fault::{Result, ensure, fault};
 use crate::wire::field::Short;
 use crate::wire::method::Method;
@@ -82,9 +81,9 @@ impl Call<'_> {
     }
 
     pub(super) async fn bind(&self, source: &str, to: &Entry) -> Result<Reply> {
-        let mut fields = self.fields()?;
-        let key = Short(fields.name("routing_key")?.unwrap_or_default().into());
-        let arguments = to_table(&fields.object("arguments")?.unwrap_or_default().0)?;
+        let binding = read_selector(&mut self.fields()?)?;
+        let arguments = binding.table().without(&[]);
+        let key = Short(binding.key.into());
         let source = source.to_owned();
         let target = to.name.clone();
         let method = match to.kind() {
@@ -97,7 +96,12 @@ impl Call<'_> {
 
     pub(super) async fn unbind(&self, source: &str, to: &Entry, properties_key: &str) -> Result<Reply> {
         let mut bindings = self.bindings(source, to).await?;
-        bindings.retain(|(binding, _)| binding.properties_key() == properties_key);
+        // The key is escaped already, and not all tools escape it again for the path.
+        if bindings.iter().any(|(binding, _)| binding.properties_key() == properties_key) {
+            bindings.retain(|(binding, _)| binding.properties_key() == properties_key);
+        } else {
+            bindings.retain(|(binding, _)| decoded(&binding.properties_key()).is_ok_and(|key| key == properties_key));
+        }
         ensure!(!bindings.is_empty(), NotFound, "no binding from '{source}' to {to} has this key and these arguments");
         for (_, entry) in bindings {
             let key = Short(entry.key.clone().into());
@@ -120,7 +124,12 @@ impl Call<'_> {
             return channel.exchange(&self.access, wanted.name.clone()).await;
         }
         channel.may_describe(&self.access, wanted).await?;
-        self.hub.known(wanted).ok_or_else(|| fault!(NotFound, "no {wanted}"))
+        // As in a passive declaration, a look at a queue of another protocol does not claim it.
+        let unclaimed = || {
+            self.hub.adoptable(&wanted.native())?;
+            Some(Arc::new(Declared::new(new_id(), Entry { durable: true, ..wanted.clone() })))
+        };
+        self.hub.known(wanted).or_else(unclaimed).ok_or_else(|| fault!(NotFound, "no {wanted}"))
     }
 
     pub(super) async fn run(&self, virtual_host: &str, method: Method) -> Result<Reply> {

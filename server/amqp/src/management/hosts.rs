@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use tidelog_broker::access::permission::AlterCluster;
+use tidelog_broker::access::permission::{AlterCluster, AlterGroup, DeleteGroup, DeleteTopic, ReadGroup, ReadTopic};
 
 use super::{Call, Reply};
 use crate::definitions::export::virtual_hosts;
 use crate::definitions::objects::{json_of, read_policy, read_virtual_host};
 use crate::hub::virtual_hosts::MayManage;
+use crate::session::rights::{on_queue, on_topic};
 use crate::topology::entry::{Declared, Entry, Kind, id_of_key};
 use crate::topology::names;
 use crate::wire::fault::{Result, ensure, fault};
@@ -21,8 +22,7 @@ impl Call<'_> {
     }
 
     pub(super) fn show_virtual_host(&self, name: &str) -> Result<Reply> {
-        self.hub.admit(self.rights, name)?;
-        ensure!(self.hub.has_virtual_host(name), NotFound, "no vhost '{name}'");
+        self.check_exists(name)?;
         let created = self.hub.topology.read().virtual_host(name).map(|host| json_of(host));
         Ok(Reply::of(&created.unwrap_or_else(|| json_of(&Kind::VirtualHost.named(name, "")))))
     }
@@ -44,8 +44,7 @@ impl Call<'_> {
         if self.hub.entries_in(name, Kind::Policy).iter().any(|policy| policy.is_operator) {
             self.access.permit::<AlterCluster>(())?;
         }
-        let connections: Vec<_> = self.hub.entries_in(name, Kind::Connection).iter().map(|it| it.id).collect();
-        self.hub.close_connections(&permit, &connections, "the virtual host is deleted").await?;
+        self.hub.close_virtual_host(&permit, name).await?;
         for queue in self.hub.entries_in(name, Kind::Queue) {
             if !queue.exclusive && !queue.has_ended() {
                 let method =
@@ -72,10 +71,49 @@ impl Call<'_> {
 
     pub(super) async fn put_policy(&self, named: Entry) -> Result<Reply> {
         let permit = self.may_change(&named)?;
-        self.open(&named.virtual_host).await?;
+        self.check_exists(&named.virtual_host)?;
         let is_new = self.policy(&named).is_err();
-        self.hub.put_policy(&permit, read_policy(named, &mut self.fields()?)?).await?;
+        let policy = read_policy(named.clone(), &mut self.fields()?)?;
+        self.hub.put_policies(&permit, &named.virtual_host, vec![policy]).await?;
         Ok(Reply::put(is_new))
+    }
+
+    /// Sets several policies in one step.
+    pub(super) async fn put_policies(&self, virtual_host: &str) -> Result<Reply> {
+        let permit = self.may_manage(virtual_host)?;
+        self.open(virtual_host).await?;
+        let mut policies = Vec::new();
+        for mut fields in self.fields()?.objects("policies")? {
+            let name = fields.required_name("name")?;
+            ensure!(!name.is_empty(), PreconditionFailed, "the name of a policy is empty");
+            let is_operator = fields.flag("operator")?.unwrap_or(false);
+            policies.push(read_policy(Entry { is_operator, ..Kind::Policy.named(virtual_host, &name) }, &mut fields)?);
+        }
+        let count_max = Kind::Policy.limit().count;
+        ensure!(policies.len() <= count_max, PreconditionFailed, "a call can set at most {count_max} policies");
+        if policies.iter().any(|policy| policy.is_operator) {
+            self.access.permit::<AlterCluster>(())?;
+        }
+        self.hub.put_policies(&permit, virtual_host, policies).await?;
+        Ok(Reply::DONE)
+    }
+
+    /// Puts a restored queue under policies. They can redirect its messages or end it, so the caller must be allowed
+    /// the same by rules for its own names.
+    pub(super) async fn entrust(&self, virtual_host: &str, name: &str) -> Result<Reply> {
+        let permit = self.may_manage(virtual_host)?;
+        let wanted = Kind::Queue.named(virtual_host, name);
+        let queue = self.hub.known(&wanted).ok_or_else(|| fault!(NotFound, "no {wanted}"))?;
+        for native in [queue.native.clone(), names::dead_letters(&queue.native)] {
+            on_queue::<ReadGroup>(&self.access, &native)?;
+            on_queue::<AlterGroup>(&self.access, &native)?;
+            on_queue::<DeleteGroup>(&self.access, &native)?;
+            let topic = self.hub.topic_of(native);
+            on_topic::<ReadTopic>(&self.access, &topic)?;
+            on_topic::<DeleteTopic>(&self.access, &topic)?;
+        }
+        self.hub.entrust(&permit, queue).await?;
+        Ok(Reply::DONE)
     }
 
     pub(super) async fn delete_policy(&self, named: &Entry) -> Result<Reply> {
@@ -122,7 +160,7 @@ impl Call<'_> {
     }
 
     fn check_sees_all(&self, virtual_host: &str) -> Result<()> {
-        self.hub.admit(self.rights, virtual_host)?;
+        self.check_exists(virtual_host)?;
         ensure!(
             self.sees_all(virtual_host),
             AccessRefused,

@@ -31,7 +31,7 @@ impl Call<'_> {
     /// Lists all queues that the caller may describe. As in RabbitMQ, only a page can be filtered.
     pub(super) async fn list_queues(&self, virtual_host: Option<&str>) -> Result<Reply> {
         if let Some(virtual_host) = virtual_host {
-            self.open(virtual_host).await?;
+            self.check_exists(virtual_host)?;
         }
         let mut queues = self.visible_queues(virtual_host);
         let Some(page) = self.number("page")? else { return Ok(Reply::of(&self.count_all(&queues).await?.into())) };
@@ -100,6 +100,10 @@ impl Call<'_> {
         object["messages_ready"] = json!(ready);
         object["messages_unacknowledged"] = json!(unacknowledged);
         object["consumers"] = json!(consumers);
+        // Rates need the earlier totals, which only an entry keeps.
+        if self.hub.known(queue).is_none() {
+            return Ok(object);
+        }
         object["message_stats"] = json!({
             "publish": totals.published,
             "publish_details": { "rate": rate(|it| it.published) },

@@ -22,7 +22,8 @@ pub(crate) type Id = u64;
 /// Sets or removes an entry.
 pub(crate) type Change = (Id, Option<Entry>);
 
-/// The kinds from `Created` to `LetterTopic` are *marks*: facts about their target, which is never rewritten itself.
+/// The kinds from `Created` to `LetterTopic`, and `Route`, are *marks*: facts about their target, which is never
+/// rewritten itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 pub(crate) enum Kind {
     /// From a later release.
@@ -41,9 +42,10 @@ pub(crate) enum Kind {
     /// A queue or an exchange with `auto-delete` has had a consumer or a binding.
     Attached = 8,
     /// The queue is counted for a deletion with `if-empty`, and confirms no publish meanwhile. Of a connection: an
-    /// operator closes it, and the name is the reason.
+    /// operator closes it, and the name is the reason. Without a target: the same for a whole virtual host.
     Closing = 9,
-    /// Configs of the native queue follow its policies. This kind and the later ones need cluster version 4.
+    /// Configs of the native queue follow its policies, even if no declaration has created it. This kind and the later
+    /// ones need cluster version 4.
     Governed = 10,
     /// The queue gets a dead-letter topic for a policy.
     LetterTopic = 11,
@@ -52,6 +54,21 @@ pub(crate) enum Kind {
     /// Its arguments hold the default type of its queues.
     VirtualHost = 13,
     Connection = 14,
+    /// A policy has changed the route of the queue's dead letters.
+    Route = 15,
+}
+
+/// Where the dead letters of a queue go.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub(crate) struct Route {
+    #[prost(string, tag = "1")]
+    pub(crate) exchange: String,
+    /// Replaces the keys of the publisher.
+    #[prost(string, optional, tag = "2")]
+    pub(crate) key: Option<String>,
+    /// Whether a letter waits for a queue, and for room in it.
+    #[prost(bool, tag = "3")]
+    pub(crate) keeps_letters: bool,
 }
 
 /// The most entries of a kind in a cluster. Every broker keeps all of them in memory.
@@ -148,6 +165,14 @@ pub(crate) struct Entry {
     pub(crate) is_encrypted: bool,
     #[prost(int64, tag = "33")]
     pub(crate) connected_ms: i64,
+    /// Of a policy: it takes effect together with the next record, which is in the same batch.
+    #[prost(bool, tag = "34")]
+    pub(crate) is_continued: bool,
+    /// Of `Route`: the route that belongs to the limits of the native queue, and the one before it.
+    #[prost(message, optional, boxed, tag = "35")]
+    pub(crate) route: Option<Box<Route>>,
+    #[prost(message, optional, boxed, tag = "36")]
+    pub(crate) former_route: Option<Box<Route>>,
 }
 
 /// An entry of the log, with what is derived from it.
@@ -161,6 +186,10 @@ pub(crate) struct Declared {
     pub(crate) own_options: Options,
     /// The options with those of the policies, which change while channels hold the entry.
     options: ArcSwap<Options>,
+    /// Of an exclusive queue, which has no marks: the route that it has lost with a policy.
+    pub(crate) replaced_route: parking_lot::Mutex<Option<Route>>,
+    /// Whether the queue has the mark `Governed`.
+    pub(super) is_governed: AtomicBool,
     /// When `expires_ms` last changed. Earlier uses may not be recorded.
     pub(crate) expires_since: parking_lot::Mutex<Instant>,
     /// Of a queue: the last two totals that were kept for its rates.
@@ -209,6 +238,18 @@ pub(crate) struct Length {
     pub(crate) counted: Instant,
 }
 
+impl Route {
+    pub(crate) fn of(options: &Options) -> Option<Self> {
+        let exchange = options.next_exchange.clone()?;
+        Some(Self { exchange, key: options.dead_letter_key.clone(), keeps_letters: options.keeps_letters })
+    }
+
+    /// Checks whether the keys of the publisher name the queues.
+    pub(crate) fn is_open(&self) -> bool {
+        self.exchange.is_empty() && self.key.is_none()
+    }
+}
+
 impl Storage {
     pub(crate) fn new(topic: TopicName, topic_id: TopicId, is_own: bool) -> Self {
         Self {
@@ -230,7 +271,7 @@ impl Storage {
 }
 
 impl Kind {
-    pub(super) const COUNT: usize = Self::Connection as usize + 1;
+    pub(super) const COUNT: usize = Self::Route as usize + 1;
 
     pub(crate) const fn limit(self) -> Limit {
         match self {
@@ -342,6 +383,8 @@ impl Declared {
             native,
             own_options: options.clone(),
             options: ArcSwap::from_pointee(options),
+            replaced_route: None.into(),
+            is_governed: false.into(),
             expires_since: Instant::now().into(),
             samples: Vec::new().into(),
             storage: OnceLock::new(),
@@ -368,11 +411,24 @@ impl Declared {
         if old.expires_ms != new.expires_ms {
             *self.expires_since.lock() = Instant::now();
         }
+        if self.exclusive && old.next_exchange.is_some() && new.next_exchange.is_none() {
+            *self.replaced_route.lock() = Route::of(&old);
+        }
         let has_changed = **old != new;
         if has_changed {
             self.options.store(Arc::new(new));
         }
         has_changed
+    }
+
+    /// Checks whether an operator has put a queue under policies whose topic no declaration has created.
+    pub(crate) fn is_entrusted(&self) -> bool {
+        !self.creates_topic && self.is_governed.load(Ordering::Relaxed)
+    }
+
+    /// Checks whether policies can apply to a queue. The rules of a virtual host grant no topic of another protocol.
+    pub(crate) fn takes_policies(&self) -> bool {
+        self.creates_topic || self.exclusive || self.is_entrusted()
     }
 
     pub(crate) fn has_ended(&self) -> bool {

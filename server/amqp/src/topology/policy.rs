@@ -57,8 +57,7 @@ impl Policy {
         let is_quorum = candidate.own_options.is_quorum;
         let target = match candidate.kind() {
             Kind::Exchange => Target::Exchange,
-            // The rules of a virtual host grant no topic that another protocol has created.
-            Kind::Queue if !candidate.creates_topic && !candidate.exclusive => return false,
+            Kind::Queue if !candidate.takes_policies() => return false,
             Kind::Queue if is_quorum => Target::QuorumQueue,
             Kind::Queue if !candidate.is_for_replies() => Target::ClassicQueue,
             _ => return false,
@@ -87,6 +86,16 @@ impl Policies {
         options
     }
 
+    /// Returns the policy that applies, and one with other settings that loses only by its name.
+    pub(crate) fn tie(&self, target: &Declared, is_operator: bool) -> Option<[&Entry; 2]> {
+        let of_host = self.0.get(names::host(&target.virtual_host))?;
+        let mut matching =
+            of_host.iter().filter(|it| it.entry.is_operator == is_operator && it.matches(target)).map(|it| &it.entry);
+        let first = matching.next()?;
+        let rival = matching.find(|it| it.priority == first.priority && it.arguments != first.arguments)?;
+        Some([first, rival])
+    }
+
     /// Replaces or removes the policy with the name of an entry. Returns the former one.
     pub(crate) fn replace(&mut self, named: &Entry, new: Option<Arc<Policy>>) -> Option<Arc<Policy>> {
         let id = named.named_id();
@@ -104,13 +113,22 @@ impl Policies {
 }
 
 impl Topology {
-    /// Replaces or removes a policy. Each exchange and queue goes from its old options to its new ones in one step.
+    /// Replaces or removes a policy.
     pub(super) fn replace_policy(&mut self, named: &Entry, new: Option<&Entry>) {
         let new = new.and_then(|entry| Policy::of(entry).ok()).map(Arc::new);
         let old = self.policies.replace(named, new.clone());
+        self.changed_policies.extend(old.into_iter().chain(new));
+    }
+
+    /// Takes each exchange and queue from its old options to its new ones in one step.
+    pub(crate) fn follow_policies(&mut self) {
+        let changed = std::mem::take(&mut self.changed_policies);
+        if changed.is_empty() {
+            return;
+        }
         self.policies_version += 1;
         for target in self.all(Kind::Exchange).chain(self.all(Kind::Queue)) {
-            if old.iter().chain(&new).any(|policy| policy.matches(target)) {
+            if changed.iter().any(|policy| policy.matches(target)) {
                 self.configure(target);
             }
         }

@@ -1,5 +1,6 @@
 //! Arguments that RabbitMQ accepts or refuses.
 
+use tidelog_amqp::wire::method::Method;
 use tidelog_amqp::wire::properties::{Properties, Property};
 use tidelog_amqp::wire::table::Value;
 
@@ -35,4 +36,27 @@ async fn a_quorum_queue_uses_native_priorities_from_its_first_above_4() {
     let records = cluster.records("q").await;
     let urgent = records.iter().map(|it| it.headers.iter().any(|header| header.key == "tidelog-priority"));
     assert_eq!(urgent.collect::<Vec<_>>(), [false, false, true, true]);
+}
+
+#[tokio::test]
+async fn a_transaction_can_exceed_the_length_of_a_queue_only_if_a_consumer_waits() {
+    let cluster = Cluster::start(1).await;
+    let mut client = cluster.client(1).await;
+    let limit = [("x-max-length", Value(b'b', &[2])), ("x-overflow", Value::of_text("reject-publish"))];
+    let five = message(&publish("", "q"), &Properties::default(), "m").repeat(5);
+    client.run(&[queue("q", "", &limit), Method::TxSelect]).await;
+    client.write(&five).await;
+    assert_eq!(client.call(Method::TxCommit).await, Err(406));
+    client.run(&[consume("q", ""), Method::TxSelect]).await;
+    client.write(&five).await;
+    client.run(&[Method::TxCommit]).await;
+    for _ in 0..5 {
+        assert_eq!(client.next().await.body, "m");
+    }
+}
+
+#[tokio::test]
+async fn an_old_client_gets_its_access_ticket() {
+    let cluster = Cluster::start(1).await;
+    cluster.client(1).await.run(&[Method::AccessRequest { realm: short("/data"), flags: 0 }]).await;
 }

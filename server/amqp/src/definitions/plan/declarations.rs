@@ -5,11 +5,11 @@ use std::sync::Arc;
 use tidelog_raft::metadata::{ClusterVersion, MetadataLimit};
 
 use super::Planner;
-use crate::definitions::fields::{Fields, to_table};
-use crate::definitions::objects::{Binding, read_declaration};
+use crate::definitions::fields::Fields;
+use crate::definitions::objects::{Binding, read_declaration, read_selector};
 use crate::definitions::request::Request;
 use crate::topology::arguments::Options;
-use crate::topology::entry::{Declared, Entry, Kind, new_id};
+use crate::topology::entry::{Declared, Entry, Kind, Route, new_id};
 use crate::topology::names;
 use crate::topology::routing::check_binding;
 use crate::wire::fault::{Result, ensure, fault};
@@ -37,8 +37,11 @@ impl Planner<'_> {
             self.note(format!("the temporary {queue} is left out, with its bindings"));
             return Ok(());
         }
+        // An interrupted declaration may have created the topic already.
+        queue.creates_topic = self.current(&queue).is_some_and(|it| it.creates_topic);
         if self.exists(&queue)? {
-            self.plan.unchanged += 1;
+            let is_changed = self.entrust(&queue, 1)?;
+            self.plan.unchanged += u64::from(!is_changed);
             return Ok(());
         }
         self.check_new(&queue)?;
@@ -47,16 +50,38 @@ impl Planner<'_> {
             self.check_upgraded(feature)?;
         }
         self.choose_storage(&mut queue, &options)?;
+        if Route::of(&options).is_some_and(|route| route.is_open()) {
+            let remedy = format!("tidelog queue alter {} --owner USER", queue.native());
+            self.note(format!("with logins, the dead letters of {queue} need your user; to change that: {remedy}"));
+        }
         self.topology.choose_type(&mut queue);
         let id = new_id();
         self.add(id, &queue, Request::put(&queue))?;
         let (mark, created) = Kind::Created.on(id);
         self.assume(mark, created.as_ref());
-        Ok(())
+        self.entrust(&queue, 0).map(drop)
+    }
+
+    /// Puts a restored queue under policies, by a step that counts as `count` queues. Returns whether it has.
+    fn entrust(&mut self, wanted: &Entry, count: u64) -> Result<bool> {
+        let Some(queue) = self.current(wanted).filter(|it| !it.takes_policies()) else { return Ok(false) };
+        if !self.native.is_restored {
+            let native = &queue.native;
+            self.note(format!(
+                "{queue} uses the existing topic or queue {native}, so no policy applies to it without --restored"
+            ));
+            return Ok(false);
+        }
+        self.check_upgraded("a policy")?;
+        self.last_steps.push(self.step(Kind::Queue, count, Request::entrust(&queue)));
+        let (mark, governed) = Kind::Governed.on(queue.id);
+        self.assume(mark, governed.as_ref());
+        Ok(true)
     }
 
     pub(super) fn binding(&mut self, fields: &mut Fields) -> Result<()> {
-        let binding = Binding::read(self.host_of(fields)?, fields)?;
+        let selector = read_selector(fields)?;
+        let binding = Binding::read(self.host_of(fields)?, &selector, fields)?;
         let is_implied = binding.source.is_empty() && binding.key == binding.destination;
         if is_implied || binding.destination.starts_with(GENERATED) {
             return Ok(());
@@ -64,19 +89,13 @@ impl Planner<'_> {
         let kind = if binding.is_to_exchange { Kind::Exchange } else { Kind::Queue };
         let source = self.end(Kind::Exchange.named(&binding.virtual_host, &binding.source))?;
         let target = self.end(kind.named(&binding.virtual_host, &binding.destination))?;
-        let entry = Entry {
-            source: source.id,
-            target: target.id,
-            key: binding.key.clone().into(),
-            arguments: to_table(&binding.arguments)?.bytes().to_vec(),
-            ..Kind::Binding.entry()
-        };
+        let entry = Entry { source: source.id, target: target.id, ..selector };
         check_binding(&source, &entry)?;
         if self.topology.get(entry.binding_id()).is_some() {
             self.plan.unchanged += 1;
             return Ok(());
         }
-        self.add(entry.binding_id(), &entry, Request::bind(&binding))
+        self.add(entry.binding_id(), &entry, Request::bind_exactly(&binding, &entry))
     }
 
     /// Takes the places of native queues.
@@ -110,6 +129,10 @@ impl Planner<'_> {
             Err(_) if self.topology.is_replaceable(&current) => false,
             Err(fault) => return Err(fault),
         };
+        // A declaration neither compares nor changes this argument.
+        let timeout = "x-consumer-timeout";
+        let differs = wanted.kind() == Kind::Queue && wanted.table().get(timeout) != current.table().get(timeout);
+        ensure!(!(is_complete && differs), PreconditionFailed, "{wanted} exists with another '{timeout}'");
         if !is_complete {
             self.assume(current.id, None);
         } else if wanted.is_quorum() && !current.is_quorum() {
@@ -137,10 +160,17 @@ impl Planner<'_> {
         let is_queue = self.native.queues.contains(&native);
         let is_free = is_queue || !self.native.groups.contains(&native);
         ensure!(is_free, PreconditionFailed, "the consumer group {native} has the name of {queue}");
-        queue.creates_topic = !is_queue && !self.native.topics.contains(&native);
-        if !queue.creates_topic {
-            self.note(format!("{queue} uses the existing topic or queue {native}, so no policy applies to it"));
-        }
+        let is_compacted = self.native.compacted_topics.contains(&native);
+        ensure!(!is_compacted, PreconditionFailed, "{queue} would lose messages in the compacted topic {native}");
+        queue.creates_topic |= !is_queue && !self.native.topics.contains(&native);
+        let alters = !options.configs().is_empty() || options.next_exchange.is_some();
+        let ends = queue.auto_delete || options.expires_ms.is_some();
+        let is_foreign = is_queue && !queue.creates_topic && !self.native.is_restored;
+        ensure!(
+            !(is_foreign && (alters || ends)),
+            PreconditionFailed,
+            "{queue} would change the existing native queue {native}; if a restore has created that, add --restored"
+        );
         let letters = options.next_exchange.as_ref().map(|_| names::dead_letters(&queue.native()).to_string());
         self.reserve([native].into_iter().chain(letters).collect())
     }

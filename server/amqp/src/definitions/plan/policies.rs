@@ -1,10 +1,6 @@
 //! Checks policies, and what they make of the exchanges and queues.
 
-use std::cmp::Reverse;
-
-use serde_json::Value as Json;
-
-use super::Planner;
+use super::{Planner, unknown_fields};
 use crate::definitions::fields::{Fields, missing};
 use crate::definitions::file::File;
 use crate::definitions::objects::{json_of, read_policy};
@@ -15,16 +11,24 @@ use crate::topology::policy::Policy;
 use crate::topology::policy::settings::is_tuning;
 use crate::wire::fault::{Result, ensure};
 
+/// Leaves room in the frame for the path of the call.
+const BODY_BYTES_MAX: usize = Request::FRAME_MAX - 1024;
+
 impl Planner<'_> {
     pub(super) fn check_policies(&mut self, file: &File) {
-        for (index, object) in by_rank(&file.policies) {
-            self.check(format!("policies[{index}]"), object, |planner, fields| {
-                let named = planner.named(Kind::Policy, fields)?;
-                planner.policy(read_policy(named, fields)?)
-            });
-        }
-        for (index, object) in by_rank(&file.parameters) {
-            self.check(format!("parameters[{index}]"), object, Self::parameter);
+        self.check_all("policies", &file.policies, |planner, fields| {
+            let named = planner.named(Kind::Policy, fields)?;
+            planner.policy(named, fields)
+        });
+        self.check_all("parameters", &file.parameters, Self::parameter);
+        // Between two steps, a queue could get a policy that neither the cluster nor the file means for it.
+        for (virtual_host, policies) in std::mem::take(&mut self.changed_policies) {
+            self.place = format!("the policies of vhost '{virtual_host}'");
+            let request = Request::put_policies(&virtual_host, &policies);
+            if request.body.len() > BODY_BYTES_MAX {
+                self.plan.obstacles.push(format!("{} exceed {BODY_BYTES_MAX} bytes; split the file", self.place));
+            }
+            self.plan.steps.push(self.step(Kind::Policy, policies.len() as u64, request));
         }
     }
 
@@ -59,10 +63,22 @@ impl Planner<'_> {
             "{component} '{name}' in vhost '{virtual_host}' is not supported"
         );
         *fields = fields.object("value")?.ok_or_else(|| missing("value"))?;
-        self.policy(read_policy(named, fields)?)
+        self.policy(named, fields)
     }
 
-    fn policy(&mut self, wanted: Entry) -> Result<()> {
+    fn policy(&mut self, named: Entry, fields: &mut Fields) -> Result<()> {
+        let wanted = read_policy(named, fields)?;
+        let policy = self.add_policy(wanted.clone())?;
+        let keeps_guards = wanted.keys().filter(|key| is_guard(key)).all(|key| policy.table().get(key).is_some());
+        // An unknown field may be a mistyped priority.
+        if keeps_guards && unknown_fields(fields).next().is_none() {
+            self.intact_policies.insert(self.place.clone());
+        }
+        Ok(())
+    }
+
+    /// Returns the part of a policy that the cluster has after the import.
+    fn add_policy(&mut self, wanted: Entry) -> Result<Entry> {
         ensure!(!wanted.name.is_empty(), PreconditionFailed, "the name is empty");
         ensure!(self.policies.insert(wanted.named_id()), PreconditionFailed, "the file has {wanted} twice");
         self.check_upgraded("a policy")?;
@@ -72,15 +88,17 @@ impl Planner<'_> {
         if let Some(current) = &current {
             if json_of(current) == json_of(&policy) {
                 self.plan.unchanged += 1;
-                return Ok(());
+                return Ok(policy);
             }
             self.note(format!("{policy} exists with other settings, and is replaced"));
         }
-        self.add(id, &policy, Request::put(&policy))?;
+        self.check_room(id, &policy)?;
+        self.assume(id, Some(&policy));
         self.reserve_letters(&policy).inspect_err(|_| {
-            self.plan.steps.pop();
-            self.assume(id, current.as_ref().map(|it| Entry::clone(it)).as_ref());
-        })
+            self.assume(id, current.as_ref().map(|it| Entry { is_continued: false, ..Entry::clone(it) }).as_ref());
+        })?;
+        self.changed_policies.entry(policy.virtual_host.clone()).or_default().push(policy.clone());
+        Ok(policy)
     }
 
     /// Returns a policy without the keys that are not supported, and reports each of them.
@@ -126,12 +144,7 @@ impl Planner<'_> {
     }
 }
 
-/// Returns policies with their indexes, the highest rank first. So none applies until one that hides it is imported.
-fn by_rank(objects: &[Json]) -> Vec<(usize, &Json)> {
-    let mut ranked: Vec<_> = objects.iter().enumerate().collect();
-    ranked.sort_by_cached_key(|&(_, object)| {
-        let policy = Fields::of(object.get("value").unwrap_or(object).clone()).unwrap_or_default();
-        Reverse((policy.0.get("priority").and_then(Json::as_i64).unwrap_or(0), object["name"].as_str()))
-    });
-    ranked
+/// Checks whether the limits of a policy can drop more without a key. `delivery-limit` keeps it off classic queues.
+fn is_guard(key: &str) -> bool {
+    key.starts_with("dead") || matches!(key, "overflow" | "delivery-limit")
 }

@@ -16,6 +16,7 @@ use tokio::time::{sleep, timeout};
 use crate::errors::{PATIENCE, Retries, unavailable};
 use crate::hub::Hub;
 use crate::hub::storage::{HOLD, QUEUE_CONFIGS, changes};
+use crate::hub::sweep::agenda::Agenda;
 use crate::topology::arguments::Options;
 use crate::topology::entry::{Declared, Entry, Kind};
 use crate::topology::names;
@@ -29,14 +30,22 @@ const KEYS: [&str; 5] = ["attempts_max", "length_bytes_max", "length_max", "lock
 impl Hub {
     pub(in crate::hub) async fn supervise_policies(self: Arc<Self>) {
         let failures = Attempts::default();
+        let mut agenda = Agenda::new(Kind::Queue);
         loop {
             sleep(INTERVAL).await;
-            let is_used = [Kind::Policy, Kind::Governed].into_iter().any(|kind| self.topology.read().count(kind) > 0);
+            let is_used = [Kind::Policy, Kind::Governed, Kind::Route]
+                .into_iter()
+                .any(|kind| self.topology.read().count(kind) > 0);
             if !is_used || !self.leads_topology() || self.catch_up().await.is_err() {
+                agenda = Agenda::new(Kind::Queue);
                 continue;
             }
-            for queue in self.lasting(Kind::Queue) {
-                if let Err(fault) = self.enforce_or_alert(&queue).await
+            for queue in self.next_round(&mut agenda) {
+                let result = self.enforce_policies(&queue).await;
+                if result.is_err() {
+                    agenda.revisit(queue.id, Duration::ZERO);
+                }
+                if let Err(fault) = self.alert(&queue, result)
                     && let Some(failures) = failures.count()
                 {
                     tracing::warn!(%queue, failures, error = fault.text, "failed to apply a policy, will retry");
@@ -47,7 +56,11 @@ impl Hub {
 
     /// Applies the policies to a queue. A lasting obstacle raises an alert, so that no policy makes a declaration fail.
     pub(crate) async fn enforce_or_alert(&self, queue: &Declared) -> Result<()> {
-        match Box::pin(self.enforce_policies(queue)).await {
+        self.alert(queue, Box::pin(self.enforce_policies(queue)).await)
+    }
+
+    fn alert(&self, queue: &Declared, enforced: Result<()>) -> Result<()> {
+        match enforced {
             Err(fault) if fault.code == Code::PreconditionFailed => {
                 self.report(queue, &format!("its policy cannot be applied: {}", fault.reason()));
                 Ok(())
@@ -68,7 +81,10 @@ impl Hub {
 
     /// Lets a quorum queue deliver urgent messages first. That makes it read ahead, so it starts with the first one.
     pub(crate) async fn enable_priorities(&self, queue: &Declared) -> Result<()> {
-        let Some(native) = self.governable(queue).filter(|it| config(it, "priority").is_none()) else { return Ok(()) };
+        let Some(native) = self.governable(queue).filter(|it| queue.creates_topic && config(it, "priority").is_none())
+        else {
+            return Ok(());
+        };
         let request = v1::PutQueueRequest { configs: changes(&[("priority", "true")]), ..Default::default() };
         let altered = self.alter(&native, request).await;
         if self.is_deleted(queue) { Ok(()) } else { altered }
@@ -84,12 +100,19 @@ impl Hub {
             self.attach_letters(queue).await?;
         }
         let Some(native) = self.governable(queue) else { return Ok(()) };
+        let options = Arc::clone(&queue.options());
+        self.enforce_limits(queue, &native).await?;
+        // Otherwise, the call for the newer policy records its route.
+        if options == *queue.options() { self.record_route(queue, &options).await } else { Ok(()) }
+    }
+
+    async fn enforce_limits(&self, queue: &Declared, native: &Queue) -> Result<()> {
         let mut governed = self.governed_configs(queue);
         if governed != self.marked_configs(queue) {
             let mark = Entry { target: queue.id, configs: governed.clone(), ..Kind::Governed.entry() };
             self.write(vec![(Kind::Governed.mark_of(queue.id), Some(mark))]).await?;
         }
-        governed.retain(|key| config(&native, key) != wanted(&queue.options(), key).as_deref());
+        governed.retain(|key| config(native, key) != wanted(&queue.options(), key).as_deref());
         if governed.is_empty() {
             return Ok(());
         }
@@ -97,7 +120,7 @@ impl Hub {
         self.catch_up().await?;
         let change = |key: String| v1::ConfigChange { value: wanted(&queue.options(), &key), key };
         let configs = governed.into_iter().map(change).collect();
-        self.alter(&native, v1::PutQueueRequest { configs, ..Default::default() }).await
+        self.alter(native, v1::PutQueueRequest { configs, ..Default::default() }).await
     }
 
     /// Gives a dead-letter topic to a stored queue that was declared without one. It stays until the queue ends.
@@ -113,11 +136,42 @@ impl Hub {
         Ok(())
     }
 
+    /// Checks whether a dead-letter exchange from a policy would have to attach a topic to a queue.
+    pub(super) fn lacks_letters(&self, queue: &Declared) -> bool {
+        queue.own_options.next_exchange.is_none()
+            && self.governable(queue).is_some()
+            && self.letters_of(queue).is_none()
+    }
+
+    /// Checks that no other topic is in the way of [`Hub::attach_letters`]. Changes nothing.
+    pub(super) fn check_letter_topic(&self, queue: &Declared, is_entrusted: bool) -> Result<()> {
+        let name = names::dead_letters(&queue.native);
+        let metadata = self.metadata();
+        // With the mark `LetterTopic`, the forwarder would take the letters of that other topic.
+        let current = self.native_of(queue).and_then(|native| metadata.topic(native.dead_letter_topic?));
+        ensure!(current.is_none_or(|it| it.name == name), PreconditionFailed, "{queue} has another dead-letter topic");
+        let Some(topic) = metadata.topic_by_name(&name) else { return Ok(()) };
+        let marked = self.topology.read().mark(queue.id, Kind::LetterTopic).map(|mark| mark.own_topics());
+        let is_own = match marked {
+            Some(ids) if !ids.is_empty() => ids == [topic.id],
+            Some(_) => self.allows_hold(&name),
+            // A restored queue brings its topic along.
+            None => is_entrusted && current.is_some(),
+        };
+        ensure!(is_own, PreconditionFailed, "the topic {name} was not created for the dead letters of {queue}");
+        Ok(())
+    }
+
+    /// Deletes the dead-letter topic that was created for a refused policy, unless another uses it by now.
+    pub(super) async fn detach_letters(&self, queue: &Declared) -> Result<()> {
+        let mark = self.topology.read().mark(queue.id, Kind::LetterTopic).cloned();
+        let Some(mark) = mark.filter(|_| !self.forwards_letters(queue)) else { return Ok(()) };
+        self.delete_topics(mark.own_topics()).await?;
+        self.remove(vec![mark.id]).await
+    }
+
     async fn try_attach_letters(&self, queue: &Declared, native: &Queue) -> Result<()> {
         let name = names::dead_letters(&queue.native);
-        // With the mark `LetterTopic`, the forwarder would take the letters of that other topic.
-        let current = native.dead_letter_topic.and_then(|id| self.metadata().topic(id).map(|it| it.name.clone()));
-        ensure!(current.is_none_or(|it| it == name), PreconditionFailed, "{queue} has another dead-letter topic");
         let topic_id = self.letter_topic(queue, &name).await?;
         if native.dead_letter_topic != Some(topic_id) {
             if self.governable(queue).is_none() {
@@ -128,7 +182,7 @@ impl Hub {
             self.alter(native, v1::PutQueueRequest { attach_dead_letter_topic: true, ..Default::default() }).await?;
         }
         let letters = self.native_queue(&name).ok_or_else(|| unavailable("the metadata of this broker lags behind"))?;
-        if config(&letters, "on_disk_low").is_none() {
+        if config(&letters, "on_disk_low").is_none() && self.allows_hold(&name) {
             self.alter(&letters, v1::PutQueueRequest { configs: changes(&HOLD), ..Default::default() }).await?;
         }
         Ok(())
@@ -142,6 +196,7 @@ impl Hub {
             return Ok(topic_id);
         }
         self.catch_up().await?;
+        self.check_letter_topic(queue, queue.is_entrusted())?;
         if existing().is_none() {
             if marked() != Some(Vec::new()) {
                 self.write(vec![Kind::LetterTopic.on(queue.id)]).await?;
@@ -149,8 +204,7 @@ impl Hub {
             timeout(PATIENCE, self.create_topics(&self.own_access, &[name])).await??;
         }
         let topic_id = existing().ok_or_else(|| unavailable("the metadata of this broker lags behind"))?;
-        let is_own = self.allows_hold(name) && marked().is_some_and(|ids| ids.iter().all(|id| *id == topic_id));
-        ensure!(is_own, PreconditionFailed, "the topic {name} was not created for the dead letters of {queue}");
+        self.check_letter_topic(queue, queue.is_entrusted())?;
         let mark = Entry { target: queue.id, topic_ids: topic_id.get().to_vec(), ..Kind::LetterTopic.entry() };
         self.write(vec![(Kind::LetterTopic.mark_of(queue.id), Some(mark))]).await?;
         Ok(topic_id)
@@ -168,9 +222,10 @@ impl Hub {
         self.topology.read().mark(queue.id, Kind::Governed).map(|mark| mark.configs.clone()).unwrap_or_default()
     }
 
-    /// Returns the native queue of a queue that has a topic of its own, and has not ended.
+    /// Returns the native queue of a queue that has a topic of its own or is entrusted, and has not ended.
     fn governable(&self, queue: &Declared) -> Option<Arc<Queue>> {
-        self.native_of(queue).filter(|native| !queue.has_ended() && self.own_topics(queue).contains(&native.topic_id))
+        let native = self.native_of(queue).filter(|_| !queue.has_ended())?;
+        (queue.is_entrusted() || self.own_topics(queue).contains(&native.topic_id)).then_some(native)
     }
 
     async fn alter(&self, native: &Queue, request: v1::PutQueueRequest) -> Result<()> {

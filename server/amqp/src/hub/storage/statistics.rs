@@ -24,7 +24,7 @@ pub(crate) struct Statistics {
 
 impl Hub {
     pub(crate) async fn statistics(&self, queue: &Declared) -> Result<Statistics> {
-        let native = self.ready(queue)?;
+        let native = self.ready(queue).or_else(|fault| self.adoptable(&queue.native).ok_or(fault))?;
         let described = timeout(CALL_TIMEOUT, self.describe(&native)).await??;
         let counts = self.counts_of(queue, &native, &described);
         let sum = |count: fn(&v1::QueuePartition) -> u64| described.partitions.iter().map(count).sum::<u64>();

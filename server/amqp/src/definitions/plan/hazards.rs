@@ -1,0 +1,94 @@
+//! Finds the ways in which the policies of an import could drop messages that their author has meant to keep.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use serde_json::Value as Json;
+
+use super::Planner;
+use crate::definitions::fields::Fields;
+use crate::definitions::file::File;
+use crate::topology::arguments::Options;
+use crate::topology::entry::{Entry, Id, Kind};
+
+/// The keys by which a policy removes messages.
+const LIMITS: [&str; 5] = ["delivery-limit", "expires", "max-length", "max-length-bytes", "message-ttl"];
+
+impl Planner<'_> {
+    /// Stops the import if a policy that it skips or weakens may hide the limits of another, or guard against them.
+    pub(super) fn check_gaps(&mut self, file: &File) {
+        for (index, object) in file.policies.iter().enumerate() {
+            self.check_gap(&format!("policies[{index}]"), object, false);
+        }
+        for (index, object) in file.parameters.iter().enumerate() {
+            if object["component"] == "operator_policy" {
+                self.check_gap(&format!("parameters[{index}]"), object, true);
+            }
+        }
+    }
+
+    /// Reports policies of equal priority for one queue or exchange. RabbitMQ may have chosen either.
+    pub(super) fn check_ties(&mut self, file: &File) {
+        if file.others.get("product_name").is_some_and(|name| name == "Tidelog") {
+            return;
+        }
+        let mut ties = BTreeMap::new();
+        for target in self.topology.all(Kind::Exchange).chain(self.topology.all(Kind::Queue)) {
+            for pair in [false, true].into_iter().filter_map(|it| self.topology.policies.tie(target, it)) {
+                let ids = pair.map(Entry::named_id);
+                if ids.iter().all(|id| self.policies.contains(id)) {
+                    let [first, rival] = pair.map(|policy| &policy.name);
+                    let text = format!("the policies '{first}' and '{rival}' have the same priority for {target}");
+                    ties.entry(ids).or_insert(text);
+                }
+            }
+        }
+        let obstacles =
+            ties.into_values().map(|tie| format!("{tie}; raise that of the one that RabbitMQ shows for it"));
+        self.plan.obstacles.extend(obstacles);
+    }
+
+    pub(super) fn queue_options(&self) -> HashMap<Id, Arc<Options>> {
+        self.topology.all(Kind::Queue).map(|queue| (queue.id, Arc::clone(&queue.options()))).collect()
+    }
+
+    /// Names the existing queues that the import may shorten.
+    pub(super) fn check_lengths(&mut self, before: &HashMap<Id, Arc<Options>>) {
+        let limits = |options: &Options| {
+            let limits = [options.length_max, options.length_bytes_max];
+            limits.map(|limit| limit.filter(|_| !options.overflow.rejects()).unwrap_or(i64::MAX))
+        };
+        self.place = "policies".into();
+        for queue in self.topology.all(Kind::Queue).cloned().collect::<Vec<_>>() {
+            let Some(before) = before.get(&queue.id) else { continue };
+            let options = queue.options();
+            let verb = if options.next_exchange.is_some() { "dead-letters" } else { "drops" };
+            for ((kept, earlier), unit) in limits(&options).into_iter().zip(limits(before)).zip(["messages", "bytes"]) {
+                if kept < earlier {
+                    self.note(format!("{queue} exists, and {verb} all but its newest {kept} {unit}"));
+                }
+            }
+        }
+    }
+
+    fn check_gap(&mut self, place: &str, object: &Json, is_operator: bool) {
+        let fields = Fields::of(object.get("value").unwrap_or(object).clone()).unwrap_or_default().0;
+        let spares_queues = matches!(fields.get("apply-to").and_then(Json::as_str), Some("exchanges" | "streams"));
+        if spares_queues || self.intact_policies.contains(place) {
+            return;
+        }
+        let virtual_host = object["vhost"].as_str().or(self.default_host.as_deref());
+        let priority = fields.get("priority").and_then(Json::as_i64).unwrap_or(i64::MAX);
+        let exposed = self.topology.all(Kind::Policy).find(|other| {
+            virtual_host.is_none_or(|host| other.is_in(host))
+                && (other.is_operator != is_operator || other.priority <= priority)
+                && other.apply_to != "exchanges"
+                && other.keys().any(|key| LIMITS.contains(&key))
+        });
+        if let Some(other) = exposed {
+            self.plan.obstacles.push(format!(
+                "{place} cannot be skipped, because {other} could then drop messages; correct or remove it"
+            ));
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! The routes of dead letters while policies change, and the keys that publishers choose.
+
+use serde_json::json;
+use tidelog_amqp::wire::method::Method;
+use tidelog_amqp::wire::properties::{Properties, Property};
+use tidelog_amqp::wire::table::Value;
+use tidelog_proto::api::v1::DescribeQueueRequest;
+use tidelog_proto::api::v1::queues_client::QueuesClient;
+
+use super::{POLICY, listener, reject, set};
+use crate::amqp::client::*;
+use crate::amqp::cluster::Cluster;
+use crate::users::{Users as _, until};
+
+fn is_stuck(cluster: &Cluster, queue: &str) -> bool {
+    tidelog_amqp::findings(cluster.broker(1).node()).iter().any(|it| it.group.as_deref() == Some(queue))
+}
+
+/// Waits until queues have `count` messages together, and fails if a dead letter is dropped.
+async fn await_total(cluster: &Cluster, names: &[&str], count: u32) {
+    let mut client = cluster.client(1).await;
+    until("all messages are counted", async || {
+        assert_eq!(cluster.metric("dead-letter-dropped"), 0.0);
+        let mut total = 0;
+        for name in names {
+            total += client.count(name).await.unwrap();
+        }
+        total >= count
+    })
+    .await;
+}
+
+/// The route ended at once, and the length only when the native queue was altered.
+#[tokio::test]
+async fn a_full_queue_loses_nothing_while_its_policy_is_deleted_or_changed() {
+    let cluster = Cluster::secured(1).await;
+    let mut client = cluster.client(1).await;
+    client.run(&["dead", "w1", "w2", "w3", "w4"].map(|name| queue(name, "", &[]))).await;
+    client.run(&[bind("dead", "amq.fanout", ""), Method::ConfirmSelect { no_wait: false }]).await;
+    let mut published = 0;
+    for (method, definition) in [
+        ("DELETE", json!({})),
+        ("PUT", json!({ "max-length": 100_000 })),
+        ("PUT", json!({ "max-length": 100_000, "overflow": "reject-publish" })),
+        ("PUT", json!({ "dead-letter-exchange": "unbound" })),
+    ] {
+        assert!(set(&cluster, "^w", json!({ "dead-letter-exchange": "amq.fanout", "max-length": 1 })).await < 300);
+        let is_changed = std::cell::Cell::new(false);
+        let change = async {
+            let policy = json!({ "pattern": "^w", "definition": definition });
+            assert_eq!(cluster.manage(&cluster.admin, method, POLICY, policy).await.0, 204);
+            is_changed.set(true);
+        };
+        let load = async {
+            while !is_changed.get() {
+                client.publish("", "w4", "m").await;
+                assert!(matches!(client.answer().await, Ok(Method::Ack { .. })));
+                published += 1;
+            }
+        };
+        tokio::join!(change, load);
+        await_total(&cluster, &["dead", "w4"], published).await;
+    }
+}
+
+/// A message kept the time to live of a deleted policy, but not its route.
+#[tokio::test]
+async fn a_message_that_expires_by_a_deleted_policy_takes_its_route() {
+    let mut cluster = Cluster::secured(1).await;
+    let mut holder = cluster.client(1).await;
+    holder.run(&[queue("dead", "", &[]), bind("dead", "amq.fanout", ""), queue("w", "", &[])]).await;
+    assert_eq!(set(&cluster, "^w", json!({ "dead-letter-exchange": "amq.fanout", "message-ttl": 500 })).await, 201);
+    holder.run(&[consume("w", "")]).await;
+    holder.publish("", "w", "held").await;
+    holder.next().await;
+    let mut owner = cluster.client(1).await;
+    owner.run(&[queue("w2", "exclusive", &[]), consume("w2", "")]).await;
+    owner.publish("", "w2", "held").await;
+    owner.next().await;
+    assert_eq!(cluster.manage(&cluster.admin, "DELETE", POLICY, json!({})).await.0, 204);
+    owner.run(&[Method::Cancel { consumer: "w2".into(), no_wait: false }]).await;
+    owner.send(Method::Reject { tag: 1, requeue: true }).await;
+    await_total(&cluster, &["dead"], 1).await;
+    owner.close().await;
+    holder.close().await;
+    cluster.brokers.restart(1).await.unwrap();
+    await_total(&cluster, &["dead"], 2).await;
+}
+
+/// The change waited for the letter, and was refused.
+#[tokio::test]
+async fn a_barred_letter_outlasts_its_policy_and_takes_the_next_route() {
+    let cluster = Cluster::secured(1).await;
+    cluster.create_native("native", "t").await;
+    let mut client = cluster.client(1).await;
+    client.run(&[queue("w", "", &[]), queue("dead", "", &[])]).await;
+    let to = |key| json!({ "dead-letter-exchange": "", "dead-letter-routing-key": key });
+    assert_eq!(set(&cluster, "^w", to("native")).await, 201);
+    reject(&mut client, "w", "m").await;
+    until("the letter is barred", async || is_stuck(&cluster, "w")).await;
+    assert_eq!(cluster.manage(&cluster.admin, "DELETE", POLICY, json!({})).await.0, 204);
+    assert_eq!(set(&cluster, "^w", to("dead")).await, 201);
+    await_total(&cluster, &["dead"], 1).await;
+    assert_eq!(client.count("native").await, Ok(0));
+}
+
+/// The keys of a publisher reached every queue that the owner of the first one may write to.
+#[tokio::test]
+async fn a_publisher_does_not_borrow_the_rights_of_an_owner() {
+    let cluster = Cluster::secured(1).await;
+    cluster.create_native("native", "t").await;
+    let mut admin = cluster.client(1).await;
+    admin.run(&[queue("native", "", &[]), queue("denied", "", &[])]).await;
+    cluster.brokers.allow("all vhost:/, deny write topic:denied").await;
+    let mut client = cluster.as_ana().await;
+    let arguments = [("x-dead-letter-exchange", Value::of_text("")), ("x-message-ttl", Value(b'b', &[1]))];
+    for (name, flag, key, copy) in [
+        ("a", "", "none", "native"),
+        ("b", "", "none", "denied"),
+        ("c", "", "native", "none"),
+        ("d", "exclusive", "none", "denied"),
+    ] {
+        admin.run(&[exchange(name, "fanout", &[]), queue(name, flag, &arguments), bind(name, name, "")]).await;
+        let mut keys = Vec::new();
+        Value::of_text(copy).write(&mut keys);
+        let headers = table(&[("CC", Value(b'A', &keys))]);
+        let properties = Properties::default().with(Property::Headers, Some(headers.bytes()));
+        client.write(&message(&publish(name, key), &properties, "m")).await;
+        until("the letter is barred", async || {
+            assert_eq!([admin.count("native").await, admin.count("denied").await], [Ok(0); 2], "{name}");
+            is_stuck(&cluster, name)
+        })
+        .await;
+    }
+    client.publish("a", "denied", "m").await;
+    assert_eq!(client.call(PROBE).await, Err(403));
+}
+
+/// Each queue with a dead-letter exchange had a member and a timer for as long as it existed.
+#[tokio::test]
+async fn a_forwarder_leaves_when_it_is_idle_and_returns_for_the_next_letter() {
+    let cluster = Cluster::start(1).await;
+    let mut dead = listener(&cluster).await;
+    let mut client = cluster.client(1).await;
+    client.run(&[queue("w", "", &[("x-dead-letter-exchange", Value::of_text("amq.fanout"))])]).await;
+    let mut queues = QueuesClient::new(cluster.channel(1).await);
+    for body in ["first", "second"] {
+        until("the letters have no member", async || {
+            let described = queues.describe_queue(DescribeQueueRequest { name: "w.dlq".into() }).await;
+            described.is_ok_and(|it| it.into_inner().members.is_empty())
+        })
+        .await;
+        reject(&mut client, "w", body).await;
+        assert_eq!(dead.next().await.body, body);
+    }
+}
