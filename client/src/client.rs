@@ -1,5 +1,7 @@
 //! The client: connects to a cluster, and creates producers, consumers and admins.
 
+mod queues;
+
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;

@@ -28,8 +28,8 @@ mod worker;
 
 pub use builder::{OpenedQueue, QueueBuilder, QueueStart};
 pub use consumer::{QueueConsumer, QueueConsumerBuilder};
-pub(crate) use definition::list_queues;
 pub use definition::{Queue, QueueListing};
+pub(crate) use definition::{list_pages, list_queues};
 pub use description::{QueueDescription, QueueMember, QueuePartition};
 pub use error::{QueueError, SettleError};
 pub use job::Job;

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures_util::{StreamExt as _, stream};
 use tidelog_proto::api::grpc::{Method, Payload};
 use tidelog_proto::api::v1::groups_client;
 use tidelog_proto::api::{self, Assignor, FieldError, v1};
@@ -12,6 +13,9 @@ use tidelog_proto::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId, To
 use super::{Admin, AdminError, CheckedOffset, Refusal, Subject, topic_name, topic_ref};
 use crate::cluster::Target;
 use crate::{CallError, OffsetCommit};
+
+/// How many groups are described at a time.
+const DESCRIBED_AT_ONCE: usize = 32;
 
 /// A summary of a consumer group, as returned when groups are listed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -110,25 +114,71 @@ impl Admin {
     /// # Errors
     /// If any coordinator is offline or does not answer, because its groups would be missing from the list.
     pub async fn list_groups(&self) -> Result<Vec<GroupListing>, AdminError> {
+        let mut listed = BTreeMap::new();
+        for group in self.list_at_coordinators(None).await?.into_iter().flat_map(|answer| answer.groups) {
+            let v1::GroupListing { group_id, member_count, offset_count, lag, .. } = group;
+            let lag = lag.map(|lag| GroupLag { records: lag.records, age_ms: lag.age_ms });
+            listed.insert(group_id.clone(), GroupListing { group_id, member_count, offset_count, lag });
+        }
+        Ok(listed.into_values().collect())
+    }
+
+    /// Returns the offsets that groups have committed in a topic, by group and partition. Makes one call for each
+    /// coordinating broker, or one for each group at brokers before 0.4.0.
+    ///
+    /// # Errors
+    /// If any coordinator is offline or does not answer.
+    pub async fn list_group_offsets(&self, topic: &str) -> Result<BTreeMap<String, BTreeMap<u32, Offset>>, AdminError> {
+        let answers = match self.list_at_coordinators(Some(topic)).await {
+            // The offsets exceed the size of a message.
+            Err(AdminError::Call(CallError::Status { .. })) => self.list_at_coordinators(None).await?,
+            answers => answers?,
+        };
+        let mut groups = BTreeMap::new();
+        let mut lookups = Vec::new();
+        for answer in answers {
+            for group in answer.groups {
+                if answer.is_of_topic {
+                    let offsets = group.offsets.iter().map(|it| (it.partition, Offset::new(it.offset)));
+                    groups.insert(group.group_id, offsets.collect::<BTreeMap<_, _>>());
+                } else if group.offset_count > 0 {
+                    lookups.push(async move { (self.committed_in(&group.group_id, topic).await, group.group_id) });
+                }
+            }
+        }
+        let mut described = stream::iter(lookups).buffer_unordered(DESCRIBED_AT_ONCE);
+        while let Some((offsets, group_id)) = described.next().await {
+            groups.insert(group_id, offsets?);
+        }
+        groups.retain(|_, offsets| !offsets.is_empty());
+        Ok(groups)
+    }
+
+    /// Returns the offsets of one group in a topic; none if the group was deleted.
+    async fn committed_in(&self, group_id: &str, topic: &str) -> Result<BTreeMap<u32, Offset>, AdminError> {
+        let mut partitions = match self.describe_group(group_id).await {
+            Err(AdminError::Refused { error, .. }) if error.code == Some(ErrorCode::GroupIdNotFound) => Vec::new(),
+            described => described?.partitions,
+        };
+        partitions.retain(|it| it.topic.as_ref().is_some_and(|name| name.as_str() == topic));
+        Ok(partitions.into_iter().filter_map(|it| Some((it.partition.get(), it.committed?.offset))).collect())
+    }
+
+    async fn list_at_coordinators(&self, topic: Option<&str>) -> Result<Vec<v1::ListGroupsResponse>, AdminError> {
         let mut coordinators = self.coordinators().await?;
         loop {
-            let mut listed = BTreeMap::new();
+            let mut answers = Vec::new();
             for broker in coordinators.values().copied().collect::<BTreeSet<_>>() {
-                let (subject, target) = (Subject::Broker(broker), Target::Broker(broker));
-                let request = v1::ListGroupsRequest {};
-                let answer = self.about(subject, target, groups_client::LIST_GROUPS, request, Ok).await?;
-                listed.extend(answer.groups.into_iter().map(|group| {
-                    let lag = group.lag.map(|lag| GroupLag { records: lag.records, age_ms: lag.age_ms });
-                    let (member_count, offset_count) = (group.member_count, group.offset_count);
-                    let listing = GroupListing { group_id: group.group_id.clone(), member_count, offset_count, lag };
-                    (group.group_id, listing)
-                }));
+                let subject = Subject::Broker(broker);
+                let request = v1::ListGroupsRequest { topic: topic.map(str::to_owned) };
+                answers
+                    .push(self.about(subject, Target::Broker(broker), groups_client::LIST_GROUPS, request, Ok).await?);
             }
             // List again if the coordinators have changed meanwhile. A group would be missing from the list if it moved
             // to a broker after that broker had answered.
             let now = self.coordinators().await?;
             if now == coordinators {
-                return Ok(listed.into_values().collect());
+                return Ok(answers);
             }
             coordinators = now;
         }

@@ -186,5 +186,21 @@ pub(crate) async fn list_queues(cluster: &Cluster) -> Result<Vec<QueueListing>, 
 }
 
 pub(super) async fn queue_messages(cluster: &Cluster) -> Result<Vec<v1::QueueListing>, CallError> {
-    Ok(cluster.call(Target::Any, queues_client::LIST_QUEUES, v1::ListQueuesRequest {}).await?.queues)
+    list_pages(cluster, false).await
+}
+
+/// Lists the queues page by page, because all of them can exceed the size of a message.
+pub(crate) async fn list_pages(cluster: &Cluster, only_scheduled: bool) -> Result<Vec<v1::QueueListing>, CallError> {
+    let mut queues: Vec<v1::QueueListing> = Vec::new();
+    loop {
+        let after = queues.last().map(|queue| queue.name.clone()).unwrap_or_default();
+        let request = v1::ListQueuesRequest { after: Some(after.clone()), only_scheduled };
+        let page = cluster.call(Target::Any, queues_client::LIST_QUEUES, request).await?;
+        let count_before = queues.len();
+        // A broker before 0.4.0 repeats the earlier pages.
+        queues.extend(page.queues.into_iter().filter(|queue| queue.name > after));
+        if !page.has_more || queues.len() == count_before {
+            return Ok(queues);
+        }
+    }
 }

@@ -118,20 +118,7 @@ impl Queue {
     }
 
     async fn describe_once(&self) -> Result<QueueDescription, QueueError> {
-        let (mut partitions, mut members) = (BTreeMap::new(), BTreeMap::<String, QueueMember>::new());
-        for answer in self.cluster.retried(Target::Any, |_| self.describe_at_leaders()).await? {
-            partitions.extend(answer.partitions.into_iter().map(|it| (it.partition, QueuePartition::from(it))));
-            for member in answer.members {
-                let known = members.entry(member.member_id.clone()).or_default();
-                (known.member_id, known.client_id) = (member.member_id, member.client_id);
-                known.acquired += member.acquired;
-                known.held_ms = known.held_ms.max(member.held_ms);
-            }
-        }
-        Ok(QueueDescription {
-            partitions: partitions.into_values().collect(),
-            members: members.into_values().collect(),
-        })
+        Ok(QueueDescription::merge(self.cluster.retried(Target::Any, |_| self.describe_at_leaders()).await?))
     }
 
     async fn describe_at_leaders(&self) -> Result<Vec<v1::DescribeQueueResponse>, CallError> {
@@ -143,6 +130,25 @@ impl Queue {
             self.cluster.call_once(Target::Broker(leader), 0, queues_client::DESCRIBE_QUEUE, request)
         };
         try_join_all(leaders.into_iter().map(describe)).await
+    }
+}
+
+impl QueueDescription {
+    /// Combines the responses of several leaders.
+    pub(crate) fn merge(answers: Vec<v1::DescribeQueueResponse>) -> Self {
+        let mut partitions = BTreeMap::new();
+        let mut members = BTreeMap::<String, QueueMember>::new();
+        for answer in answers {
+            partitions.extend(answer.partitions.into_iter().map(|it| (it.partition, QueuePartition::from(it))));
+            for member in answer.members {
+                let known = members.entry(member.member_id.clone()).or_default();
+                known.member_id = member.member_id;
+                known.client_id = member.client_id;
+                known.acquired += member.acquired;
+                known.held_ms = known.held_ms.max(member.held_ms);
+            }
+        }
+        Self { partitions: partitions.into_values().collect(), members: members.into_values().collect() }
     }
 }
 

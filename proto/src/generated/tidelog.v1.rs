@@ -3560,7 +3560,7 @@ pub struct FetchOpen {
     pub from_follower: bool,
     /// Skips batches without a matching record. The expression tests key, headers and timestamp, such as `header.region ==
     /// "eu"`, and stays in effect after a `seek`. Batches are sent as stored, so the client must filter their records
-    /// again. Empty: no filter.
+    /// again. A batch is also sent if the filter needs a field of a value that is not JSON. Empty: no filter.
     #[prost(string, tag = "11")]
     pub filter: ::prost::alloc::string::String,
     /// Start position. Exactly one must be set.
@@ -3882,6 +3882,10 @@ pub struct ListedOffset {
     /// leader's clock at that time. Absent: `reader_offset` was not set, or no such record exists.
     #[prost(int64, optional, tag = "3")]
     pub waiting_since_ms: ::core::option::Option<i64>,
+    /// The offset below which compaction may have removed tombstones. Absent: the query was not for the earliest offset,
+    /// or no tombstone has expired.
+    #[prost(uint64, optional, tag = "4")]
+    pub tombstone_horizon: ::core::option::Option<u64>,
 }
 /// Visibility of the records of transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -5420,17 +5424,24 @@ pub struct CommittedOffset {
     pub time_ms: i64,
 }
 /// Requests the groups that a broker coordinates.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListGroupsRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListGroupsRequest {
+    /// Lists only the groups with a committed offset in this topic, with these offsets. Absent: all groups.
+    #[prost(string, optional, tag = "1")]
+    pub topic: ::core::option::Option<::prost::alloc::string::String>,
+}
 /// Groups that a broker coordinates.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListGroupsResponse {
     /// Groups, ordered by id.
     #[prost(message, repeated, tag = "1")]
     pub groups: ::prost::alloc::vec::Vec<GroupListing>,
+    /// Whether `topic` was applied. Brokers before 0.4.0 ignore it.
+    #[prost(bool, tag = "2")]
+    pub is_of_topic: bool,
 }
 /// Summary of a group.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GroupListing {
     /// Group id.
     #[prost(string, tag = "1")]
@@ -5444,6 +5455,19 @@ pub struct GroupListing {
     /// Lag, measured some seconds ago. Absent: unknown.
     #[prost(message, optional, tag = "4")]
     pub lag: ::core::option::Option<GroupLag>,
+    /// Committed offsets in the requested topic, ordered by partition.
+    #[prost(message, repeated, tag = "5")]
+    pub offsets: ::prost::alloc::vec::Vec<GroupListingOffset>,
+}
+/// Committed offset of a listed group.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GroupListingOffset {
+    /// Partition number.
+    #[prost(uint32, tag = "1")]
+    pub partition: u32,
+    /// Offset of the next record to read.
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
 }
 /// Lag of a group.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6600,15 +6624,26 @@ pub struct DeleteQueueRequest {
 /// The queue is deleted.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteQueueResponse {}
-/// Lists all queues.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListQueuesRequest {}
-/// All queues.
+/// Lists queues. Brokers before 0.4.0 ignore the fields, and list all.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListQueuesRequest {
+    /// Requests one page, with the queues after this name; empty for the first page. Absent: all queues, which can
+    /// exceed the size of a message.
+    #[prost(string, optional, tag = "1")]
+    pub after: ::core::option::Option<::prost::alloc::string::String>,
+    /// Lists only the queues that have a schedule.
+    #[prost(bool, tag = "2")]
+    pub only_scheduled: bool,
+}
+/// The requested queues.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListQueuesResponse {
     /// The queues, by name.
     #[prost(message, repeated, tag = "1")]
     pub queues: ::prost::alloc::vec::Vec<QueueListing>,
+    /// Whether another page follows.
+    #[prost(bool, tag = "2")]
+    pub has_more: bool,
 }
 /// A queue.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6663,6 +6698,30 @@ pub struct DescribeQueueResponse {
     /// The members that are connected to this broker, by ID.
     #[prost(message, repeated, tag = "2")]
     pub members: ::prost::alloc::vec::Vec<QueueMember>,
+}
+/// Describes many queues.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeQueuesRequest {
+    /// The queues: at most 1,000.
+    #[prost(string, repeated, tag = "1")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// The partitions of many queues that a broker leads.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DescribeQueuesResponse {
+    /// The queues, in any order. Omits those that do not fit into the message, and those for which `DescribeQueue` fails.
+    #[prost(message, repeated, tag = "1")]
+    pub queues: ::prost::alloc::vec::Vec<DescribedQueue>,
+}
+/// One of many described queues.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DescribedQueue {
+    /// The name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The partitions and the members at this broker.
+    #[prost(message, optional, tag = "2")]
+    pub description: ::core::option::Option<DescribeQueueResponse>,
 }
 /// The delivery state of a queue in one partition.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6834,6 +6893,9 @@ pub struct ListRecordsResponse {
     /// The `from_offset` of the next page. Absent: the listing is complete.
     #[prost(uint64, optional, tag = "2")]
     pub next_offset: ::core::option::Option<u64>,
+    /// How many records this page has left out because the filter needs a field of a value that is not JSON.
+    #[prost(uint64, tag = "3")]
+    pub unreadable: u64,
 }
 /// A record with its delivery state.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7242,6 +7304,11 @@ pub mod queues_client {
         super::DescribeQueueRequest,
         super::DescribeQueueResponse,
     > = Method::new("/tidelog.v1.Queues/DescribeQueue");
+    /// The method `DescribeQueues`.
+    pub const DESCRIBE_QUEUES: Method<
+        super::DescribeQueuesRequest,
+        super::DescribeQueuesResponse,
+    > = Method::new("/tidelog.v1.Queues/DescribeQueues");
     /// The method `ListRecords`.
     pub const LIST_RECORDS: Method<
         super::ListRecordsRequest,
@@ -7488,6 +7555,31 @@ pub mod queues_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("tidelog.v1.Queues", "DescribeQueue"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Like `DescribeQueue`, for many queues. Brokers before 0.4.0 do not implement it.
+        pub async fn describe_queues(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DescribeQueuesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeQueuesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::api::grpc::codec::BytesCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Queues/DescribeQueues",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Queues", "DescribeQueues"));
             self.inner.unary(req, path, codec).await
         }
         /// Lists one page of a partition's records with their delivery state, without acquiring them. Call the partition's
@@ -7780,6 +7872,14 @@ pub mod queues_server {
             request: tonic::Request<super::DescribeQueueRequest>,
         ) -> std::result::Result<
             tonic::Response<super::DescribeQueueResponse>,
+            tonic::Status,
+        >;
+        /// Like `DescribeQueue`, for many queues. Brokers before 0.4.0 do not implement it.
+        async fn describe_queues(
+            &self,
+            request: tonic::Request<super::DescribeQueuesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeQueuesResponse>,
             tonic::Status,
         >;
         /// Lists one page of a partition's records with their delivery state, without acquiring them. Call the partition's
@@ -8152,6 +8252,51 @@ pub mod queues_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DescribeQueueSvc(inner);
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Queues/DescribeQueues" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeQueuesSvc<T: Queues>(pub Arc<T>);
+                    impl<
+                        T: Queues,
+                    > tonic::server::UnaryService<super::DescribeQueuesRequest>
+                    for DescribeQueuesSvc<T> {
+                        type Response = super::DescribeQueuesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DescribeQueuesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Queues>::describe_queues(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeQueuesSvc(inner);
                         let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -102,6 +102,7 @@ calls! {
         DeleteQueue: Users, Request, "`delete` on the queue";
         ListQueues: Users, Request, "lists the queues with `describe`, each with the names of its topics";
         DescribeQueue: Users, Request, "`describe` on the queue";
+        DescribeQueues: Users, Request, "describes the queues with `describe`";
         ListRecords: Users, Fetch, "`read` on the queue and on its topic";
         ChangeRecords: Users, Request, "`read` on the queue and on its topic";
         SeekQueue: Users, Request, "`read` on the queue and on its topic";

@@ -245,7 +245,8 @@ async fn groups_are_not_listed_as_complete_while_a_coordinator_is_missing() {
     }
     // Regression test: gRPC returned the list as if it were complete.
     let endpoint = Endpoint::from_shared(format!("http://{}", cluster.broker(1).unwrap().address())).unwrap();
-    let listed = GroupsClient::new(endpoint.connect().await.unwrap()).list_groups(v1::ListGroupsRequest {}).await;
+    let listed =
+        GroupsClient::new(endpoint.connect().await.unwrap()).list_groups(v1::ListGroupsRequest::default()).await;
     assert!(listed.unwrap_err().message().contains("would be missing"));
     cluster.kill(1).unwrap();
 }

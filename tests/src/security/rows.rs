@@ -350,6 +350,9 @@ fn queues(names: &Names) -> Vec<Row> {
             .shows("\"emails\""),
         row!("Queues/DescribeQueue", DescribeQueueRequest { name: queue() }
             -> DescribeQueueResponse, "describe group:emails"),
+        row!("Queues/DescribeQueues", DescribeQueuesRequest { names: vec![queue()] }
+            -> DescribeQueuesResponse, "describe group:emails")
+        .shows("\"emails\""),
         row!("Queues/ListRecords", ListRecordsRequest { queue: queue() }
             -> ListRecordsResponse, "read group:emails", "read topic:orders"),
         row!("Queues/ChangeRecords", ChangeRecordsRequest { queue: queue(), offsets: vec![1], action: cancel }

@@ -10,7 +10,7 @@ use tidelog_log::LogIdentity;
 use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::{GroupId, MemberId};
-use tidelog_proto::ids::{PartitionId, TopicName};
+use tidelog_proto::ids::{PartitionId, TopicId, TopicName};
 use tidelog_raft::CoordinateError;
 use tidelog_raft::coordinator::{ConsumerGroup, GroupChange, GroupError, GroupOutcome, Member};
 use tokio::sync::mpsc;
@@ -72,11 +72,15 @@ pub async fn describe_group(
 pub async fn list_groups(
     node: &Node,
     access: Access,
-    _: v1::ListGroupsRequest,
+    request: v1::ListGroupsRequest,
 ) -> Result<v1::ListGroupsResponse, CallError> {
     node.joined().await;
-    let (mut listed, mut active) = (Vec::new(), 0);
     access.authenticated()?;
+    let name = request.topic.as_deref().filter(|name| access.sees_topic(name));
+    let name = name.and_then(|name| TopicName::new(name).ok());
+    let topic_id = name.and_then(|name| node.metadata.state().borrow().topic_by_name(&name).map(|topic| topic.id));
+    let mut listed = Vec::new();
+    let mut active = 0;
     for groups in node.all_groups() {
         if groups.coordinator.confirm().await.is_err() {
             continue;
@@ -90,6 +94,7 @@ pub async fn list_groups(
                     member_count: u32::try_from(group.member_count()).unwrap_or(u32::MAX),
                     offset_count: u32::try_from(group.offsets().len()).unwrap_or(u32::MAX),
                     lag: lag.map(|lag| v1::GroupLag { records: lag.records, age_ms: lag.age_ms }),
+                    offsets: topic_id.map(|topic_id| offsets_in(group, topic_id)).unwrap_or_default(),
                 }
             }));
         });
@@ -98,9 +103,17 @@ pub async fn list_groups(
         let message = "a group coordinator has no leader now, so its groups would be missing from the list";
         return Err(v1::Error::new(ErrorCode::CoordinatorLoadInProgress, message).into());
     }
-    listed.retain(|group| access.sees_group(&group.group_id));
+    let is_of_topic = request.topic.is_some();
+    listed.retain(|group| !(is_of_topic && group.offsets.is_empty()) && access.sees_group(&group.group_id));
     listed.sort_by(|a, b| a.group_id.cmp(&b.group_id));
-    Ok(v1::ListGroupsResponse { groups: listed })
+    Ok(v1::ListGroupsResponse { groups: listed, is_of_topic })
+}
+
+fn offsets_in(group: &ConsumerGroup, topic_id: TopicId) -> Vec<v1::GroupListingOffset> {
+    let offsets = group.offsets().filter(|(log, _)| log.topic_id == topic_id);
+    offsets
+        .map(|(log, it)| v1::GroupListingOffset { partition: log.partition.get(), offset: it.offset.get() })
+        .collect()
 }
 
 pub async fn delete_offsets(

@@ -1,5 +1,7 @@
 //! The gRPC service `tidelog.v1.Queues`.
 
+mod listing;
+
 use std::sync::Arc;
 
 use futures_util::TryStreamExt as _;
@@ -54,8 +56,9 @@ macro_rules! queue_calls {
 queue_calls! {
     put_queue(PutQueueRequest) -> PutQueueResponse = definition::put_queue;
     delete_queue(DeleteQueueRequest) -> DeleteQueueResponse = delete_queue;
-    list_queues(ListQueuesRequest) -> ListQueuesResponse = list_queues;
+    list_queues(ListQueuesRequest) -> ListQueuesResponse = listing::list;
     describe_queue(DescribeQueueRequest) -> DescribeQueueResponse = calls::describe;
+    describe_queues(DescribeQueuesRequest) -> DescribeQueuesResponse = listing::describe, until_shutdown;
     list_records(ListRecordsRequest) -> ListRecordsResponse = records::list, until_shutdown;
     change_records(ChangeRecordsRequest) -> ChangeRecordsResponse = records::change, until_shutdown;
     seek_queue(SeekQueueRequest) -> SeekQueueResponse = records::seek, until_shutdown;
@@ -74,15 +77,6 @@ async fn delete_queue(
 ) -> Result<v1::DeleteQueueResponse, CallError> {
     definition::delete_queue(node, access, &request.name).await?;
     Ok(v1::DeleteQueueResponse {})
-}
-
-async fn list_queues(
-    node: &Node,
-    access: &Access,
-    _: v1::ListQueuesRequest,
-) -> Result<v1::ListQueuesResponse, CallError> {
-    access.authenticated()?;
-    Ok(definition::list_queues(node, access))
 }
 
 /// Runs a call that may take long, and abandons it if the broker shuts down.

@@ -166,4 +166,6 @@
     check::<peer::CheckTransactionResponse>,
     check::<peer::RelayRequest>,
     check::<peer::RelayResponse>,
+    check::<v1::DescribeQueuesRequest>,
+    check::<v1::DescribeQueuesResponse>,
 ]
