@@ -266,6 +266,7 @@ pub async fn delete_queue(node: &Node, access: &Access, name: &str) -> Result<()
 pub fn list_queues(node: &Node, access: &Access) -> v1::ListQueuesResponse {
     let state = node.metadata.state().borrow().clone();
     v1::ListQueuesResponse {
+        has_more: false,
         queues: state
             .queues()
             .filter(|queue| access.sees_group(queue.name.as_str()))
