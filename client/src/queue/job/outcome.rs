@@ -27,6 +27,16 @@ pub(crate) const RENEW_FORWARDED: Outcome = Outcome::Renew(v1::Renew { is_waitin
 ///
 /// The operator `?` converts whatever it converts into a `Box<dyn Error>`: any error, an `anyhow::Error`, or text. The
 /// record is then retried. A `Box<dyn Error + Send + Sync>` needs `.map_err(Failure::retry)`.
+///
+/// Outside a handler, `?` converts a failure into an `anyhow::Error` or a `Box<dyn Error + Send + Sync>`. Rust does not
+/// allow that for a plain `Box<dyn Error>` as well.
+///
+/// ```
+/// # use tidelog_client::Job;
+/// fn amount(job: &Job) -> anyhow::Result<u64> {
+///     Ok(job.json()?)
+/// }
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     reason: String,
@@ -83,6 +93,18 @@ impl Failure {
 impl<'a, E: Into<Box<dyn std::error::Error + 'a>>> From<E> for Failure {
     fn from(error: E) -> Self {
         Self::retry(with_causes(&*error.into()))
+    }
+}
+
+impl From<Failure> for anyhow::Error {
+    fn from(failure: Failure) -> Self {
+        Self::msg(failure)
+    }
+}
+
+impl From<Failure> for Box<dyn std::error::Error + Send + Sync> {
+    fn from(failure: Failure) -> Self {
+        failure.reason.into()
     }
 }
 
