@@ -92,7 +92,7 @@ pub async fn list(
         });
         records.collect()
     };
-    Ok(v1::ListRecordsResponse { records: queue.read(explain_all).await?, next_offset })
+    Ok(v1::ListRecordsResponse { records: queue.read(explain_all).await?, next_offset, unreadable: 0 })
 }
 
 pub async fn change(
