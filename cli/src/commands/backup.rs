@@ -145,7 +145,8 @@ impl Backup {
             partitions,
             configs: saved_configs(source),
             totals: copied.totals,
-            groups: source.groups.clone(),
+            groups: source.groups.clone().unwrap_or_default(),
+            omits_groups: source.groups.is_none(),
             queues_checksum: queues::write(&self.dir, &source.queues.saved)?,
             omitted_queues: source.queues.omitted.clone(),
             omits_amqp: source.omits_amqp,
@@ -168,10 +169,10 @@ impl Backup {
         // Read the groups and queues before the log end offsets: consumers keep committing, and no committed offset in
         // the backup may be beyond the copied records.
         let groups = match committed_in(&client.admin(), &self.topic).await {
-            Ok(groups) => groups,
+            Ok(groups) => Some(groups),
             Err(error) => {
                 note(format_args!("the backup lacks the committed offsets of consumer groups: {error}"));
-                GroupOffsets::new()
+                None
             }
         };
         let queues = SavedQueues::of(client, &topic).await;
@@ -238,7 +239,8 @@ impl Backup {
 /// The topic to back up, as it was when the backup started.
 struct Source {
     topic: TopicDescription,
-    groups: GroupOffsets,
+    /// `None` if the groups could not be listed.
+    groups: Option<GroupOffsets>,
     queues: SavedQueues,
     omits_amqp: bool,
     /// The last stable offset of each partition.

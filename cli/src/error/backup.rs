@@ -31,12 +31,12 @@ pub(crate) enum BackupError {
     #[error("{cause}; topic {topic} is incomplete and could not be deleted: run tidelog topic delete {topic}")]
     Left { topic: String, cause: String },
     #[error(
-        "the backup holds no committed offsets of consumer groups: none were committed, its user could not see the \
-         groups, or an older version made it; restore topic {topic} without --groups"
+        "the backup holds no committed offsets of consumer groups: they could not be listed, or an \
+         older version made it; restore topic {topic} without --groups"
     )]
     NoGroups { topic: String },
     #[error(
-        "the backup holds no queues: the topic had none, its user could not see them, or an older version made it; \
+        "the backup holds no queues: they could not be saved, or an older version made it; \
          restore topic {topic} without --queues"
     )]
     NoQueues { topic: String },

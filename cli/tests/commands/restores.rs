@@ -88,3 +88,27 @@ fn a_restore_reports_offsets_that_gaps_have_moved() {
     assert!(broker.done(&format!("restore text {path}")).contains(" 0 to -1\n"));
     assert_eq!(broker.json(&format!("restore json {path}"), "partition")[0]["last_offset_moved_by"], -1);
 }
+
+#[test]
+fn groups_and_queues_may_be_absent_but_not_unsaved() {
+    let broker = Broker::start();
+    broker.done("topic create t");
+    broker.produce("t", "a\n");
+    let path = broker.path("backup");
+    broker.done(&format!("backup t {path}"));
+    let run = broker.run(&format!("restore copy {path} --groups --queues"));
+    assert!(
+        run.code == 0 && run.stderr.contains("no committed offsets") && run.stderr.contains("no queues"),
+        "{run:?}"
+    );
+    assert_eq!(broker.done("consume copy -o :end"), "a\n");
+
+    let file = format!("{path}/backup.json");
+    let mut manifest: serde_json::Value = fs::read_to_string(&file).unwrap().parse().unwrap();
+    manifest["omits_groups"] = json!(true);
+    manifest["omitted_queues"] = json!(null);
+    fs::write(file, manifest.to_string()).unwrap();
+    for flag in ["--groups", "--queues"] {
+        broker.refuses(&format!("restore other {path} {flag}"), &format!("without {flag}"));
+    }
+}

@@ -35,6 +35,8 @@ pub(crate) struct Manifest {
     pub(crate) totals: Totals,
     /// The committed offsets of consumer groups. Empty in backups written by older versions.
     pub(crate) groups: GroupOffsets,
+    /// Whether the offsets may be missing: they could not be listed, or the backup predates them.
+    pub(crate) omits_groups: bool,
     /// The checksum of `queues.json`; `None` if the backup has no queues.
     pub(crate) queues_checksum: Option<u32>,
     /// The queues of the topic that the backup does not hold. `None` if they could not be listed, and in backups
@@ -89,6 +91,7 @@ impl Manifest {
             "configs": self.configs,
             "totals": self.totals,
             "groups": self.groups,
+            "omits_groups": self.omits_groups,
             "queues_checksum": self.queues_checksum,
             "omitted_queues": self.omitted_queues,
             "omits_amqp": self.omits_amqp,
@@ -136,6 +139,7 @@ impl Manifest {
             configs: members(object, "configs")?,
             totals: Totals::deserialize(&object["totals"]).map_err(|_| "totals")?,
             groups: if object["groups"].is_null() { GroupOffsets::new() } else { members(object, "groups")? },
+            omits_groups: object["omits_groups"].as_bool().unwrap_or_else(|| object["groups"].is_null()),
             queues_checksum: Option::deserialize(&object["queues_checksum"]).map_err(|_| "queues_checksum")?,
             omitted_queues: Option::deserialize(&object["omitted_queues"]).map_err(|_| "omitted_queues")?,
             omits_amqp: object["omits_amqp"] == true,
@@ -193,6 +197,7 @@ mod tests {
             queues_checksum: Some(7),
             omitted_queues: Some(vec![TopicQueue { queue: "q".to_owned(), backlog: Some(2), dead_letter_topic: None }]),
             omits_amqp: true,
+            omits_groups: false,
         }
     }
 

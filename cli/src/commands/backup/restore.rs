@@ -74,15 +74,10 @@ impl Restore {
     async fn restore(&self, options: Options, mut interrupt: Interrupt) -> Result<Outcome, CommandError> {
         let saved = Saved::read(&self.dir)?;
         let (manifest, totals) = (&saved.manifest, saved.manifest.totals);
-        if self.groups && manifest.groups.is_empty() {
-            return Err(BackupError::NoGroups { topic: self.topic.clone() }.into());
-        }
         // The queue of a dead-letter topic exists only with the queue that writes to it.
         let restorable = |queue: &&SavedQueue| !queue.summary.queue.ends_with(DLQ_SUFFIX);
         let queues: Vec<&SavedQueue> = saved.queues.iter().filter(restorable).collect();
-        if self.queues && queues.is_empty() {
-            return Err(BackupError::NoQueues { topic: self.topic.clone() }.into());
-        }
+        self.check_saved(manifest, &queues)?;
         let interrupted = Interrupted::before("anything was restored");
         let client = interrupt.cancels(interrupted.clone(), self.connection.connect()).await?;
         interrupt.cancels(interrupted, self.check_free(&client, manifest, &queues)).await?;
@@ -136,6 +131,23 @@ impl Restore {
         self.outcome(failed)
     }
 
+    /// Fails if the backup could not save what a flag asks for. A topic without groups or queues is no error.
+    fn check_saved(&self, manifest: &Manifest, queues: &[&SavedQueue]) -> Result<(), BackupError> {
+        if self.groups && manifest.groups.is_empty() {
+            if manifest.omits_groups {
+                return Err(BackupError::NoGroups { topic: self.topic.clone() });
+            }
+            note("the backup holds no committed offsets: there were none, or its user could not see the groups");
+        }
+        if self.queues && queues.is_empty() {
+            if manifest.omitted_queues.as_ref().is_none_or(|omitted| !omitted.is_empty()) {
+                return Err(BackupError::NoQueues { topic: self.topic.clone() });
+            }
+            note("the backup holds no queues: there were none, or its user could not see them");
+        }
+        Ok(())
+    }
+
     /// Creates the topic with its records, or else leaves none.
     async fn restore_topic(
         &self,
@@ -150,7 +162,8 @@ impl Restore {
         let own = manifest.configs.iter().map(|(key, value)| (key.as_str(), value.as_str()));
         let others = own.filter(|(key, _)| RESTORING.iter().all(|(open, _)| open != key));
         // Setting this config needs cluster version 3, which only a restore of queues may assume.
-        let others = others.filter(|config| self.queues || *config != ("queue_hold_max_ms", "none"));
+        let has_queues = self.queues && !saved.queues.is_empty();
+        let others = others.filter(|config| has_queues || *config != ("queue_hold_max_ms", "none"));
         let configs = others.chain(RESTORING).filter(|(key, _)| *key != "batch_bytes_max");
         let topic = configs.fold(topic, |topic, (key, value)| topic.config(key, value));
         match admin.create_topic(topic.clone().config("batch_bytes_max", BATCH_BYTES_MAX.to_string())).await {
