@@ -5,7 +5,7 @@ pub(crate) enum DefinitionsError {
     /// Each problem starts with its place in the file.
     #[error("the file is refused, and nothing was changed\n{}", .problems.join("\n"))]
     Invalid { problems: Vec<String> },
-    #[error("{place}: {cause}\n{done} of {planned} changes were made; to make the others, run the command again")]
+    #[error("{place}: {cause}\n{done} of {planned} changes were made; remove the cause, and run the command again")]
     Incomplete { place: String, cause: String, done: usize, planned: usize },
     /// The caller can see a topic or a schedule, but not its definition.
     #[error("to read {what}, you need the permission {permission}")]

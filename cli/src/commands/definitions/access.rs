@@ -65,6 +65,10 @@ fn add_rules(subject: &Subject, grantee: &Grantee, written: &[Text], held: &[Rul
     let mut wanted = BTreeSet::new();
     for text in written {
         match parse_rules(text.get_ref()) {
+            // A rule that `tidelog acl` has stored is meant as it is.
+            Ok(rules) if rules.iter().any(|rule| !held.contains(rule) && has_stray_space(&rule.resource)) => {
+                plan.refuse(&subject.at(text), format!("the name in {:?} starts or ends with a space", text.get_ref()));
+            }
             Ok(rules) => wanted.extend(rules),
             Err(reason) => plan.refuse(&subject.at(text), reason),
         }
@@ -80,6 +84,11 @@ fn add_rules(subject: &Subject, grantee: &Grantee, written: &[Text], held: &[Rul
     }
 }
 
+/// Checks for a space that would become part of a name, so that the rule would miss its resource.
+fn has_stray_space(resource: &ResourcePattern) -> bool {
+    resource.to_string().split_once(':').is_some_and(|(_, name)| name.trim() != name)
+}
+
 /// Parses a text such as `allow read,write topic:orders` into one rule for each operation. The name of a group may
 /// contain spaces, so the resource is all of the rest.
 fn parse_rules(text: &str) -> Result<Vec<Rule>, String> {
@@ -91,7 +100,8 @@ fn parse_rules(text: &str) -> Result<Vec<Rule>, String> {
         "deny" => Effect::Deny,
         _ => return Err(malformed()),
     };
-    if resource.split_whitespace().skip(1).any(|word| word.contains(':') && word.parse::<ResourcePattern>().is_ok()) {
+    let words = resource.trim_start().split(|it: char| it.is_whitespace() || it == ',' || it == ';');
+    if words.skip(1).any(|word| word.contains(':') && word.parse::<ResourcePattern>().is_ok()) {
         return Err(format!("{}, with one resource", malformed()));
     }
     let resource = resource.trim_start().parse::<ResourcePattern>().map_err(|error| error.to_string())?;

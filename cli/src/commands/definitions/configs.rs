@@ -11,6 +11,7 @@ use toml::{Spanned, Value};
 use super::file::{Named, unplaced};
 use super::plan::{Difference, Plan, Subject};
 use crate::topic_configs::Configs;
+use crate::views::values;
 
 /// Two times, years apart, at which a filter must mean the same.
 const PROBE_TIMES_MS: [i64; 2] = [1_700_000_000_000, 1_800_000_000_000];
@@ -65,12 +66,18 @@ pub(super) fn of_topic(key: &str, value: String) -> Result<(String, String), Str
 }
 
 pub(super) fn of_queue(key: &str, value: String) -> Result<(String, String), String> {
-    let change = canonical_queue_config(key, Some(value.clone()));
+    let mut change = canonical_queue_config(key, Some(value.clone()));
     if change.key == "filter"
         && let [Ok(earlier), Ok(later)] = PROBE_TIMES_MS.map(|now_ms| Filter::parse(&value, &Clock::utc(now_ms)))
         && earlier.as_str() != later.as_str()
     {
         return Err("the filter has a relative time, so each run would change it; write a date".to_owned());
+    }
+    // Brokers would read a time without a zone as UTC.
+    if change.key == "filter"
+        && let Ok(filter) = values::filter(&value)
+    {
+        change = canonical_queue_config(key, Some(filter.as_str().to_owned()));
     }
     let configs = QueueConfigs::default().altered(&[change]).map_err(|error| error.to_string())?;
     Ok(configs.iter().next().map(|(key, value)| (key.to_owned(), value.to_owned())).unwrap_or_default())

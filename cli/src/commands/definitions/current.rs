@@ -46,6 +46,8 @@ pub(super) struct Queue {
     pub(super) dead_letter_topic: Option<String>,
     pub(super) settings: Settings,
     pub(super) schedules: Vec<ScheduleListing>,
+    /// Why the queue writes no dead letters, if its owner lacks permissions.
+    pub(super) suspension: Option<String>,
 }
 
 impl Current {
@@ -83,15 +85,18 @@ impl Current {
         client: &Client,
         is_selected: impl Fn(&str) -> bool,
     ) -> Result<(), CommandError> {
-        let lookups = client.queues().await.map_err(QueueError::Call)?.into_iter().map(async |listing| {
-            let mut schedules = Vec::new();
-            if is_selected(&listing.name) {
-                schedules = client.listed_queue(listing.clone())?.schedules().await?;
-            }
-            Ok::<_, QueueError>((listing, schedules))
-        });
+        let scheduled = client.scheduled_queues().await.map_err(QueueError::Call)?;
+        let scheduled: BTreeSet<String> = scheduled.into_iter().map(|listing| listing.name).collect();
+        let lookups =
+            client.queues_with_owners().await.map_err(QueueError::Call)?.into_iter().map(async |(listing, owner)| {
+                let mut schedules = Vec::new();
+                if is_selected(&listing.name) && scheduled.contains(&listing.name) {
+                    schedules = client.listed_queue(listing.clone())?.schedules().await?;
+                }
+                Ok::<_, QueueError>((listing, owner, schedules))
+            });
         let mut answers = stream::iter(lookups).buffer_unordered(LOOKUPS_MAX);
-        while let Some((listing, schedules)) = answers.next().await.transpose()? {
+        while let Some((listing, owner, schedules)) = answers.next().await.transpose()? {
             let mut settings = Settings::default();
             for (key, (value, is_default)) in listing.configs {
                 if !is_default {
@@ -100,7 +105,9 @@ impl Current {
                 settings.effective.insert(key, value);
             }
             let dead_letter_topic = listing.dead_letter_topic;
-            let queue = Queue { exists: true, topic: listing.topic, dead_letter_topic, settings, schedules };
+            let suspension = owner.and_then(|owner| owner.suspension);
+            let queue =
+                Queue { exists: true, topic: listing.topic, dead_letter_topic, settings, schedules, suspension };
             self.queues.insert(listing.name, queue);
         }
         Ok(())

@@ -4,6 +4,7 @@ use clap::{Args, ValueEnum};
 use serde_json::json;
 use tidelog_client::{Rule, Schedule};
 use tidelog_proto::queue::DLQ_SUFFIX;
+use tidelog_proto::security::AMQP_TOPIC;
 
 use super::configs;
 use super::current::{self, Current};
@@ -53,6 +54,9 @@ impl Export {
             if includes(Part::Access) {
                 let read = current.read_access(&client.admin()).await;
                 read.inspect_err(|_| note("to leave out the access rules, add --only topics,queues"))?;
+            }
+            if current.topics.contains_key(AMQP_TOPIC) {
+                note("to copy the queues of AMQP clients with their policies, run tidelog amqp import before apply");
             }
             let file = to_file(current)?;
             let text = toml::to_string_pretty(&file).expect("TOML has a form for each field");

@@ -84,6 +84,10 @@ fn create(
 }
 
 fn alter(subject: &Subject, wanted: &Wanted, queue: &mut current::Queue, plan: &mut Plan) {
+    if let Some(reason) = &queue.suspension {
+        let advice = format!("to take it over, run: tidelog queue alter {} --owner USER", subject.name);
+        plan.notes.push(format!("{subject} is suspended: {reason}; {advice}"));
+    }
     let initial = initial_configs(&subject.name);
     let unlisted = queue.settings.own.keys().filter(|key| !wanted.contains_key(*key) && !initial.contains_key(*key));
     plan.keep(subject, "configs", unlisted);

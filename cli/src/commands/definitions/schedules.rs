@@ -33,7 +33,12 @@ pub(super) fn plan(file: &file::File, current: &Current, now_ms: i64, plan: &mut
                 Ok(_) if old.is_some_and(|old| !old.has_task) => {
                     plan.refuse(&subject, "to compare its task, you need the permission read on the queue's topic");
                 }
-                Ok(schedule) if old.is_some_and(|old| old.schedule == schedule) => {}
+                Ok(schedule) if old.is_some_and(|old| old.schedule == schedule) => {
+                    if let Some(reason) = old.and_then(|old| old.suspension.as_ref()) {
+                        let advice = "to take it over, run: tidelog queue schedule create";
+                        plan.notes.push(format!("{subject} stays suspended: {reason}; {advice}"));
+                    }
+                }
                 Ok(schedule) if schedule.key.is_none() && policy.contains("compact") => {
                     plan.refuse(&subject, "the queue's topic is compacted, so the task needs a key");
                 }

@@ -1,38 +1,101 @@
 //! Plans the changes of topics.
 
+use std::collections::BTreeMap;
+
 use tidelog_client::{ConfigChange, NewTopic, TopicName};
+use tidelog_proto::queue::DLQ_SUFFIX;
 
 use super::configs::{self, Settings, Wanted};
 use super::current::{self, Current};
 use super::file;
 use super::plan::{Call, Difference, Plan, Subject};
 use crate::commands::topic::configs::short_retention;
-use crate::topic_configs::{Cleanup, Limit};
+use crate::topic_configs::{Cleanup, Configs, Limit};
+use crate::views::queues::NONE;
 
 /// The config that limits how long queues keep records beyond retention.
 pub(super) const HOLD_MAX: &str = "queue_hold_max_ms";
 
+/// The `batch_bytes_max` of a dead-letter topic, and that of one whose source accepts still larger batches.
+const LETTER_BYTES_MAX: u64 = 8_323_072;
+const LARGE_LETTER_BYTES_MAX: u64 = 17_760_256;
+
 pub(super) fn plan(file: &file::File, current: &mut Current, plan: &mut Plan) {
+    let of_dead_letters = dead_letter_topics(file, current);
     for (name, topic) in &file.topics {
         let subject = Subject::new("topic", name);
         if let Err(error) = TopicName::new(subject.name.as_str()) {
             plan.refuse(&subject, error);
             continue;
         }
-        let wanted = configs::read(&subject, &topic.configs, configs::of_topic, plan);
+        let safeguards = of_dead_letters.get(&subject.name).copied().map(safeguards).unwrap_or_default();
+        let mut wanted = configs::read(&subject, &topic.configs, configs::of_topic, plan);
         match current.topics.get_mut(&subject.name) {
             Some(existing) if existing.is_internal => plan.refuse(&subject, "the brokers manage this topic"),
             Some(existing) => {
                 resize(&subject, topic, existing, plan);
+                let own = existing.settings.own.iter().filter(|(key, value)| safeguards.get(*key) != Some(*value));
+                plan.keep(&subject, "configs", own.map(|(key, _)| key).filter(|key| !wanted.contains_key(*key)));
                 alter(&subject, &wanted, &mut existing.settings, plan);
             }
             None => {
+                add_safeguards(&mut wanted, &safeguards, &current.topic_defaults);
                 create(&subject, topic, &wanted, plan);
                 let mut created = current::Topic::default();
                 created.settings.effective.clone_from(&current.topic_defaults);
                 created.settings.set(&wanted);
                 current.topics.insert(subject.name, created);
             }
+        }
+    }
+}
+
+/// Returns the dead-letter topics of the file's queues, each with the largest batch of its sources.
+fn dead_letter_topics(file: &file::File, current: &Current) -> BTreeMap<String, u64> {
+    let mut topics = BTreeMap::<String, u64>::new();
+    for (name, queue) in &file.queues {
+        let topic = match &queue.dead_letter_topic {
+            Some(topic) => topic.get_ref().clone(),
+            None => format!("{}{DLQ_SUFFIX}", name.get_ref()),
+        };
+        let largest = topics.entry(topic).or_default();
+        *largest = batch_bytes_max(&queue.topic, file, current).unwrap_or(0).max(*largest);
+    }
+    topics.remove(NONE);
+    topics
+}
+
+/// Returns the limit that a topic has once the file is applied.
+fn batch_bytes_max(name: &file::Text, file: &file::File, current: &Current) -> Option<u64> {
+    const KEY: &str = "batch_bytes_max";
+    let subject = Subject::new("topic", name);
+    // Invalid configs are reported with their topic.
+    let read = |topic: &file::Topic| configs::read(&subject, &topic.configs, configs::of_topic, &mut Plan::default());
+    let wanted = file.topics.get(name).map(read).unwrap_or_default();
+    let limit = wanted.get(KEY).map(|it| it.get_ref().as_str()).or(current.topic_config(&subject.name, KEY));
+    limit.or(current.topic_defaults.get(KEY).map(String::as_str))?.parse().ok()
+}
+
+/// Returns the configs with which brokers create a dead-letter topic, so that no default refuses or removes a letter.
+fn safeguards(source_bytes_max: u64) -> Configs {
+    let bytes_max = if source_bytes_max > LETTER_BYTES_MAX { LARGE_LETTER_BYTES_MAX } else { LETTER_BYTES_MAX };
+    let configs = [
+        ("retention_ms", "2592000000"),
+        ("retention_bytes", "none"),
+        ("batch_bytes_max", &bytes_max.to_string()),
+        ("headers_max", "4096"),
+        ("timestamp_ahead_max_ms", "none"),
+        ("cleanup_policy", "delete"),
+    ];
+    configs.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
+}
+
+/// Adds the safeguards that the file does not set. A longer retention of the cluster stays.
+fn add_safeguards(wanted: &mut Wanted, safeguards: &Configs, defaults: &Configs) {
+    for (key, value) in safeguards {
+        let is_longer = |default: &String| Limit::parse(key, default) > Limit::parse(key, value);
+        if key != "retention_ms" || !defaults.get(key).is_some_and(is_longer) {
+            wanted.entry(key.clone()).or_insert_with(|| file::unplaced(value.clone()));
         }
     }
 }
@@ -82,7 +145,6 @@ fn resize(subject: &Subject, topic: &file::Topic, existing: &current::Topic, pla
 }
 
 fn alter(subject: &Subject, wanted: &Wanted, settings: &mut Settings, plan: &mut Plan) {
-    plan.keep(subject, "configs", settings.own.keys().filter(|key| !wanted.contains_key(*key)));
     let before = settings.clone();
     let (changed, differences) = settings.set(wanted);
     if changed.is_empty() {

@@ -42,6 +42,7 @@ fn a_queue_writes_no_dead_letters_until_it_has_an_owner_with_permissions() {
     let reason = "its owner ana is not authorized to read topic:b.orders";
     assert!(admin.done("queue describe a.jobs").contains(&format!("suspended: {reason}")));
     assert_eq!(admin.json("queue list", "queue")[0]["state"], "suspended");
+    assert!(admin.run_with_input("apply -", "[queues.'a.jobs']\ntopic = 'b.orders'").stderr.contains(reason));
     poll("an alert says why", || admin.done("alert list").contains(reason).then_some(()));
     assert!(
         admin.done("cluster health").contains("queues are suspended because their owners lack permissions (a.jobs)")

@@ -160,3 +160,29 @@ fn a_problem_is_named_with_its_line_before_anything_changes() {
     }
     assert_eq!(broker.done("export"), before);
 }
+
+#[test]
+fn a_queue_of_a_file_equals_one_of_the_command_line() {
+    let filter = r#"timestamp > "2026-03-01 06:38""#;
+    let in_tokyo = |broker: &Broker, line: &str| Run::of(broker.command(line).env("TZ", "JST-9"));
+    let typed = Broker::start();
+    typed.done("topic create t");
+    assert_eq!(in_tokyo(&typed, &format!("queue create q --topic t --filter '{filter}'")).code, 0);
+
+    let applied = Broker::start();
+    let text =
+        format!("[topics.t]\n[topics.'q.dlq']\nreplicas = 1\n[queues.q]\ntopic = 't'\nconfigs.filter = '{filter}'");
+    let line = format!("apply {}", applied.file("q.toml", text));
+    assert_eq!(in_tokyo(&applied, &line).code, 0);
+    assert_eq!(applied.done("export"), typed.done("export"));
+    let again = in_tokyo(&applied, &line);
+    assert_eq!(again.stderr + &again.stdout, "nothing to change\n");
+}
+
+#[test]
+fn a_rule_that_would_miss_its_resource_is_refused() {
+    let broker = Broker::start();
+    for resource in ["group:pay ", "group: pay", "group:pay* ", "group:a,group:b"] {
+        broker.run_with_input("apply -", format!("[users.ana]\nrules = ['deny read {resource}']")).is_refused("line 2");
+    }
+}
