@@ -8,13 +8,11 @@ mod throughput;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures_util::{StreamExt, future, stream};
 use maud::{Markup, html};
 use tidelog_client::{Admin, ConfigEntry, OffsetSpec, TopicDescription};
 use tokio::time::timeout;
 
 pub(super) use self::changes::{add_partitions, alter, create, delete, delete_records};
-use self::page::LOOKUPS_MAX;
 pub(super) use self::page::show;
 use self::replicas::Replicas;
 use super::components::form::name_search;
@@ -53,10 +51,9 @@ pub(super) async fn list(view: View<'_>) -> Shown {
     let name = view.parameter("name").to_lowercase();
     let named: Vec<&str> =
         topics.iter().map(|topic| topic.name.as_str()).filter(|topic| view.names.contains(topic, &name)).collect();
-    let lookups: Vec<_> = named.iter().take(TOPICS_MAX).map(|topic| admin.describe_topic(topic)).collect();
+    let described = admin.describe_topics(&named[..named.len().min(TOPICS_MAX)]).await;
     // A topic that was deleted meanwhile is left out.
-    let described: Vec<TopicDescription> =
-        stream::iter(lookups).buffered(LOOKUPS_MAX).filter_map(|topic| future::ready(topic.ok())).collect().await;
+    let described: Vec<TopicDescription> = described.into_iter().flatten().collect();
     let (replicas, rates) = tokio::join!(Replicas::of_leaders(&admin, &described), rates(&admin, &described));
     let rows = described.iter().map(|topic| row(view, topic, &replicas, rates.get(topic.name.as_str()).copied()));
     let when_empty = if topics.is_empty() {

@@ -91,8 +91,14 @@ pub(super) async fn unread(admin: &Admin, topic: &str, ranges: &Ranges) -> Vec<L
 pub(super) async fn unsettled(client: &Client, topic: &str, ranges: &Ranges) -> Vec<Loss> {
     let listed = async {
         let mut losses = Vec::new();
-        for listing in client.queues().await?.iter().filter(|it| it.topic == topic) {
-            let partitions = client.queue(&listing.name).open().await?.describe().await?.partitions;
+        let listings = client.queues().await?;
+        let own: Vec<_> = listings.iter().filter(|it| it.topic == topic).collect();
+        let mut described = client.describe_queues(&own, queues::LOOKUP_TIMEOUT).await;
+        for listing in own {
+            let partitions = match described.remove(&listing.name) {
+                Some(described) => described.partitions,
+                None => client.listed_queue(listing.clone())?.describe().await?.partitions,
+            };
             let records = partitions
                 .iter()
                 .map(|it| count_from(ranges, it.partition, it.first_unsettled_offset).min(queues::unsettled(it)));

@@ -4,7 +4,6 @@ mod behind;
 
 use std::collections::BTreeMap;
 
-use futures_util::{StreamExt as _, stream};
 use tidelog_client::{
     Admin, AdminError, ErrorCode, GroupDescription, IsolationLevel, Offset, OffsetCommit, OffsetRange,
 };
@@ -14,9 +13,6 @@ use super::error::RequestError;
 use super::offsets::Place;
 use super::partitions::{chosen, offsets_at};
 use super::routes::with_marks;
-
-/// How many groups are described at a time. Brokers have no call that describes several.
-const DESCRIBED_AT_ONCE: usize = 32;
 
 /// Offsets by topic and partition.
 pub(crate) type Offsets = BTreeMap<(String, u32), Offset>;
@@ -79,14 +75,9 @@ pub(crate) async fn committed_in(
     admin: &Admin,
     topic: &str,
 ) -> Result<BTreeMap<String, BTreeMap<u32, u64>>, RequestError> {
-    let listed = admin.list_groups().await?.into_iter().filter(|group| group.offset_count > 0);
-    let lookups = listed.map(|group| async move { (committed(admin, &group.group_id).await, group.group_id) });
-    let mut answers = stream::iter(lookups).buffer_unordered(DESCRIBED_AT_ONCE);
-    let mut groups = BTreeMap::<_, BTreeMap<_, _>>::new();
-    while let Some((offsets, group)) = answers.next().await {
-        for ((_, partition), offset) in offsets?.into_iter().filter(|((name, _), _)| name == topic) {
-            groups.entry(group.clone()).or_default().insert(partition, offset.get());
-        }
+    let mut groups = BTreeMap::new();
+    for (group, offsets) in admin.list_group_offsets(topic).await? {
+        groups.insert(group, offsets.into_iter().map(|(partition, offset)| (partition, offset.get())).collect());
     }
     Ok(groups)
 }

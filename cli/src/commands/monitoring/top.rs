@@ -130,7 +130,7 @@ impl Snapshot {
 
     /// Returns the log end offsets of a topic, as far as they are known.
     fn ends_of<'a>(&'a self, topic: &'a str) -> impl Iterator<Item = (&'a (String, u32), u64)> {
-        self.ends.iter().filter(move |((name, _), _)| name == topic).map(|(partition, end)| (partition, *end))
+        self.ends.range((topic.to_owned(), 0)..=(topic.to_owned(), u32::MAX)).map(|(partition, end)| (partition, *end))
     }
 
     /// Returns how many bytes per second were produced to and fetched from a broker; `None` if the broker has restarted

@@ -10,7 +10,7 @@ use crate::console::components::time::span;
 use crate::console::view::{ANSWER_TIMEOUT, Shown, View};
 use crate::views::queues::{Queues, Summary, ready};
 
-/// The maximum number of queues that are listed. It is limited because each queue costs extra requests.
+/// The maximum number of queues that are listed.
 pub(super) const QUEUES_MAX: usize = 200;
 
 /// The columns. Those that fit on a phone show whether a queue needs attention.

@@ -10,7 +10,6 @@ use crate::console::content::{Codec, Part, Side, whole};
 use crate::console::lookups::Lookups;
 use crate::console::view::{Shown, View};
 use crate::records::clock::now_ms;
-use crate::views::queues::Queues;
 
 /// A tick that is this late counts as overdue.
 const OVERDUE_MS: i64 = 5_000;
@@ -19,13 +18,12 @@ const COLUMNS: [Column; 7] =
     [text("Schedule"), text("Queue"), text("Cron"), text("Time zone"), times("Last"), times("Next"), text("State")];
 
 pub(crate) async fn list(view: View<'_>) -> Shown {
-    let queues = Queues::list(view.client).await?;
     let part = view.parameter("name").to_lowercase();
-    let mut listings = queues.sources();
+    let mut listings = view.client.scheduled_queues().await.map_err(QueueError::Call)?;
     // Queues that the search names come first, so that they are checked even if the time runs out.
     listings.sort_by_cached_key(|queue| !view.names.contains(&queue.name, &part));
     let look_up = |index: usize| {
-        let listing = listings[index];
+        let listing = &listings[index];
         let part = &part;
         async move {
             let mut schedules = view.client.listed_queue(listing.clone())?.schedules().await?;

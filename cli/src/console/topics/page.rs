@@ -113,19 +113,25 @@ fn partitions(topic: &TopicDescription, replicas: &Replicas) -> Markup {
 
 /// Lists the groups that read the topic: those with a committed offset for it, or with a member reading it.
 async fn groups_of(admin: &Admin, topic: &TopicDescription) -> Markup {
-    let groups = match admin.list_groups().await {
-        Ok(groups) => groups,
+    let (groups, offsets) = match tokio::try_join!(admin.list_groups(), admin.list_group_offsets(topic.name.as_str())) {
+        Ok(listed) => listed,
         Err(error) => return html! { p.problem { "The groups cannot be listed: " (error) } },
     };
-    let reads = groups.iter().take(GROUPS_MAX).map(|group| async {
+    let (committed, mut others): (Vec<_>, Vec<_>) = groups.iter().partition(|it| offsets.contains_key(&it.group_id));
+    // A member may read the topic without committing.
+    others.retain(|group| group.member_count > 0);
+    let reads = others.iter().take(GROUPS_MAX).map(|group| async move {
         let described = admin.describe_group(&group.group_id).await.ok()?;
         described.partitions.iter().any(|partition| partition.topic_id == topic.id).then(|| groups::row(group))
     });
     let reads: Vec<_> = reads.collect();
     let rows: Vec<Vec<Markup>> = stream::iter(reads).buffered(LOOKUPS_MAX).filter_map(future::ready).collect().await;
+    let rows = committed.iter().take(GROUPS_MAX).map(|group| groups::row(group)).chain(rows);
     html! {
         (table("Groups that read the topic", &groups::COLUMNS, rows, "There are none."))
-        @if groups.len() > GROUPS_MAX { p.hint { "Only the first " (GROUPS_MAX) " groups were checked." } }
+        @if committed.len().max(others.len()) > GROUPS_MAX {
+            p.hint { "Only the first " (GROUPS_MAX) " groups were checked." }
+        }
     }
 }
 

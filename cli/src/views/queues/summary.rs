@@ -4,16 +4,12 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use futures_util::{StreamExt as _, stream};
 use tidelog_client::{CallError, Client, QueueDescription, QueueError, QueueListing, QueuePartition};
 use tidelog_proto::queue::DLQ_SUFFIX;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 use super::config;
 use crate::views::error::UNIMPLEMENTED;
-
-/// The maximum number of queues that are described in parallel.
-const LOOKUPS_MAX: usize = 16;
 
 /// How long a command waits for the counts of all queues, so that an offline partition cannot block the listing.
 pub(crate) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -22,7 +18,7 @@ pub(crate) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(crate) struct Queues<'a> {
     client: &'a Client,
-    /// The name, topic and configs of each queue.
+    /// The name, topic and configs of each queue, ordered by name.
     pub listings: Vec<QueueListing>,
     /// The names of the queues whose owners lack permissions.
     suspended: BTreeSet<String>,
@@ -60,7 +56,7 @@ impl<'a> Queues<'a> {
 
     /// Returns the queue with this name.
     pub(crate) fn get(&self, name: &str) -> Option<&QueueListing> {
-        self.listings.iter().find(|listing| listing.name == name)
+        self.listings.get(self.listings.binary_search_by_key(&name, |listing| listing.name.as_str()).ok()?)
     }
 
     /// Returns all queues except dead-letter queues.
@@ -74,9 +70,15 @@ impl<'a> Queues<'a> {
 
     /// Looks up the record counts of `queues`. A count that does not arrive within `timeout` is left unknown.
     pub(crate) async fn summaries(&self, queues: &[&QueueListing], timeout: Duration) -> Vec<Summary> {
-        let deadline = Instant::now() + timeout;
-        let lookups: Vec<_> = queues.iter().map(|queue| self.summary(queue, deadline)).collect();
-        let mut summaries: Vec<Summary> = stream::iter(lookups).buffer_unordered(LOOKUPS_MAX).collect().await;
+        let of_letters = queues.iter().filter_map(|queue| self.dead_letter_queue(queue));
+        let all: Vec<_> = queues.iter().copied().chain(of_letters).collect();
+        let described = self.client.describe_queues(&all, timeout).await;
+        let mut summaries = Vec::new();
+        for queue in queues {
+            let letters = self.dead_letter_queue(queue).and_then(|letters| described.get(&letters.name));
+            let dead_letters = letters.map(|letters| letters.partitions.iter().map(unsettled).sum());
+            summaries.push(self.summary_of(queue, described.get(&queue.name).cloned(), dead_letters));
+        }
         summaries.sort_by(|one, other| one.listing.name.cmp(&other.listing.name));
         summaries
     }
@@ -123,9 +125,8 @@ impl<'a> Queues<'a> {
 
     /// Describes all partitions of a queue, or none: a sum over some of them would pass for the total.
     async fn describe(&self, queue: &QueueListing, deadline: Instant) -> Option<QueueDescription> {
-        let queue = self.client.listed_queue(queue.clone()).ok()?;
-        let described = timeout_at(deadline, queue.describe()).await.ok()?.ok()?;
-        queue.missing_partitions(&described).ok()?.is_empty().then_some(described)
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        self.client.describe_queues(&[queue], timeout).await.remove(&queue.name)
     }
 }
 

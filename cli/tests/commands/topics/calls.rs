@@ -39,10 +39,8 @@ fn relay(listener: &TcpListener, target: &str, calls: &Arc<AtomicUsize>) {
     }
 }
 
-/// Regression: commands made up to five calls for each partition.
-#[test]
-fn commands_make_fewer_calls_than_a_topic_has_partitions() {
-    const PARTITIONS: usize = 66;
+/// Starts a broker, and returns it with a shell whose calls are counted.
+fn counting() -> (Broker, Shell, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let public = listener.local_addr().unwrap().to_string();
     let [hidden] = free_addresses();
@@ -50,8 +48,45 @@ fn commands_make_fewer_calls_than_a_topic_has_partitions() {
     let calls = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&calls);
     thread::spawn(move || relay(&listener, &hidden, &counted));
-    let broker = Broker::with(&configs);
-    let shell = Shell::at(&public);
+    (Broker::with(&configs), Shell::at(&public), calls)
+}
+
+#[test]
+fn commands_make_fewer_calls_than_there_are_groups_or_queues() {
+    const COUNT: usize = 30;
+    let (broker, shell, calls) = counting();
+    shell.done("topic create t");
+    shell.done("topic create jobs");
+    shell.produce("t", "x\n");
+    let mut file = String::new();
+    for number in 0..COUNT {
+        shell.done(&format!("group seek g{number} --topics t --to start"));
+        file += &format!("[queues.q{number}]\ntopic = 'jobs'\ndead_letter_topic = 'none'\n");
+    }
+    shell.done(&format!("apply {}", broker.file("queues.toml", file)));
+    shell.produce("jobs", "x\n");
+    poll("the queues have started", || {
+        (shell.run("queue list").stdout.matches("active").count() == COUNT).then_some(())
+    });
+    for (line, word, count) in [
+        ("queue list", "active", COUNT),
+        ("export", "[queues.", COUNT),
+        ("topic delete-records t/0 --before end --dry-run", "1 unread record", COUNT),
+        ("topic delete-records jobs/0 --before end --dry-run", "of its backlog", COUNT),
+        (&format!("backup t {}", broker.path("saved")), "1 record", 1),
+    ] {
+        calls.store(0, Ordering::Relaxed);
+        let output = shell.done(line);
+        assert_eq!(output.matches(word).count(), count, "{output}");
+        assert!(calls.load(Ordering::Relaxed) < COUNT, "{line}: {calls:?} calls");
+    }
+}
+
+/// Regression: commands made up to five calls for each partition.
+#[test]
+fn commands_make_fewer_calls_than_a_topic_has_partitions() {
+    const PARTITIONS: usize = 66;
+    let (broker, shell, calls) = counting();
     shell.done(&format!("topic create t -p {PARTITIONS}"));
     shell.produce("t --partitioner round-robin", "x\n".repeat(PARTITIONS));
     shell.done("consume t -g warm-up -o start -n 1");
@@ -92,4 +127,17 @@ fn a_tail_follows_added_partitions_and_says_that_its_topic_is_gone() {
     });
     poll("the records and the note", || steps.is_finished().then_some(()));
     steps.join().unwrap();
+}
+
+#[test]
+#[ignore = "slow; `just slow` runs it"]
+fn a_list_of_queues_is_complete_across_pages() {
+    // With their filters, they need more than the 4 MiB of a page.
+    const COUNT: usize = 950;
+    let broker = Broker::start();
+    broker.done("topic create t");
+    let queue = format!("topic = 't'\ndead_letter_topic = 'none'\nconfigs.filter = 'key == \"{}\"'", "k".repeat(4000));
+    let tables: Vec<_> = (0..COUNT).map(|number| format!("[queues.q{number:0>200}]\n{queue}\n")).collect();
+    broker.done(&format!("apply {}", broker.file("queues.toml", tables.concat())));
+    assert_eq!(broker.run("queue list --output json").objects_of("queue").len(), COUNT);
 }
