@@ -45,6 +45,7 @@ mod view;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -55,7 +56,7 @@ use tidelog_server::config::BrokerConfig;
 use tidelog_server::transport::http::{Form as SentForm, Page, PageRequest, Pages, StatusCode, Visitor};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use self::clients::Clients;
 use self::components::form::Refusal;
@@ -77,6 +78,9 @@ const LONG_SEARCHES_MAX: usize = 2;
 
 /// The pages that count as long searches: they read whole topics, or make a call for each group or queue.
 const LONG_PAGES: [&str; 4] = ["amqp", "connections", "routes", "schedules"];
+
+/// How long such a page waits for its turn.
+const LONG_PAGE_WAIT: Duration = Duration::from_secs(10);
 
 /// Static files: path, content type and text.
 const FILES: [(&str, &str, &str); 3] = [
@@ -179,8 +183,10 @@ impl Shared {
         };
         let (mut path, parameters) = (path_parts(&request.path), parameters(&request.query));
         let is_long = records::is_long(&path, &parameters) || queues::is_long(&path, &parameters);
+        let is_long_page = LONG_PAGES.iter().any(|page| path == [*page]);
+        let wait = if is_long_page { LONG_PAGE_WAIT } else { Duration::ZERO };
         let long_place =
-            (is_long || LONG_PAGES.iter().any(|page| path == [*page])).then(|| self.long_places.try_acquire());
+            if is_long || is_long_page { Some(timeout(wait, self.long_places.acquire()).await) } else { None };
         if matches!(long_place, Some(Err(_))) {
             let text = "too many long searches and downloads are running; try again when one has ended\n";
             return page(StatusCode::SERVICE_UNAVAILABLE, "text/plain", text);

@@ -90,3 +90,14 @@ fn rooms_and_streams_of_web_pages_are_listed() {
     }
     assert!(!cells(&broker, "/connections?name=other").contains("lobby"));
 }
+
+#[test]
+fn pages_that_are_opened_together_wait_for_their_turn() {
+    let broker = Broker::start();
+    std::thread::scope(|scope| {
+        for path in ["/routes", "/schedules", "/amqp", "/connections"].repeat(2) {
+            let address = &broker.http_address;
+            scope.spawn(move || assert_eq!(crate::http::get(address, path, "localhost").0, 200));
+        }
+    });
+}
