@@ -173,7 +173,7 @@ pub(crate) async fn resolve_readable(
     let mut logs = Log::look_up(&admin, topic, partitions, isolation, range.from).await?;
     let mut backwards = Backwards::new(topic, &logs, 1);
     let mut record_ends = BTreeMap::new();
-    while let Some(builder) = backwards.next_round(client.consumer()) {
+    while let Some(builder) = backwards.next_round(client.consumer(), usize::MAX) {
         let mut reader = builder.build().await?;
         while let Some(batch) = reader.next_batch().await.transpose()? {
             backwards.found(batch.partition().get());
@@ -287,8 +287,6 @@ impl Log {
 pub(crate) struct Backwards {
     topic: String,
     partitions: BTreeMap<u32, Search>,
-    /// How many offsets of each partition the next round reads.
-    round_offsets: u64,
     left_out: LeftOut,
 }
 
@@ -296,6 +294,8 @@ pub(crate) struct Backwards {
 struct Search {
     unread: Range<u64>,
     missing_records: u64,
+    /// How many offsets the next round reads.
+    round_offsets: u64,
 }
 
 impl Backwards {
@@ -315,21 +315,25 @@ impl Backwards {
         let mut partitions = BTreeMap::new();
         for log in logs {
             log.note_held_back(topic, &mut left_out);
-            partitions
-                .insert(log.partition, Search { unread: log.start.get()..log.latest.get(), missing_records: count });
+            let unread = log.start.get()..log.latest.get();
+            partitions.insert(log.partition, Search { unread, missing_records: count, round_offsets: count });
         }
-        Self { topic: topic.to_owned(), partitions, round_offsets: count, left_out }
+        Self { topic: topic.to_owned(), partitions, left_out }
     }
 
     /// Assigns the offsets of the next round; `None` if the search is over.
-    pub(crate) fn next_round(&mut self, mut builder: ConsumerBuilder) -> Option<ConsumerBuilder> {
+    pub(crate) fn next_round(
+        &mut self,
+        mut builder: ConsumerBuilder,
+        partitions_max: usize,
+    ) -> Option<ConsumerBuilder> {
         self.partitions.retain(|_, search| search.missing_records > 0 && !search.unread.is_empty());
-        for (partition, Search { unread, .. }) in &mut self.partitions {
+        for (partition, Search { unread, round_offsets, .. }) in self.partitions.iter_mut().take(partitions_max) {
             let end = Offset::new(unread.end);
-            unread.end = unread.end.saturating_sub(self.round_offsets).max(unread.start);
+            unread.end = unread.end.saturating_sub(*round_offsets).max(unread.start);
             builder = builder.assign_until(&self.topic, *partition, Position::Offset(Offset::new(unread.end)), end);
+            *round_offsets = round_offsets.saturating_mul(4);
         }
-        self.round_offsets = self.round_offsets.saturating_mul(4);
         // Retention may delete old records meanwhile.
         (!self.partitions.is_empty()).then(|| builder.out_of_range(OutOfRange::Earliest))
     }

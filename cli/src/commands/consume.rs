@@ -167,7 +167,10 @@ impl Consume {
         });
         // Even after a failure, flush the records read so far and leave the consumer group.
         let flushed = copying.output.flush().map_err(CommandError::from);
-        copying.selector.report();
+        match &self.group {
+            Some(group) => copying.selector.report_committed(group),
+            None => copying.selector.report(),
+        }
         // All records are read, so closing matters only for the commit of a group.
         let committed = match (consumer.close().await, &self.group) {
             (Err(error), Some(group)) => Err(CommandError::NotCommitted { group: group.clone(), error }),
@@ -212,16 +215,7 @@ impl Consume {
             let partitions = chosen(&admin.describe_topic(topic).await?, &numbers(&self.partitions))?;
             let mut backwards =
                 Backwards::start(&admin, topic, &partitions, u64::from(count), self.isolation()).await?;
-            // One round may not be enough, because offsets can have gaps and the filter can reject records.
-            while let Some(builder) = backwards.next_round(self.builder(client, selector)) {
-                let mut consumer = builder.build().await?;
-                while let Some(mut record) = consumer.next().await.transpose()? {
-                    if selector.select(&mut record).await.map_err(RunError::from)? {
-                        backwards.found(record.partition.get());
-                        last.add(record);
-                    }
-                }
-            }
+            last.search(&mut backwards, || self.builder(client, selector), selector).await?;
             backwards.left_out().tell(false);
         }
         last.write(output)?;

@@ -132,7 +132,7 @@ impl Route {
             }
         };
         instance.delete_own_id().await;
-        instance.selector.report();
+        instance.selector.report_committed(&self.name);
         ended.map_err(|failure| failure.error)?;
         options.print_line(
             format_args!("{} routed into topic {}", Counted(records, "record", "records"), self.into),

@@ -7,6 +7,11 @@ use crate::views::text::Counted;
 /// A queue command could not do its work, although the brokers answered.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum QueueCommandError {
+    #[error(
+        "nothing was changed: the filter selects {record} only because its value is not JSON; to leave such records \
+         out, require the field, as in 'value.kind && value.kind != 1'"
+    )]
+    Unreadable { record: String },
     #[error("queue {queue} has no dead letter {record}; to list them, run: tidelog queue dlq {queue}")]
     NoDeadLetter { queue: String, record: String },
     #[error("dead letters of different records have the ID {record}; name one by its position: {positions}")]

@@ -44,6 +44,11 @@ pub(crate) enum RouteError {
     )]
     OtherTarget { name: String, topic: String, topic_id: String },
     #[error(
+        "route {name} has filtered decoded values, but has no schemas now; set TIDELOG_REGISTRY, or add --registry or \
+         --schema; to continue without them, add --on-unreadable fail or skip"
+    )]
+    NoSchemas { name: String },
+    #[error(
         "group {name} has offsets, but topic {topic} has no copies from it, so it may be the group of an application; \
          choose another name, or resume at these offsets by adding --adopt-offsets once"
     )]

@@ -27,7 +27,8 @@ pub(crate) struct Decoding {
     decode_key: bool,
     #[command(flatten)]
     source: SchemaSource,
-    /// Protobuf message of the values that name none [default: the only one of the file].
+    /// Protobuf message of all values. Write NAME@2 if it has the index 2 in the writer's schema, but not in this file
+    /// [default: the one at each value's index, or the only one of the file].
     #[arg(long, value_name = "NAME", requires = "schema", conflicts_with = "registry", help_heading = HEADING)]
     message: Option<String>,
     /// What precedes each value [default: detected].

@@ -1,7 +1,6 @@
 //! Encodes the keys and values of input records by their schemas.
 
 use bytes::Bytes;
-use serde_json::Value;
 
 use crate::schemas::{EncodeError, Encoder};
 
@@ -20,15 +19,14 @@ pub(crate) struct NotEncoded {
 }
 
 impl Encoders {
-    /// Encodes a key as JSON, or else as a text: `--key` and `--key-field` give texts without quotes.
     pub(crate) fn key(&self, key: Bytes) -> Result<Bytes, NotEncoded> {
         let Some(encoder) = &self.key else { return Ok(key) };
-        let as_text = || encoder.encode(Value::from(str::from_utf8(&key).ok()?).to_string().as_bytes()).ok();
-        encoder.encode(&key).or_else(|error| as_text().ok_or(NotEncoded { part: "key", error })).map(Bytes::from)
+        encoder.encode_key(&key).map(Bytes::from).map_err(|error| NotEncoded { part: "key", error })
     }
 
-    pub(crate) fn value(&self, value: Bytes) -> Result<Bytes, NotEncoded> {
+    pub(crate) fn value(&self, value: Bytes, is_row: bool) -> Result<Bytes, NotEncoded> {
         let Some(encoder) = &self.value else { return Ok(value) };
-        encoder.encode(&value).map(Bytes::from).map_err(|error| NotEncoded { part: "value", error })
+        let encoded = if is_row { encoder.encode_row(&value) } else { encoder.encode(&value) };
+        encoded.map(Bytes::from).map_err(|error| NotEncoded { part: "value", error })
     }
 }

@@ -4,14 +4,13 @@ use std::cell::Cell;
 use std::fmt;
 use std::io::{self, Write as _};
 
-use bytes::Bytes;
 use clap::ValueEnum;
 use tidelog_client::{ConsumedRecord, Filter, RecordView};
 use tidelog_proto::text::Counted;
 use tidelog_proto::value::schema_id;
 
 use super::text::Quoted;
-use crate::schemas::{DecodeError, Decoded, Decoder, RegistryError, ValueFault};
+use crate::schemas::{DecodeError, Decoder, RegistryError, ValueFault};
 
 /// The first unreadable records are all named. After them, the 10th, the 100th and so on are.
 const NAMED_FIRST: u64 = 3;
@@ -99,20 +98,32 @@ impl Selector {
             warn(format_args!("{unreadable} ({count} such records so far)"));
         }
         Ok(match self.on_unreadable {
+            Some(OnUnreadable::Keep) if matches!(unreadable.part, Part::Key) => self.may_match(record).await?,
             Some(action) => action == OnUnreadable::Keep,
-            None => self.filter.as_ref().is_none_or(|filter| filter.matches_view(&view(record))),
+            None => self.filter.as_ref().is_none_or(|filter| filter.matches_view(&stored_view(record))),
         })
+    }
+
+    /// Applies the filter to a record with the stored bytes of its key. An unreadable value may match.
+    async fn may_match(&self, record: &ConsumedRecord) -> Result<bool, SelectError> {
+        let filtering = Self { converts_keys: false, converts_values: false, ..self.clone() };
+        match filtering.try_select(&mut record.clone()).await {
+            Err(SelectError::Unreadable(_)) => Ok(true),
+            verdict => verdict,
+        }
     }
 
     /// Like [`Selector::select`], but fails for every unreadable record, which stays unchanged.
     pub(crate) async fn try_select(&self, record: &mut ConsumedRecord) -> Result<bool, SelectError> {
         let Some(decoder) = &self.decoder else {
-            let verdict = self.filter.as_ref().map_or(Some(true), |filter| filter.try_matches(&view(record)));
+            let verdict = self.filter.as_ref().map_or(Some(true), |filter| filter.try_matches(&stored_view(record)));
             return verdict.ok_or_else(|| self.error(record, Part::Value, ValueFault::NotJson.into()));
         };
         let mut decoded = record.clone();
-        if self.converts_keys {
-            decode(decoder, &mut decoded.key).await.map_err(|error| self.error(record, Part::Key, error))?;
+        if self.converts_keys
+            && let Some(key) = &mut decoded.key
+        {
+            *key = decoder.decode(key).await.map_err(|error| self.error(record, Part::Key, error))?.json.into();
         }
         let key = decoded.key.clone();
         // A filter sees a key whose schema is a string without the quotes of JSON, as in the console.
@@ -121,11 +132,19 @@ impl Selector {
         {
             decoded.key = Some(text.into());
         }
-        let verdict = self.filter.as_ref().map_or(Some(true), |filter| filter.matches_without_value(&view(&decoded)));
-        if verdict.is_none_or(|is_selected| is_selected && self.converts_values) {
-            decode(decoder, &mut decoded.value).await.map_err(|error| self.error(record, Part::Value, error))?;
+        let verdict =
+            self.filter.as_ref().map_or(Some(true), |filter| filter.matches_without_value(&stored_view(&decoded)));
+        let mut text = None;
+        if verdict.is_none_or(|is_selected| is_selected && self.converts_values)
+            && let Some(value) = &mut decoded.value
+        {
+            let read = decoder.decode(value).await.map_err(|error| self.error(record, Part::Value, error))?;
+            text = read.text();
+            *value = read.json.into();
         }
-        let is_selected = verdict.unwrap_or_else(|| self.filter.iter().all(|it| it.matches_view(&view(&decoded))));
+        let value = text.as_ref().map(String::as_bytes).or(decoded.value.as_deref());
+        let view = RecordView { value, ..stored_view(&decoded) };
+        let is_selected = verdict.unwrap_or_else(|| self.filter.iter().all(|it| it.matches_view(&view)));
         record.key = key;
         if self.converts_values {
             record.value = decoded.value;
@@ -144,12 +163,31 @@ impl Selector {
     pub(crate) fn report(&self) {
         let outcome = match self.on_unreadable {
             _ if self.unreadable_count.get() == 0 => return,
+            Some(OnUnreadable::Keep) if self.converts_keys && self.filter.is_some() => {
+                "passed on unchanged, or rejected by the filter"
+            }
             Some(OnUnreadable::Keep) => "passed on unchanged",
             Some(_) => "left out",
             None => "filtered as if the fields were missing; to stop at such a record, add --on-unreadable fail",
         };
         let records = Counted(self.unreadable_count.get(), "unreadable record was", "unreadable records were");
         warn(format_args!("{records} {outcome}"));
+    }
+
+    /// Checks whether the filter passes over Avro and Protobuf values, although the user has not chosen that.
+    pub(crate) fn lacks_schemas(&self) -> bool {
+        self.decoder.is_none() && self.on_unreadable.is_none() && self.filter.as_ref().is_some_and(Filter::reads_value)
+    }
+
+    /// Like [`Selector::report`], for a reader whose group does not get the records again.
+    pub(crate) fn report_committed(&self, group: &str) {
+        self.report();
+        if self.lacks_schemas() && self.unreadable_count.get() > 0 {
+            warn(format_args!(
+                "group {group} has passed these records; to read them with a schema, first move it back with: tidelog \
+                 group seek {group} --to OFFSET"
+            ));
+        }
     }
 
     fn error(&self, record: &ConsumedRecord, part: Part, error: DecodeError) -> SelectError {
@@ -184,16 +222,8 @@ impl fmt::Display for Unreadable {
     }
 }
 
-/// Replaces a key or value with its JSON. Null stays null.
-async fn decode(decoder: &Decoder, part: &mut Option<Bytes>) -> Result<(), DecodeError> {
-    if let Some(bytes) = part {
-        let Decoded { json, .. } = decoder.decode(bytes).await?;
-        *bytes = json.into();
-    }
-    Ok(())
-}
-
-fn view(record: &ConsumedRecord) -> RecordView<'_> {
+/// Returns a record as brokers filter it.
+pub(crate) fn stored_view(record: &ConsumedRecord) -> RecordView<'_> {
     RecordView {
         offset: record.offset,
         timestamp: record.timestamp_ms,

@@ -1,5 +1,6 @@
 //! Avro. The library reads and writes the bytes; the conversions to and from JSON are here.
 
+mod depth;
 mod from_json;
 mod linker;
 mod to_json;
@@ -18,6 +19,7 @@ use apache_avro::{AvroResult, Schema};
 use serde_json::value::RawValue;
 use tidelog_proto::text::Counted;
 
+use self::depth::{LEVELS_MAX, Stack};
 use self::linker::{Load, invalid, link};
 use super::error::{EncodeError, SchemaFault, ValueFault};
 use super::limits::{VALUE_BYTES_MAX, VALUE_DEPTH_MAX};
@@ -25,13 +27,13 @@ use super::limits::{VALUE_BYTES_MAX, VALUE_DEPTH_MAX};
 /// The most digits of a decimal, which is PostgreSQL's limit too. Converting one takes quadratic time.
 const DIGITS_MAX: usize = 1000;
 
-/// The nesting up to which values are decoded. Without optimisation, the library takes 33 KB of stack for each level,
-/// and a thread has 2 MiB.
-const DECODED_DEPTH_MAX: usize = if cfg!(debug_assertions) { 40 } else { VALUE_DEPTH_MAX };
+/// The member that names the type of a record in a union of several records.
+const TYPE: &str = "@type";
 
 #[derive(Debug)]
 pub(super) struct AvroSchema {
     schema: Schema,
+    stack: Stack,
 }
 
 impl AvroSchema {
@@ -39,10 +41,19 @@ impl AvroSchema {
         configure_library();
         let schema = Schema::parse(link(text, load)?).map_err(invalid)?;
         ResolvedSchema::new(&schema).map_err(invalid)?;
-        Ok(Self { schema })
+        Ok(Self { stack: Stack::of(&schema), schema })
     }
 
-    pub(super) fn decode(&self, mut bytes: &[u8]) -> Result<String, ValueFault> {
+    pub(super) fn decode(&self, bytes: &[u8]) -> Result<String, ValueFault> {
+        self.stack.run(|| self.read(bytes))
+    }
+
+    /// With `is_row`, the members of the JSON are cells of CSV.
+    pub(super) fn encode(&self, json: &RawValue, is_row: bool, to: &mut Vec<u8>) -> Result<(), EncodeError> {
+        self.stack.run(|| self.write(json, is_row, to))
+    }
+
+    fn read(&self, mut bytes: &[u8]) -> Result<String, ValueFault> {
         let resolved = ResolvedSchema::new(&self.schema).map_err(fault)?;
         let reader = GenericDatumReader::builder(&self.schema).resolved_writer_schemata(resolved.clone()).build();
         let value = reader.and_then(|reader| reader.read_value(&mut bytes)).map_err(fault)?;
@@ -53,9 +64,9 @@ impl AvroSchema {
         to_json::convert(value, &self.schema, resolved.get_names())
     }
 
-    pub(super) fn encode(&self, json: &RawValue, to: &mut Vec<u8>) -> Result<(), EncodeError> {
+    fn write(&self, json: &RawValue, is_row: bool, to: &mut Vec<u8>) -> Result<(), EncodeError> {
         let resolved = ResolvedSchema::new(&self.schema).map_err(EncodeError::mismatch)?;
-        let value = from_json::convert(json, &self.schema, resolved.get_names())?;
+        let value = from_json::convert(json, is_row, &self.schema, resolved.get_names())?;
         // The conversion has checked the value.
         let writer = GenericDatumWriter::builder(&self.schema).resolved_schemata(resolved).validate(false).build();
         writer.and_then(|writer| writer.write_value_ref(to, &value)).map(drop).map_err(EncodeError::mismatch)
@@ -76,14 +87,14 @@ fn configure_library() {
     static CONFIGURED: Once = Once::new();
     CONFIGURED.call_once(|| {
         max_allocation_bytes(VALUE_BYTES_MAX);
-        max_decode_recursion_depth(DECODED_DEPTH_MAX);
+        max_decode_recursion_depth(LEVELS_MAX);
         drop(set_record_field_name_validator(Box::new(AnyFieldName)));
     });
 }
 
 fn fault(error: apache_avro::Error) -> ValueFault {
     match error.details() {
-        Details::DecodeRecursionLimit { .. } => ValueFault::TooDeep { depth_max: DECODED_DEPTH_MAX },
+        Details::DecodeRecursionLimit { .. } => ValueFault::TooDeep { depth_max: VALUE_DEPTH_MAX },
         Details::MemoryAllocation { .. } => ValueFault::TooLarge,
         details if details.source().is_some_and(<dyn std::error::Error>::is::<io::Error>) => {
             ValueFault::mismatch("it ends too early")

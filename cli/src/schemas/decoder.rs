@@ -7,14 +7,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use clap::ValueEnum;
-use prost_reflect::MessageDescriptor;
 use serde::de::IgnoredAny;
 use tidelog_proto::value::{schema_id, unframed};
 use tokio::time::Instant;
 
 use super::error::{DecodeError, SchemaError, ValueFault};
 use super::file;
-use super::protobuf;
+use super::protobuf::{self, Chosen};
 use super::registry::Registry;
 use super::schema::Schema;
 
@@ -62,7 +61,7 @@ pub(crate) enum Format {
 #[derive(Debug)]
 enum Source {
     Registry { registry: Registry, cache: Mutex<BTreeMap<u32, Cached>> },
-    File { schema: Schema, message: Option<MessageDescriptor> },
+    File { schema: Schema, message: Option<Chosen> },
 }
 
 #[derive(Debug)]
@@ -118,6 +117,13 @@ impl Decoder {
     }
 }
 
+impl Decoded {
+    /// Returns the text of a value whose schema is a string, which filters see without the quotes of JSON.
+    pub(crate) fn text(&self) -> Option<String> {
+        (self.format != Format::Json && self.json.starts_with('"')).then(|| serde_json::from_str(&self.json).ok())?
+    }
+}
+
 impl fmt::Display for Format {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -131,7 +137,7 @@ impl fmt::Display for Format {
 /// Decodes a value, which has a frame if `schema_id` is set.
 fn decode(
     schema: &Schema,
-    message: Option<&MessageDescriptor>,
+    message: Option<&Chosen>,
     value: &[u8],
     schema_id: Option<u32>,
 ) -> Result<Decoded, ValueFault> {
@@ -139,13 +145,13 @@ fn decode(
     match schema {
         Schema::Avro(schema) => Ok(Decoded { json: schema.decode(bytes)?, format: Format::Avro, schema_id }),
         Schema::Protobuf(schema) => {
-            let indexes = schema_id.map(|_| protobuf::read_indexes(&mut bytes)).transpose()?;
+            let has_indexes = schema_id.is_some() && schema.has_indexes(bytes, message);
+            let indexes = has_indexes.then(|| protobuf::read_indexes(&mut bytes)).transpose()?;
             let message = match (message, indexes) {
-                // A topic can hold several messages. A frame cannot name one of another file.
-                (Some(message), indexes) => indexes
-                    .and_then(|indexes| schema.at(&indexes).ok())
-                    .filter(|framed| framed.parent_file() == message.parent_file())
-                    .unwrap_or_else(|| message.clone()),
+                (Some(chosen), indexes) => {
+                    indexes.iter().try_for_each(|framed| chosen.check(framed))?;
+                    chosen.message.clone()
+                }
                 (None, Some(indexes)) => schema.at(&indexes)?,
                 (None, None) => schema.only()?,
             };

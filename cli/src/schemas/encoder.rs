@@ -8,10 +8,11 @@ use serde_json::value::RawValue;
 
 use super::avro::AvroSchema;
 use super::error::{EncodeError, SchemaError, SchemaFault};
+use super::file;
 use super::limits::VALUE_BYTES_MAX;
+use super::protobuf::{self, Chosen};
 use super::registry::Registry;
 use super::schema::Schema;
-use super::{file, protobuf};
 
 /// Encodes the JSON that a decoder writes. For Protobuf, it takes the first message unless one is named.
 #[derive(Clone, Debug)]
@@ -41,15 +42,30 @@ impl Encoder {
         message: Option<&str>,
     ) -> Result<Self, SchemaError> {
         let found = registry.latest(subject).await?;
-        Self::new(found.schema, message, Some(found.id)).map_err(|fault| fault.of(format_args!("subject {subject}")))
+        Self::registered(found.schema, message, found.id).map_err(|fault| fault.of(format_args!("subject {subject}")))
     }
 
     pub(crate) async fn from_id(registry: &Registry, id: u32, message: Option<&str>) -> Result<Self, SchemaError> {
         let found = registry.by_id(id).await?;
-        Self::new(found.schema, message, Some(id)).map_err(|fault| fault.of(format_args!("schema {id}")))
+        Self::registered(found.schema, message, id).map_err(|fault| fault.of(format_args!("schema {id}")))
     }
 
     pub(crate) fn encode(&self, json: &[u8]) -> Result<Vec<u8>, EncodeError> {
+        self.write(json, false)
+    }
+
+    /// Encodes a key as JSON, or else as a text, because users write such keys without quotes.
+    pub(crate) fn encode_key(&self, key: &[u8]) -> Result<Vec<u8>, EncodeError> {
+        let as_text = || self.encode(&serde_json::to_vec(str::from_utf8(key).ok()?).ok()?).ok();
+        self.encode(key).or_else(|error| as_text().ok_or(error))
+    }
+
+    /// Encodes the object for a row of CSV, in which an empty cell has no value.
+    pub(crate) fn encode_row(&self, json: &[u8]) -> Result<Vec<u8>, EncodeError> {
+        self.write(json, true)
+    }
+
+    fn write(&self, json: &[u8], is_row: bool) -> Result<Vec<u8>, EncodeError> {
         if json.len() > VALUE_BYTES_MAX {
             return Err(EncodeError::TooLarge);
         }
@@ -57,7 +73,8 @@ impl Encoder {
         let json: &RawValue = serde_json::from_slice(json).map_err(EncodeError::NotJson)?;
         let mut bytes = self.frame.clone();
         match &self.target {
-            Target::Avro(schema) => schema.encode(json, &mut bytes)?,
+            Target::Avro(schema) => schema.encode(json, is_row, &mut bytes)?,
+            Target::Protobuf(message) if is_row => protobuf::encode_row(message, json, &mut bytes)?,
             Target::Protobuf(message) => protobuf::encode(message, json, &mut bytes)?,
         }
         Ok(bytes)
@@ -66,6 +83,14 @@ impl Encoder {
     /// Checks whether this encoder writes the schema ID and the message of a stored value.
     pub(crate) fn writes_frame_of(&self, stored: &[u8], schema_id: Option<u32>) -> bool {
         self.frame.is_empty() == schema_id.is_none() && stored.starts_with(&self.frame)
+    }
+
+    /// Encodes by the schema of a registry, in which readers look the index of the message up.
+    fn registered(schema: Schema, message: Option<&str>, id: u32) -> Result<Self, SchemaFault> {
+        if message.is_some_and(|name| name.contains('@')) {
+            return Err(SchemaFault::MessageIndex);
+        }
+        Self::new(schema, message, Some(id))
     }
 
     fn new(schema: Schema, message: Option<&str>, schema_id: Option<u32>) -> Result<Self, SchemaFault> {
@@ -78,11 +103,12 @@ impl Encoder {
         let target = match schema {
             Schema::Avro(schema) => Target::Avro(schema.into()),
             Schema::Protobuf(schema) => {
-                let message = message.or_else(|| schema.at(&[0]).ok()).ok_or(SchemaFault::NoMessage)?;
+                let first = || Some(Chosen { message: schema.at(&[0]).ok()?, indexes: None });
+                let chosen = message.or_else(first).ok_or(SchemaFault::NoMessage)?;
                 if schema_id.is_some() {
-                    schema.write_indexes(&message, &mut frame)?;
+                    schema.write_indexes(&chosen, &mut frame)?;
                 }
-                Target::Protobuf(message)
+                Target::Protobuf(chosen.message)
             }
             Schema::Json => return Err(SchemaFault::OtherType { name: "JSON".to_owned() }),
         };

@@ -57,6 +57,8 @@ pub(crate) enum SchemaFault {
     Reference { name: String, fault: Box<Self> },
     #[error("the schema has no message {name:?}; it has {known}")]
     UnknownMessage { name: String, known: String },
+    #[error("only the message of a schema file can have an index, as in Order@2 or Order.Line@2.0")]
+    MessageIndex,
     #[error("the schema has no message")]
     NoMessage,
     #[error("only a Protobuf schema has messages to choose from")]
@@ -96,6 +98,16 @@ pub(crate) enum ValueFault {
     AmbiguousFrame,
     #[error("it does not name its message, and the schema has several: {known}")]
     AmbiguousMessage { known: String },
+    #[error(
+        "it holds message {framed} of its writer's schema, but {name} is message {own}; if the writer's message {framed} \
+         is {name}, name it {name}@{framed}"
+    )]
+    OtherMessage { name: String, own: String, framed: String },
+    #[error(
+        "it holds {first} or {second}, because serializers count the messages after a map differently; use a schema \
+         file, and name the message as NAME@{framed}"
+    )]
+    AmbiguousIndex { first: String, second: String, framed: String },
     #[error("{cause}")]
     NoSchema { cause: String },
     #[error("it does not fit its schema: {cause}")]
@@ -114,7 +126,7 @@ pub(crate) enum EncodeError {
     /// `path` leads to the field, and is empty for the whole value.
     #[error("{}: {cause}", place(.path))]
     Mismatch { path: Vec<String>, cause: String },
-    #[error("an object fits both {first} and {second}; name its type, as in {{\"{first}\": {{...}}}}")]
+    #[error("an object fits both {first} and {second}; name its type, as in {{\"@type\": \"{first}\", ...}}")]
     Ambiguous { first: String, second: String },
     #[error("it is nested more than {VALUE_DEPTH_MAX} levels deep")]
     TooDeep,

@@ -18,5 +18,5 @@ pub(super) const NAME_BYTES_MAX: usize = 512;
 /// The size of a value as JSON.
 pub(super) const VALUE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// The nesting of a value.
+/// The nesting of the objects and arrays in a value.
 pub(super) const VALUE_DEPTH_MAX: usize = 100;

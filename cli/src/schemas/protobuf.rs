@@ -6,9 +6,10 @@ mod to_json;
 
 use prost_reflect::prost::Message as _;
 use prost_reflect::prost::encoding::{decode_varint, encode_varint};
-use prost_reflect::prost_types::FileDescriptorProto;
-use prost_reflect::{Cardinality, DynamicMessage, FileDescriptor, MessageDescriptor, ReflectMessage as _, Value};
-use serde_json::value::RawValue;
+use prost_reflect::prost_types::{DescriptorProto, FileDescriptorProto, MessageOptions};
+use prost_reflect::{Cardinality, DynamicMessage, FileDescriptor, Kind, MessageDescriptor, ReflectMessage as _, Value};
+use serde_json::Map;
+use serde_json::value::{RawValue, to_raw_value};
 
 pub(super) use self::linker::parse;
 use self::linker::{Linker, Load};
@@ -22,11 +23,38 @@ const LISTED_MAX: usize = 10;
 #[derive(Debug)]
 pub(super) struct ProtobufSchema {
     file: FileDescriptor,
+    /// Whether the schema is a text with `map<>`. Some serializers count its hidden message in an index, others do not.
+    has_hidden_messages: bool,
+}
+
+/// A message that the user has named.
+#[derive(Debug)]
+pub(super) struct Chosen {
+    pub(super) message: MessageDescriptor,
+    /// Its place in the writer's schema, if the user has given it. A file may have other messages, or another order.
+    pub(super) indexes: Option<Vec<usize>>,
+}
+
+impl Chosen {
+    /// Checks that a frame names this message. If it does not, either the value or the order of the file is another,
+    /// and only the user knows which.
+    pub(super) fn check(&self, framed: &[usize]) -> Result<(), ValueFault> {
+        let own = self.indexes.clone().unwrap_or_else(|| indexes_of(&self.message));
+        if own == framed {
+            return Ok(());
+        }
+        Err(ValueFault::OtherMessage {
+            name: self.message.full_name().to_owned(),
+            own: dotted(&own),
+            framed: dotted(framed),
+        })
+    }
 }
 
 impl ProtobufSchema {
     pub(super) fn compile(root: FileDescriptorProto, load: Load<'_>) -> Result<Self, SchemaFault> {
-        Self::new(Linker::new(load).add(root)?)
+        let has_hidden_messages = root.source_code_info.is_some() && has_map_entry(&root.message_type);
+        Ok(Self { has_hidden_messages, ..Self::new(Linker::new(load).add(root)?)? })
     }
 
     /// Compiles a descriptor set. Frames refer to its last file.
@@ -38,11 +66,25 @@ impl ProtobufSchema {
     }
 
     fn new(file: FileDescriptor) -> Result<Self, SchemaFault> {
-        if file.parent_pool().all_messages().len() == 0 { Err(SchemaFault::NoMessage) } else { Ok(Self { file }) }
+        if file.parent_pool().all_messages().len() == 0 {
+            Err(SchemaFault::NoMessage)
+        } else {
+            Ok(Self { file, has_hidden_messages: false })
+        }
+    }
+
+    /// Looks up `NAME`, or `NAME@INDEXES` such as `Order@2` and `Order.Line@2.0`.
+    pub(super) fn choose(&self, text: &str) -> Result<Chosen, SchemaFault> {
+        let Some((name, place)) = text.split_once('@') else {
+            return Ok(Chosen { message: self.named(text)?, indexes: None });
+        };
+        let indexes: Result<Vec<_>, _> = place.split('.').map(|index| index.parse::<u16>().map(usize::from)).collect();
+        let indexes = indexes.ok().filter(|it| it.len() <= SCHEMA_DEPTH_MAX).ok_or(SchemaFault::MessageIndex)?;
+        Ok(Chosen { message: self.named(name)?, indexes: Some(indexes) })
     }
 
     /// Looks a message up by its full name, or by its name within the package.
-    pub(super) fn named(&self, name: &str) -> Result<MessageDescriptor, SchemaFault> {
+    fn named(&self, name: &str) -> Result<MessageDescriptor, SchemaFault> {
         let pool = self.file.parent_pool();
         let in_package = pool.get_message_by_name(&format!("{}.{name}", self.file.package_name()));
         in_package.or_else(|| pool.get_message_by_name(name)).ok_or_else(|| self.unknown(name))
@@ -50,12 +92,34 @@ impl ProtobufSchema {
 
     /// Returns the message at the indexes of a frame.
     pub(super) fn at(&self, indexes: &[usize]) -> Result<MessageDescriptor, ValueFault> {
-        let found = indexes.split_first().and_then(|(first, nested)| {
-            let outer = self.file.messages().nth(*first)?;
-            nested.iter().try_fold(outer, |outer, index| outer.child_messages().nth(*index))
+        match (self.find(indexes, true), self.find(indexes, !self.has_hidden_messages)) {
+            (Some(one), Some(other)) if one != other => Err(ValueFault::AmbiguousIndex {
+                first: one.full_name().to_owned(),
+                second: other.full_name().to_owned(),
+                framed: dotted(indexes),
+            }),
+            (Some(message), _) | (None, Some(message)) => Ok(message),
+            (None, None) => Err(ValueFault::mismatch(format_args!("there is no message at the indexes {indexes:?}"))),
+        }
+    }
+
+    fn find(&self, indexes: &[usize], counts_maps: bool) -> Option<MessageDescriptor> {
+        let (first, nested) = indexes.split_first()?;
+        let found = nested.iter().try_fold(self.file.messages().nth(*first)?, |outer, index| {
+            outer.child_messages().filter(|it| counts_maps || !it.is_map_entry()).nth(*index)
         });
-        let found = found.filter(|message| !message.is_map_entry());
-        found.ok_or_else(|| ValueFault::mismatch(format_args!("there is no message at the indexes {indexes:?}")))
+        found.filter(|message| !message.is_map_entry())
+    }
+
+    /// Checks whether indexes follow a schema ID. Some serializers write none, and start with the key of a field.
+    pub(super) fn has_indexes(&self, mut bytes: &[u8], chosen: Option<&Chosen>) -> bool {
+        const FIELD_KEY_MIN: u8 = 8;
+        let is_known = |indexes: Vec<usize>| {
+            chosen.is_some_and(|it| it.check(&indexes).is_ok())
+                || self.find(&indexes, true).is_some()
+                || self.find(&indexes, false).is_some()
+        };
+        bytes.first().is_some_and(|first| *first < FIELD_KEY_MIN) || read_indexes(&mut bytes).is_ok_and(is_known)
     }
 
     /// Returns the message of a value without a frame. Most bytes fit several messages, so none is guessed.
@@ -68,19 +132,18 @@ impl ProtobufSchema {
     }
 
     /// Writes what [`read_indexes`] reads. A frame cannot name an imported message.
-    pub(super) fn write_indexes(&self, message: &MessageDescriptor, to: &mut Vec<u8>) -> Result<(), SchemaFault> {
-        if message.parent_file() != self.file {
-            return Err(self.unknown(message.full_name()));
-        }
-        // The path alternates between the number of a descriptor's field, and an index.
-        let mut indexes: Vec<u64> =
-            message.path().iter().skip(1).step_by(2).map(|it| it.unsigned_abs().into()).collect();
+    pub(super) fn write_indexes(&self, chosen: &Chosen, to: &mut Vec<u8>) -> Result<(), SchemaFault> {
+        let mut indexes = match &chosen.indexes {
+            Some(indexes) => indexes.clone(),
+            None if chosen.message.parent_file() == self.file => indexes_of(&chosen.message),
+            None => return Err(self.unknown(chosen.message.full_name())),
+        };
         if indexes == [0] {
             indexes.clear();
         }
         encode_varint(2 * indexes.len() as u64, to);
         for index in indexes {
-            encode_varint(2 * index, to);
+            encode_varint(2 * index as u64, to);
         }
         Ok(())
     }
@@ -92,6 +155,22 @@ impl ProtobufSchema {
     fn known(&self) -> String {
         self.file.messages().take(LISTED_MAX).map(|it| it.full_name().to_owned()).collect::<Vec<_>>().join(", ")
     }
+}
+
+fn has_map_entry(messages: &[DescriptorProto]) -> bool {
+    messages
+        .iter()
+        .any(|it| it.options.as_ref().is_some_and(MessageOptions::map_entry) || has_map_entry(&it.nested_type))
+}
+
+fn dotted(indexes: &[usize]) -> String {
+    indexes.iter().map(usize::to_string).collect::<Vec<_>>().join(".")
+}
+
+/// Returns the place of a message in its own file.
+fn indexes_of(message: &MessageDescriptor) -> Vec<usize> {
+    // The path alternates between the number of a descriptor's field, and an index.
+    message.path().iter().skip(1).step_by(2).map(|it| it.unsigned_abs() as usize).collect()
 }
 
 /// Reads the place of a message in its schema: a count and that many indexes, as zigzag varints. A count of 0 stands
@@ -112,6 +191,23 @@ pub(super) fn encode(message: &MessageDescriptor, json: &RawValue, to: &mut Vec<
     let message = DynamicMessage::deserialize(message.clone(), &mut reader).map_err(EncodeError::mismatch)?;
     message.encode(to).map_err(EncodeError::mismatch)?;
     check_required(&Value::Message(message))
+}
+
+/// Encodes a row of CSV, whose members are all texts. An empty cell leaves its field unset, unless that is required.
+pub(super) fn encode_row(message: &MessageDescriptor, json: &RawValue, to: &mut Vec<u8>) -> Result<(), EncodeError> {
+    let mut cells: Map<_, _> = serde_json::from_str(json.get()).map_err(EncodeError::NotJson)?;
+    cells.retain(|name, cell| {
+        let Some(field) = message.get_field_by_json_name(name).or_else(|| message.get_field_by_name(name)) else {
+            return true;
+        };
+        if field.kind() == Kind::Bool
+            && let Some(Ok(is_true)) = cell.as_str().map(str::parse::<bool>)
+        {
+            *cell = is_true.into();
+        }
+        cell.as_str() != Some("") || field.cardinality() == Cardinality::Required
+    });
+    encode(message, &to_raw_value(&cells).map_err(EncodeError::NotJson)?, to)
 }
 
 /// Refuses a value without a required field of proto2, as its readers would.

@@ -2,11 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use prost_reflect::MessageDescriptor;
-
 use super::avro::AvroSchema;
 use super::error::SchemaFault;
-use super::protobuf::{self, ProtobufSchema};
+use super::protobuf::{self, Chosen, ProtobufSchema};
 
 #[derive(Debug)]
 pub(super) enum Schema {
@@ -52,10 +50,10 @@ impl SchemaText {
 
 impl Schema {
     /// Looks up the Protobuf message that the user has chosen, if any.
-    pub(super) fn message(&self, name: Option<&str>) -> Result<Option<MessageDescriptor>, SchemaFault> {
+    pub(super) fn message(&self, name: Option<&str>) -> Result<Option<Chosen>, SchemaFault> {
         match (self, name) {
             (_, None) => Ok(None),
-            (Self::Protobuf(schema), Some(name)) => schema.named(name).map(Some),
+            (Self::Protobuf(schema), Some(name)) => schema.choose(name).map(Some),
             (Self::Avro(_) | Self::Json, Some(_)) => Err(SchemaFault::NotProtobuf),
         }
     }

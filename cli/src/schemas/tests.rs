@@ -197,8 +197,7 @@ fn deep_and_large_schemas_are_refused() {
 fn deep_and_expanding_values_are_refused() {
     let list = Codec::of(record("L", r#"{"name": "n", "type": ["null", "L"]}"#)).unwrap();
     let nested = |depth| format!("{}null{}", r#"{"n":"#.repeat(depth), "}".repeat(depth));
-    assert_eq!(list.round_trip(&nested(13)), nested(13));
-    assert!(list.encode(&nested(32)).is_ok());
+    assert_eq!(list.round_trip(&nested(100)), nested(100));
     fails(list.decode(&[2; 10_000]), "nested");
     fails(list.encode(&nested(1000)), "nested");
     let nulls = Codec::of(json!({ "type": "array", "items": "null" }).to_string()).unwrap();

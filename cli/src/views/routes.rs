@@ -8,6 +8,9 @@ use tidelog_client::{GroupDescription, OffsetCommit};
 
 const PREFIX: &str = "tidelog-route";
 
+/// The last word in the mark of a route that decodes. No percent-encoded filter has this form.
+const SCHEMAS: &str = " %schemas";
+
 /// The characters that are percent-encoded in the text of a filter.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%');
 
@@ -18,7 +21,7 @@ const FILTER_BYTES_MAX: usize = 256;
 /// read with them. It is valid Base64, for clients that decode the metadata of their offsets.
 pub(crate) const UNREAD_GROUP: &str = "TidelogSeek1";
 
-/// The metadata of a route's offset: `tidelog-route TOPIC TOPIC_ID FILTER [TEXT]`. Readers ignore further words.
+/// The metadata of a route's offset: `tidelog-route TOPIC TOPIC_ID FILTER [TEXT] [%schemas]`. Readers ignore further words.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RouteMark {
     /// The name of the target.
@@ -29,14 +32,24 @@ pub(crate) struct RouteMark {
     pub filter: u32,
     /// The filter, for display; `None` without one, or if it was too long to be stored.
     pub filter_text: Option<String>,
+    /// Whether the route has a registry or a schema file.
+    pub has_schemas: bool,
 }
 
 impl RouteMark {
     /// Returns `None` if the metadata is not that of a route.
     pub(crate) fn parse(metadata: &str) -> Option<Self> {
+        let has_schemas = metadata.contains(SCHEMAS);
+        let metadata = metadata.split(SCHEMAS).next()?;
         let [PREFIX, topic, topic_id, filter, ..] = metadata.split(' ').collect::<Vec<_>>()[..] else { return None };
         let filter_text = metadata.split(' ').nth(4).map(|text| percent_decode_str(text).decode_utf8_lossy().into());
-        Some(Self { topic: topic.to_owned(), topic_id: topic_id.to_owned(), filter: filter.parse().ok()?, filter_text })
+        Some(Self {
+            topic: topic.to_owned(),
+            topic_id: topic_id.to_owned(),
+            filter: filter.parse().ok()?,
+            filter_text,
+            has_schemas,
+        })
     }
 }
 
@@ -44,7 +57,8 @@ impl fmt::Display for RouteMark {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{PREFIX} {} {} {}", self.topic, self.topic_id, self.filter)?;
         let text = self.filter_text.as_ref().map(|text| utf8_percent_encode(text, ESCAPED).to_string());
-        text.filter(|text| text.len() <= FILTER_BYTES_MAX).map_or(Ok(()), |text| write!(f, " {text}"))
+        text.filter(|text| text.len() <= FILTER_BYTES_MAX).map_or(Ok(()), |text| write!(f, " {text}"))?;
+        f.write_str(if self.has_schemas { SCHEMAS } else { "" })
     }
 }
 

@@ -1,5 +1,6 @@
 //! `produce` and `consume`.
 
+mod json_form;
 mod schemas;
 mod selection;
 

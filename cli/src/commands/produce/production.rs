@@ -260,7 +260,7 @@ impl Production<'_> {
         let key = input.key.or_else(|| self.key.map(|key| Bytes::copy_from_slice(key.as_bytes())));
         let value = input.value.filter(|value| !(self.null && value.is_empty()));
         let key = key.map(|key| self.encoders.key(key)).transpose()?;
-        let value = value.map(|value| self.encoders.value(value)).transpose()?;
+        let value = value.map(|value| self.encoders.value(value, input.is_row)).transpose()?;
         let headers = self.headers.iter().map(|(name, value)| (name.clone(), Some(value.clone().into())));
         let mut record = new_record(self.topic, key, value, headers.chain(input.headers));
         if let Some(partition) = input.partition.or(self.partition) {

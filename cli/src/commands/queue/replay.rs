@@ -2,12 +2,13 @@
 
 use clap::Args;
 use serde_json::json;
-use tidelog_client::{ChangeSummary, Pace, RecordState};
+use tidelog_client::{ChangeSummary, Filter, Pace, Queue, RecordSelection, RecordState};
 
 use super::listing::Listing;
 use super::records::{self, Scope};
-use crate::error::{CommandError, UsageError};
+use crate::error::{CommandError, QueueCommandError, UsageError};
 use crate::flags::values;
+use crate::records::selector::stored_view;
 use crate::session::Connection;
 use crate::terminal::{Counted, Output, note};
 use crate::topic_configs::Cleanup;
@@ -64,6 +65,32 @@ impl Pacing {
     pub(super) const fn pace(self) -> Pace {
         Pace { rate: self.rate, dry_run: self.dry_run, limit: self.count }
     }
+
+    /// Refuses a change that would include a record whose fields its filter cannot read. Brokers treat these as
+    /// missing, so `!=` selects every Avro value.
+    pub(super) async fn check_readable(
+        self,
+        queue: &Queue,
+        selections: &[RecordSelection],
+    ) -> Result<(), CommandError> {
+        let mut left = self.count.and_then(|count| usize::try_from(count).ok()).unwrap_or(usize::MAX);
+        for selection in selections {
+            let filter = selection.filter.as_deref().and_then(|text| values::filter(text).ok());
+            let Some(filter) = filter.filter(Filter::reads_json) else { continue };
+            let mut pages = queue.records(selection.clone());
+            while left > 0
+                && let Some(page) = pages.next().await?
+            {
+                let mut records = page.iter().take(left).map(|listed| &listed.record);
+                if let Some(record) = records.find(|record| filter.try_matches(&stored_view(record)).is_none()) {
+                    let record = format!("{}/{}@{}", record.topic, record.partition, record.offset);
+                    return Err(QueueCommandError::Unreadable { record }.into());
+                }
+                left = left.saturating_sub(page.len());
+            }
+        }
+        Ok(())
+    }
 }
 
 impl Replay {
@@ -76,6 +103,7 @@ impl Replay {
         let (range, pace) = (OffsetRange { from: self.from, to: Some(self.to) }, self.pacing.pace());
         let states = if self.state.is_empty() { &SETTLED[..] } else { &self.state };
         let selections = self.scope.selections(&client.admin(), &queue, range, states).await?;
+        self.pacing.check_readable(&queue, &selections).await?;
         if pace.dry_run {
             records::write(&Listing { count: pace.limit, format: None }, &queue, &selections, output).await?;
         }

@@ -92,6 +92,7 @@ impl<'a> Instance<'a> {
             topic_id: target.id.to_string(),
             filter: filter.map_or(0, checksum),
             filter_text: filter.map(str::to_owned),
+            has_schemas: selector.decoder.is_some(),
         };
         Self {
             route,

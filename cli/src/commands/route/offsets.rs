@@ -36,15 +36,18 @@ pub(super) struct Resumption<'a> {
 }
 
 impl Resumption<'_> {
-    /// Refuses offsets that belong to another target, or to an application.
+    /// Refuses offsets that belong to another target, to an application, or to a route with schemas that are missing now.
     pub(super) async fn check(&self, group: &GroupDescription) -> Result<(), CommandError> {
         let offsets = offsets_of(group);
+        let name = self.route.name.clone();
+        let marks: Vec<_> = offsets.iter().filter_map(|offset| RouteMark::parse(&offset.metadata)).collect();
+        if self.selector.lacks_schemas() && marks.iter().any(|mark| mark.has_schemas) {
+            return Err(RouteError::NoSchemas { name }.into());
+        }
         if self.route.adopt_offsets {
             return self.adopt(offsets).await;
         }
-        let name = self.route.name.clone();
         self.check_other_targets(&offsets).await?;
-        let marks: Vec<_> = offsets.iter().filter_map(|offset| RouteMark::parse(&offset.metadata)).collect();
         if marks.is_empty() {
             let was_read = offsets.iter().any(|it| it.metadata != UNREAD_GROUP);
             // The caller has checked that any members are processes of this route.

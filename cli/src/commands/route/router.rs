@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::error::RoundError;
 use crate::records::copy::copy;
-use crate::records::selector::Selector;
+use crate::records::selector::{SelectError, Selector};
 use crate::records::totals::bytes_of;
 
 /// How long a round waits for its first record. A round without records commits the offsets that the filter has passed.
@@ -52,6 +52,8 @@ pub(super) struct Router {
     selector: Rc<Selector>,
     /// The selector's count of unreadable records at the last commit. Later ones are read again after a failure.
     unreadable_count: u64,
+    /// Why the last round has ended before a record. The next round fails with it.
+    obstacle: Option<SelectError>,
     /// Whether a mirror waits for its target, and not for its source. It is read while a round runs.
     pub is_storing: Rc<Cell<bool>>,
     /// The name of the target topic.
@@ -80,6 +82,7 @@ impl Router {
             consumer,
             unreadable_count: selector.unreadable_count.get(),
             selector,
+            obstacle: None,
             is_storing: Rc::default(),
             topic,
             partition_count,
@@ -94,6 +97,9 @@ impl Router {
     /// # Errors
     /// See [`RoundError`].
     pub(super) async fn round(&mut self, sink: &mut Sink) -> Result<u64, RoundError> {
+        if let Some(error) = self.obstacle.take() {
+            return Err(error.into());
+        }
         self.sent.clear();
         self.bytes = 0;
         let started = Instant::now();
@@ -117,6 +123,7 @@ impl Router {
             Err(TransactionError::Aborted(cause)) if *cause == AbortCause::Offsets(CommitError::Fenced) => {
                 transaction.abort().await?;
                 self.consumer.rewind().await?;
+                self.obstacle = None;
                 return Ok(0);
             }
             sent => sent?,
@@ -149,8 +156,15 @@ impl Router {
             && let Ok(Some(record)) = timeout_at(deadline, self.consumer.next()).await
         {
             let mut record = record?;
-            if !self.selector.select(&mut record).await? {
-                continue;
+            match self.selector.select(&mut record).await {
+                Ok(true) => {}
+                Ok(false) => continue,
+                // The round commits the records before this one.
+                Err(error) if self.consumer.seek_to_record(&record).is_ok() => {
+                    self.obstacle = Some(error);
+                    break;
+                }
+                Err(error) => return Err(error.into()),
             }
             if count == 0 {
                 deadline = Instant::now() + ROUND;

@@ -91,11 +91,12 @@ impl<'a> Codec<'a> {
 
     /// Checks whether a form would write the decoded parts of a record with their own schema and message.
     pub(crate) async fn keeps_types(&self, readable: &Readable) -> bool {
-        let Readable { record, key, value } = readable;
-        for (side, part, stored) in [(Side::Key, key, &record.key), (Side::Value, value, &record.value)] {
-            let (Part::Decoded(decoded), Some(stored)) = (part, stored) else { continue };
+        for (side, part) in [(Side::Key, &readable.key), (Side::Value, &readable.value)] {
+            if !matches!(part, Part::Decoded(_)) {
+                continue;
+            }
             let found = timeout(Duration::from_millis(REGISTRY_WAIT_MS), self.encoder(side)).await;
-            if !matches!(found, Ok(Ok(Some(encoder))) if encoder.writes_frame_of(stored, decoded.schema_id)) {
+            if !matches!(found, Ok(Ok(Some(encoder))) if readable.keeps_type(side, &encoder)) {
                 return false;
             }
         }

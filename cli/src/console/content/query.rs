@@ -14,6 +14,7 @@ use super::readable::{Part, Readable};
 use super::schemas::Side;
 use super::text_search::TextSearch;
 use crate::console::request::FieldError;
+use crate::records::selector::stored_view;
 use crate::views::text::Counted;
 
 /// What a search looks for.
@@ -160,17 +161,6 @@ impl Skipped {
     }
 }
 
-/// Returns a record as brokers filter it.
-pub(crate) fn stored_view(record: &ConsumedRecord) -> RecordView<'_> {
-    RecordView {
-        offset: record.offset,
-        timestamp: record.timestamp_ms,
-        key: record.key.as_deref(),
-        value: record.value.as_deref(),
-        headers: record.headers.iter(),
-    }
-}
-
 /// Applies a filter to a record as it is shown. The error says why the result is unknown.
 fn evaluate<'r>(filter: &Filter, readable: &'r Readable) -> Result<bool, &'r str> {
     // A key whose schema is a string is compared without the quotes of JSON.
@@ -186,6 +176,11 @@ fn evaluate<'r>(filter: &Filter, readable: &'r Readable) -> Result<bool, &'r str
     if let Some(cause) = readable.obstacle() {
         // Without a schema, a pattern may still be found in the stored bytes.
         return filter.try_matches(&view).filter(|is_match| *is_match).ok_or(cause);
+    }
+    if let Part::Decoded(decoded) = &readable.value
+        && let Some(text) = decoded.text()
+    {
+        return Ok(filter.matches_view(&RecordView { value: Some(text.as_bytes()), ..view }));
     }
     let value = readable.value_bytes().map(as_shown);
     filter.try_matches(&RecordView { value: value.as_deref(), ..view }).ok_or("it is not JSON, so it has no fields")

@@ -1,10 +1,12 @@
 //! A record together with its decoded key and value.
 
 use tidelog_client::{ConsumedRecord, RecordHeader};
+use tidelog_proto::value::schema_id;
 use tidelog_server::amqp_listing::readable_properties;
 
 use super::json_text::framed_json;
-use crate::schemas::Decoded;
+use super::schemas::Side;
+use crate::schemas::{Decoded, Encoder};
 
 /// The header in which a record keeps the properties of an AMQP message, in binary.
 const AMQP_PROPERTIES: &str = "amqp-properties";
@@ -27,6 +29,20 @@ pub(crate) enum Part {
 }
 
 impl Readable {
+    /// Checks that an encoder does not give the key or the value another schema or message.
+    pub(crate) fn keeps_type(&self, side: Side, encoder: &Encoder) -> bool {
+        let (part, stored) = match side {
+            Side::Key => (&self.key, &self.record.key),
+            Side::Value => (&self.value, &self.record.value),
+        };
+        let stored = stored.as_deref().unwrap_or_default();
+        match part {
+            Part::Stored => true,
+            Part::Decoded(decoded) => encoder.writes_frame_of(stored, decoded.schema_id),
+            Part::Unreadable(_) => schema_id(stored).is_none_or(|id| encoder.writes_frame_of(stored, Some(id))),
+        }
+    }
+
     /// Returns the decoded key, or else the stored one.
     pub(crate) fn key_bytes(&self) -> Option<&[u8]> {
         self.key.json().or(self.record.key.as_deref())

@@ -8,7 +8,7 @@ use super::task;
 use crate::console::components::form::{Form, read_only};
 use crate::console::components::table::{Column, stacked, text, times};
 use crate::console::components::time::moment;
-use crate::console::content::{Readable, Schemas, facts};
+use crate::console::content::{Codec, Readable, Schemas, facts};
 use crate::console::records::{Typed, from_fields};
 use crate::console::request::{FieldError, Parameters};
 use crate::console::view::{Failure, Shown, View};
@@ -69,8 +69,9 @@ async fn forms(view: View<'_>, queue: &Queue, letter: &DeadLetter, readable: &Re
             @let button = html! { button { "Redrive as edited" } };
             (form.section("edit", "Edit", &format!("{address}/edit"), &fields, &button))
         } @else {
+            (form.problem())
             p.hint {
-                "The record is too large for a form, or is not plain text. To edit it, run "
+                "The record is too large for a form, is not plain text, or has another schema. To edit it, run "
                 code { "tidelog queue dlq " (queue.name()) " edit" }
             }
         }
@@ -86,7 +87,9 @@ pub(super) async fn edit(
 ) -> Result<String, FieldError> {
     let letters = queue.dead_letters().await?;
     let letter = letters.get(partition, offset).await?.ok_or_else(|| FieldError::form(MISSING))?;
-    let id = letters.redrive_edited(&letter, from_fields(schemas, queue.topic(), fields).await?).await?;
+    let original = Codec::new(schemas, queue.topic()).read(letter.record.clone()).await;
+    let edited = from_fields(schemas, queue.topic(), fields, Some(&original)).await?;
+    let id = letters.redrive_edited(&letter, edited).await?;
     Ok(format!("{}?done=edited", task::address(&id)))
 }
 

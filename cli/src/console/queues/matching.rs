@@ -8,8 +8,9 @@ use std::ops::Range;
 
 use tidelog_client::{DeadLetters, Filter, Offset, Position, RecordSelection};
 
-use crate::console::content::{Codec, Query, Sieve, Skipped, stored_view};
+use crate::console::content::{Codec, Query, Sieve, Skipped};
 use crate::console::request::FieldError;
+use crate::records::selector::stored_view;
 
 /// The maximum number of dead letters that one request changes. It is limited because the browser waits for the result.
 pub(super) const CHANGES_MAX: u64 = 10_000;

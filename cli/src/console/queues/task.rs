@@ -51,7 +51,7 @@ pub(super) async fn submit(queue: &Queue, schemas: &Schemas, fields: &Parameters
     if delivery.delay.is_some() && delivery.at.is_some() {
         return Err(FieldError::new("at", "a delay and a time exclude each other"));
     }
-    let record = from_fields(schemas, queue.topic(), fields).await?;
+    let record = from_fields(schemas, queue.topic(), fields, None).await?;
     let submitted = timeout(WRITE_TIMEOUT, queue.submit(delivery.apply(record))).await;
     let task =
         submitted.map_err(|_| FieldError::form("the brokers did not answer; the task may still be stored"))??;

@@ -89,7 +89,13 @@ const fn text_field<'a>(label: &'a str, name: &'static str, value: &'a str, plac
 }
 
 /// Builds a record from the submitted form fields that [`Typed::fields`] rendered.
-pub(crate) async fn from_fields(schemas: &Schemas, topic: &str, fields: &Parameters) -> Result<Record, FieldError> {
+/// An edit of `original` must keep its schemas.
+pub(crate) async fn from_fields(
+    schemas: &Schemas,
+    topic: &str,
+    fields: &Parameters,
+    original: Option<&Readable>,
+) -> Result<Record, FieldError> {
     // Browsers send line breaks as CR LF.
     let field = |name: &str| fields.get(name).map(|text| text.replace("\r\n", "\n")).unwrap_or_default();
     let codec = Codec::new(schemas, topic);
@@ -101,10 +107,10 @@ pub(crate) async fn from_fields(schemas: &Schemas, topic: &str, fields: &Paramet
             let message = "the value is empty; type one, or set \"Value is\" to empty or null";
             return Err(FieldError::new("value", message));
         }
-        (_, value) => record = record.value(encode(&codec, Side::Value, value, fields).await?),
+        (_, value) => record = record.value(encode(&codec, Side::Value, value, fields, original).await?),
     }
     if !field("key").is_empty() {
-        record = record.key(encode(&codec, Side::Key, field("key"), fields).await?);
+        record = record.key(encode(&codec, Side::Key, field("key"), fields, original).await?);
     }
     for line in field("headers").lines().filter(|line| !line.trim().is_empty()) {
         let invalid = |_| FieldError::new("headers", format!("{line:?} is not a header; write name: value"));
@@ -115,7 +121,13 @@ pub(crate) async fn from_fields(schemas: &Schemas, topic: &str, fields: &Paramet
 }
 
 /// Returns the bytes for the text of a key or value, which is JSON if a schema applies.
-async fn encode(codec: &Codec<'_>, side: Side, text: String, fields: &Parameters) -> Result<Vec<u8>, FieldError> {
+async fn encode(
+    codec: &Codec<'_>,
+    side: Side,
+    text: String,
+    fields: &Parameters,
+    original: Option<&Readable>,
+) -> Result<Vec<u8>, FieldError> {
     let name = side.name();
     let encoding = field(fields, &format!("{name}_encoding"));
     if encoding == "none" {
@@ -128,5 +140,11 @@ async fn encode(codec: &Codec<'_>, side: Side, text: String, fields: &Parameters
         }
         return Ok(text.into_bytes());
     };
-    encoder.encode(text.as_bytes()).map_err(|error| FieldError::new(name, error))
+    if original.is_some_and(|original| !original.keeps_type(side, &encoder)) {
+        return Err(FieldError::form(format!(
+            "nothing was written: the {name} would get another schema or message than the original has"
+        )));
+    }
+    let encoded = if side == Side::Key { encoder.encode_key(text.as_bytes()) } else { encoder.encode(text.as_bytes()) };
+    encoded.map_err(|error| FieldError::new(name, error))
 }

@@ -60,13 +60,14 @@ pub(crate) async fn form(view: View<'_>, topic: &TopicDescription) -> Markup {
                         (None, Some((place, _))) => {
                             input type="hidden" name="again" value=(place);
                             p.whole {
-                                "The record at " (place) " is not plain text, so it cannot be edited. "
+                                "The record at " (place) " is not plain text or has another schema, so it cannot be edited. "
                                 "The form writes an exact copy."
                             }
                             (partition)
                         }
                         (None, None) => {}
                     }
+                    input type="hidden" name="original" value=(form.value("original", decoded_place.unwrap_or_default()));
                     (form.problem())
                     button { "Write" }
                     @if let Some(place) = decoded_place {
@@ -89,7 +90,11 @@ pub(crate) async fn write(
     // The name becomes a subject of the registry, so it must be that of a topic which the visitor may see.
     let described = client.admin().describe_topic(topic).await.map_err(FieldError::form)?;
     let mut record = match field("again") {
-        "" => from_fields(schemas, topic, fields).await?,
+        "" if field("original").is_empty() => from_fields(schemas, topic, fields, None).await?,
+        "" => {
+            let original = read(client, schemas, &described, field("original")).await?;
+            from_fields(schemas, topic, fields, Some(&original)).await?
+        }
         place => same_content(&read(client, schemas, &described, place).await?.record, topic),
     };
     if !field("partition").is_empty() {

@@ -94,6 +94,7 @@ impl CsvColumns {
                 let members =
                     names.iter().zip(row).map(|(name, field)| Ok((name.clone(), Value::String(text(field)?))));
                 let members = members.collect::<Result<Map<_, _>, _>>()?;
+                record.is_row = true;
                 record.value = Some(Value::Object(members).to_string().into());
             }
         }

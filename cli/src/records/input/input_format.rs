@@ -35,6 +35,8 @@ pub(crate) struct InputRecord {
     /// Whether a CSV field had a space before its opening quotation mark. The quotation mark then counts as ordinary
     /// text instead of quoting the field.
     pub(crate) has_spaced_quote: bool,
+    /// Whether the value is a JSON object with the cells of a CSV row.
+    pub(crate) is_row: bool,
 }
 
 /// A record that does not match the input format.

@@ -9,7 +9,7 @@ use crate::records::clock::clock;
 /// Parses one line as a record. Ignores its partition unless `keeps_partition` is set.
 pub(crate) fn read(line: &[u8], keeps_partition: bool) -> Result<InputRecord, InputError> {
     let JsonRecord { key, value, partition, timestamp_ms, headers } = record_json::read(line, keeps_partition, clock)?;
-    Ok(InputRecord { key, value, partition, timestamp_ms, headers, has_spaced_quote: false })
+    Ok(InputRecord { key, value, partition, timestamp_ms, headers, ..InputRecord::default() })
 }
 
 /// Returns a record whose value is `value`, a JSON object, and whose key is the field at `path`, such as `user.id`.

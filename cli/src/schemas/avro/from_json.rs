@@ -9,8 +9,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::value::RawValue;
 
-use super::DIGITS_MAX;
 use super::linker::DEFAULT;
+use super::{DIGITS_MAX, TYPE};
 use crate::schemas::error::EncodeError;
 use crate::schemas::limits::{VALUE_BYTES_MAX, VALUE_DEPTH_MAX};
 
@@ -20,10 +20,18 @@ const WORK_BYTES_MAX: usize = 8 * VALUE_BYTES_MAX;
 /// What each step counts besides its text.
 const STEP_BYTES: usize = 256;
 
+/// The JSON of an empty cell.
+const EMPTY: &str = r#""""#;
+
 type Members<'a> = BTreeMap<String, &'a RawValue>;
 
-pub(super) fn convert(json: &RawValue, schema: &Schema, names: &NamesRef<'_>) -> Result<Value, EncodeError> {
-    Conversion { names, work_bytes: 0, is_default: false }.value(json.get(), schema, 1)
+pub(super) fn convert(
+    json: &RawValue,
+    is_row: bool,
+    schema: &Schema,
+    names: &NamesRef<'_>,
+) -> Result<Value, EncodeError> {
+    Conversion { names, work_bytes: 0, is_default: false, is_row }.value(json.get(), schema, 1)
 }
 
 struct Conversion<'a> {
@@ -31,6 +39,8 @@ struct Conversion<'a> {
     work_bytes: usize,
     /// Whether the JSON is the default of a field. That has one character for each byte, instead of base64.
     is_default: bool,
+    /// Whether the JSON holds the cells of a CSV row.
+    is_row: bool,
 }
 
 /// A branch of a union that a value fits.
@@ -43,13 +53,13 @@ struct Fit<'a> {
 impl<'a> Conversion<'a> {
     fn value(&mut self, json: &str, schema: &'a Schema, depth: usize) -> Result<Value, EncodeError> {
         self.count(json.len())?;
-        if depth > VALUE_DEPTH_MAX {
+        if depth > VALUE_DEPTH_MAX && json.starts_with(['{', '[']) {
             return Err(EncodeError::TooDeep);
         }
         let unexpected = || unexpected(json, &describe(schema));
         match schema {
-            Schema::Ref { name } => self.value(json, self.names[name], depth + 1),
-            Schema::Union(union) => self.union(json, union.variants(), depth + 1),
+            Schema::Ref { name } => self.value(json, self.names[name], depth),
+            Schema::Union(union) => self.union(json, union.variants(), depth),
             Schema::Record(record) => self.record(&members(json).ok_or_else(unexpected)?, record, depth + 1),
             Schema::Array(array) => {
                 let items: Vec<&RawValue> = serde_json::from_str(json).map_err(|_| unexpected())?;
@@ -79,12 +89,20 @@ impl<'a> Conversion<'a> {
         for field in &record.fields {
             self.count(field.name.len())?;
             let value = match members.get(&field.name) {
+                Some(cell) if self.is_row && !self.is_default && cell.get() == EMPTY => self.empty_cell(field, depth),
                 Some(member) => self.value(member.get(), &field.schema, depth),
                 None => self.default(field, depth),
             };
             values.push((field.name.clone(), value.map_err(|error| error.within(&field.name))?));
         }
         Ok(Value::Record(values))
+    }
+
+    /// Returns the first that the field allows: null, an empty text, or its default.
+    fn empty_cell(&mut self, field: &'a RecordField, depth: usize) -> Result<Value, EncodeError> {
+        self.value("null", &field.schema, depth)
+            .or_else(|_| self.value(EMPTY, &field.schema, depth))
+            .or_else(|_| self.default(field, depth))
     }
 
     fn default(&mut self, field: &'a RecordField, depth: usize) -> Result<Value, EncodeError> {
@@ -98,8 +116,13 @@ impl<'a> Conversion<'a> {
         })
     }
 
-    /// Chooses the branch that a bare value fits best, or else the one that `{"TYPE": value}` names.
+    /// Chooses the branch that `@type` names, that a bare value fits best, or that `{"NAME": value}` names.
     fn union(&mut self, json: &str, branches: &'a [Schema], depth: usize) -> Result<Value, EncodeError> {
+        let mut members = members(json).unwrap_or_default();
+        if let Some((index, record)) = self.named_record(&members, branches) {
+            members.remove(TYPE);
+            return Ok(Value::Union(index, Box::new(self.record(&members, record, depth + 1)?)));
+        }
         let mut fits = Vec::new();
         let mut inner_errors = Vec::new();
         for (index, branch) in (0..).zip(branches) {
@@ -112,7 +135,6 @@ impl<'a> Conversion<'a> {
                 Err(error) => return Err(error),
             }
         }
-        let members = members(json).unwrap_or_default();
         if let Some(Fit { index, value, .. }) = best(fits, json, members.len())? {
             return Ok(Value::Union(index, Box::new(value)));
         }
@@ -126,6 +148,15 @@ impl<'a> Conversion<'a> {
         }
         let expected: Vec<_> = branches.iter().map(|branch| describe(self.resolved(branch))).collect();
         Err(unexpected(json, &expected.join(" or ")))
+    }
+
+    /// Returns the branch that the member `@type` names, with its index.
+    fn named_record(&self, members: &Members<'_>, branches: &'a [Schema]) -> Option<(u32, &'a RecordSchema)> {
+        let name: String = serde_json::from_str(members.get(TYPE)?.get()).ok()?;
+        (0..).zip(branches).find_map(|(index, branch)| match self.resolved(branch) {
+            Schema::Record(it) if it.doc.as_ref() == Some(&name) && !it.lookup.contains_key(TYPE) => Some((index, it)),
+            _ => None,
+        })
     }
 
     fn scalar(&self, json: &str, schema: &Schema) -> Option<Value> {
@@ -201,7 +232,8 @@ fn members(json: &str) -> Option<Members<'_>> {
 }
 
 fn decimal(text: &str) -> Option<BigDecimal> {
-    let number: BigDecimal = Some(text).filter(|text| text.len() <= DIGITS_MAX + "-0.".len())?.parse().ok()?;
+    let number: BigDecimal =
+        Some(text).filter(|text| text.len() <= DIGITS_MAX + "-0.".len() && !text.contains('_'))?.parse().ok()?;
     (number.fractional_digit_count().unsigned_abs() <= DIGITS_MAX as u64).then_some(number)
 }
 

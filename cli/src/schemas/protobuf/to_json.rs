@@ -105,12 +105,20 @@ impl Conversion {
         if descriptor.full_name() == "google.protobuf.Any" {
             return self.any(message, depth);
         }
+        // The library would write NaN as null.
+        if matches!(descriptor.full_name(), "google.protobuf.DoubleValue" | "google.protobuf.FloatValue")
+            && let Some(field) = descriptor.get_field(1)
+        {
+            return self.value(&message.get_field(&field), &field.kind(), depth);
+        }
         if is_well_known(&descriptor) {
             let options = SerializeOptions::new().stringify_64_bit_integers(false);
             let mut text = serde_json::Serializer::new(Vec::new());
-            message.serialize_with_options(&mut text, &options).map_err(ValueFault::mismatch)?;
-            let text = text.into_inner();
-            return self.json.value(serde_json::from_slice::<&RawValue>(&text).map_err(ValueFault::mismatch)?);
+            // A value without a standard form, such as a time beyond the year 9999, appears with its fields.
+            if message.serialize_with_options(&mut text, &options).is_ok() {
+                let text = text.into_inner();
+                return self.json.value(serde_json::from_slice::<&RawValue>(&text).map_err(ValueFault::mismatch)?);
+            }
         }
         self.json.sign(b'{')?;
         self.fields(message, depth)?;

@@ -70,7 +70,7 @@ fn schema_files_decode_filter_and_encode_keys_and_values() {
         "\u{feff}[topics.orders]\r\nkey.schema = 'key.avsc'\r\nvalue = { schema = 'shop.proto', message = 'Order' }\r\n",
     );
     broker.done("queue create cooks --topic orders");
-    submit(&broker, "/topics/orders/records", TEA, "key=%22k%22", 303);
+    submit(&broker, "/topics/orders/records", TEA, "key=k", 303);
     submit(&broker, "/queues/cooks/tasks", r#"{"amount":1}"#, "", 303);
     let refused = submit(&broker, "/topics/orders/records", r#"{"price":1}"#, "", 400);
     assert!(refused.contains("write-value-error"), "{refused}");
@@ -96,6 +96,16 @@ fn a_record_that_a_form_would_give_another_type_is_not_editable() {
     broker.produce("orders -f %v{hex}", "000000000700");
     assert!(fetch(&broker, "/topics/orders?again=0:0").contains("cannot be edited"));
     assert!(!fetch(&broker, "/topics/orders?again=0:1").contains("cannot be edited"));
+    assert!(fetch(&broker, "/topics/orders?again=0:1").contains(r#"name="original" value="0:1""#));
+
+    // The schema of a topic can change while a form is open.
+    assert_eq!(broker.run("queue create cooks --topic orders --start earliest").code, 0);
+    broker.run("queue consume cooks -n 1 --exec 'exit 65'");
+    poll("the dead letter", || broker.json("queue dlq cooks list", "dead_letter").pop());
+    for path in ["/topics/orders/records", "/queues/cooks/dlq/0/0/edit"] {
+        assert!(submit(&broker, path, "{}", "original=0:0", 400).contains("would get another schema"));
+    }
+    submit(&broker, "/topics/orders/records", "{}", "original=0:1", 303);
 }
 
 #[test]

@@ -120,3 +120,14 @@ fn an_incomplete_dead_letter_redrives_only_its_own_original() {
     broker.done("queue dlq emails redrive emails.dlq/0@0");
     assert_eq!(broker.take("emails", 1), [value]);
 }
+
+#[test]
+fn a_filter_changes_no_record_that_it_cannot_read() {
+    let broker = Broker::with_queue("", "");
+    broker.add_dead_letters("a:text\nb:{\"n\":2}\n");
+    for command in ["dlq emails drop", "dlq emails redrive", "replay emails --from start"] {
+        broker.refuses(&format!("queue {command} --filter 'value.n != 1'"), "its value is not JSON");
+    }
+    assert_eq!(broker.run("queue dlq emails drop --filter 'value.n && value.n != 1'").code, 0);
+    assert_eq!(broker.done("queue dlq emails list -f %k"), "a");
+}

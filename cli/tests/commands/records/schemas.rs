@@ -102,11 +102,50 @@ fn groups_and_replays_resume_at_the_unreadable_record() {
 #[test]
 fn a_value_that_names_its_message_is_not_read_as_another() {
     let broker = with_topics();
-    let file = broker.file("s.proto", "syntax = 'proto3'; message A { int32 a = 1; } message B { int32 b = 1; }");
-    broker.produce(&format!("t --encode --schema {file} --schema-id 1 --message B"), r#"{"b":1}"#);
-    broker.produce(&format!("t --encode --schema {file} --message A"), r#"{"a":2}"#);
-    let read = broker.done(&format!("consume t -o :end --decode --schema {file} --message A -f %v"));
-    assert_eq!(read, r#"{"b":1}{"a":2}"#);
+    let schema = |names: &str| {
+        let messages: Vec<_> = names.chars().map(|it| format!("message {it} {{ int32 of{it} = 1; }}")).collect();
+        format!("--schema {}", broker.file(names, format!("syntax = 'proto3'; {}", messages.concat())))
+    };
+    broker.produce(&format!("t --encode --schema-id 1 {} --message B", schema("AB")), r#"{"ofB":1}"#);
+    let consume = |names| format!("consume t -o :end --decode -f %v {}", schema(names));
+    for names in ["BA", "CAB", "B"] {
+        broker.refuses(&format!("{} --message B", consume(names)), "name it B@1");
+        assert_eq!(broker.done(&format!("{} --message B@1", consume(names))), r#"{"ofB":1}"#);
+    }
+    broker.refuses(&format!("{} --message A", consume("AB")), "holds message 1");
+    broker.refuses(&format!("{} --message A@x", consume("AB")), "as in Order@2");
+    broker.produce(&format!("t --encode --schema-id 1 {} --message B@1", schema("B")), r#"{"ofB":2}"#);
+    assert_eq!(broker.done(&consume("AB")), r#"{"ofB":1}{"ofB":2}"#);
+}
+
+#[test]
+fn a_kept_record_with_an_unreadable_key_is_still_filtered() {
+    let broker = with_topics();
+    let shell = broker.shell(&format!("registry={}", registry(schemas)));
+    shell.produce("t --encode --key-field dish", MEALS);
+    for filter in ["value.amount > 1000", r#"key == "soup""#] {
+        let run = shell.run(&format!("consume t -o :end -f %k --decode-key --on-unreadable keep --filter '{filter}'"));
+        assert!(run.stdout == "soup" && run.stderr.contains("2 unreadable records"), "{run:?}");
+    }
+}
+
+#[test]
+fn a_route_copies_up_to_an_unreadable_record_and_resumes_only_with_schemas() {
+    let broker = with_topics();
+    let schema = format!("--schema {}", broker.file("meal.avsc", MEAL));
+    broker.produce(r"t -f '%v{hex}\n'", "026102\nff\n026202\n");
+    let other = with_topics();
+    for (name, target) in [("local", &broker), ("mirror", &other)] {
+        let route = format!("route {name} --from t --into out --exit-at-end --filter value.amount");
+        let route = format!("{route} --into-bootstrap {}", target.address);
+        let copied = || target.run("consume out -o :end -f %v{hex},").stdout;
+        broker.refuses(&format!("{route} {schema}"), "offset 1");
+        assert_eq!(copied(), "026102,");
+        broker.refuses(&route, "has no schemas now");
+        broker.refuses(&format!("{route} {schema}"), "offset 1");
+        assert_eq!(broker.run(&format!("{route} {schema} --on-unreadable skip")).code, 0);
+        assert_eq!(copied(), "026102,026202,");
+    }
 }
 
 #[test]

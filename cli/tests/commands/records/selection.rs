@@ -59,3 +59,12 @@ fn lines_that_are_not_records_are_pointed_out() {
     let run = broker.run(&format!("replay t --into file:{}", broker.path("copy")));
     assert!(run.stderr.contains("offset 1: the value has a line break"), "{run:?}");
 }
+
+#[test]
+fn a_filter_finds_the_last_record_although_timestamps_fall() {
+    let broker = Broker::start();
+    broker.done("topic create t -p 1");
+    broker.done("topic alter t -c retention_ms=none");
+    broker.produce(r"t -f '%T %v\n'", "1700000003000 a\n1700000002000 a\n1700000001000 a\n1700000000000 b\n");
+    assert_eq!(broker.done(r#"consume t --last 1 -f %o --filter 'value == "a"'"#), "2");
+}

@@ -89,6 +89,7 @@ impl Selected {
             let filter = self.filter.as_ref().map(|filter| filter.as_str().to_owned());
             selections.push(RecordSelection { filter, ..RecordSelection::default() });
         }
+        self.pacing.check_readable(letters.queue(), &selections).await?;
         if let Pace { dry_run: true, limit, .. } = self.pacing.pace() {
             show::list(&Listing { count: limit, format: None }, letters, &selections, output).await?;
         }
