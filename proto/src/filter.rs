@@ -37,7 +37,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use serde::de::IgnoredAny;
 
 pub use self::error::FilterError;
-use self::expression::{Expression, Field, Unknown};
+use self::expression::{Expression, Field, Lookups, Unknown};
 use crate::batch::{Record, RecordView};
 use crate::text::Clock;
 use crate::value::unframed;
@@ -106,11 +106,21 @@ impl Filter {
     /// [`Filter::matches`] treats such fields as missing.
     #[must_use]
     pub fn try_matches(&self, record: &RecordView<'_>) -> Option<bool> {
-        self.expression.verdict(record, Unknown::JsonFields).or_else(|| {
-            let text = str::from_utf8(unframed(record.value?)).ok()?;
-            serde_json::from_str::<IgnoredAny>(text).ok()?;
-            Some(self.matches_view(record))
-        })
+        self.expression
+            .verdict(record, Unknown::JsonFields)
+            .or_else(|| has_json(record).then(|| self.matches_view(record)))
+    }
+
+    /// Like [`Filter::matches_view`], but returns `None` in place of `false` if [`Filter::try_matches`] has no answer.
+    /// It selects the same records, and lets a reader count the unreadable ones that it skips.
+    #[must_use]
+    pub fn checked_matches(&self, record: &RecordView<'_>) -> Option<bool> {
+        let lookups = Lookups::default();
+        let is_match = self.expression.evaluate(record, &lookups);
+        if is_match || !lookups.have_all_failed() {
+            return Some(is_match);
+        }
+        self.expression.verdict(record, Unknown::JsonFields).or_else(|| has_json(record).then_some(false))
     }
 
     /// Checks whether a record matches, whatever its value holds. Returns `None` if that depends on the value.
@@ -172,4 +182,9 @@ impl FromStr for Filter {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Self::parse(text, &Clock::utc(i64::try_from(since.as_millis()).unwrap_or(i64::MAX)))
     }
+}
+
+fn has_json(record: &RecordView<'_>) -> bool {
+    let text = record.value.and_then(|value| str::from_utf8(unframed(value)).ok());
+    text.is_some_and(|text| serde_json::from_str::<IgnoredAny>(text).is_ok())
 }

@@ -1,5 +1,6 @@
 //! The tree of a filter, and its evaluation.
 
+use std::cell::Cell;
 use std::cmp::Ordering;
 use std::fmt;
 
@@ -13,6 +14,13 @@ use crate::batch::RecordView;
 pub(super) enum Unknown {
     JsonFields,
     Value,
+}
+
+/// What an evaluation has learnt from looking for JSON fields.
+#[derive(Default)]
+pub(super) struct Lookups {
+    has_missed: Cell<bool>,
+    has_found: Cell<bool>,
 }
 
 #[derive(Clone, Debug)]
@@ -82,16 +90,29 @@ impl Number {
     }
 }
 
+impl Lookups {
+    /// Checks whether a field was needed, and none was found. Only then may the value be unreadable.
+    pub(super) fn have_all_failed(&self) -> bool {
+        self.has_missed.get() && !self.has_found.get()
+    }
+}
+
 impl Expression {
     pub(super) fn matches(&self, record: &RecordView<'_>) -> bool {
+        self.evaluate(record, &Lookups::default())
+    }
+
+    pub(super) fn evaluate(&self, record: &RecordView<'_>, lookups: &Lookups) -> bool {
         match self {
-            Self::All(parts) => parts.iter().all(|part| part.matches(record)),
-            Self::Any(parts) => parts.iter().any(|part| part.matches(record)),
-            Self::Not(part) => !part.matches(record),
-            Self::Has(field) => field.any(record, |_| true),
-            Self::Matches(field, pattern) => field.any(record, |value| pattern.is_match(value)),
-            Self::Compare(field, Comparison::NotEqual, literal) => !field.compares(record, Comparison::Equal, literal),
-            Self::Compare(field, comparison, literal) => field.compares(record, *comparison, literal),
+            Self::All(parts) => parts.iter().all(|part| part.evaluate(record, lookups)),
+            Self::Any(parts) => parts.iter().any(|part| part.evaluate(record, lookups)),
+            Self::Not(part) => !part.evaluate(record, lookups),
+            Self::Has(field) => field.any(record, lookups, |_| true),
+            Self::Matches(field, pattern) => field.any(record, lookups, |value| pattern.is_match(value)),
+            Self::Compare(field, Comparison::NotEqual, literal) => {
+                !field.compares(record, lookups, Comparison::Equal, literal)
+            }
+            Self::Compare(field, comparison, literal) => field.compares(record, lookups, *comparison, literal),
         }
     }
 
@@ -135,12 +156,14 @@ impl Field {
     }
 
     /// Checks whether one of the field's values in the record satisfies `is_wanted`.
-    fn any(&self, record: &RecordView<'_>, is_wanted: impl Fn(&[u8]) -> bool) -> bool {
+    fn any(&self, record: &RecordView<'_>, lookups: &Lookups, is_wanted: impl Fn(&[u8]) -> bool) -> bool {
         match self {
             Self::Key => record.key.is_some_and(is_wanted),
             Self::Value(path) if path.is_empty() => record.value.is_some_and(is_wanted),
             Self::Value(path) => {
                 let part = record.value.and_then(|value| json_part(crate::value::unframed(value), path));
+                let outcome = if part.is_some() { &lookups.has_found } else { &lookups.has_missed };
+                outcome.set(true);
                 part.is_some_and(|part| is_wanted(part.as_bytes()))
             }
             Self::Timestamp => is_wanted(record.timestamp.to_string().as_bytes()),
@@ -152,15 +175,17 @@ impl Field {
         }
     }
 
-    fn compares(&self, record: &RecordView<'_>, comparison: Comparison, literal: &Literal) -> bool {
+    fn compares(&self, record: &RecordView<'_>, lookups: &Lookups, comparison: Comparison, literal: &Literal) -> bool {
         match (self, literal) {
-            (_, Literal::Text(text)) => self.any(record, |value| comparison.holds(Some(value.cmp(text.as_bytes())))),
-            (_, Literal::QuotedNumber(text, number)) => self.any(record, |value| {
+            (_, Literal::Text(text)) => {
+                self.any(record, lookups, |value| comparison.holds(Some(value.cmp(text.as_bytes()))))
+            }
+            (_, Literal::QuotedNumber(text, number)) => self.any(record, lookups, |value| {
                 let parsed = std::str::from_utf8(value).ok().and_then(Number::read);
                 let order = parsed.map_or_else(|| Some(value.cmp(text.as_bytes())), |parsed| parsed.order(*number));
                 comparison.holds(order)
             }),
-            (_, Literal::Number(number)) => self.any(record, |value| {
+            (_, Literal::Number(number)) => self.any(record, lookups, |value| {
                 let parsed = std::str::from_utf8(value).ok().and_then(Number::read);
                 comparison.holds(parsed.and_then(|parsed| parsed.order(*number)))
             }),
