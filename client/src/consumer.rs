@@ -1,6 +1,6 @@
 //! The consumer: reads partitions as a stream and resumes after failures.
 //!
-//! - `fetch`: reads partitions from brokers
+//! - `fetch`: reads partitions from brokers; `filter` selects their records
 //! - `group`: membership in a consumer group
 //! - `commit`: marks and commits; `pending_input` and `read_ahead` detect commits of unprocessed records
 //! - `worker`: processes records concurrently
@@ -12,6 +12,7 @@ mod commit;
 mod commit_position;
 mod error;
 pub(crate) mod fetch;
+mod filter;
 pub(crate) mod group;
 #[cfg(test)]
 mod model_tests;
@@ -106,7 +107,7 @@ impl Consumer {
         assignments: Vec<Assignment>,
         rack: Option<Arc<str>>,
         group: Option<GroupSettings>,
-        filter: Option<Arc<Filter>>,
+        filter: Option<Filter>,
         topics: WholeTopics,
     ) -> Self {
         let fetching = Arc::new(ConsumerShared::new(Fetcher::new(settings, assignments, filter)));
@@ -211,6 +212,13 @@ impl Consumer {
     pub fn high_watermark(&self, topic: &str, partition: u32) -> Result<Option<Offset>, NotAssigned> {
         let slot = self.slot(topic, partition)?;
         Ok(self.fetching.state.lock().fetcher.assignment(slot).high_watermark)
+    }
+
+    /// Returns how many records the filter has skipped because it needs a field of a value that is not JSON. The records
+    /// of a batch count once the application has iterated over them, and again if a seek returns to them.
+    #[must_use]
+    pub fn unreadable_count(&self) -> u64 {
+        self.fetching.state.lock().fetcher.filter.as_ref().map_or(0, |filter| filter.unreadable_count())
     }
 
     /// Returns a stream of rebalances, starting with the current assignment; `None` if the consumer is not in a group.

@@ -56,6 +56,11 @@ pub(crate) fn replay_beyond_end(topic: &TopicName, start: Offset, end: Offset) {
     warn!(target: TARGET, %topic, %start, %end, "replay starts beyond the end of every partition, and returns nothing");
 }
 
+/// Warns that a filter has skipped this many records, because it needs fields of values that are not JSON.
+pub(crate) fn unreadable_skipped(topic: &TopicName, count: u64) {
+    warn!(target: TARGET, %topic, count, "the filter has skipped values that are not JSON");
+}
+
 /// Turns the failures of a reader into warnings, if they outlast a change of leaders.
 #[derive(Debug, Default)]
 pub(crate) struct Outage(Option<Failures>);

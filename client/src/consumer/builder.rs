@@ -81,7 +81,8 @@ impl ConsumerBuilder {
     }
 
     /// Makes the consumer return only records that match a filter, such as `header.region == "eu"`. A filter can test
-    /// keys, headers and timestamps; see [`Filter`] for the syntax. Brokers skip batches without a match.
+    /// keys, values, headers and timestamps; see [`Filter`] for the syntax. Brokers skip batches without a match.
+    /// [`Consumer::unreadable_count`] tells how many values were skipped because they are not JSON.
     pub fn filter(mut self, filter: impl Into<String>) -> Self {
         self.filter = Some(filter.into());
         self
@@ -228,7 +229,7 @@ impl ConsumerBuilder {
             return Err(ConsumerConfigError::NothingAssigned);
         }
         let filter = self.filter.as_deref().map(str::parse::<Filter>).transpose();
-        let filter = filter.map_err(ConsumerConfigError::Filter)?.map(Arc::new);
+        let filter = filter.map_err(ConsumerConfigError::Filter)?;
         in_range("buffer_bytes", self.fetch.buffer_bytes.into(), 1, i32::MAX.unsigned_abs().into())?;
         let deadline = Instant::now() + self.cluster.request_timeout;
         let topics = self.assign_whole_topics(deadline).await?;

@@ -7,9 +7,10 @@ use tidelog_proto::api::v1;
 use tidelog_proto::batch::{
     BatchError, DecodeLimits, Headers, RecordBatch, RecordHeader, RecordView, Records, TimestampType,
 };
-use tidelog_proto::filter::Filter;
 use tidelog_proto::ids::{LeaderEpoch, Offset, PartitionId, TopicName};
 use tidelog_proto::value::{self, ValueError};
+
+use super::filter::BatchFilter;
 
 /// A record and its position in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -91,7 +92,7 @@ pub struct ConsumedBatch {
     pub(crate) end: Option<Offset>,
     pub(crate) limits: DecodeLimits,
     /// Records that do not match this filter are skipped.
-    pub(crate) filter: Option<Arc<Filter>>,
+    pub(crate) filter: Option<Arc<BatchFilter>>,
 }
 
 impl ConsumedBatch {
@@ -160,10 +161,10 @@ impl ConsumedRecords {
     /// # }
     /// ```
     pub fn views(&self) -> impl Iterator<Item = Result<RecordView<'_>, BatchError>> {
-        let ConsumedBatch { from, end, filter, .. } = &self.batch;
+        let ConsumedBatch { topic, from, end, filter, .. } = &self.batch;
         let is_before_end = |record: &RecordView<'_>| end.is_none_or(|end| record.offset < end);
         let is_wanted = |record: &RecordView<'_>| {
-            record.offset >= *from && filter.as_ref().is_none_or(|filter| filter.matches_view(record))
+            record.offset >= *from && filter.as_ref().is_none_or(|filter| filter.selects(topic, record))
         };
         let views = self.records.views().take_while(move |record| record.as_ref().ok().is_none_or(is_before_end));
         views.filter(move |record| record.as_ref().ok().is_none_or(is_wanted))
@@ -185,7 +186,7 @@ impl Iterator for ConsumedRecords {
             if self.batch.end.is_some_and(|end| record.offset >= end) {
                 return None;
             }
-            if self.batch.filter.as_ref().is_some_and(|filter| !filter.matches(&record)) {
+            if self.batch.filter.as_ref().is_some_and(|filter| !filter.selects(&self.batch.topic, &record.view())) {
                 continue;
             }
             return Some(Ok(ConsumedRecord {

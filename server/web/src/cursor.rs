@@ -72,6 +72,11 @@ impl Cursor {
         self.text.get_or_init(|| sealed(CURSOR, self.topic, &self.offsets, ""))
     }
 
+    /// Returns the cursor of the same reader at other offsets.
+    pub(crate) fn moved(&self, offsets: Vec<u64>) -> Arc<Self> {
+        Arc::new(Self { offsets, text: OnceLock::new(), ..*self })
+    }
+
     pub(crate) fn is_of(&self, topic: TopicId) -> bool {
         self.topic == folded(topic)
     }

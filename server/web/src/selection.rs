@@ -21,6 +21,23 @@ pub(crate) struct Selection {
     pub(crate) filter: Option<Filter>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Selected,
+    Skipped,
+    /// Skipped, because the filter needs a field of a value that is not JSON.
+    Unreadable,
+}
+
+/// The records that a reader has left out.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Skipped {
+    /// The size of those that it has read.
+    pub(crate) bytes: usize,
+    /// The number of unreadable ones that its cursor has passed.
+    pub(crate) unreadable: u64,
+}
+
 impl Selection {
     pub(crate) fn new(
         mut keys: Vec<String>,
@@ -51,17 +68,27 @@ impl Selection {
         !self.has_prefix_of(b"")
     }
 
-    pub(crate) fn matches(&self, partition: u32, record: &RecordView<'_>) -> bool {
+    pub(crate) fn judge(&self, partition: u32, record: &RecordView<'_>) -> Verdict {
         let is_named = |key| self.keys.binary_search_by(|it| it.as_bytes().cmp(key)).is_ok();
-        (self.has_prefix_of(record.key.unwrap_or_default()) || record.key.is_some_and(is_named))
-            && self.matches_beyond_key(partition, record)
+        if self.has_prefix_of(record.key.unwrap_or_default()) || record.key.is_some_and(is_named) {
+            self.judge_beyond_key(partition, record)
+        } else {
+            Verdict::Skipped
+        }
     }
 
     pub(crate) fn has_prefix_of(&self, key: &[u8]) -> bool {
         self.prefix.as_ref().is_some_and(|prefix| key.starts_with(prefix.as_bytes()))
     }
 
-    pub(crate) fn matches_beyond_key(&self, partition: u32, record: &RecordView<'_>) -> bool {
-        self.partition.is_none_or(|it| it == partition) && self.filter.as_ref().is_none_or(|it| it.matches_view(record))
+    pub(crate) fn judge_beyond_key(&self, partition: u32, record: &RecordView<'_>) -> Verdict {
+        if self.partition.is_some_and(|only| only != partition) {
+            return Verdict::Skipped;
+        }
+        match self.filter.as_ref().map_or(Some(true), |filter| filter.checked_matches(record)) {
+            Some(true) => Verdict::Selected,
+            Some(false) => Verdict::Skipped,
+            None => Verdict::Unreadable,
+        }
     }
 }

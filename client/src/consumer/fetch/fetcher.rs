@@ -17,6 +17,7 @@ use super::step::{CloseReason, FetchEvent, FetchStep, FetchStreams, Stale};
 use crate::connection::backoff::{Backoff, Moment};
 use crate::connection::former_leader::Unanswered;
 use crate::consumer::commit_position::CommitPosition;
+use crate::consumer::filter::ConsumerFilter;
 use crate::metadata::Route;
 use crate::{BrokerError, ConsumeError, ConsumedBatch, OutOfRange};
 
@@ -36,7 +37,7 @@ pub(crate) struct FetchSettings {
 pub(crate) struct Fetcher {
     settings: FetchSettings,
     /// Records that do not match this filter are skipped.
-    filter: Option<Arc<Filter>>,
+    pub(crate) filter: Option<Arc<ConsumerFilter>>,
     /// Whether a group assigns the partitions. The stream of records then never ends by itself.
     pub(crate) is_member: bool,
     assignments: Vec<Assignment>,
@@ -55,10 +56,10 @@ pub(crate) struct Fetcher {
 
 impl Fetcher {
     /// Creates a fetcher for these partitions. An empty list means that a consumer group assigns the partitions later.
-    pub(crate) fn new(settings: FetchSettings, assignments: Vec<Assignment>, filter: Option<Arc<Filter>>) -> Self {
+    pub(crate) fn new(settings: FetchSettings, assignments: Vec<Assignment>, filter: Option<Filter>) -> Self {
         Self {
             settings,
-            filter,
+            filter: filter.map(ConsumerFilter::new),
             is_member: assignments.is_empty(),
             assignments,
             credit: Credit::new(settings.buffer_bytes),
@@ -215,7 +216,8 @@ impl Fetcher {
         self.by_fetch_id.insert(fetch_id, slot);
         (assignment.topic_id, assignment.broker) = (Some(route.topic_id), Some(route.broker));
         assignment.phase = Phase::Open { stream, fetch_id, is_confirmed: false, sent_at: moment.now, must_seek: false };
-        step.open(stream, fetch_id, assignment, &route, self.settings.isolation, self.filter.as_deref());
+        let filter = self.filter.as_ref().map(|shared| &shared.filter);
+        step.open(stream, fetch_id, assignment, &route, self.settings.isolation, filter);
     }
 
     /// Handles an event that a broker sent for a partition. If the event shows that the cached leader is stale, returns
@@ -419,7 +421,8 @@ impl Fetcher {
                 assignment.position = Some(end.map_or(next, |end| next.min(end)));
                 assignment.pass_gap();
                 let (topic, partition) = (Arc::clone(&assignment.topic), assignment.partition);
-                let (limits, filter) = (self.settings.decode_limits, self.filter.clone());
+                let limits = self.settings.decode_limits;
+                let filter = self.filter.as_ref().map(ConsumerFilter::for_batch);
                 Some(Ok((Slot(place), ConsumedBatch { topic, partition, batch, from, end, limits, filter })))
             }
         }

@@ -9,7 +9,7 @@ use tidelog_proto::queue::RECORDS_PER_CALL_MAX;
 use crate::queue::definition::Queue;
 use crate::queue::error::QueueError;
 use crate::queue::status::{RecordState, RecordStatus};
-use crate::{Admin, ConsumedRecord, IsolationLevel, Offset, OffsetSpec, Position};
+use crate::{Admin, ConsumedRecord, IsolationLevel, Offset, OffsetSpec, Position, events};
 
 /// Selects records of a queue. All conditions must hold. The default selects all unsettled records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -51,6 +51,7 @@ pub struct RecordPages {
     first: (u32, u64),
     /// The partitions still to list, as (partition, next offset, end offset). `None` until the first page is requested.
     ranges: Option<VecDeque<(u32, u64, Option<u64>)>>,
+    unreadable_count: u64,
 }
 
 impl RecordSelection {
@@ -65,7 +66,14 @@ impl RecordSelection {
 impl Queue {
     /// Lists records without acquiring them.
     pub fn records(&self, selection: RecordSelection) -> RecordPages {
-        RecordPages { queue: self.clone(), selection, page_size: RECORDS_PER_CALL_MAX, first: (0, 0), ranges: None }
+        RecordPages {
+            queue: self.clone(),
+            selection,
+            page_size: RECORDS_PER_CALL_MAX,
+            first: (0, 0),
+            ranges: None,
+            unreadable_count: 0,
+        }
     }
 
     /// Resolves `position` to an offset in each partition.
@@ -120,6 +128,7 @@ impl RecordPages {
                 let record = ConsumedRecord::plain(&queue.topic, partition, listed.record.unwrap_or_default());
                 records.push(QueueRecord { record, status });
             }
+            self.unreadable_count += page.unreadable;
             ranges.pop_front();
             if let Some(next) = page.next_offset {
                 ranges.push_front((partition, next, to_offset));
@@ -129,6 +138,13 @@ impl RecordPages {
             }
         }
         Ok(None)
+    }
+
+    /// Returns how many records the filter has left out so far because it needs a field of a value that is not JSON.
+    /// If there are any, the listing also logs a warning when it is dropped.
+    #[must_use]
+    pub const fn unreadable_count(&self) -> u64 {
+        self.unreadable_count
     }
 
     /// Returns the first `max` records.
@@ -160,6 +176,15 @@ impl RecordPages {
         };
         let starts = partitions.zip(starts).map(|start| start.max(self.first));
         Ok(starts.map(|(partition, offset)| (partition, offset, ends.next())).collect())
+    }
+}
+
+/// Warns of unreadable values, because the calls that collect or change selected records return no such count.
+impl Drop for RecordPages {
+    fn drop(&mut self) {
+        if self.unreadable_count > 0 {
+            events::unreadable_skipped(&self.queue.topic, self.unreadable_count);
+        }
     }
 }
 

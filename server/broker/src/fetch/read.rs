@@ -59,8 +59,9 @@ impl Bounds {
     }
 }
 
-/// Returns whether a batch has a matching record. An undecodable batch counts as a match, so that the client sees it.
+/// Returns whether a batch has a matching record. An undecodable batch or an unreadable value counts as a match, so
+/// that the client sees it.
 fn has_match(batch: &RecordBatch, filter: &Filter, limits: DecodeLimits) -> bool {
     let Ok(mut records) = batch.records(limits) else { return true };
-    records.any(|record| record.map_or(true, |record| filter.matches(&record)))
+    records.any(|record| record.map_or(true, |record| filter.checked_matches(&record.view()) != Some(false)))
 }

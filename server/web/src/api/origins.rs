@@ -12,7 +12,8 @@ use super::reply::{self, Content, Reply, WithHeader};
 use crate::failure::{Result, ensure};
 
 /// The headers that a page may read. With `withCredentials`, browsers take the `*` for a name.
-const EXPOSED: &str = "*, retry-after, tidelog-before, tidelog-caught-up, tidelog-cursor, tidelog-held";
+const EXPOSED: &str = "*, retry-after, tidelog-before, tidelog-caught-up, tidelog-cursor, tidelog-held, \
+                       tidelog-unreadable";
 
 /// Refuses a request of a foreign page. Browsers send a form or a simple `POST` without asking first, so to leave out
 /// the headers of CORS would only hide the answer.

@@ -34,6 +34,8 @@ struct Page {
     cursor: Arc<Cursor>,
     is_caught_up: bool,
     older: Older,
+    /// The records that the filter has skipped because it cannot read their values.
+    unreadable: u64,
 }
 
 /// What a page says about the records before it.
@@ -130,7 +132,14 @@ async fn latest(call: &mut Call<'_>, wanted: &Wanted, count: u32, before: Option
     call.rights.charge(Rate::FetchBytes, bytes);
     records.reverse();
     let older = history.before.map_or(Older::Nothing, Older::Before);
-    Ok(Page { records, room, cursor: history.range.end, is_caught_up: before.is_none(), older })
+    Ok(Page {
+        records,
+        room,
+        cursor: history.range.end,
+        is_caught_up: before.is_none(),
+        older,
+        unreadable: history.unreadable,
+    })
 }
 
 /// Returns the first records that the log has now, and their topic.
@@ -147,21 +156,28 @@ async fn stored(call: &mut Call<'_>, wanted: &Wanted, mut limit: u32) -> Result<
         limit -= 1;
         limit > 0 && bytes < bytes_max && cluster.pages.has_room(&mut room, bytes)
     };
-    let range = loop {
+    let (range, unreadable) = loop {
         let (mut range, gap) = cluster.locate(&permit, start, selection.partition).await?;
         gap.map_or(Ok(()), Err)?;
-        let visitor = call.rights.visitor();
-        match if range.is_empty() { Ok(0) } else { cluster.page(&mut range, selection, visitor, &mut take).await } {
-            Ok(_) => break range,
+        if range.is_empty() {
+            break (range, 0);
+        }
+        match cluster.page(&mut range, selection, call.rights.visitor(), &mut take).await {
+            Ok(skipped) => break (range, skipped.unreadable),
             Err(failure) if !cluster.encoded.has_room() => return Err(failure),
             Err(failure) => retries.after(failure).await?,
         }
     };
     call.rights.charge(Rate::FetchBytes, bytes);
-    Ok((
-        Page { records, room, is_caught_up: range.is_empty(), cursor: range.cursor, older: Older::NotAsked },
-        range.topic,
-    ))
+    let page = Page {
+        records,
+        room,
+        is_caught_up: range.is_empty(),
+        cursor: range.cursor,
+        older: Older::NotAsked,
+        unreadable,
+    };
+    Ok((page, range.topic))
 }
 
 impl Page {
@@ -179,6 +195,7 @@ impl Page {
                     self.records.push(event.data.clone());
                     limit -= 1;
                 }
+                self.unreadable += event.unreadable;
                 self.cursor = cursor;
             }
             self.is_caught_up = subscription.is_caught_up();
@@ -193,8 +210,11 @@ impl Page {
             text.write(&["\n"]);
         }
         let is_caught_up = self.is_caught_up.to_string();
-        let reply =
+        let mut reply =
             reply::lines(text).with("tidelog-cursor", self.cursor.text()).with("tidelog-caught-up", &is_caught_up);
+        if self.unreadable > 0 {
+            reply = reply.with("tidelog-unreadable", &self.unreadable.to_string());
+        }
         match self.older {
             Older::Before(cursor) => reply.with("tidelog-before", cursor.text()),
             Older::NotAsked | Older::Nothing => reply,
@@ -209,6 +229,9 @@ impl Page {
             text.share(record);
         }
         text.write(&[r#"],"cursor":""#, self.cursor.text(), r#"","caught_up":"#, &self.is_caught_up.to_string()]);
+        if self.unreadable > 0 {
+            text.write(&[r#","unreadable":"#, &self.unreadable.to_string()]);
+        }
         match self.older {
             Older::NotAsked => text.write(&["}"]),
             Older::Nothing => text.write(&[r#","before":null}"#]),

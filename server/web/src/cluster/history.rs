@@ -31,6 +31,8 @@ pub(crate) struct History {
     pub(crate) range: Range,
     /// Where the search continues; `None` if it has reached the start of the topic.
     pub(crate) before: Option<Arc<Cursor>>,
+    /// The records in the range whose values the filter cannot read.
+    pub(crate) unreadable: u64,
 }
 
 impl Cluster {
@@ -54,9 +56,10 @@ impl Cluster {
             drop(turn);
             match searched {
                 Ok(()) => {
+                    let unreadable = search.skipped.unreadable;
                     let cursor = Cursor::new(range.topic.id, search.offsets);
                     let before = (!range.cursor.has_reached(&cursor)).then(|| Arc::clone(&cursor));
-                    return Ok(History { range: Range { cursor, ..range }, before });
+                    return Ok(History { range: Range { cursor, ..range }, before, unreadable });
                 }
                 Err(failure) if !self.encoded.has_room() => return Err(failure),
                 Err(failure) => retries.after(failure).await?,

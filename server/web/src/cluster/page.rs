@@ -18,7 +18,7 @@ use super::search::Search;
 use super::{CALL_TIMEOUT, Cluster, PATIENCE};
 use crate::cursor::Cursor;
 use crate::failure::{Result, failure, unavailable};
-use crate::selection::Selection;
+use crate::selection::{Selection, Skipped, Verdict};
 use crate::shares::Shares;
 
 /// A page ends after this many bytes of records that are not selected, so that other callers get their turn.
@@ -77,7 +77,7 @@ impl Pages {
 }
 
 impl Cluster {
-    /// Passes the next selected records to `take`, and moves the range behind them. Returns the bytes of the others.
+    /// Passes the next selected records to `take`, and moves the range behind them. Returns what it has left out.
     /// Fails only if it has made no progress. Locating the range again then finds out whether records were deleted.
     pub(crate) async fn page(
         &self,
@@ -85,12 +85,13 @@ impl Cluster {
         selection: &Selection,
         visitor: Option<String>,
         take: Take<'_>,
-    ) -> Result<usize> {
+    ) -> Result<Skipped> {
         let _turn = self.pages.turn(visitor, Direction::Forward).await?;
         if selection.has_rooms() {
             return self.page_of_rooms(range, selection, take).await;
         }
-        let (mut offsets, mut skipped) = (range.cursor.offsets.clone(), 0);
+        let mut offsets = range.cursor.offsets.clone();
+        let mut skipped = Skipped::default();
         for ends in rounds(range) {
             match self.scan(range, &ends, selection, take, &mut offsets, &mut skipped).await {
                 Ok(true) => {}
@@ -103,16 +104,16 @@ impl Cluster {
     }
 
     /// Like [`Cluster::page`], but in the order of time, because a key moves when its topic gets more partitions.
-    async fn page_of_rooms(&self, range: &mut Range, selection: &Selection, take: Take<'_>) -> Result<usize> {
+    async fn page_of_rooms(&self, range: &mut Range, selection: &Selection, take: Take<'_>) -> Result<Skipped> {
         let mut search = Search::new(self, range, selection, Direction::Forward);
         let mut visit = |partition, record: &RecordView<'_>, offsets: &[u64]| {
             let json = self.encoded.json(&range.topic, partition, record).ok_or_else(no_room)?;
             Ok(take(partition, json, offsets))
         };
         search.run(&mut visit, |skipped_bytes| skipped_bytes >= SKIPPED_BYTES_MAX).await?;
-        let skipped_bytes = search.skipped_bytes;
-        range.cursor = Cursor::new(range.topic.id, search.offsets);
-        Ok(skipped_bytes)
+        let Search { offsets, skipped, .. } = search;
+        range.cursor = Cursor::new(range.topic.id, offsets);
+        Ok(skipped)
     }
 
     /// Returns the offset after the last record of each partition in `first..ends`. Aborted records may follow it.
@@ -150,7 +151,7 @@ impl Cluster {
         selection: &Selection,
         take: Take<'_>,
         offsets: &mut [u64],
-        skipped: &mut usize,
+        skipped: &mut Skipped,
     ) -> Result<bool> {
         let deadline = Instant::now() + CALL_TIMEOUT;
         let mut reader = self.reader(permit, offsets, Some(ends)).await?;
@@ -161,10 +162,12 @@ impl Cluster {
             for record in batch.records().map_err(unreadable)?.views() {
                 let record = record.map_err(unreadable)?;
                 let encode = || self.encoded.json(topic, partition, &record).ok_or_else(no_room);
-                let json = selection.matches(partition, &record).then(encode).transpose()?;
+                let verdict = selection.judge(partition, &record);
+                let json = (verdict == Verdict::Selected).then(encode).transpose()?;
                 offsets[partition as usize] = record.offset.get() + 1;
                 let Some(json) = json else {
-                    *skipped += bytes_of(&record);
+                    skipped.bytes += bytes_of(&record);
+                    skipped.unreadable += u64::from(verdict == Verdict::Unreadable);
                     continue;
                 };
                 if !take(partition, json, offsets) {
@@ -172,7 +175,7 @@ impl Cluster {
                 }
             }
             offsets[partition as usize] = batch.next_offset().get();
-            if *skipped >= SKIPPED_BYTES_MAX {
+            if skipped.bytes >= SKIPPED_BYTES_MAX {
                 return Ok(false);
             }
         }

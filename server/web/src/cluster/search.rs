@@ -19,7 +19,7 @@ use super::locate::Range;
 use super::reader::{bytes_of, unreadable};
 use super::{CALL_TIMEOUT, Cluster};
 use crate::failure::{Result, unavailable};
-use crate::selection::Selection;
+use crate::selection::{Selection, Skipped, Verdict};
 
 /// The lanes share this much memory for the records that they have found, and each gets at least the minimum.
 const FOUND_BYTES: usize = 2 * 1024 * 1024;
@@ -44,8 +44,7 @@ pub(super) struct Search<'a> {
     hashes: Option<Vec<u32>>,
     /// Invariant: exactly the selected records between the start of the search and these offsets were visited.
     pub(super) offsets: Vec<u64>,
-    /// The bytes of the records that were read and are not selected.
-    pub(super) skipped_bytes: usize,
+    pub(super) skipped: Skipped,
 }
 
 /// The search in one partition.
@@ -65,9 +64,16 @@ struct Lane {
 struct Found {
     offset: u64,
     rank: i128,
-    /// `None` if the record is too large to keep, and is read again in its turn.
-    record: Option<Record>,
+    content: Content,
     memory_bytes: usize,
+}
+
+enum Content {
+    Kept(Record),
+    /// The record is read again in its turn.
+    TooLarge,
+    /// The record is counted in its turn, so that only one page counts it.
+    Unreadable,
 }
 
 /// What one reader has seen.
@@ -87,7 +93,15 @@ impl<'a> Search<'a> {
         let hashes = selection.keys.iter().map(|key| key_index::hash(key.as_bytes()));
         let hashes = selection.prefix.is_none().then(|| hashes.collect());
         let start = if direction == Direction::Forward { &range.cursor } else { &range.end };
-        Self { cluster, range, selection, direction, hashes, offsets: start.offsets.clone(), skipped_bytes: 0 }
+        Self {
+            cluster,
+            range,
+            selection,
+            direction,
+            hashes,
+            offsets: start.offsets.clone(),
+            skipped: Skipped::default(),
+        }
     }
 
     /// Visits records until the range ends, `visit` has enough, or `is_over` holds for the skipped bytes. Fails only if
@@ -101,7 +115,7 @@ impl<'a> Search<'a> {
             let Some(lane) = lanes.iter_mut().min_by_key(|lane| lane.next_rank()) else { return Ok(()) };
             let wants_more = match lane.found.pop_front() {
                 Some(found) => self.pass_on(lane.partition, found, visit).await,
-                None if lane.is_started && is_over(self.skipped_bytes) && self.offsets != start => Ok(false),
+                None if lane.is_started && is_over(self.skipped.bytes) && self.offsets != start => Ok(false),
                 None => self.advance(lane, found_bytes_max).await.map(|()| true),
             };
             match wants_more {
@@ -135,9 +149,13 @@ impl<'a> Search<'a> {
 
     /// Visits a record, and moves the offsets beyond it.
     async fn pass_on(&mut self, partition: u32, found: Found, visit: Visit<'_>) -> Result<bool> {
-        let record = match found.record {
-            Some(record) => Some(record),
-            None => self.read_record(partition, found.offset).await?,
+        let record = match found.content {
+            Content::Kept(record) => Some(record),
+            Content::TooLarge => self.read_record(partition, found.offset).await?,
+            Content::Unreadable => {
+                self.skipped.unreadable += 1;
+                None
+            }
         };
         let Some(record) = record else { return Ok(true) };
         let beyond = if self.direction == Direction::Forward { found.offset + 1 } else { found.offset };
@@ -217,14 +235,18 @@ impl<'a> Search<'a> {
         let rank = if self.direction == Direction::Forward { time } else { -time };
         piece.read_bytes += bytes;
         piece.lowest_rank = Some(piece.lowest_rank.map_or(rank, |lowest| lowest.min(rank)));
-        if !self.selection.matches(partition, record) {
-            self.skipped_bytes += bytes;
-            return;
+        let verdict = self.selection.judge(partition, record);
+        if verdict != Verdict::Selected {
+            self.skipped.bytes += bytes;
         }
-        let is_kept = size_of::<Found>() + bytes <= found_bytes_max;
-        let memory_bytes = size_of::<Found>() + if is_kept { bytes } else { 0 };
-        let offset = record.offset.get();
-        piece.found.push_back(Found { offset, rank, record: is_kept.then(|| copy(record)), memory_bytes });
+        let content = match verdict {
+            Verdict::Skipped => return,
+            Verdict::Unreadable => Content::Unreadable,
+            Verdict::Selected if size_of::<Found>() + bytes <= found_bytes_max => Content::Kept(copy(record)),
+            Verdict::Selected => Content::TooLarge,
+        };
+        let memory_bytes = size_of::<Found>() + if matches!(content, Content::Kept(_)) { bytes } else { 0 };
+        piece.found.push_back(Found { offset: record.offset.get(), rank, content, memory_bytes });
         piece.found_bytes += memory_bytes;
         while self.direction == Direction::Backward
             && piece.found_bytes > found_bytes_max

@@ -24,7 +24,7 @@ use crate::cluster::locate::Range;
 use crate::cluster::reader::{bytes_of, unreadable};
 use crate::cursor::Cursor;
 use crate::failure::{Result, unavailable};
-use crate::selection::Selection;
+use crate::selection::{Selection, Verdict};
 
 const TICK: Duration = Duration::from_secs(5);
 
@@ -202,15 +202,22 @@ impl State {
         self.bytes_since_cursor += bytes_of(record);
         let prefixes = self.prefix_lengths.iter().map_while(|length| record.key.unwrap_or_default().get(..*length));
         let lists = prefixes.filter_map(|prefix| self.by_prefix.get(prefix));
-        let (mut event, mut count) = (None, 0);
-        let encode = || Some(Event::record(topic, partition, encoded.json(topic, partition, record)?, &self.offsets));
-        for list in lists.chain(record.key.and_then(|key| self.by_key.get(key))) {
-            count += list.len();
-            for subscriber in list.iter().filter(|it| it.selection.matches_beyond_key(partition, record)) {
-                match event.get_or_insert_with(encode) {
+        let mut event = None;
+        let mut report = None;
+        let mut count = 0;
+        let cursor = || Cursor::new(topic.id, self.offsets.clone());
+        let encode = || Some(Event::record(partition, encoded.json(topic, partition, record)?, cursor()));
+        for subscriber in lists.chain(record.key.and_then(|key| self.by_key.get(key))).flatten() {
+            count += 1;
+            match subscriber.selection.judge_beyond_key(partition, record) {
+                Verdict::Selected => match event.get_or_insert_with(encode) {
                     Some(event) => subscriber.inbox.push(event),
                     None => subscriber.inbox.reset(Some(Interruption::NoRoom)),
+                },
+                Verdict::Unreadable => {
+                    subscriber.inbox.push(report.get_or_insert_with(|| Event::unreadable_record(partition, cursor())));
                 }
+                Verdict::Skipped => {}
             }
         }
         count

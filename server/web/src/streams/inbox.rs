@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tidelog_raft::metadata::Topic;
 use tokio::time::Instant;
 
 use crate::cursor::Cursor;
@@ -33,8 +32,10 @@ pub(crate) struct Event {
     pub(crate) data: Bytes,
     /// The position of the reader after this event, unless it is no event of a reader.
     pub(super) cursor: Option<Arc<Cursor>>,
-    /// Set for a record.
+    /// Set if the event stands for one record.
     pub(super) partition: Option<usize>,
+    /// The number of unreadable records that the event reports.
+    pub(crate) unreadable: u64,
 }
 
 #[derive(Default)]
@@ -61,12 +62,22 @@ pub(super) enum Interruption {
 
 impl Event {
     pub(super) fn new(name: &'static str, data: String, cursor: Option<Arc<Cursor>>) -> Arc<Self> {
-        Arc::new(Self { name, data: escape_breaks(data.into()).into(), cursor, partition: None })
+        Arc::new(Self { name, data: escape_breaks(data.into()).into(), cursor, partition: None, unreadable: 0 })
     }
 
-    pub(super) fn record(topic: &Topic, partition: u32, data: Bytes, offsets: &[u64]) -> Arc<Self> {
-        let cursor = Cursor::new(topic.id, offsets.to_vec());
-        Arc::new(Self { name: MESSAGE, data, cursor: Some(cursor), partition: Some(partition as usize) })
+    pub(super) fn record(partition: u32, data: Bytes, cursor: Arc<Cursor>) -> Arc<Self> {
+        Arc::new(Self { name: MESSAGE, data, cursor: Some(cursor), partition: Some(partition as usize), unreadable: 0 })
+    }
+
+    /// Reports records that a filter has skipped because it cannot read their values.
+    pub(super) fn unreadable(count: u64) -> Self {
+        let data = format!(r#"{{"count":{count}}}"#).into();
+        Self { name: "unreadable", data, cursor: None, partition: None, unreadable: count }
+    }
+
+    /// Reports one such record, with the position after it.
+    pub(super) fn unreadable_record(partition: u32, cursor: Arc<Cursor>) -> Arc<Self> {
+        Arc::new(Self { cursor: Some(cursor), partition: Some(partition as usize), ..Self::unreadable(1) })
     }
 
     /// Returns about the memory that the event takes.

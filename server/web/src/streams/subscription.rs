@@ -188,9 +188,12 @@ impl Subscription {
         let started = Instant::now();
         while !self.range.is_empty() {
             self.subscriber.inbox.check_open()?;
-            let (topic, ready, mut bytes) = (Arc::clone(&self.range.topic), &mut self.ready, 0);
+            let start = Arc::clone(&self.range.cursor);
+            let earlier_events = self.ready.len();
+            let ready = &mut self.ready;
+            let mut bytes = 0;
             let mut take = |partition, json, offsets: &[u64]| {
-                let event = Event::record(&topic, partition, json, offsets);
+                let event = Event::record(partition, json, start.moved(offsets.to_vec()));
                 bytes += event.bytes();
                 ready.extend(event.cursor.clone().map(|cursor| (event, cursor)));
                 bytes < bytes_max && self.streams.cluster.pages.has_room(&mut self.room, bytes)
@@ -202,12 +205,16 @@ impl Subscription {
                 .await
             {
                 Ok(skipped) => {
-                    self.skipped_bytes = self.skipped_bytes.map(|before| before + skipped);
+                    self.skipped_bytes = self.skipped_bytes.map(|before| before + skipped.bytes);
                     if self.skipped_bytes > Some(UNPACED_BYTES_MAX) && !self.range.is_empty() {
                         sleep(started.elapsed().min(PAUSE_MAX)).await;
                     }
                     if self.ready.is_empty() {
                         self.emit("cursor", "{}".into());
+                    }
+                    // The count comes first, so a client that resumes within the page has not missed it.
+                    if skipped.unreadable > 0 {
+                        self.ready.insert(earlier_events, (Event::unreadable(skipped.unreadable).into(), start));
                     }
                     return Ok(());
                 }

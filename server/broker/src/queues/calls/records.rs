@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tidelog_log::{LogIdentity, ReadError};
 use tidelog_proto::api::v1::{self, RecordAction, RecordState};
+use tidelog_proto::batch::{Record, RecordHeader};
 use tidelog_proto::error_code::{ErrorCode, ExtendedErrorCode};
 use tidelog_proto::filter::Filter;
 use tidelog_proto::group::GroupId;
@@ -22,7 +23,7 @@ use crate::queues::commands::Command;
 use crate::queues::dispatcher::Changed;
 use crate::queues::history::{self, History};
 use crate::queues::partition::{LedPartition, now};
-use crate::queues::reader::RecordReader;
+use crate::queues::reader::{FoundRecords, RecordReader};
 use crate::queues::record::{Terms, millis};
 use crate::replicas::Node;
 use crate::reply_error::{self, CallError, check_limit, invalid_request};
@@ -41,6 +42,13 @@ pub(super) struct LedQueue<'a> {
     node: &'a Node,
     task: mpsc::Sender<Command>,
     identity: LogIdentity,
+}
+
+/// What a listing has read from the log.
+struct Page {
+    found: FoundRecords,
+    /// The records in `found` whose values the filter cannot read.
+    unreadable: BTreeSet<Offset>,
 }
 
 pub async fn list(
@@ -66,10 +74,10 @@ pub async fn list(
     };
     let candidates = queue.visit(candidates).await?;
     let read = move |reader: &RecordReader| {
-        let found = reader.read_matching(&candidates[..candidates.len().min(RECORDS_PER_CALL_MAX)], filter.as_ref())?;
-        Ok((candidates.get(found.len()).map(|offset| offset.get()), found))
+        let page = read_page(reader, &candidates[..candidates.len().min(RECORDS_PER_CALL_MAX)], filter.as_ref())?;
+        Ok((candidates.get(page.found.len()).map(|offset| offset.get()), page))
     };
-    let (next_offset, found) = queue.read(read).await?;
+    let (next_offset, Page { found, unreadable }) = queue.read(read).await?;
     let select = move |led: &mut LedPartition| {
         let now = now(&led.reader.clock);
         let selected = found.into_iter().filter_map(|(offset, record)| {
@@ -78,10 +86,11 @@ pub async fn list(
             let is_wanted = if states.is_empty() { is_open } else { states.contains(&status.state()) };
             is_wanted.then_some((offset, record?, status, failure))
         });
-        selected.take(count + 1).collect::<Vec<_>>()
+        selected.partition::<Vec<_>, _>(|(offset, ..)| unreadable.contains(offset))
     };
-    let selected = queue.visit(select).await?;
+    let (skipped, selected) = queue.visit(select).await?;
     let next_offset = selected.get(count).map(|(offset, ..)| offset.get()).or(next_offset);
+    let unreadable = skipped.partition_point(|(offset, ..)| next_offset.is_none_or(|next| offset.get() < next)) as u64;
     let explain_all = move |reader: &RecordReader| {
         let mut history = History::new(reader.hosted.log().reader());
         let records = selected.into_iter().take(count).map(|(offset, record, status, failure)| {
@@ -92,7 +101,31 @@ pub async fn list(
         });
         records.collect()
     };
-    Ok(v1::ListRecordsResponse { records: queue.read(explain_all).await?, next_offset, unreadable: 0 })
+    Ok(v1::ListRecordsResponse { records: queue.read(explain_all).await?, next_offset, unreadable })
+}
+
+/// Reads the records at the first of `offsets` that match a filter, or whose values it cannot read.
+fn read_page(reader: &RecordReader, offsets: &[Offset], filter: Option<&Filter>) -> Result<Page, ReadError> {
+    let wider = filter.and_then(Filter::including_unreadable);
+    let mut page = Page { found: reader.read_matching(offsets, wider.as_ref())?, unreadable: BTreeSet::new() };
+    let Some(filter) = filter.filter(|filter| filter.reads_json()) else { return Ok(page) };
+    for (offset, slot) in &mut page.found {
+        let Some(content) = slot.as_ref().map(|record| &record.content) else { continue };
+        let headers = content.headers.iter().map(|it| RecordHeader { key: &it.key, value: it.value.as_deref() });
+        let record = Record {
+            offset: *offset,
+            timestamp: content.timestamp_ms,
+            key: content.key.clone(),
+            value: content.value.clone(),
+            headers: headers.collect(),
+        };
+        match filter.checked_matches(&record.view()) {
+            Some(true) => {}
+            Some(false) => *slot = None,
+            None => _ = page.unreadable.insert(*offset),
+        }
+    }
+    Ok(page)
 }
 
 pub async fn change(
