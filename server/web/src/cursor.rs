@@ -17,6 +17,9 @@ use crate::failure::{Result, invalid};
 const CURSOR: &str = "c_";
 const RECEIPT: &str = "r_";
 
+/// Marks a number before the offsets of a cursor as a time. No offset has this bit.
+const TIME_BIT: u64 = 1 << 63;
+
 /// A position in every partition of a topic.
 #[derive(Debug)]
 pub(crate) struct Cursor {
@@ -24,6 +27,8 @@ pub(crate) struct Cursor {
     topic: u64,
     /// The next offset to read in each partition.
     pub(crate) offsets: Vec<u64>,
+    /// When the reader of a compacted topic has started, until it first reaches the end. Needs cluster version 4.
+    pub(crate) started_ms: Option<i64>,
     /// Encoded once for all streams that are at this position.
     text: OnceLock<String>,
 }
@@ -52,7 +57,7 @@ pub(crate) struct Receipt {
 
 impl Cursor {
     pub(crate) fn new(topic: TopicId, offsets: Vec<u64>) -> Arc<Self> {
-        Arc::new(Self { topic: folded(topic), offsets, text: OnceLock::new() })
+        Arc::new(Self { topic: folded(topic), offsets, started_ms: None, text: OnceLock::new() })
     }
 
     pub(crate) fn parse(text: &str) -> Result<Arc<Self>> {
@@ -63,13 +68,22 @@ impl Cursor {
             while !rest.is_empty() {
                 offsets.push(decode_varint(&mut rest).ok()?);
             }
-            Some(Arc::new(Self { topic, offsets, text: OnceLock::new() }))
+            let has_time = offsets.first().is_some_and(|first| first & TIME_BIT != 0);
+            let started_ms = has_time.then(|| (offsets.remove(0) & !TIME_BIT).cast_signed());
+            Some(Arc::new(Self { topic, offsets, started_ms, text: OnceLock::new() }))
         };
         read().ok_or_else(|| invalid("the cursor is damaged or incomplete"))
     }
 
     pub(crate) fn text(&self) -> &str {
-        self.text.get_or_init(|| sealed(CURSOR, self.topic, &self.offsets, ""))
+        self.text.get_or_init(|| {
+            let time = self.started_ms.map(|ms| ms.cast_unsigned() | TIME_BIT);
+            sealed(CURSOR, self.topic, &[time.as_slice(), &self.offsets].concat(), "")
+        })
+    }
+
+    pub(crate) fn started_at(&self, started_ms: Option<i64>) -> Arc<Self> {
+        Arc::new(Self { topic: self.topic, offsets: self.offsets.clone(), started_ms, text: OnceLock::new() })
     }
 
     /// Returns the cursor of the same reader at other offsets.
@@ -92,7 +106,7 @@ impl Cursor {
             return Arc::clone(other);
         }
         let offsets = self.offsets.iter().zip(&other.offsets).map(|(own, other)| *own.max(other)).collect();
-        Arc::new(Self { topic: self.topic, offsets, text: OnceLock::new() })
+        self.moved(offsets)
     }
 }
 

@@ -101,7 +101,8 @@ async fn list(
             Position::Latest => v1::ListedOffset { offset: Some(latest.get()), ..Default::default() },
             Position::Earliest | Position::Offset(_) => {
                 let earliest = partition.log().reader().log_start_offset();
-                v1::ListedOffset { offset: Some(earliest.get()), ..Default::default() }
+                let tombstone_horizon = tombstone_horizon(partition, plane.now_ms());
+                v1::ListedOffset { offset: Some(earliest.get()), tombstone_horizon, ..Default::default() }
             }
             Position::Timestamp(timestamp_ms) => {
                 let found = find_timestamp(plane, partition, timestamp_ms).await?;
@@ -115,4 +116,15 @@ async fn list(
         Ok(v1::ListedOffset { waiting_since_ms, ..found })
     })
     .await
+}
+
+/// Returns the end of the last segment whose tombstones have expired.
+fn tombstone_horizon(partition: &HostedPartition, now_ms: i64) -> Option<u64> {
+    let settings = partition.settings();
+    if !settings.cleanup_policy.compacts() {
+        return None;
+    }
+    let has_expired = |since_ms: i64| since_ms.saturating_add_unsigned(settings.delete_retention_ms) <= now_ms;
+    let mut sealed = partition.log().reader().segments().into_iter().filter_map(|segment| segment.summary);
+    sealed.rfind(|summary| summary.tombstones_since_ms.is_some_and(has_expired)).map(|summary| summary.end_offset.get())
 }

@@ -13,7 +13,7 @@ use crate::failure::{Result, ensure};
 
 /// The headers that a page may read. With `withCredentials`, browsers take the `*` for a name.
 const EXPOSED: &str = "*, retry-after, tidelog-before, tidelog-caught-up, tidelog-cursor, tidelog-held, \
-                       tidelog-unreadable";
+                       tidelog-reset, tidelog-unreadable";
 
 /// Refuses a request of a foreign page. Browsers send a form or a simple `POST` without asking first, so to leave out
 /// the headers of CORS would only hide the answer.

@@ -36,6 +36,7 @@ struct Page {
     older: Older,
     /// The records that the filter has skipped because it cannot read their values.
     unreadable: u64,
+    may_lack_tombstones: bool,
 }
 
 /// What a page says about the records before it.
@@ -63,7 +64,7 @@ pub(super) async fn records(mut call: Call<'_>) -> Result<Reply> {
     let deadline = Instant::now() + wait.unwrap_or_default();
     let partition = wanted.selection.partition;
     let (mut page, topic) = stored(&mut call, &wanted, limit).await?;
-    if page.records.is_empty() && Instant::now() < deadline {
+    if page.records.is_empty() && !page.may_lack_tombstones && Instant::now() < deadline {
         let wanted = Wanted { start: Start::Cursor(Arc::clone(&page.cursor)), ..wanted };
         let subscription = call.api.streams.subscribe(watch::channel(call.rights).1, wanted).await?;
         timeout_at(deadline, page.wait(subscription, limit)).await.unwrap_or(Ok(()))?;
@@ -139,6 +140,7 @@ async fn latest(call: &mut Call<'_>, wanted: &Wanted, count: u32, before: Option
         is_caught_up: before.is_none(),
         older,
         unreadable: history.unreadable,
+        may_lack_tombstones: false,
     })
 }
 
@@ -175,6 +177,7 @@ async fn stored(call: &mut Call<'_>, wanted: &Wanted, mut limit: u32) -> Result<
         is_caught_up: range.is_empty(),
         cursor: range.cursor,
         older: Older::NotAsked,
+        may_lack_tombstones: range.may_lack_tombstones,
         unreadable,
     };
     Ok((page, range.topic))
@@ -215,6 +218,9 @@ impl Page {
         if self.unreadable > 0 {
             reply = reply.with("tidelog-unreadable", &self.unreadable.to_string());
         }
+        if self.may_lack_tombstones {
+            reply = reply.with("tidelog-reset", "true");
+        }
         match self.older {
             Older::Before(cursor) => reply.with("tidelog-before", cursor.text()),
             Older::NotAsked | Older::Nothing => reply,
@@ -231,6 +237,9 @@ impl Page {
         text.write(&[r#"],"cursor":""#, self.cursor.text(), r#"","caught_up":"#, &self.is_caught_up.to_string()]);
         if self.unreadable > 0 {
             text.write(&[r#","unreadable":"#, &self.unreadable.to_string()]);
+        }
+        if self.may_lack_tombstones {
+            text.write(&[r#","reset":true"#]);
         }
         match self.older {
             Older::NotAsked => text.write(&["}"]),

@@ -57,7 +57,7 @@ impl Cluster {
             match searched {
                 Ok(()) => {
                     let unreadable = search.skipped.unreadable;
-                    let cursor = Cursor::new(range.topic.id, search.offsets);
+                    let cursor = range.cursor.moved(search.offsets);
                     let before = (!range.cursor.has_reached(&cursor)).then(|| Arc::clone(&cursor));
                     return Ok(History { range: Range { cursor, ..range }, before, unreadable });
                 }
@@ -90,7 +90,7 @@ impl Cluster {
             for (partition, offset) in before.offsets.iter().enumerate() {
                 ends[partition] = ends[partition].max(range.end.offsets[partition].min(*offset));
             }
-            range.end = Cursor::new(range.topic.id, ends);
+            range.end = range.cursor.moved(ends);
         }
         Ok(range)
     }

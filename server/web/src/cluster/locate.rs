@@ -18,12 +18,27 @@ use crate::failure::{Failure, Result, ensure, failure, unavailable};
 /// The cursor of more partitions may not fit into an address.
 const PARTITIONS_MAX: usize = 1000;
 
+/// A new reader of a compacted topic has `delete_retention_ms` to reach the end, and at least this long.
+const FIRST_READ_MS_MIN: u64 = 60_000;
+
 /// The records that a reader has yet to read.
 pub(crate) struct Range {
     pub(crate) permit: Permit<ReadTopic>,
     pub(crate) topic: Arc<Topic>,
     pub(crate) cursor: Arc<Cursor>,
     pub(crate) end: Arc<Cursor>,
+    /// Whether compaction may have removed the tombstones of records that the reader has seen.
+    pub(crate) may_lack_tombstones: bool,
+}
+
+/// What the leader of a partition has answered.
+#[derive(Clone, Copy, Default)]
+struct Listed {
+    first: u64,
+    end: u64,
+    /// The offset for the time of the start, if a record has reached it.
+    at_time: Option<u64>,
+    tombstone_horizon: u64,
 }
 
 /// The offsets of a partition that a start is resolved with.
@@ -36,11 +51,21 @@ struct Bounds {
     end: u64,
     /// The offset of the start's time, or the one from which the start counts back.
     anchor: u64,
+    /// The offset below which tombstones have expired.
+    tombstone_horizon: u64,
 }
 
 impl Range {
     pub(crate) fn is_empty(&self) -> bool {
         self.cursor.has_reached(&self.end)
+    }
+
+    /// Moves the cursor forwards.
+    pub(super) fn advance(&mut self, offsets: Vec<u64>) {
+        self.cursor = self.cursor.moved(offsets);
+        if self.is_empty() {
+            self.cursor = self.cursor.started_at(None);
+        }
     }
 }
 
@@ -67,15 +92,36 @@ impl Cluster {
             );
             // A leader that was just replaced reports an old end. It steps down long before this time is over.
             let trusts_end = retries.0.elapsed() > PATIENCE * 2 / 3;
-            match self
-                .bounds(permit, &topic, start, partition)
-                .await
-                .and_then(|it| resolve(permit.clone(), topic, start, partition, &it, trusts_end))
-            {
+            let located = self.bounds(permit, &topic, start, partition).await.and_then(|bounds| {
+                let (mut range, gap) = resolve(permit.clone(), topic, start, partition, &bounds, trusts_end)?;
+                let resumed = match start {
+                    Start::Cursor(cursor) if gap.is_none() => Some(&**cursor),
+                    _ => None,
+                };
+                self.check_tombstones(&mut range, resumed, &bounds);
+                Ok((range, gap))
+            });
+            match located {
                 Ok(located) => return Ok(located),
                 Err(failure) => retries.after(failure).await?,
             }
         }
+    }
+
+    /// Notes whether a reader resumes below expired tombstones. A new reader passes such offsets too, but has not seen
+    /// the deleted records. Its cursor therefore carries the time of its start.
+    fn check_tombstones(&self, range: &mut Range, resumed: Option<&Cursor>, bounds: &[Bounds]) {
+        let node = self.node();
+        let settings = node.defaults().settings(&range.topic.configs);
+        if range.is_empty() || !settings.cleanup_policy.compacts() || !node.plane.has_fourth_version() {
+            return;
+        }
+        let now_ms = node.clock().now_ms();
+        let oldest_start_ms = now_ms.saturating_sub_unsigned(settings.delete_retention_ms.max(FIRST_READ_MS_MIN));
+        let started_ms = resumed.map_or(Some(now_ms), |cursor| cursor.started_ms);
+        let is_behind = range.cursor.offsets.iter().zip(bounds).any(|(offset, it)| *offset < it.tombstone_horizon);
+        range.may_lack_tombstones = is_behind && started_ms.is_none_or(|ms| ms < oldest_start_ms);
+        range.cursor = range.cursor.started_at(if range.may_lack_tombstones { Some(now_ms) } else { started_ms });
     }
 
     /// Returns for each partition the offset from which an open transaction holds its records back, if one does.
@@ -86,7 +132,7 @@ impl Cluster {
         // In this order, a record that arrives in between does not seem to be held.
         let ends = self.offsets(topic, &Start::BeforeEnd(0), v1::IsolationLevel::ReadUncommitted).await?;
         let stable = self.offsets(topic, &Start::BeforeEnd(0), v1::IsolationLevel::ReadCommitted).await?;
-        Ok(stable.into_iter().zip(ends).map(|([_, stable, _], [_, end, _])| (stable < end).then_some(stable)).collect())
+        Ok(stable.into_iter().zip(ends).map(|(stable, all)| (stable.end < all.end).then_some(stable.end)).collect())
     }
 
     /// Checks whether this broker has a replica of a partition, and that has no open transaction.
@@ -106,7 +152,13 @@ impl Cluster {
         only: Option<u32>,
     ) -> Result<Vec<Bounds>> {
         let listed = self.offsets(topic, start, v1::IsolationLevel::ReadCommitted).await?;
-        let of = |[first, end, anchor]: [u64; 3]| Bounds { first, stable: end.max(first), end: end.max(first), anchor };
+        let of = |Listed { first, end, at_time, tombstone_horizon }| Bounds {
+            first,
+            stable: end.max(first),
+            end: end.max(first),
+            anchor: at_time.unwrap_or(end),
+            tombstone_horizon,
+        };
         let mut all: Vec<_> = listed.into_iter().map(of).collect();
         let may_be_unstable = |(partition, bounds): (usize, &Bounds)| match start {
             Start::Cursor(cursor) => cursor.offsets.get(partition) > Some(&bounds.stable),
@@ -117,8 +169,8 @@ impl Cluster {
         };
         if all.iter().enumerate().any(may_be_unstable) {
             let listed = self.offsets(topic, start, v1::IsolationLevel::ReadUncommitted).await?;
-            for (bounds, [_, end, anchor]) in all.iter_mut().zip(listed) {
-                *bounds = Bounds { end: end.max(bounds.stable), anchor, ..*bounds };
+            for (bounds, Listed { end, at_time, .. }) in all.iter_mut().zip(listed) {
+                *bounds = Bounds { end: end.max(bounds.stable), anchor: at_time.unwrap_or(end), ..*bounds };
             }
         } else if let Start::BeforeEnd(1..) = start {
             let is_read = |partition| only.is_none_or(|only| only == partition);
@@ -132,35 +184,49 @@ impl Cluster {
         Ok(all)
     }
 
-    /// Returns for each partition its start, its end, and the offset for the time in `start` or else the end.
-    async fn offsets(&self, topic: &Topic, start: &Start, isolation: v1::IsolationLevel) -> Result<Vec<[u64; 3]>> {
+    /// Asks the leader of each partition for its offsets.
+    async fn offsets(&self, topic: &Topic, start: &Start, isolation: v1::IsolationLevel) -> Result<Vec<Listed>> {
         let mut places =
             [v1::NamedOffset::Earliest, v1::NamedOffset::Latest].map(|it| Place::Named(it.into())).to_vec();
         places.extend(if let Start::Time(ms) = start { Some(Place::TimestampMs(*ms.max(&0))) } else { None });
-        let (mut offsets, selector) = (vec![[u64::MAX; 3]; topic.partitions.len()], TopicSelector::Id(topic.id));
+        let mut all = vec![None::<Listed>; topic.partitions.len()];
+        let selector = TopicSelector::Id(topic.id);
         for leader in self.leaders(topic) {
             let (mut request, mut slots) = (v1::ListOffsetsRequest::default(), Vec::new());
             request.set_isolation_level(isolation);
             for partition in partitions(topic).filter(|partition| self.leader(topic, *partition).ok() == Some(leader)) {
-                for (slot, place) in places.iter().enumerate() {
-                    let (topic, place) = (Some((&selector).into()), Some(*place));
-                    request.queries.push(v1::ListOffsetsQuery { topic, partition, place, reader_offset: None });
-                    slots.push((partition as usize, slot));
+                for &place in &places {
+                    let topic = Some((&selector).into());
+                    request.queries.push(v1::ListOffsetsQuery {
+                        topic,
+                        partition,
+                        place: Some(place),
+                        reader_offset: None,
+                    });
+                    slots.push((partition as usize, place));
                 }
             }
             let call = self.client.ask(leader, broker_client::LIST_OFFSETS, request);
-            for ((partition, slot), result) in slots.into_iter().zip(timeout(CALL_TIMEOUT, call).await??.results) {
+            for ((partition, place), result) in slots.into_iter().zip(timeout(CALL_TIMEOUT, call).await??.results) {
                 match result.result {
                     Some(list_offsets_result::Result::Error(error)) => return Err((*error).into()),
-                    Some(list_offsets_result::Result::Listed(v1::ListedOffset { offset: Some(offset), .. })) => {
-                        offsets[partition][slot..].fill(offset);
+                    Some(list_offsets_result::Result::Listed(answer)) => {
+                        let Some(offset) = answer.offset else { continue };
+                        let listed = all[partition].get_or_insert_default();
+                        match place {
+                            Place::TimestampMs(_) => listed.at_time = Some(offset),
+                            Place::Named(name) if name == i32::from(v1::NamedOffset::Latest) => listed.end = offset,
+                            Place::Named(_) => {
+                                listed.first = offset;
+                                listed.tombstone_horizon = answer.tombstone_horizon.unwrap_or(0);
+                            }
+                        }
                     }
-                    _ => {}
+                    None => {}
                 }
             }
         }
-        let missing = partitions(topic).find(|partition| offsets[*partition as usize] == [u64::MAX; 3]);
-        missing.map_or(Ok(offsets), |partition| Err(no_leader(topic, partition)))
+        (0..).zip(all).map(|(partition, listed)| listed.ok_or_else(|| no_leader(topic, partition))).collect()
     }
 }
 
@@ -173,7 +239,7 @@ fn resolve(
     trusts_end: bool,
 ) -> Result<(Range, Option<Failure>)> {
     let (name, mut positions, mut ends, mut gap) = (&topic.name, Vec::new(), Vec::new(), None);
-    for (partition, &Bounds { first, stable, end, anchor }) in (0..).zip(offsets) {
+    for (partition, &Bounds { first, stable, end, anchor, .. }) in (0..).zip(offsets) {
         let position = match start {
             _ if only.is_some_and(|only| only != partition) => stable,
             Start::Cursor(cursor) if !cursor.is_of(topic.id) => {
@@ -218,5 +284,6 @@ fn resolve(
         positions.push(position.clamp(first, end));
         ends.push(stable);
     }
-    Ok((Range { permit, cursor: Cursor::new(topic.id, positions), end: Cursor::new(topic.id, ends), topic }, gap))
+    let cursor = Cursor::new(topic.id, positions);
+    Ok((Range { permit, cursor, end: Cursor::new(topic.id, ends), topic, may_lack_tombstones: false }, gap))
 }

@@ -16,7 +16,6 @@ use super::locate::Range;
 use super::reader::{bytes_of, unreadable};
 use super::search::Search;
 use super::{CALL_TIMEOUT, Cluster, PATIENCE};
-use crate::cursor::Cursor;
 use crate::failure::{Result, failure, unavailable};
 use crate::selection::{Selection, Skipped, Verdict};
 use crate::shares::Shares;
@@ -99,7 +98,7 @@ impl Cluster {
                 Ok(false) | Err(_) => break,
             }
         }
-        range.cursor = Cursor::new(range.topic.id, offsets);
+        range.advance(offsets);
         Ok(skipped)
     }
 
@@ -112,7 +111,7 @@ impl Cluster {
         };
         search.run(&mut visit, |skipped_bytes| skipped_bytes >= SKIPPED_BYTES_MAX).await?;
         let Search { offsets, skipped, .. } = search;
-        range.cursor = Cursor::new(range.topic.id, offsets);
+        range.advance(offsets);
         Ok(skipped)
     }
 

@@ -26,7 +26,7 @@ use crate::cluster::locate::Range;
 use crate::cluster::page::PageRoom;
 use crate::cluster::{Cluster, Retries, Task};
 use crate::cursor::{Cursor, Start};
-use crate::failure::{Failure, Result, ensure};
+use crate::failure::{Failure, Result, ensure, failure};
 use crate::rights::Rights;
 use crate::selection::Selection;
 
@@ -268,6 +268,13 @@ impl Subscription {
 
     fn attach(&mut self, gap: Option<Failure>) {
         gap.iter().for_each(|gap| self.report_gap(gap));
+        if self.range.may_lack_tombstones {
+            self.report_gap(&failure!(
+                410,
+                OffsetOutOfRange,
+                "the cursor is older than delete_retention_ms, so compaction may have removed tombstones after it"
+            ));
+        }
         match &self.visit {
             Some(visit) => visit.start_over(),
             None => self.subscriber.inbox.reset(None),
