@@ -1,6 +1,7 @@
 //! Sets fields in the header of an existing batch, in place.
 
 use super::builder::producer_fields;
+use super::header::WRITE_MARK;
 use super::header_fields::HeaderFields;
 use super::{BatchError, BatchHeader, BuildError, ProducerStamp, RecordBatch, layout};
 use crate::ids::{LeaderEpoch, Offset};
@@ -74,6 +75,23 @@ impl RecordBatch {
             let mut fields = HeaderFields::new(bytes);
             fields.put(layout::PRODUCER_ID, id.to_be_bytes());
             fields.put(layout::PRODUCER_EPOCH, epoch.to_be_bytes());
+            fields.put(layout::BASE_SEQUENCE, base_sequence.to_be_bytes());
+            fields.reseal();
+            Ok(())
+        })
+    }
+
+    /// Sets or clears [`BatchHeader::has_write_mark`], unless the batch has a producer. The CRC is updated to match.
+    ///
+    /// # Errors
+    /// If the header is invalid.
+    pub fn with_write_mark(self, is_marked: bool) -> Result<Self, BatchError> {
+        if self.header().has_write_mark() == is_marked || self.header().producer().is_some() {
+            return Ok(self);
+        }
+        let base_sequence = if is_marked { WRITE_MARK } else { -1 };
+        self.with_header(|bytes| {
+            let mut fields = HeaderFields::new(bytes);
             fields.put(layout::BASE_SEQUENCE, base_sequence.to_be_bytes());
             fields.reseal();
             Ok(())

@@ -23,6 +23,9 @@ pub const BATCH_BYTES_MIN: u32 = 61;
 
 pub(super) const MAGIC: i8 = 2;
 
+/// The base sequence of a marked batch. Without a producer, that field has no other meaning.
+pub(super) const WRITE_MARK: i32 = i32::from_be_bytes(*b"once");
+
 const _: () = assert!(layout::RECORD_COUNT + size_of::<i32>() == BATCH_HEADER_BYTES);
 const _: () = assert!(layout::ATTRIBUTES == BATCH_PREFIX_BYTES);
 const _: () = assert!(layout::LEADER_EPOCH == LENGTH_OVERHEAD_BYTES as usize);
@@ -221,6 +224,12 @@ impl<'a> BatchHeader<'a> {
             epoch: ProducerEpoch::new(epoch),
             base_sequence: base_sequence.map(Sequence::new),
         })
+    }
+
+    /// Checks whether the batch has the mark with which a leader stores an idempotent write of the HTTP API.
+    #[must_use]
+    pub fn has_write_mark(&self) -> bool {
+        self.producer().is_none() && self.i32_at(layout::BASE_SEQUENCE) == WRITE_MARK
     }
 
     /// Returns the number of records, at most `last_offset_delta() + 1`.

@@ -80,6 +80,10 @@ impl WriteId {
             return None;
         }
         let first = batch.records(DecodeLimits::DEFAULT).ok()?.next()?.ok()?;
+        // After compaction, another record may be the first, and its headers are those of the caller.
+        if first.offset != batch.header().base_offset() {
+            return None;
+        }
         let header = first.headers.iter().last().filter(|header| header.key == HEADER)?;
         let (name, content) = str::from_utf8(header.value?).ok()?.split_once('-')?;
         Some(Self { name: u128::from_str_radix(name, 16).ok()?, content: u64::from_str_radix(content, 16).ok()? })

@@ -217,12 +217,10 @@ pub(crate) async fn append(
     if !leadership.is_serving {
         return Err(Refusal::Log(ProduceError::NotLeader(leadership)));
     }
-    reserve::check_space(plane, partition, &batch)?;
-    // A queue cannot pass an open transaction, so that one would wait for room forever.
-    if let Some(queue) = partition.full_queue()
-        && !terms.as_ref().is_some_and(|terms| terms.is_open_in(partition))
-    {
-        return Err(Refusal::QueueFull(queue));
+    if let Err(refusal) = check_room(plane, partition, &batch, terms.as_deref()) {
+        // The repeat of a stored write needs no room.
+        let Some(&Terms::Once(id)) = terms.as_deref() else { return Err(refusal) };
+        return Box::pin(once::find(plane, partition, id)).await.map_err(Refusal::Terms)?.ok_or(refusal);
     }
     let settings = partition.settings();
     let now_ms = plane.now_ms();
@@ -245,6 +243,9 @@ pub(crate) async fn append(
         let stamped = batch.with_log_append_time(now_ms);
         batch = stamped.map_err(|error| Refusal::Batch(batch::ProduceError::Batch(error)))?;
     }
+    // Any client can send the header with an ID, so later leaders trust only the batches that are marked here.
+    let marked = batch.with_write_mark(matches!(terms.as_deref(), Some(Terms::Once(_))));
+    let batch = marked.map_err(|error| Refusal::Batch(batch::ProduceError::Batch(error)))?;
     let remaining = match terms {
         Some(terms) => Box::pin(terms.meet(plane, partition)).await.map_err(|error| Refusal::Terms(Box::new(error)))?,
         None => Remaining::Nothing,
@@ -263,6 +264,23 @@ pub(crate) async fn append(
         Remaining::Nothing => log.append_watched(batch, watcher),
     };
     appended.await.map_err(Refusal::Log)
+}
+
+/// Refuses a batch for which a disk or a queue has no room.
+fn check_room(
+    plane: &DataPlane,
+    partition: &Arc<HostedPartition>,
+    batch: &RecordBatch,
+    terms: Option<&Terms>,
+) -> Result<(), Refusal> {
+    reserve::check_space(plane, partition, batch)?;
+    // A queue cannot pass an open transaction, so that one would wait for room forever.
+    if let Some(queue) = partition.full_queue()
+        && !terms.is_some_and(|terms| terms.is_open_in(partition))
+    {
+        return Err(Refusal::QueueFull(queue));
+    }
+    Ok(())
 }
 
 async fn check(pool: &BlockingPool, batch: RecordBatch, limits: ProduceLimits) -> Result<RecordBatch, Refusal> {

@@ -51,6 +51,30 @@ pub(super) async fn append(
 ) -> Result<Pending, Box<v1::Error>> {
     let mut slot = partition.write_ids.lock().await;
     let ids = current_ids(plane, partition, &mut slot).await?;
+    if let Some(first) = first_outcome(ids, id)? {
+        return Ok(first);
+    }
+    let pending = partition.log().append(batch).await.map_err(|error| log_error(plane, partition, &error))?;
+    let outcome = pending.shared();
+    ids.in_flight.insert(id.name, InFlight { content: id.content, outcome: outcome.clone() });
+    let settled = settle(Arc::downgrade(partition), ids.epoch, id, outcome);
+    let (answer, answered) = oneshot::channel();
+    tokio::spawn(async move { drop(answer.send(settled.await)) });
+    Ok(answered.into())
+}
+
+/// Like [`append`], but returns `None` instead of appending.
+pub(super) async fn find(
+    plane: &DataPlane,
+    partition: &Arc<HostedPartition>,
+    id: WriteId,
+) -> Result<Option<Pending>, Box<v1::Error>> {
+    let mut slot = partition.write_ids.lock().await;
+    first_outcome(current_ids(plane, partition, &mut slot).await?, id)
+}
+
+/// Returns the outcome of the earlier batch with this ID, if there is one.
+fn first_outcome(ids: &WriteIds, id: WriteId) -> Result<Option<Pending>, Box<v1::Error>> {
     let (answer, answered) = oneshot::channel();
     if let Some(stored) = ids.find(id.name) {
         check_content(id, stored.content)?;
@@ -62,13 +86,9 @@ pub(super) async fn append(
             drop(answer.send(outcome.await.map(|first| AppendedBatch { is_duplicate: true, ..first })));
         });
     } else {
-        let pending = partition.log().append(batch).await.map_err(|error| log_error(plane, partition, &error))?;
-        let outcome = pending.shared();
-        ids.in_flight.insert(id.name, InFlight { content: id.content, outcome: outcome.clone() });
-        let settled = settle(Arc::downgrade(partition), ids.epoch, id, outcome);
-        tokio::spawn(async move { drop(answer.send(settled.await)) });
+        return Ok(None);
     }
-    Ok(answered.into())
+    Ok(Some(answered.into()))
 }
 
 fn check_content(id: WriteId, first: u64) -> Result<(), Box<v1::Error>> {
@@ -144,7 +164,8 @@ fn window_start(reader: &LogReader, end: Offset, now_ms: i64) -> Result<Offset, 
 
 fn load(reader: &LogReader, offsets: Range<Offset>) -> Result<Loaded, ReadError> {
     let read = reader.read(offsets.start.max(reader.log_start_offset()), offsets.end, STEP_BYTES)?;
-    let writes = read.batches.iter().filter_map(|batch| Some((WriteId::of(batch)?, batch.header().base_offset())));
+    let marked = read.batches.iter().filter(|batch| batch.header().has_write_mark());
+    let writes = marked.filter_map(|batch| Some((WriteId::of(batch)?, batch.header().base_offset())));
     Ok(Loaded { writes: writes.collect(), rest: read.next_offset..offsets.end })
 }
 

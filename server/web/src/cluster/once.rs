@@ -20,7 +20,7 @@ use tidelog_raft::metadata::Topic;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
-use super::write::{Stored, Writer, headers_of};
+use super::write::{Stored, Writer, headers_of, message_id};
 use super::{CALL_TIMEOUT, Cluster, PATIENCE, Retries, no_leader};
 use crate::failure::{Failure, Result, ensure, failure, invalid, unavailable};
 
@@ -35,6 +35,23 @@ pub(crate) struct Fingerprint {
     /// Covers the caller, its idempotency key, and all that decides the partitions.
     name: Sha256,
     /// Also covers the values.
+    content: Sha256,
+    /// That of each record.
+    routes: Vec<Route>,
+}
+
+/// Records with the same key and the same route share a partition, however many the topic has.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Route {
+    /// The partition that the caller has named.
+    partition: Option<u32>,
+    /// The place in the request of a record whose message ID decides its partition.
+    place: Option<u64>,
+}
+
+/// The fingerprint of the records that go to one partition.
+struct PartFingerprint {
+    name: Sha256,
     content: Sha256,
 }
 
@@ -68,31 +85,40 @@ impl Fingerprint {
             name.update(partition.unwrap_or(u32::MAX).to_be_bytes());
         }
         let mut content = name.clone();
-        for record in records {
+        let mut routes = Vec::with_capacity(records.len());
+        for (place, record) in (0..).zip(records) {
             add_field(&mut content, record.key.as_deref());
             add_field(&mut content, record.value.as_deref());
+            let goes_by_id = record.key.is_none() && record.partition.is_none() && message_id(record).is_some();
+            routes.push(Route { partition: record.partition, place: goes_by_id.then_some(place) });
         }
-        Self { name, content }
+        Self { name, content, routes }
     }
 
-    /// Returns the partition for records without a key.
+    /// Returns the partition for records without a key. It stays the same while it is offline, because only that
+    /// partition knows whether an earlier try is stored.
     pub(crate) fn partition(&self, topic: &Topic) -> u32 {
         u32::from_be_bytes(first_bytes(self.name.clone())) % topic.partition_count()
     }
 
     /// Narrows the fingerprint to the records of one partition, which are others once the topic has grown.
-    fn of_part(&self, records: &[&JsonRecord], places: &[usize]) -> Self {
+    fn of_part(&self, records: &[&JsonRecord], places: &[usize]) -> PartFingerprint {
         let mut name = self.name.clone();
-        for key in records.iter().map(|record| record.key.as_deref()).collect::<BTreeSet<_>>() {
+        let targets = records.iter().zip(places).map(|(record, place)| (record.key.as_deref(), self.routes[*place]));
+        for (key, route) in targets.collect::<BTreeSet<_>>() {
             add_field(&mut name, key);
+            name.update(route.partition.unwrap_or(u32::MAX).to_be_bytes());
+            name.update(route.place.unwrap_or(u64::MAX).to_be_bytes());
         }
         let mut content = self.content.clone();
         for place in places {
             content.update((*place as u64).to_be_bytes());
         }
-        Self { name, content }
+        PartFingerprint { name, content }
     }
+}
 
+impl PartFingerprint {
     /// Returns the ID of the batch with these records of a partition.
     fn id(&self, records: &Range<usize>) -> WriteId {
         let name = self.name.clone().chain_update((records.start as u64).to_be_bytes());

@@ -137,7 +137,7 @@ impl Writer<'_> {
 
     /// Returns the partition of a record, unless any will do.
     pub(crate) fn partition(&self, record: &JsonRecord) -> Option<PartitionId> {
-        let id = || record.headers.iter().rfind(|it| it.0 == MESSAGE_ID)?.1.as_ref();
+        let id = || message_id(record);
         let hashed = || Some(partition_for_key(record.key.as_ref().or_else(id)?, self.topic.partition_count()));
         record.partition.map(PartitionId::new).or_else(hashed)
     }
@@ -158,6 +158,10 @@ pub(crate) fn bytes_of(record: &JsonRecord) -> usize {
     let bytes = |field: &Option<bytes::Bytes>| field.as_ref().map_or(0, bytes::Bytes::len);
     let headers = record.headers.iter().map(|(name, value)| name.len() + bytes(value) + HEADER_OVERHEAD_BYTES);
     bytes(&record.key) + bytes(&record.value) + headers.sum::<usize>()
+}
+
+pub(super) fn message_id(record: &JsonRecord) -> Option<&bytes::Bytes> {
+    record.headers.iter().rfind(|(name, _)| name == MESSAGE_ID)?.1.as_ref()
 }
 
 pub(super) fn headers_of(record: &JsonRecord) -> Vec<RecordHeader<'_>> {
