@@ -26,6 +26,9 @@ pub(super) const SMALL_BYTES_MAX: usize = 64 * 1024;
 
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
 
+const TOO_SLOW: &str = "the body has not arrived in time, and nothing is stored; send endless input in several \
+                        requests, or with tidelog produce";
+
 pub(crate) struct RequestBody {
     /// `None` once it is read to its end.
     unread: Option<Body>,
@@ -48,8 +51,7 @@ impl Call<'_> {
             ensure!(fits, 413, BatchTooLarge, "the body is above this call's limit of {bytes_max} bytes");
             *is_begun = true;
             let frame = timeout_at(deadline, body.frame()).await;
-            let Some(frame) = frame.map_err(|_| failure!(408, RequestTimedOut, "the body has not arrived in time"))?
-            else {
+            let Some(frame) = frame.map_err(|_| failure!(408, RequestTimedOut, "{TOO_SLOW}"))? else {
                 break;
             };
             let part = frame.map_err(|_| invalid("the body is incomplete"))?.into_data().unwrap_or_default();

@@ -110,7 +110,8 @@ impl Splitter {
     /// Adds each line that is not blank. Logs mix encodings, so a line may have any bytes.
     async fn add_lines(&mut self, call: &mut Call<'_>, body: &Bytes) -> Result<()> {
         body::check_plain(body)?;
-        let line_end = if body.ends_with(b"\r") && !body.contains(&b'\n') { b'\r' } else { b'\n' };
+        // Within lines that end with LF, a CR is text, as in a progress bar.
+        let line_end = if body.contains(&b'\n') { b'\n' } else { b'\r' };
         for (line, bytes) in (1..).zip(body.split(|byte| *byte == line_end)) {
             let mut bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
             while let Some(shorter) = bytes.strip_suffix(b"\r") {
