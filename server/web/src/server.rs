@@ -4,6 +4,7 @@ mod half_close;
 mod http1;
 mod http2;
 mod output;
+mod proxies;
 mod socket;
 
 use std::sync::{Arc, OnceLock, Weak};
@@ -86,6 +87,8 @@ pub fn start(node: &Arc<Node>, connector: Connector, services: Routes, signpost:
 impl Server {
     async fn respond(&self, origin: &Origin, request: Request<Body>) -> Reply {
         let ((head, body), gate) = (request.into_parts(), &self.home.node.plane.gate);
+        let forwarded = proxies::forwarded(&gate.config, origin, &head.headers);
+        let origin = forwarded.as_deref().unwrap_or(origin);
         let mut body = RequestBody::new(body);
         let result = match origins::check(gate, &head).map(|()| origins::preflight(&head)) {
             Ok(None) => async { self.api()?.route(origin, &head, &mut body).await }.await,
@@ -100,7 +103,12 @@ impl Server {
             origin.socket.iter().for_each(|socket| socket.limit_unsent(UNSENT_BYTES_MAX));
         }
         body.discard(&head).await;
-        origins::share(gate, &head, result.unwrap_or_else(|failure| reply::error_for(&head, &failure)))
+        let mut reply = result.unwrap_or_else(|failure| reply::error_for(&head, &failure));
+        // A WebSocket needs the caller's address for its later tickets.
+        if let Some(forwarded) = forwarded {
+            reply.extensions_mut().insert(forwarded);
+        }
+        origins::share(gate, &head, reply)
     }
 
     fn api(&self) -> Result<&Api> {

@@ -42,6 +42,8 @@ pub enum Kind {
     JwtIssuers,
     /// Origins of web pages, `scheme://host[:port],...`.
     WebOrigins,
+    /// IP addresses or networks, `address[/bits],...`.
+    Networks,
 }
 
 impl fmt::Display for Kind {
@@ -60,6 +62,7 @@ impl fmt::Display for Kind {
             Self::WebOrigins => {
                 f.write_str("origins without paths or wildcards, such as https://example.org,http://localhost:3000")
             }
+            Self::Networks => f.write_str("IP addresses or networks, such as 127.0.0.1,10.0.3.0/24"),
             Self::Word => f.write_str("a word of at most 64 characters"),
             Self::WebhookUrl => f.write_str("an address such as https://monitor/alerts"),
             Self::File => f.write_str("the path of a file"),

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use ipnet::IpNet;
 use tidelog_proto::ids::BrokerId;
 use tidelog_raft::metadata::{Address, ListenerAddresses, ListenerName, Rack, parse_quantity};
 
@@ -75,6 +76,7 @@ parsed! {
     Address = |text, _| value::collector_address(text);
     WebhookUrl = |text, _| Self::parse(text).map_err(ValueProblem::Webhook);
     Vec<Address> = |text, _| value::addresses(text, GRPC_PORT), Vec::new();
+    Vec<IpNet> = |text, _| value::networks(text), Vec::new();
     Vec<String> = |text, row| match row.kind.0 {
         Kind::WebOrigins => value::web_origins(text),
         _ => value::host_names(text),

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use ipnet::IpNet;
 use tidelog_proto::ids::BrokerId;
 use tidelog_raft::metadata::{Address, ListenerAddresses, ListenerName, MetadataLimit, Rack, TopicConfigs};
 
@@ -123,6 +124,9 @@ broker_configs! {
          tickets, and asks for no client certificate.";
     WebOrigins web_origins: Vec<String> = "web_origins", (Kind::WebOrigins, None), None,
         "Origins whose pages may call the HTTP API. The broker refuses the requests of all other pages.";
+    WebTrustedProxies web_trusted_proxies: Vec<IpNet> = "web_trusted_proxies", (Kind::Networks, None), None,
+        "Proxies whose header X-Forwarded-For names the caller of the HTTP API, for the audit log and the limits on \
+         failed logins. Each must add its client's address to that header.";
     AdminPasswordFile admin_password_file: Option<PathBuf> = "admin_password_file", (Kind::File, None), None,
         "File with the password of the user admin. A broker that creates a cluster then requires logins from the \
          start. Other brokers ignore it.";
@@ -364,7 +368,10 @@ impl BrokerConfigKey {
     /// Returns whether the value is a list: comma-separated text, or an array in a file.
     #[must_use]
     pub const fn is_list(self) -> bool {
-        matches!(self.kind(), Kind::HostPorts | Kind::HostNames | Kind::WebOrigins | Kind::NamedAddresses)
+        matches!(
+            self.kind(),
+            Kind::HostPorts | Kind::HostNames | Kind::WebOrigins | Kind::Networks | Kind::NamedAddresses
+        )
     }
 
     /// Returns whether the value may hold a secret, which is neither logged nor sent to clients.

@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use ipnet::IpNet;
 use tidelog_proto::security::host::host_name;
 use tidelog_raft::metadata::{Address, AddressError, Rack};
 
@@ -129,6 +130,15 @@ pub(super) fn web_origins(text: &str) -> Result<Vec<String>, ValueProblem> {
         is_valid.then(|| format!("{scheme}://{}", host.strip_suffix(default_port).unwrap_or(host)))
     };
     text.to_ascii_lowercase().split(',').map(origin).collect::<Option<_>>().ok_or(ValueProblem::Kind)
+}
+
+/// Parses comma-separated networks. An address stands for itself alone.
+pub(super) fn networks(text: &str) -> Result<Vec<IpNet>, ValueProblem> {
+    let network = |text: &str| match text.parse::<IpAddr>() {
+        Ok(address) => Ok(address.to_canonical().into()),
+        Err(_) => text.parse().map_err(|_| ValueProblem::Kind),
+    };
+    text.split(',').map(str::trim).map(network).collect()
 }
 
 fn is_host_name(name: &str) -> bool {

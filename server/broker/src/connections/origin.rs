@@ -65,6 +65,18 @@ impl Origin {
         Self { socket: Some(Arc::clone(socket)), ..Self::new(socket.address, false, None) }
     }
 
+    /// Returns the origin of one request that a proxy has sent on this connection, for a client at `address`.
+    #[must_use]
+    pub fn forwarded_for(&self, address: IpAddr) -> Self {
+        Self {
+            certificate_fault: self.certificate_fault.clone(),
+            socket: self.socket.clone(),
+            listener: self.listener.clone(),
+            is_of_page_port: self.is_of_page_port,
+            ..Self::new(address, self.is_encrypted, self.certificate.clone())
+        }
+    }
+
     /// Records that a caller on this connection has authenticated, so that it does not give way to new connections.
     pub(crate) fn admit(&self) {
         self.socket.iter().for_each(|socket| socket.admit());

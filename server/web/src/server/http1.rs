@@ -54,6 +54,7 @@ struct Exchange<'a> {
 pub(super) async fn serve(server: Arc<Server>, stream: Stream, origin: Arc<Origin>) {
     let _delays_stop = server.home.stopping.subscribe();
     let Some((stream, unread, reply)) = Box::pin(serve_requests(&server, stream, &origin)).await else { return };
+    let origin = reply.extensions().get::<Arc<Origin>>().cloned().unwrap_or(origin);
     let is_chunked = reply.version() == Version::HTTP_11;
     match reply.into_body() {
         Content::Events(events) => _ = send_events(&server, (stream, &origin), events, is_chunked).await,
