@@ -18,6 +18,7 @@ use futures_util::future::{BoxFuture, FutureExt};
 use http::request::Parts;
 use http::{HeaderMap, Method, Version};
 use sha1::{Digest, Sha1};
+use tidelog_broker::connections::Attempts;
 use tidelog_broker::connections::origin::Origin;
 use tidelog_port::http_api::PATH;
 use tokio::sync::Semaphore;
@@ -61,6 +62,7 @@ pub(crate) struct Api {
     pub(crate) streams: Arc<Streams>,
     pub(crate) logins: Logins,
     write_rates: WriteRates,
+    invalid_writes: Attempts,
     /// The bytes that large bodies may take. It is apart from the core's budget, which their batches need afterwards.
     body_bytes: Arc<Semaphore>,
 }
@@ -86,6 +88,7 @@ impl Api {
             cluster,
             logins,
             write_rates: WriteRates::default(),
+            invalid_writes: Attempts::default(),
             body_bytes,
         }
     }

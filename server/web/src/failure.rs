@@ -9,6 +9,9 @@ use tidelog_client::{BrokerError, CallError, ErrorCode, ExtendedErrorCode, Produ
 use tidelog_proto::api::v1;
 use tokio::time::error::Elapsed;
 
+/// The most that is logged of a message with a caller's text.
+const LOGGED_BYTES_MAX: usize = 200;
+
 pub(crate) type Result<T> = std::result::Result<T, Failure>;
 
 #[derive(Clone, Debug)]
@@ -54,6 +57,10 @@ impl Failure {
     /// Names the part of a request that has failed.
     pub(crate) fn at(self, place: &dyn Display) -> Self {
         Self { message: format!("{place}: {}", self.message), ..self }
+    }
+
+    pub(crate) fn logged_message(&self) -> &str {
+        &self.message[..self.message.floor_char_boundary(LOGGED_BYTES_MAX)]
     }
 
     pub(crate) fn json(&self) -> String {

@@ -8,6 +8,7 @@ pub(crate) struct Metrics {
     pub(crate) requests: Counter,
     pub(crate) refused: Counter,
     pub(crate) failed: Counter,
+    pub(crate) skipped_records: Counter,
     pub(crate) sockets: Gauge,
     pub(crate) streams: Gauge,
     pub(crate) feeds: Gauge,
@@ -29,6 +30,7 @@ impl Metrics {
             ),
             failed: registry
                 .add("web_failed", "Requests and commands of the HTTP API that were answered with a status from 500"),
+            skipped_records: registry.add("web_skipped_records", "Invalid records that `on_invalid=skip` has left out"),
             sockets: registry.add("web_sockets", "Open WebSockets"),
             streams: registry
                 .add("web_streams", "Open event streams, subscriptions of WebSockets, and reads that wait"),

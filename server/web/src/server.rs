@@ -38,9 +38,6 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The most that waits in the kernel for the client of a stream, beside the bytes in transit.
 const UNSENT_BYTES_MAX: u32 = 64 * 1024;
 
-/// The most that is logged of a message with a caller's text.
-const LOGGED_BYTES_MAX: usize = 200;
-
 /// Returns the text for a request outside the API.
 pub type Signpost = Box<dyn Fn(&HeaderMap) -> String + Send + Sync>;
 
@@ -145,7 +142,7 @@ impl Server {
 
     /// Tells the operator, because a browser hides the answer from the page.
     fn note_refused_page(&self, origin: &Origin, failure: &Failure) {
-        let reason = &failure.message[..failure.message.floor_char_boundary(LOGGED_BYTES_MAX)];
+        let reason = failure.logged_message();
         self.home.node.plane.gate.record_login(Kind::Unauthenticated, None, origin.address, "http.origin", reason);
         if let Some(requests) = self.refused_pages.count() {
             tracing::warn!(client = %origin.address, requests, reason, "request of a page refused");

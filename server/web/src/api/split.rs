@@ -1,8 +1,11 @@
 //! Splits the body of a write into records.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::value::RawValue;
+use tidelog_client::ErrorCode;
 use tidelog_proto::queue::MESSAGE_ID;
 use tidelog_proto::record_json::{self, JsonError, JsonRecord};
 use tokio::task::consume_budget;
@@ -15,6 +18,9 @@ use crate::query::Query;
 
 const RECORDS_MAX: usize = 100_000;
 const HEADERS_MAX: usize = 500_000;
+
+/// The most records of a request that `on_invalid=skip` leaves out. Each has an error in the answer.
+const SKIPPED_MAX: usize = 1000;
 
 /// A value counts as at least this much of a body, because a line of two bytes takes far more as a record.
 const VALUE_BYTES_MIN: usize = 64;
@@ -43,6 +49,10 @@ pub(super) struct Records {
     pub(super) records: Vec<JsonRecord>,
     /// Where each record is in the body. Empty if the body is one value.
     pub(super) places: Vec<Place>,
+    /// Whether an invalid record is left out, instead of failing the request.
+    pub(super) skips_invalid: bool,
+    /// Why records were left out, by their numbers.
+    pub(super) skipped: BTreeMap<usize, Failure>,
 }
 
 /// A line of a body, and an item of an array that begins in it. Both count from 1.
@@ -50,6 +60,8 @@ pub(super) struct Records {
 pub(super) struct Place {
     line: usize,
     item: Option<usize>,
+    /// How many records precede this one, with those that are left out.
+    number: usize,
 }
 
 /// Collects the records of one body.
@@ -72,6 +84,40 @@ impl Place {
     }
 }
 
+impl Records {
+    /// With `on_invalid=skip`, leaves out the records that `check` finds invalid.
+    pub(super) fn skip_invalid(&mut self, check: impl Fn(&JsonRecord) -> Result<()>) -> Result<()> {
+        if !self.skips_invalid {
+            return Ok(());
+        }
+        for (record, place) in std::mem::take(&mut self.records).into_iter().zip(std::mem::take(&mut self.places)) {
+            match check(&record) {
+                Err(failure) if matches!(failure.status, 400 | 413) && failure.code != ErrorCode::InvalidTopic => {
+                    self.skip(place, failure)?;
+                }
+                _ => {
+                    self.records.push(record);
+                    self.places.push(place);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes why a record is left out, or fails if it may not be.
+    fn skip(&mut self, place: Place, failure: Failure) -> Result<()> {
+        let failure = place.explain(failure);
+        if !self.skips_invalid {
+            return Err(failure);
+        }
+        if self.skipped.len() == SKIPPED_MAX {
+            return Err(failure.at(&format_args!("more than {SKIPPED_MAX} records are invalid")));
+        }
+        self.skipped.insert(place.number, failure);
+        Ok(())
+    }
+}
+
 impl Splitter {
     /// Takes the parameters. `usual` is the form without `split`.
     pub(super) fn new(query: &mut Query, usual: Form, common: JsonRecord) -> Result<Self> {
@@ -81,6 +127,12 @@ impl Splitter {
             Some("json") => Form::Json,
             Some(_) => return Err(invalid("split must be lines or json")),
         };
+        let skips_invalid = match query.text("on_invalid")?.as_deref() {
+            None | Some("fail") => false,
+            Some("skip") => true,
+            Some(_) => return Err(invalid("on_invalid must be fail or skip")),
+        };
+        ensure!(!skips_invalid || matches!(form, Form::Lines | Form::Json), "on_invalid=skip needs split");
         let key_field = query.text("key_field")?;
         let keeps_partitions = !query.flag("repartition")?;
         let has_values = matches!(form, Form::Whole | Form::Lines | Form::Json);
@@ -94,7 +146,8 @@ impl Splitter {
             form == Form::Whole || common.headers.iter().all(|(name, _)| name != MESSAGE_ID),
             "a queue would drop all lines but one with this message_id; give each line the header {MESSAGE_ID}"
         );
-        Ok(Self { form, key_field, keeps_partitions, common, found: Records::default(), header_count: 0 })
+        let found = Records { skips_invalid, ..Records::default() };
+        Ok(Self { form, key_field, keeps_partitions, common, found, header_count: 0 })
     }
 
     pub(super) async fn split(mut self, call: &mut Call<'_>, body: Bytes) -> Result<Records> {
@@ -103,13 +156,18 @@ impl Splitter {
             Form::Lines => self.add_lines(call, &body).await?,
             Form::Json | Form::RecordLines | Form::RecordArray => self.add_json(call, &body).await?,
         }
-        ensure!(!self.found.records.is_empty(), "the body has no records");
+        // A log shipper would repeat a refused blank line forever.
+        let may_be_empty = matches!(self.form, Form::Lines | Form::Json);
+        ensure!(may_be_empty || !self.found.records.is_empty(), "the body has no records");
         Ok(self.found)
     }
 
     /// Adds each line that is not blank. Logs mix encodings, so a line may have any bytes.
     async fn add_lines(&mut self, call: &mut Call<'_>, body: &Bytes) -> Result<()> {
-        body::check_plain(body)?;
+        // Lines in UTF-16, and compressed ones, have zero bytes. Without one, only the first line is odd.
+        if !self.found.skips_invalid || body.contains(&0) {
+            body::check_plain(body)?;
+        }
         // Within lines that end with LF, a CR is text, as in a progress bar.
         let line_end = if body.contains(&b'\n') { b'\n' } else { b'\r' };
         for (line, bytes) in (1..).zip(body.split(|byte| *byte == line_end)) {
@@ -118,7 +176,7 @@ impl Splitter {
                 bytes = shorter;
             }
             if !bytes.trim_ascii().is_empty() {
-                self.add_at(Place { line, item: None }, self.of_value(body.slice_ref(bytes)))?;
+                self.add_at(line, None, self.of_value(body.slice_ref(bytes)))?;
             }
             self.pay(call).await?;
         }
@@ -138,11 +196,11 @@ impl Splitter {
             counted = start;
             if json.starts_with('[') && self.form != Form::RecordLines {
                 for (item, json) in (1..).zip(array_items(json)) {
-                    self.add_at(Place { line, item: Some(item) }, self.of_json(body, json))?;
+                    self.add_at(line, Some(item), self.of_json(body, json))?;
                     self.pay(call).await?;
                 }
             } else {
-                self.add_at(Place { line, item: None }, self.of_json(body, json))?;
+                self.add_at(line, None, self.of_json(body, json))?;
             }
             self.pay(call).await?;
         }
@@ -176,15 +234,22 @@ impl Splitter {
             key = record_json::member(json, path).ok().flatten().flatten();
             ensure!(
                 key.is_some() || self.common.key.is_some(),
-                "the value is not a JSON object with the field {path:?}; the parameter key gives such values a key"
+                "the value is not a JSON object with the field {path:?}, or that is null, or the value is not UTF-8; \
+                 the parameter key gives such values a key"
             );
         }
         Ok(JsonRecord { key, value: Some(value), ..JsonRecord::default() })
     }
 
-    fn add_at(&mut self, place: Place, record: Result<JsonRecord>) -> Result<()> {
-        self.found.places.push(place);
-        self.add(record.map_err(|failure| place.explain(failure))?)
+    fn add_at(&mut self, line: usize, item: Option<usize>, record: Result<JsonRecord>) -> Result<()> {
+        let place = Place { line, item, number: self.found.records.len() + self.found.skipped.len() };
+        match record {
+            Ok(record) => {
+                self.found.places.push(place);
+                self.add(record)
+            }
+            Err(failure) => self.found.skip(place, failure),
+        }
     }
 
     fn add(&mut self, mut record: JsonRecord) -> Result<()> {

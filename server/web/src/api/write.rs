@@ -42,10 +42,18 @@ pub(crate) enum Accepted {
 
 pub(super) async fn records(mut call: Call<'_>) -> Result<Reply> {
     let permit = call.rights.write(&topic_name(&call.names[0])?)?;
-    let common = parameters(&mut call)?;
+    let reply = store(&mut call, &permit).await;
+    if let Err(failure @ Failure { status: 400 | 413 | 415, .. }) = &reply {
+        call.api.note_invalid(&permit, failure);
+    }
+    reply
+}
+
+async fn store(call: &mut Call<'_>, permit: &Permit<WriteTopic>) -> Result<Reply> {
+    let common = parameters(call)?;
     let usual = if call.wants_object() {
         Form::RecordArray
-    } else if has_lines(&call) {
+    } else if has_lines(call) {
         Form::RecordLines
     } else {
         Form::Whole
@@ -54,15 +62,26 @@ pub(super) async fn records(mut call: Call<'_>) -> Result<Reply> {
     let is_whole = splitter.form == Form::Whole;
     call.check_length()?;
     let body = call.body(if call.rights.ticket.is_some() { WRITE_BYTES_MAX } else { body::BYTES_MAX }).await?;
-    let records = splitter.split(&mut call, body).await?;
-    let accepted = call.api.accept(&call.rights, &permit, records, idempotency_key(&call)).await?;
+    let mut records = splitter.split(call, body).await?;
+    let accepted = call.api.accept(&call.rights, permit, &mut records, idempotency_key(call)).await?;
     if is_whole {
         return Ok(reply::json(accepted.result(&call.api.cluster).await?.json()));
+    }
+    let mut skipped = records.skipped;
+    if let Some(first) = skipped.values().next() {
+        call.api.note_invalid(permit, first);
+        call.api.cluster.metrics.skipped_records.inc_by(skipped.len() as u64);
     }
     let mut results = String::new();
     let mut first_failure = None;
     let mut may_be_stored = false;
-    for result in accepted.results(&call.api.cluster).await {
+    let mut outcomes = accepted.results(&call.api.cluster).await.into_iter();
+    for number in 0.. {
+        if let Some(failure) = skipped.remove(&number) {
+            results.extend([&failure.json(), "\n"]);
+            continue;
+        }
+        let Some(result) = outcomes.next() else { break };
         may_be_stored |= result.as_ref().err().is_none_or(|failure| failure.status == 504);
         results.extend([&result.as_ref().map_or_else(Failure::json, Stored::json), "\n"]);
         first_failure = first_failure.or(result.err());
@@ -111,21 +130,29 @@ impl Api {
         record: JsonRecord,
         idempotency_key: Option<&[u8]>,
     ) -> Result<Accepted> {
-        self.accept(rights, permit, Records { records: vec![record], places: Vec::new() }, idempotency_key).await
+        self.accept(rights, permit, &mut Records { records: vec![record], ..Records::default() }, idempotency_key).await
     }
 
-    /// Accepts records in their order, or none if one of them is invalid.
+    /// Tells the operator, because log shippers do not show the answer.
+    fn note_invalid(&self, permit: &Permit<WriteTopic>, failure: &Failure) {
+        if let Some(requests) = self.invalid_writes.count() {
+            let topic = &permit.target().name;
+            tracing::warn!(%topic, requests, reason = failure.logged_message(), "records of an HTTP write refused");
+        }
+    }
+
+    /// Takes records in their order, or none if one of them is invalid and may not be skipped.
     async fn accept(
         &self,
         rights: &Rights,
         permit: &Permit<WriteTopic>,
-        Records { mut records, places }: Records,
+        request: &mut Records,
         idempotency_key: Option<&[u8]>,
     ) -> Result<Accepted> {
         let node = self.cluster.node();
         let name = &permit.target().name;
-        rights.admit(Rate::ProduceBytes, records.iter().map(bytes_of).sum()).await?;
-        self.write_rates.take(rights, records.len())?;
+        rights.admit(Rate::ProduceBytes, request.records.iter().map(bytes_of).sum()).await?;
+        self.write_rates.take(rights, request.records.len())?;
         let is_missing = || self.cluster.metadata.borrow().topic_by_name(name).is_none();
         if node.config.auto_create_topics && rights.ticket.is_none() && is_missing() {
             let topics = vec![(&TopicSelector::Name(name.clone())).into()];
@@ -133,10 +160,12 @@ impl Api {
             // If this fails, the topic is reported as missing.
             drop(metadata(node, rights.full()?, request).await);
         }
-        self.cluster.catch_up_with(name, records.iter().filter_map(|record| record.partition).max()).await?;
+        self.cluster.catch_up_with(name, request.records.iter().filter_map(|record| record.partition).max()).await?;
         let topic = self.cluster.topic(permit).await?;
-        let writer = self.cluster.writer(permit, &topic, records.len() == 1).await?;
+        let writer = self.cluster.writer(permit, &topic, request.records.len() == 1).await?;
         rights.confirm(permit)?;
+        request.skip_invalid(|record| writer.check(record))?;
+        let mut records = std::mem::take(&mut request.records);
         let fingerprint = idempotency_key.map(|key| Fingerprint::new(&rights.name(), key, &topic, &records));
         let mut keyless = fingerprint.as_ref().map(|fingerprint| fingerprint.partition(&topic));
         for (number, record) in records.iter_mut().enumerate() {
@@ -146,7 +175,7 @@ impl Api {
                 keyless = keyless.or_else(|| self.cluster.any_led_partition(&topic));
                 record.partition = keyless;
             }
-            stamped.and_then(|()| writer.check(record)).map_err(|failure| match places.get(number) {
+            stamped.and_then(|()| writer.check(record)).map_err(|failure| match request.places.get(number) {
                 Some(place) => place.explain(failure),
                 None => failure,
             })?;
