@@ -23,12 +23,14 @@
 
 /**
  * @typedef {object} StreamOptions
- * @property {string} [from] A cursor, `start`, or a time such as `@-1h`. Default: `end`.
+ * @property {string | (() => string)} [from] A cursor, `start`, or a time such as `@-1h`. Default: `end`. A function
+ *   is called at each attempt to start.
  * @property {number} [last] Starts with up to this many of the newest records, in place of `from`.
  * @property {(record: StoredRecord) => void} [onRecord]
  * @property {(presence: Presence) => void} [onPresence] Also makes the ticket's subject join the rooms.
  * @property {() => void} [onLive] The stream has reached the end, at its start or after an interruption.
  * @property {(held: boolean) => void} [onHeld] An open transaction holds new records back, or no longer does.
+ * @property {(count: number) => void} [onUnreadable] The filter has skipped this many values that are not JSON.
  * @property {(error: TidelogError) => void} [onReset] Records are missing. The stream continues.
  * @property {(error: TidelogError) => void} [onRetry] The stream is interrupted, and will resume.
  * @property {(error: TidelogError) => void} [onError] The stream has ended.
@@ -60,6 +62,7 @@
  * @property {StoredRecord[]} records Oldest first.
  * @property {string} cursor The position after the page, from which a stream can follow.
  * @property {string | null} before Continues with older records. Null at the start of the topic.
+ * @property {number} unreadable How many values the filter has skipped because they are not JSON.
  */
 
 /**
@@ -85,7 +88,7 @@ const COMMAND_BYTES_MAX = { withTicket: 128 * 1024, withoutTicket: 1024 * 1024 }
 
 const ENDED_LOGIN_CODES = ["AUTHENTICATION_FAILED", "SESSION_ENDED"];
 const SELECTION_OPTIONS = ["key", "keys", "prefix", "partition", "filter"];
-const STREAM_HANDLERS = ["onRecord", "onPresence", "onLive", "onHeld", "onReset", "onRetry", "onError"];
+const STREAM_HANDLERS = ["onRecord", "onPresence", "onLive", "onHeld", "onUnreadable", "onReset", "onRetry", "onError"];
 
 /** A client of one cluster. It connects at once, and reconnects until it is closed. */
 export class Tidelog {
@@ -211,6 +214,7 @@ class Subscription {
   /** @type {Map<string, Set<string>>} The subjects in each room. */
   #rooms = new Map();
   #isHeld = false;
+  #hasWarnedOfUnreadable = false;
   /** @type {TidelogError | undefined} */
   #endedBy;
 
@@ -228,9 +232,10 @@ class Subscription {
     connection.channels.add(this);
   }
 
-  /** The position after the latest record. Pass it as `from` to continue in another stream. */
+  /** The position after the latest record, and at first the option `from`. Pass it as `from` to continue later. */
   get cursor() {
-    return this.#cursor;
+    const { from } = this.#options;
+    return this.#cursor ?? (typeof from === "function" ? from() : from);
   }
 
   /** False once it is known that `older` has no more records. */
@@ -245,6 +250,7 @@ class Subscription {
       if (this.#before === null) return [];
       const page = await readHistory(this.#connection, this.#topic, this.#selection, count, this.#before);
       this.#before = page.before;
+      if (page.unreadable > 0 && !this.#endedBy) this.#reportUnreadable(page.unreadable);
       return page.records;
     });
     this.#paging = records.catch(() => {});
@@ -259,8 +265,8 @@ class Subscription {
 
   resume() {
     this.#backoff.cancel();
-    const { from, last, onPresence } = this.#options;
-    const start = this.#cursor ? { from: this.#cursor } : { from, last };
+    const { last, onPresence } = this.#options;
+    const start = { from: this.cursor, last: this.#cursor ? undefined : last };
     this.#id = this.#connection.nextId();
     const command = { type: "subscribe", id: this.#id, topic: this.#topic, presence: Boolean(onPresence) };
     this.#connection.send(this.#connection.encode({ ...command, ...this.#selection, ...start }));
@@ -286,6 +292,8 @@ class Subscription {
         return this.#setHeld(false);
       case "held":
         return this.#setHeld(data.held);
+      case "unreadable":
+        return this.#reportUnreadable(data.count);
       case "present":
       case "joined":
       case "left":
@@ -296,6 +304,13 @@ class Subscription {
       case "closed":
         return this.#fail(new TidelogError(data));
     }
+  }
+
+  /** @param {number} count */
+  #reportUnreadable(count) {
+    if (this.#options.onUnreadable) return notify(this.#options.onUnreadable, count);
+    if (!this.#hasWarnedOfUnreadable) warn(new Error(`the filter skips values of topic ${this.#topic} that are not JSON`));
+    this.#hasWarnedOfUnreadable = true;
   }
 
   /** @param {boolean} isHeld */
@@ -318,14 +333,16 @@ class Subscription {
 
   /** @param {TidelogError} error */
   #fail(error) {
-    if (!error.retriable) {
+    // A topic that the stream has read was deleted, and may be created again.
+    const isDeleted = error.code === "UNKNOWN_TOPIC_OR_PARTITION" && this.#cursor !== undefined;
+    if (!error.retriable && !isDeleted) {
       this.#end(error);
       return notify(this.#options.onError ?? warn, error);
     }
     this.#id = undefined;
     this.#backoff.schedule(() => this.resume());
     notify(this.#options.onRetry ?? warn, error);
-    this.#connection.considerOtherBroker(error);
+    if (!isDeleted) this.#connection.considerOtherBroker(error);
   }
 
   /** @param {TidelogError} reason */
@@ -491,7 +508,7 @@ class Connection {
    */
   encode(command) {
     if (this.#closing.signal.aborted) throw clientClosed();
-    const text = JSON.stringify(command);
+    const text = JSON.stringify(command, wellFormed);
     const bytes = new TextEncoder().encode(text).length;
     const max = this.#login.usesTickets ? COMMAND_BYTES_MAX.withTicket : COMMAND_BYTES_MAX.withoutTicket;
     if (bytes <= max) return text;
@@ -822,6 +839,7 @@ async function readHistory(connection, topic, { keys = [], ...others }, count, b
   /** @type {StoredRecord[]} */
   const records = [];
   let cursor;
+  let unreadable = 0;
   for (;;) {
     const query = new URLSearchParams(keys.map((key) => ["key", key]));
     for (const [name, value] of Object.entries({ ...others, before, last: count - records.length })) {
@@ -830,7 +848,8 @@ async function readHistory(connection, topic, { keys = [], ...others }, count, b
     const page = await connection.get(`/v1/topics/${encodeURIComponent(topic)}/records.json?${query}`);
     records.unshift(...page.records.map(withSender));
     cursor ??= page.cursor;
-    if (records.length >= count || page.before === null) return { records, cursor, before: page.before };
+    unreadable += page.unreadable ?? 0;
+    if (records.length >= count || page.before === null) return { records, cursor, before: page.before, unreadable };
     before = page.before;
   }
 }
@@ -863,10 +882,11 @@ async function readTicket(answer) {
  */
 function selectionOf(options) {
   const { key, keys, prefix, partition, filter } = options;
-  if (!("key" in options || "keys" in options)) return { prefix, partition, filter };
+  if (!["key", "keys", "prefix"].some((name) => name in options)) return { partition, filter };
   const all = [keys ?? [], key ?? []].flat();
-  if (all.some((it) => typeof it !== "string") || (all.length === 0 && prefix === undefined)) {
-    throw new TypeError("key must be a string, and keys a list of strings; for the whole topic, leave both out");
+  const rooms = prefix === undefined ? all : [...all, prefix];
+  if (rooms.length === 0 || rooms.some((it) => typeof it !== "string")) {
+    throw new TypeError("prefix and key must be a string, and keys a list of them; for the whole topic, leave all out");
   }
   return { keys: all, prefix, partition, filter };
 }
@@ -879,12 +899,26 @@ function publishCommand(topic, record) {
   checkNames(record, ["key", "value", "headers"]);
   const { key, value, headers } = record;
   if (value === undefined) throw new TypeError("a record needs a value");
+  if (headers instanceof Headers || headers instanceof Map) throw new TypeError("headers must be a plain object");
   if (value instanceof Uint8Array) return { type: "publish", topic, record: { key, headers, value_hex: hex(value) } };
   // JSON would store these as objects without their contents.
   if (ArrayBuffer.isView(value) || [ArrayBuffer, Blob, Map, Set, Promise].some((type) => value instanceof type)) {
     throw new TypeError(`a value is a string, a Uint8Array or JSON, not ${value?.constructor.name}`);
   }
+  // JSON turns NaN and an invalid date into null, which deletes the key in a compacted topic.
+  if (value !== null && typeof value !== "string" && (JSON.stringify(value) ?? "null") === "null") {
+    throw new TypeError(`a value is a string, a Uint8Array or JSON, not ${String(value)}`);
+  }
   return { type: "publish", topic, record: { key, headers, value } };
+}
+
+/**
+ * Replaces half of a surrogate pair, as `fetch` does. `slice` can leave one, and UTF-8 cannot hold it.
+ * @param {string} _name
+ * @param {unknown} value
+ */
+function wellFormed(_name, value) {
+  return typeof value === "string" ? value.replace(/\p{Surrogate}/gu, "\ufffd") : value;
 }
 
 /**
@@ -1049,7 +1083,7 @@ function describe(error) {
   return cause instanceof Error ? describe(cause) : error.message;
 }
 
-/** @param {TidelogError} error */
+/** @param {Error} error */
 function warn(error) {
   console.warn(`tidelog: ${error.message}`);
 }

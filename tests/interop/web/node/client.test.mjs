@@ -123,6 +123,59 @@ function streams() {
   });
 }
 
+function corners() {
+  it("a stream has its cursor before the first event", async (t) => {
+    const topic = await cluster.topic();
+    const client = connect(t);
+    const { cursor } = await client.history(topic);
+    for (const from of [cursor, "start"]) assert.equal(client.follow(topic, { from }).cursor, from);
+  });
+
+  it("a missing prefix does not select the whole topic", async (t) => {
+    const client = connect(t);
+    for (const prefix of [undefined, null]) {
+      assert.throws(() => client.follow("any", { prefix }), TypeError);
+      await assert.rejects(client.history("any", { prefix }), TypeError);
+    }
+  });
+
+  it("a filter counts the values that it cannot read", async (t) => {
+    const topic = await cluster.topic();
+    const client = connect(t);
+    await cluster.write(topic, "room", ["text", "more text"]);
+    assert.equal((await client.history(topic, { filter: "value.id" })).unreadable, 2);
+    const counts = [];
+    const stream = await follow(client, topic, { filter: "value.id", onUnreadable: (count) => counts.push(count) });
+    await cluster.write(topic, "room", ["text", '{"id":1}']);
+    await receives(stream, ['{"id":1}']);
+    await stream.older();
+    assert.deepEqual(counts, [1, 2]);
+  });
+
+  it("a stream waits for its topic to be created again", async (t) => {
+    const topic = await cluster.topic();
+    const codes = [];
+    const note = ({ code }) => codes.push(code);
+    const stream = await follow(connect(t), topic, { onRetry: note, onReset: note });
+    await cluster.run(["topic", "delete", topic, "--yes"]);
+    await until(() => codes.includes("UNKNOWN_TOPIC_OR_PARTITION"));
+    await cluster.topic({ name: topic });
+    await cluster.write(topic, "room", ["new"]);
+    await receives(stream, ["new"]);
+    assert.ok(codes.includes("UNKNOWN_TOPIC_ID"));
+  });
+
+  it("a write refuses what JSON would drop, and takes a text that is cut within a character", async (t) => {
+    const topic = await cluster.topic();
+    const client = connect(t);
+    for (const record of [{ value: NaN }, { value: new Date(NaN) }, { value: "", headers: new Headers({ a: "b" }) }]) {
+      await assert.rejects(client.publish(topic, record), TypeError);
+    }
+    await client.publish(topic, { value: "🌊🌊".slice(0, 3) });
+    assert.deepEqual(valuesOf((await client.history(topic)).records), ["🌊\ufffd"]);
+  });
+}
+
 function history() {
   it("starts a stream with the last records, also across a reconnect, and pages back to the first", async (t) => {
     const topic = await cluster.topic({ partitions: 3 });
@@ -324,7 +377,7 @@ describe("the client", () => {
   after(() => cluster.stop());
 
   describe("with a steady clock", { concurrency: true }, () => {
-    for (const group of [streams, history, outbox, tickets, programs]) describe(group.name, group);
+    for (const group of [streams, corners, history, outbox, tickets, programs]) describe(group.name, group);
   });
 
   it("does not resend a record after a sleep in which brokers may have forgotten it", async (t) => {
