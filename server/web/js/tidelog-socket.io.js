@@ -11,7 +11,7 @@ import { ClusterAdapterWithHeartbeat, MessageType } from "socket.io-adapter";
 /**
  * @import { Namespace } from "socket.io"
  * @import { Adapter, BroadcastOptions, ClusterMessage, ClusterResponse } from "socket.io-adapter"
- * @import { StoredRecord, Stream, Tidelog } from "./tidelog.js"
+ * @import { StoredRecord, Stream, Tidelog, TidelogError } from "./tidelog.js"
  */
 
 /**
@@ -25,6 +25,8 @@ import { ClusterAdapterWithHeartbeat, MessageType } from "socket.io-adapter";
 
 /** A character takes at most three bytes, so such a record fits a command and a batch of 1 MiB. */
 const RECORD_CHARACTERS_MAX = 256 * 1024;
+/** For a topic with a lower `batch_bytes_max`, records shrink down to this. */
+const RECORD_CHARACTERS_MIN = 256;
 /** Bounds the messages that wait for a broker, and thereby each single one. */
 const QUEUE_CHARACTERS_MAX = 64 * 1024 * 1024;
 /** How long the first parts of a message wait for the next. No writer tries longer. */
@@ -33,6 +35,9 @@ const PART_TIMEOUT_MS = 1_800_000;
 const FOLLOW_AGAIN_MS = 2000;
 /** How long `io.close()` waits for the last messages to be stored. */
 const CLOSE_TIMEOUT_MS = 5000;
+
+/** The library expects no answers from a sender with this ID. */
+const EMITTER_UID = "emitter";
 
 /** Binary data is a string of Base64 after this mark. A text that starts with the mark gets a second one. */
 const MARK = "~";
@@ -80,6 +85,7 @@ export function createAdapter(tidelog, options = {}) {
  */
 class TidelogAdapter extends ClusterAdapterWithHeartbeat {
   #bus;
+  #isClosed = false;
 
   /**
    * @param {Namespace} namespace
@@ -130,6 +136,7 @@ class TidelogAdapter extends ClusterAdapterWithHeartbeat {
 
   async close() {
     super.close();
+    this.#isClosed = true;
     await this.#bus.remove(this);
   }
 
@@ -138,7 +145,7 @@ class TidelogAdapter extends ClusterAdapterWithHeartbeat {
    * @param {ClusterMessage} message
    */
   async doPublish(message) {
-    this.#bus.send(message);
+    this.#send(message);
     return "";
   }
 
@@ -148,7 +155,15 @@ class TidelogAdapter extends ClusterAdapterWithHeartbeat {
    * @param {ClusterResponse} response
    */
   async doPublishResponse(_requester, response) {
-    this.#bus.send(response);
+    this.#send(response);
+  }
+
+  /**
+   * Handlers of `disconnect` may emit after `close`. With its own ID, the adapter would count as a server again.
+   * @param {ClusterMessage | ClusterResponse} message
+   */
+  #send(message) {
+    this.#bus.send(this.#isClosed ? { ...message, uid: EMITTER_UID } : message);
   }
 
   /**
@@ -172,6 +187,10 @@ class Bus {
   #server = randomUUID();
   /** @type {Map<string, TidelogAdapter>} By namespace. */
   #adapters = new Map();
+  /** @type {Map<string, { nsp: string, seenMs: number }>} The other servers' adapters by ID, longest silent first. */
+  #peers = new Map();
+  #createdMs = performance.now();
+  #recordCharacters = RECORD_CHARACTERS_MAX;
   /** @type {Stream | undefined} */
   #stream;
   /** @type {NodeJS.Timeout | undefined} */
@@ -181,7 +200,7 @@ class Bus {
   /** @type {{ messages: string[], characters: number } | undefined} The batch that still takes messages. */
   #batch;
   #queuedCharacters = 0;
-  /** @type {Map<string, { parts: string[], timer: NodeJS.Timeout }>} The incomplete value of each other server. */
+  /** @type {Map<string, { parts: string[], characters: number, timer: NodeJS.Timeout }>} By writing server. */
   #incomplete = new Map();
 
   /**
@@ -191,12 +210,19 @@ class Bus {
   constructor(tidelog, settings) {
     this.#tidelog = tidelog;
     this.#settings = settings;
-    this.#written = new Promise((resolve) => this.#follow("end", () => resolve(undefined)));
+    // The stream may start long after the server. A relative time does not depend on this machine's clock.
+    const sinceCreation = () => `@-${Math.ceil(performance.now() - this.#createdMs)}ms`;
+    this.#written = new Promise((resolve) => this.#follow(sinceCreation, () => resolve(undefined)));
   }
 
   /** @param {TidelogAdapter} adapter */
   add(adapter) {
     this.#adapters.set(adapter.nsp.name, adapter);
+    // The first handler of a dynamic namespace runs before any server has answered its heartbeat.
+    this.#forgetSilentPeers();
+    for (const [uid, { nsp }] of this.#peers) {
+      if (nsp === adapter.nsp.name) adapter.onMessage({ type: MessageType.HEARTBEAT, uid, nsp });
+    }
   }
 
   /**
@@ -249,10 +275,25 @@ class Bus {
     return batch;
   }
 
-  /** @param {string} text */
+  /**
+   * Starts over with smaller records if one is too large. Readers drop the earlier parts.
+   * @param {string} text
+   */
   async #write(text) {
+    for (;;) {
+      try {
+        return await this.#writeParts(split(text, this.#recordCharacters));
+      } catch (error) {
+        const { code, mayBeStored } = /** @type {TidelogError} */ (error);
+        if (code !== "BATCH_TOO_LARGE" || mayBeStored || this.#recordCharacters <= RECORD_CHARACTERS_MIN) throw error;
+        this.#recordCharacters /= 2;
+      }
+    }
+  }
+
+  /** @param {string[]} parts */
+  async #writeParts(parts) {
     const { topic, key } = this.#settings;
-    const parts = split(text);
     for (const [part, value] of parts.entries()) {
       const headers = { server: this.#server, part: String(part), parts: String(parts.length) };
       await this.#tidelog.publish(topic, { key, value, headers });
@@ -260,7 +301,7 @@ class Bus {
   }
 
   /**
-   * @param {string} from
+   * @param {() => string} from
    * @param {() => void} onLive
    */
   #follow(from, onLive) {
@@ -276,7 +317,9 @@ class Bus {
         onReset: (error) => this.#report("messages of other servers are lost", error),
         onRetry: report,
         onError: (error) => {
-          this.#followTimer = setTimeout(() => this.#follow(this.#stream?.cursor ?? from, onLive), FOLLOW_AGAIN_MS);
+          const cursor = this.#stream?.cursor;
+          const next = cursor?.startsWith("c_") ? () => cursor : from;
+          this.#followTimer = setTimeout(() => this.#follow(next, onLive), FOLLOW_AGAIN_MS);
           report(error);
         },
       });
@@ -297,10 +340,25 @@ class Bus {
     }
     for (const message of messages) {
       try {
+        this.#notePeer(message);
         this.#adapters.get(message.nsp)?.onMessage(restoreBinary(message));
       } catch (error) {
         this.#report(what, error);
       }
+    }
+  }
+
+  /** @param {ClusterMessage} message */
+  #notePeer({ uid, nsp, type }) {
+    this.#peers.delete(uid);
+    if (type !== MessageType.ADAPTER_CLOSE) this.#peers.set(uid, { nsp, seenMs: performance.now() });
+    this.#forgetSilentPeers();
+  }
+
+  #forgetSilentPeers() {
+    for (const [uid, { seenMs }] of this.#peers) {
+      if (performance.now() - seenMs <= this.#settings.heartbeatTimeout) break;
+      this.#peers.delete(uid);
     }
   }
 
@@ -310,7 +368,7 @@ class Bus {
    */
   #assemble({ headers, value }) {
     const { server, part, parts: count } = Object.fromEntries(headers.map((header) => [header.key, header.value]));
-    const partsMax = QUEUE_CHARACTERS_MAX / RECORD_CHARACTERS_MAX + 1;
+    const partsMax = QUEUE_CHARACTERS_MAX / RECORD_CHARACTERS_MIN + 1;
     if (!server || value === null || !(Number(count) <= partsMax)) throw new Error("no adapter has written it");
     if (server === this.#server) return undefined;
     const earlier = this.#incomplete.get(server);
@@ -319,10 +377,12 @@ class Bus {
     const parts = part === "0" ? [] : earlier?.parts;
     // The value began before this server followed the topic, or before a gap that has been reported.
     if (parts?.length !== Number(part)) return undefined;
+    const characters = value.length + (parts === earlier?.parts ? earlier.characters : 0);
+    if (characters > QUEUE_CHARACTERS_MAX + "[]".length) throw new Error("no adapter has written it");
     parts.push(value);
     if (parts.length >= Number(count)) return parts.join("");
     const timer = setTimeout(() => this.#incomplete.delete(server), PART_TIMEOUT_MS).unref();
-    this.#incomplete.set(server, { parts, timer });
+    this.#incomplete.set(server, { parts, characters, timer });
     return undefined;
   }
 
@@ -340,12 +400,13 @@ class Bus {
 /**
  * Cuts a text into the values of records, never within a surrogate pair.
  * @param {string} text
+ * @param {number} characters
  */
-function split(text) {
+function split(text, characters) {
   const parts = [];
   let start = 0;
   while (start < text.length) {
-    let end = start + RECORD_CHARACTERS_MAX;
+    let end = start + characters;
     if ((text.codePointAt(end - 1) ?? 0) > 0xffff) end += 1;
     parts.push(text.slice(start, end));
     start = end;

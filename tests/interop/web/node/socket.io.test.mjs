@@ -161,6 +161,47 @@ function requests() {
   });
 }
 
+function lifetimes() {
+  it("a new namespace knows the other servers at once, and a closed one stays closed", async (t) => {
+    const [one, two] = await twoServers(t);
+    const team = one.of("/team");
+    const ada = await visit(t, `${one.url}/team`, "ada");
+    one.serverSideEmit("joined");
+    await new Promise((resolve) => two.on("joined", resolve));
+    const late = two.of("/team");
+    assert.equal((await late.timeout(PATIENCE_MS).fetchSockets()).length, 1);
+    await late.adapter.close();
+    late.emit("said", "user left");
+    await hears(ada, ["user left"]);
+    assert.equal(await team.adapter.serverCount(), 1);
+  });
+
+  it("a server that starts without a broker gets what was sent meanwhile", async (t) => {
+    const topic = await cluster.topic();
+    const relay = await Relay.start(t, cluster.urls[0]);
+    relay.goDown();
+    let failures = 0;
+    const late = await serve(t, { topic }, new Tidelog({ brokers: relay.url, onStatus: () => (failures += 1) }));
+    const ada = await visit(t, late.url, "ada");
+    await until(() => failures >= 4);
+    const early = await serve(t, { topic });
+    early.emit("said", "meanwhile");
+    await early.close();
+    relay.isDown = false;
+    await hears(ada, ["meanwhile"]);
+    await late.close();
+  });
+
+  it("a burst fits a topic with small batches", async (t) => {
+    const topic = "small-batches";
+    await cluster.run(["topic", "create", topic, "-c", "batch_bytes_max=16384"]);
+    const [one, two] = await meet(await serve(t, { topic }), await serve(t, { topic }));
+    const bob = await visit(t, two.url, "bob");
+    for (const number of numbers(0, 500)) one.emit("said", number);
+    await hears(bob, numbers(0, 500));
+  });
+}
+
 function faults() {
   it("of all brokers delay only what goes to other servers", async (t) => {
     const topic = await cluster.topic();
@@ -211,7 +252,7 @@ function faults() {
 describe("the Socket.IO adapter", () => {
   after(() => cluster.stop());
 
-  for (const group of [broadcasts, requests, faults]) describe(group.name, { concurrency: true }, group);
+  for (const group of [broadcasts, requests, lifetimes, faults]) describe(group.name, { concurrency: true }, group);
 
   it("loses and repeats nothing when the leader is killed, to which one of two servers is connected", async (t) => {
     const topic = await cluster.topic();
