@@ -5,6 +5,7 @@ mod bad_input;
 mod brokers;
 mod client;
 mod cluster;
+mod filters;
 mod history;
 mod once;
 mod pages;

@@ -5,6 +5,7 @@ use tidelog_client::{NewTopic, Offset, Record};
 
 use super::client::{Caller, LINES, plain, soon};
 use super::cluster::Cluster;
+use crate::users::until;
 
 const FIRST_MS: u64 = 1_700_000_000_000;
 
@@ -112,4 +113,48 @@ async fn readers_learn_that_a_transaction_holds_records_back() {
     soon("its end", async { while events.any().await.unwrap()["data"]["held"] != false {} }).await;
     assert!(!http.read("key=a").await.headers.contains_key("tidelog-held"));
     assert_eq!(http.read("key=a&last=1").await.text, "");
+}
+
+/// The first pieces of many partitions used up a page, which ended before it had returned what they held.
+#[tokio::test]
+async fn a_page_of_many_large_partitions_is_not_empty() {
+    let (cluster, http) = Cluster::start(1, &[]).await;
+    cluster.create(NewTopic::new("u").partitions(21)).await;
+    let large = "x".repeat(900_000);
+    let body = format!(r#"[{{"value":1}},{{"key":"room","value":2}},{{"value":"{large}"}}]"#);
+    // An idempotent write keeps the three records in one batch.
+    let caller = http.with("idempotency-key: k");
+    for partition in 0..21 {
+        caller.expect(&format!("POST topics/u/records.json?partition={partition} {body}"), 200, "").await;
+    }
+    assert_eq!(http.expect("GET topics/u/records?prefix=room", 200, "").await.text.lines().count(), 21);
+}
+
+#[tokio::test]
+async fn a_reader_that_has_missed_a_tombstone_is_reset_and_a_new_one_is_not() {
+    let (cluster, http) = Cluster::start(1, &[("cleanup_interval_ms", "100")]).await;
+    cluster.native.admin().delete_topic("t").await.unwrap();
+    let topic = NewTopic::new("t").config("cleanup_policy", "compact").config("delete_retention_ms", "0");
+    cluster.create(topic.config("max_compaction_lag_ms", "100")).await;
+    http.write("a0 b1 c2").await;
+    let old = http.read("").await.onward();
+    http.with(LINES).check(r#"POST topics/t/records {"key":"a","value":null} => 200"#).await;
+    until("the tombstone is removed", async || {
+        http.write("z").await;
+        http.read("key=a").await.text.is_empty()
+    })
+    .await;
+    let page = http.read(&format!("{old}&limit=1")).await;
+    assert_eq!(page.headers["tidelog-reset"], "true");
+    http.expect(&format!("GET topics/t/records.json?{old}"), 200, r#""reset":true"#).await;
+    http.follow(&format!("key=a&{old}"), "reset:OFFSET_OUT_OF_RANGE live").await;
+
+    let first = http.read("limit=1").await;
+    for page in [http.read(&page.onward()).await, http.read(&first.onward()).await, first] {
+        assert!(!page.headers.contains_key("tidelog-reset"), "{page:?}");
+    }
+    for (start, events) in [("from=start", "b1"), ("last=2", "history b1")] {
+        let seen = http.follow(&format!("key=b&key=c&{start}"), "").await.expect(events).await;
+        http.follow(&format!("key=b&key=c&from={}", plain(&seen["cursor"])), "c2 live").await;
+    }
 }

@@ -1,11 +1,16 @@
 //! Idempotent writes.
 
 use futures_util::future::join_all;
+use futures_util::stream;
 use serde_json::json;
-use tidelog_client::NewTopic;
+use tidelog_client::{NewTopic, Position};
+use tidelog_proto::api::TopicSelector;
+use tidelog_proto::api::v1::{self, broker_client::BrokerClient};
+use tonic::transport::Endpoint;
 
 use super::client::{Caller, LINES};
 use super::cluster::Cluster;
+use crate::users::until;
 
 #[tokio::test]
 async fn a_key_counts_for_one_caller_and_its_records() {
@@ -70,4 +75,77 @@ async fn a_repeat_after_more_partitions_is_not_taken_for_other_records() {
     cluster.native.admin().create_partitions("u", 3).await.unwrap();
     http.expect("GET topics/u/records?partition=2", 200, "").await;
     caller.expect(request, 200, r#"{"partition":0,"offset":1,"duplicate":false}]"#).await;
+}
+
+/// Records without a key left or joined those that name their partition, and the repeat got 422.
+#[tokio::test]
+async fn a_repeat_of_records_without_keys_is_accepted_after_more_partitions() {
+    let (cluster, http) = Cluster::start(1, &[]).await;
+    let with_id = |id: &str| json!({ "value": id, "headers": { "tidelog-message-id": id } });
+    let bodies = [json!([{ "value": 1, "partition": 0 }, { "value": 2 }]), json!(["a", "b", "f"].map(with_id))];
+    let write_all = async || {
+        for (key, body) in bodies.iter().cycle().take(16).enumerate() {
+            let caller = http.with(&format!("idempotency-key: {key}"));
+            caller.expect(&format!("POST topics/t/records.json {body}"), 200, "").await;
+        }
+    };
+    write_all().await;
+    cluster.native.admin().create_partitions("t", 3).await.unwrap();
+    http.read("partition=2").await;
+    write_all().await;
+}
+
+#[tokio::test]
+async fn a_repeat_at_a_full_queue_gets_the_first_answer() {
+    let (cluster, http) = Cluster::start(1, &[]).await;
+    cluster.queue(&[("length_max", "1"), ("on_overflow", "refuse")]).await;
+    let caller = http.with("idempotency-key: k");
+    caller.check("POST topics/t/records v => 200").await;
+    until("a refusal", async || http.call("POST topics/t/records more").await.status == 503).await;
+    caller.check(r#"POST topics/t/records v => 200 "offset":0,"duplicate":true"#).await;
+    caller.check("POST topics/t/records w => 422").await;
+    http.with("idempotency-key: new").check("POST topics/t/records v => 503 length_max").await;
+}
+
+#[tokio::test]
+async fn a_new_leader_does_not_take_the_copy_of_a_client_for_the_write() {
+    let (mut cluster, http) = Cluster::start(1, &[]).await;
+    http.with("idempotency-key: k").check("POST topics/t/records v => 200").await;
+    let mut consumer = cluster.native.consumer().replay("t", Position::Start).build().await.unwrap();
+    let copy = v1::ProduceBatch {
+        topic: Some((&TopicSelector::Name("t".parse().unwrap())).into()),
+        record_batch: consumer.next_batch().await.unwrap().unwrap().stored().bytes().clone(),
+        ..Default::default()
+    };
+    let channel = Endpoint::from_shared(format!("http://{}", http.address)).unwrap().connect().await.unwrap();
+    let request = v1::ProduceRequest { acks: v1::Acks::All.into(), timeout_ms: None, batches: vec![copy] };
+    BrokerClient::new(channel).produce(stream::iter([request])).await.unwrap().into_inner().message().await.unwrap();
+    assert_eq!(http.read("").await.all("value"), "v v");
+    cluster.brokers.kill(1).unwrap();
+    cluster.brokers.restart(1).await.unwrap();
+    let caller = cluster.at(1).with("idempotency-key: k");
+    until("the broker serves", async || caller.call("GET topics/t/records").await.status == 200).await;
+    caller.check(r#"POST topics/t/records v => 200 "offset":0,"duplicate":true"#).await;
+}
+
+/// The error had the code of the last try, which found no leader, and a socket took that for "not stored".
+#[tokio::test]
+async fn an_unknown_outcome_has_its_code_and_no_repeat_moves_to_another_partition() {
+    let (cluster, http) = Cluster::start(3, &[]).await;
+    cluster.create(NewTopic::new("u").partitions(3).replication_factor(1)).await;
+    http.check("GET topics/u/records => 200").await;
+    let remote = (0..3).find(|it| cluster.brokers.high_watermark(3, "u", *it).is_some()).unwrap();
+    let write = async |key: u32| http.with(&format!("idempotency-key: {key}")).call("POST topics/u/records v").await;
+    let mut key = 0;
+    while write(key).await.all("partition") != remote.to_string() {
+        key += 1;
+    }
+    let mut socket = http.socket().await;
+    let record = json!({ "value": "v" });
+    let repeat =
+        json!({ "type": "publish", "id": "p", "topic": "u", "idempotency_key": key.to_string(), "record": record });
+    let paused = cluster.brokers.pause(3).await;
+    socket.run(&repeat.to_string(), "p:error:REQUEST_TIMED_OUT").await;
+    drop(paused);
+    assert_eq!(socket.run(&repeat.to_string(), "p:ok").await["data"]["duplicate"], true);
 }

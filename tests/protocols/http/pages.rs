@@ -2,13 +2,14 @@
 
 use serde_json::json;
 use tidelog_proto::api::v1::{MetadataRequest, broker_client::BrokerClient};
+use tidelog_raft::metadata::security::SecurityCommand;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::transport::Endpoint;
 
 use super::client::{Caller, soon};
 use super::cluster::Cluster;
-use crate::users::until;
+use crate::users::{Users as _, ana, until};
 
 #[tokio::test]
 async fn the_port_for_pages_serves_tickets_and_the_module_and_nothing_else() {
@@ -74,4 +75,19 @@ async fn the_audit_log_has_a_refused_origin_but_no_ordinary_expiry() {
     user.with("origin: https://other.test").check("GET topics/t/records => 403").await;
     until("the event", async || admin.call("GET topics/__audit/records").await.text.contains("other.test")).await;
     assert!(!admin.call("GET topics/__audit/records").await.text.contains("ticket has expired"));
+}
+
+#[tokio::test]
+async fn only_a_trusted_proxy_names_the_caller() {
+    for (proxies, caller) in [("127.0.0.1, 127.0.3.0/24", "127.0.2.2"), ("127.0.3.0/24", "127.0.0.1")] {
+        let (cluster, http) = Cluster::start(1, &[("web_trusted_proxies", proxies)]).await;
+        // A cluster has the topic `__audit` once it has a user.
+        let user = SecurityCommand::CreateUser { name: ana(), roles: [].into(), verifiers: Vec::new() };
+        cluster.brokers.change(user).await;
+        let page = http.with("origin: https://other.test\nx-forwarded-for: 127.0.1.1, 127.0.2.2:4711, 127.0.3.3");
+        page.check("GET topics/t/records => 403").await;
+        let events = "GET topics/__audit/records?filter=value.call=='http.origin'";
+        until("the event", async || http.call(events).await.text.contains("other.test")).await;
+        http.expect(events, 200, caller).await;
+    }
 }

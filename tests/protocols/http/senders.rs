@@ -4,11 +4,13 @@ use std::io::Write;
 
 use flate2::write::GzEncoder;
 use futures_util::{SinkExt, StreamExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::frame::Frame;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data, OpCode};
 
-use super::client::{Events, LINES, UPGRADE};
+use super::client::{Events, LINES, UPGRADE, soon};
 use super::cluster::Cluster;
 
 fn gzip(bytes: &[u8]) -> Vec<u8> {
@@ -24,6 +26,10 @@ async fn a_body_is_split_only_on_request() {
         (" [1,2]", "null", "[1,2]"),
         ("?split=lines \u{feff}a\r\n\r\n b\n \nc", "null null null", "a  b c"),
         ("?split=lines a\rb\r", "null null", "a b"),
+        ("?split=lines a\rb", "null null", "a b"),
+        ("?split=lines 1%\r2%\nb", "null null", "1%\r2% b"),
+        ("?split=lines  \n", "", ""),
+        ("?split=json []", "", ""),
         ("?split=json [ 1.10 , [2],\"a,]\"\n]\n[]{}null", "null null null null null", "1.10 [2] a,] {} null"),
         (r#"?split=json&key_field=a.b&key=k {"a":{"b":7}}{"payload":1}"#, "7 k", r#"{"a":{"b":7}} {"payload":1}"#),
         (r#"?key_field=id {"id":"x"}"#, "x", r#"{"id":"x"}"#),
@@ -126,4 +132,34 @@ async fn what_libraries_add_or_expect_works() {
             break assert_eq!(frame.unwrap().code, CloseCode::Invalid);
         }
     }
+}
+
+#[tokio::test]
+async fn unfit_lines_are_left_out_only_on_request() {
+    let (cluster, http) = Cluster::start(1, &[]).await;
+    let long = format!(r#"{{"id":2,"text":"{}"}}"#, "x".repeat(1_100_000));
+    let body = ["text", r#"{"id":1}"#, &long, r#"{"id":3}"#, "{}"].join("\n");
+    let request = "POST topics/t/records?split=lines&key_field=id";
+    http.expect(&format!("{request} {body}"), 400, "line 1").await;
+    for caller in [&http, &http.with("idempotency-key: k")] {
+        let reply = caller.expect(&format!("{request}&on_invalid=skip {body}"), 200, "line 3").await;
+        assert_eq!(reply.all("code"), "INVALID_REQUEST null BATCH_TOO_LARGE null INVALID_REQUEST");
+        caller.expect(&format!("{request}&on_invalid=skip text"), 200, "line 1").await;
+    }
+    http.expect(&format!("{request}&on_invalid=skip {}", "a\n".repeat(1001)), 400, "more than 1000").await;
+    http.expect(&format!("{request}&on_invalid=skip a\0\n\0"), 400, "UTF-16").await;
+    assert_eq!(http.read("").await.all("key"), "1 3 1 3");
+    cluster.expect_metrics("skipped_records_total 8").await;
+}
+
+#[tokio::test]
+async fn an_endless_body_stores_nothing_and_gets_advice() {
+    let (_cluster, http) = Cluster::start(1, &[("request_timeout_ms", "3000")]).await;
+    let mut stream = TcpStream::connect(http.address).await.unwrap();
+    let head = "POST /v1/topics/t/records?split=lines HTTP/1.1\r\nconnection: close\r\ntransfer-encoding: chunked";
+    stream.write_all(format!("{head}\r\n\r\n2\r\na\n\r\n").as_bytes()).await.unwrap();
+    let mut answer = String::new();
+    soon("the answer", stream.read_to_string(&mut answer)).await.unwrap();
+    assert!(answer.contains(" 408 ") && answer.contains("tidelog produce"), "{answer}");
+    assert_eq!(http.read("").await.text, "");
 }
