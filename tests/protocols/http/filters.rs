@@ -4,6 +4,7 @@ use tidelog_client::{Position, RecordAction, RecordSelection};
 
 use super::client::{Caller, soon};
 use super::cluster::Cluster;
+use crate::users::until;
 
 const FILTER: &str = "value.id==1";
 const MATCH: &str = r#"{"id":1}"#;
@@ -83,4 +84,17 @@ async fn a_listing_counts_the_unreadable_values_in_the_selected_states() {
     }
     assert_eq!(offsets, [1, 7]);
     assert_eq!(pages.unreadable_count(), 3);
+}
+
+#[tokio::test]
+async fn a_queue_counts_and_explains_the_values_that_its_filter_cannot_read() {
+    let (cluster, http) = Cluster::start(1, &[]).await;
+    cluster.queue(&[("filter", FILTER)]).await;
+    write_values(&http).await;
+    http.receive("q/0/1").await;
+    http.receive("q/0/7").await;
+    http.expect("GET tasks/q/0/2", 200, r#""cause":"unreadable""#).await;
+    http.expect("GET tasks/q/0/3", 200, r#""cause":null"#).await;
+    until("the metric", async || cluster.broker(1).metrics()().contains("queue_unreadable_total{queue=\"q\"} 3\n"))
+        .await;
 }

@@ -22,7 +22,7 @@ const RECORDS_HELP: &str = "Unsettled records in partitions led by this broker. 
 
 /// The queue metrics. Each row has the name, the type, an optional label besides `queue`, the description, and the
 /// function that extracts the samples.
-const METRICS: [(&str, MetricType, Option<&str>, &str, Values); 7] = [
+const METRICS: [(&str, MetricType, Option<&str>, &str, Values); 8] = [
     ("queue_records", Gauge, Some("state"), RECORDS_HELP, by_state),
     ("queue_oldest_seconds", Gauge, None, "Age of the oldest unsettled record that is not delayed.", |report| {
         let ages_ms = report.described.partitions.iter().filter_map(|counts| counts.oldest_age_ms);
@@ -42,6 +42,13 @@ const METRICS: [(&str, MetricType, Option<&str>, &str, Values); 7] = [
     ("queue_settled", Counter, Some("outcome"), "Settled records.", |report| {
         report.counters.settled.clone().into_iter().collect()
     }),
+    (
+        "queue_unreadable",
+        Counter,
+        None,
+        "Records that the filter has skipped, as their values are not JSON.",
+        |report| vec![("", report.counters.unreadable)],
+    ),
     ("queue_failures", Counter, Some("cause"), "Failures of records.", |report| {
         report.counters.failures.clone().into_iter().collect()
     }),

@@ -67,6 +67,8 @@ pub struct Report {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Counters {
     pub(crate) delivered: u64,
+    /// The skipped records whose values the filter cannot read.
+    pub(crate) unreadable: u64,
     /// The number of settled deliveries, by outcome.
     pub(crate) settled: BTreeMap<&'static str, u64>,
     /// The number of delivery failures, by cause.

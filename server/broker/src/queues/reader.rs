@@ -250,12 +250,7 @@ impl RecordReader {
     }
 
     /// Logs the 1st, 10th, 100th and so on of the excluded values that are not JSON, if the filter needs their fields.
-    fn warn_if_unreadable(&self, record: &Record) {
-        let Some(filter) = self.policy.filter.as_ref().filter(|filter| filter.reads_json()) else { return };
-        // What looks like a whole object is not parsed once more.
-        if matches!(record.value.as_deref(), Some([b'{', .., b'}'])) || filter.try_matches(&record.view()).is_some() {
-            return;
-        }
+    fn warn_of_unreadable(&self, record: &Record) {
         let count = self.unreadable_count.fetch_add(1, Ordering::Relaxed) + 1;
         if count == 10_u64.pow(count.ilog10()) {
             tracing::warn!(
@@ -281,9 +276,9 @@ impl RecordReader {
             terms.message_id = None;
         }
         let header = open.batch.header();
-        if terms.is_excluded {
-            self.warn_if_unreadable(&record);
-        } else {
+        if terms.is_unreadable {
+            self.warn_of_unreadable(&record);
+        } else if !terms.is_excluded {
             // Copy the key and value, so that one record does not keep its whole batch in memory.
             [record.key, record.value] =
                 [record.key, record.value].map(|part| part.as_deref().map(Bytes::copy_from_slice));

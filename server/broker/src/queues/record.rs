@@ -28,6 +28,8 @@ pub(crate) struct QueuedRecord {
 pub(crate) struct Terms {
     /// Whether the filter or `tidelog-only-for-queue` excludes the record.
     pub(crate) is_excluded: bool,
+    /// Whether the filter excludes the record because it needs a field of a value that is not JSON.
+    pub(crate) is_unreadable: bool,
     pub(crate) order: RecordOrder,
     pub(crate) priority_step: u8,
     /// The size of the value.
@@ -53,9 +55,14 @@ pub(crate) struct Lifetime {
 impl Terms {
     /// Evaluates a record for a queue. Calls `append_ms` only if the append time matters.
     pub(crate) fn of(record: &Record, queue: &str, policy: &QueuePolicy, mut append_ms: impl FnMut() -> i64) -> Self {
-        let is_excluded = policy.filter.as_ref().is_some_and(|filter| !filter.matches(record));
         let value_bytes = record.value.as_ref().map_or(0, |value| value.len().try_into().unwrap_or(u32::MAX));
-        let mut terms = Self { is_excluded, value_bytes, ..Self::default() };
+        let verdict = policy.filter.as_ref().map_or(Some(true), |filter| filter.checked_matches(&record.view()));
+        let mut terms = Self {
+            is_excluded: verdict != Some(true),
+            is_unreadable: verdict.is_none(),
+            value_bytes,
+            ..Self::default()
+        };
         let mut priority = 0;
         // Ignore the delivery headers of a dead letter, such as its expiry. They were meant for the queue in which the
         // record failed.
@@ -78,7 +85,10 @@ impl Terms {
                 MESSAGE_ID if !policy.dedup_window.is_zero() => {
                     terms.message_id = Some((sip128::SipHasher13::new().hash(value).as_u128(), append_ms()));
                 }
-                ONLY_FOR_QUEUE => terms.is_excluded = value != queue.as_bytes(),
+                ONLY_FOR_QUEUE => {
+                    terms.is_excluded = value != queue.as_bytes();
+                    terms.is_unreadable = false;
+                }
                 _ => {}
             }
         }

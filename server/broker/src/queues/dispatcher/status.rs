@@ -68,7 +68,10 @@ impl Dispatcher {
                     RecordState::Dropped
                 }
                 _ if self.result_entry(offset).is_some() => RecordState::Done,
-                (None, Some(terms)) if terms.is_excluded => RecordState::Skipped,
+                (None, Some(terms)) if terms.is_excluded => {
+                    status.cause = terms.is_unreadable.then(|| "unreadable".to_owned());
+                    RecordState::Skipped
+                }
                 (None, Some(_)) if offset >= self.position => {
                     status.due_ms = future_ms;
                     RecordState::Available

@@ -105,6 +105,7 @@ impl QueueTask {
         let free = led.share.records_free();
         led.place = records.get(free).map_or(place, |excess| ReadPlace::at(Offset::new(excess.content.offset)));
         records.truncate(free);
+        self.counters.unreadable += records.iter().filter(|record| record.terms.is_unreadable).count() as u64;
         *self.counters.settled.entry("skipped").or_default() += led.dispatcher.admit(records, led.place.offset(), now);
         if self.members.is_empty() {
             led.dispatcher.unload();
