@@ -19,7 +19,7 @@ pub enum FilterError {
     #[error("the filter has more than {} nested parentheses or negations", DEPTH_MAX)]
     TooDeep,
     /// The expression has too many JSON paths, such as `value.user.id`.
-    #[error("the filter has more than {} parts of a JSON value", PARTS_MAX)]
+    #[error("the filter has more than {} parts of a JSON value; each item after `in` counts as one", PARTS_MAX)]
     TooManyParts,
     /// The expression has a syntax error.
     #[error(fmt = fmt_expected)]
