@@ -10,6 +10,7 @@ mod split;
 mod tickets;
 pub(crate) mod write;
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use base64::Engine as _;
@@ -49,10 +50,11 @@ const CALLS: [(&str, &str, &str, Handler); 13] = [
     ("GET", "tasks/*/*/*", "http.task", |call| queues::status(call).boxed()),
     ("POST", "receipts/*/*", SETTLE, |call| queues::settle(call).boxed()),
     ("POST", "tickets", "http.ticket", |call| tickets::issue(call).boxed()),
-    ("POST", "tickets/revoke", "http.revoke", |call| tickets::revoke(call).boxed()),
+    ("POST", "tickets/revoke", REVOKE, |call| tickets::revoke(call).boxed()),
     ("GET", "socket", SOCKET, |call| async { socket(call) }.boxed()),
 ];
 
+const REVOKE: &str = "http.revoke";
 const SETTLE: &str = "http.settle";
 pub(crate) const SOCKET: &str = "http.socket";
 
@@ -71,6 +73,7 @@ pub(crate) struct Api {
 struct Call<'a> {
     api: &'a Api,
     rights: Arc<Rights>,
+    address: IpAddr,
     head: &'a Parts,
     /// The parts of the path that stand for each `*`.
     names: Vec<String>,
@@ -130,7 +133,7 @@ impl Api {
         for (_, part) in path.split('/').zip(&parts).filter(|(wanted, _)| *wanted == "*") {
             names.push(decoded(part)?);
         }
-        handler(Call { api: self, rights, head, names, query, body }).await
+        handler(Call { api: self, rights, address: origin.address, head, names, query, body }).await
     }
 }
 

@@ -84,7 +84,9 @@ impl From<BrokerError> for Failure {
         let code = error.code.unwrap_or(ErrorCode::InvalidRequest);
         let status = match code {
             ErrorCode::AuthenticationFailed | ErrorCode::SessionEnded => 401,
-            ErrorCode::TopicAuthorizationFailed | ErrorCode::GroupAuthorizationFailed => 403,
+            ErrorCode::TopicAuthorizationFailed
+            | ErrorCode::GroupAuthorizationFailed
+            | ErrorCode::ClusterAuthorizationFailed => 403,
             ErrorCode::GroupIdNotFound | ErrorCode::OffsetOutOfRange => 404,
             ErrorCode::InvalidRecordState => 409,
             ErrorCode::BatchTooLarge => 413,

@@ -91,3 +91,16 @@ async fn only_a_trusted_proxy_names_the_caller() {
         http.expect(events, 200, caller).await;
     }
 }
+
+#[tokio::test]
+async fn a_revocation_names_its_issuer_and_is_audited_and_only_an_admin_names_another() {
+    let (_cluster, admin, user) = Cluster::secured(1).await;
+    let page = user.bearing(&user.ticket("ada", "10m").await);
+    user.check(r#"POST tickets/revoke {"subject":"ada","issuer":"admin"} => 403"#).await;
+    admin.check(r#"POST tickets/revoke {"subject":"ada"} => 200 "issuer":"admin""#).await;
+    page.check("GET topics/t/records?key=a => 200").await;
+    let events = "GET topics/__audit/records?filter=value.call=='http.revoke'+and+value.event=='change'";
+    until("the event", async || admin.call(events).await.text.contains("subject")).await;
+    admin.check(r#"POST tickets/revoke {"subject":"ada","issuer":"ana"} => 200"#).await;
+    page.check("GET topics/t/records?key=a => 401 revoked").await;
+}
