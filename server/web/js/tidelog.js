@@ -508,7 +508,7 @@ class Connection {
    */
   encode(command) {
     if (this.#closing.signal.aborted) throw clientClosed();
-    const text = JSON.stringify(command, wellFormed);
+    const text = JSON.stringify(command);
     const bytes = new TextEncoder().encode(text).length;
     const max = this.#login.usesTickets ? COMMAND_BYTES_MAX.withTicket : COMMAND_BYTES_MAX.withoutTicket;
     if (bytes <= max) return text;
@@ -905,11 +905,12 @@ function publishCommand(topic, record) {
   if (ArrayBuffer.isView(value) || [ArrayBuffer, Blob, Map, Set, Promise].some((type) => value instanceof type)) {
     throw new TypeError(`a value is a string, a Uint8Array or JSON, not ${value?.constructor.name}`);
   }
+  const json = JSON.stringify(value, wellFormed) ?? "null";
   // JSON turns NaN and an invalid date into null, which deletes the key in a compacted topic.
-  if (value !== null && typeof value !== "string" && (JSON.stringify(value) ?? "null") === "null") {
+  if (value !== null && json === "null") {
     throw new TypeError(`a value is a string, a Uint8Array or JSON, not ${String(value)}`);
   }
-  return { type: "publish", topic, record: { key, headers, value } };
+  return { type: "publish", topic, record: { key, headers, value: JSON.parse(json) } };
 }
 
 /**
