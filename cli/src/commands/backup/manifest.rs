@@ -18,7 +18,7 @@ pub(super) const FILE: &str = "backup.json";
 
 /// What `backup` and `restore` say if [`Manifest::omits_amqp`] is set.
 pub(super) const AMQP_NOTE: &str = "the backup lacks AMQP exchanges, bindings and queue arguments; \
-                                    `tidelog amqp export` and `tidelog amqp import` copy those";
+                                    `tidelog amqp export` and `tidelog amqp import --restored` copy those";
 
 /// Versions of the backup format. Version 1 has one file per partition; version 2 allows several. A backup is written
 /// as version 1 whenever possible, so that older releases can restore it.

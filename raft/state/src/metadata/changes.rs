@@ -95,6 +95,8 @@ fn changed<'a, K: Ord + Clone, T>(
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
