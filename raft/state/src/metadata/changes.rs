@@ -95,9 +95,9 @@ fn changed<'a, K: Ord + Clone, T>(
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use std::collections::BTreeSet;
 
     use super::*;
     use crate::metadata::apply::test_commands::{Cluster, assign, create, delete, moved, topic_id};
