@@ -105,6 +105,8 @@ pub(crate) struct Dispatcher {
     length: usize,
     sizes: Sizes,
     tally: Tally,
+    /// False while the size limit of the state keeps the queue from reading.
+    may_grow: bool,
     available: Lanes,
     suspects: Suspects,
     loaded: Loaded,
@@ -183,6 +185,7 @@ impl Dispatcher {
             length: summary.delayed.len() + summary.blocked.len(),
             sizes: Sizes::default(),
             tally: Tally::default(),
+            may_grow: true,
             available: Lanes::default(),
             suspects: Suspects::default(),
             loaded: Loaded::default(),

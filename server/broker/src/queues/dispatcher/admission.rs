@@ -216,6 +216,7 @@ impl Dispatcher {
     /// Makes delayed records available once they are due. `may_grow` is false if the queue's state has reached its size
     /// limit.
     pub(crate) fn wake(&mut self, now: Now, may_grow: bool) {
+        self.may_grow = may_grow;
         if self.done < self.woken || self.seek.is_some() {
             return;
         }

@@ -47,6 +47,10 @@ impl Dispatcher {
             self.waits.catch_up_until = None;
             return;
         }
+        // The tally includes duplicates and blocked records, which stop counting when they are read.
+        if self.tally.records > 0 && self.may_grow && self.wanted(true) > 0 {
+            return;
+        }
         let room = EVICTING_MAX.saturating_sub(self.steps.len() + self.dead.len());
         let oldest = if excess > 0 { self.oldest_waiting(excess.min(room)) } else { self.oldest_bytes(room) };
         for offset in oldest {

@@ -2,7 +2,7 @@
 
 use tidelog_proto::api::v1::RecordAction;
 use tidelog_proto::batch::Record;
-use tidelog_proto::queue::DELIVER_AT;
+use tidelog_proto::queue::{DELIVER_AT, MESSAGE_ID};
 use tidelog_raft::queues::FailureCause::Overflow;
 
 use super::leader::{ACCEPT, Leader, RETRY, START_MS, at, record};
@@ -124,4 +124,19 @@ fn a_queue_over_its_bytes_can_refuse_or_only_alert() {
         assert_eq!(leader.drain(), [0]);
         assert_eq!((leader.dispatcher.full_at(), leader.dispatcher.is_overfull()), (None, false));
     }
+}
+
+/// A busy queue counted a burst before it read it, and dropped its ready records for the duplicates in it.
+#[test]
+fn duplicates_that_are_counted_before_they_are_read_push_out_no_records() {
+    let mut leader = Leader::new("length_bytes_max=100", &[]);
+    produce(&mut leader, "", 10);
+    leader.run();
+    for _ in 0..50 {
+        leader.append(Record { value: Some(vec![0; 10].into()), ..record("", &[(MESSAGE_ID, "same")]) });
+    }
+    let burst: Vec<_> = (1..51).filter_map(|offset| leader.queued(offset)).collect();
+    leader.dispatcher.count(at(1), &burst, at(51), leader.now);
+    assert_eq!(leader.copy_dead(), []);
+    assert_eq!(leader.drain(), [0, 1]);
 }
