@@ -190,6 +190,12 @@ pub(crate) fn own_configs(topic: &TopicDescription) -> Configs {
     own.filter_map(|config| Some((config.key.clone(), config.value.clone()?))).collect()
 }
 
+/// Returns the size of the largest batch that a topic accepts.
+pub(crate) fn batch_bytes_max(topic: &TopicDescription) -> Option<u32> {
+    let config = topic.configs.iter().find(|config| config.key == "batch_bytes_max")?;
+    config.value.as_ref()?.parse().ok()
+}
+
 /// Returns a warning if the topic still has the configs that mark a restore in progress.
 pub(crate) fn unfinished_restore(topic: &TopicDescription) -> Option<String> {
     let own = own_configs(topic);

@@ -191,3 +191,16 @@ fn a_replay_into_a_topic_keeps_partitions_and_timestamps() {
     broker.refuses(&format!("{WHOLE} topic:missing"), "there is no topic missing");
     broker.refuses("replay missing --from start --to end --into stdout", "there is no topic missing");
 }
+
+/// The replay refused every record above 1 MiB, whatever the target allowed.
+#[test]
+fn a_replay_copies_large_records_into_a_topic_that_takes_them() {
+    let broker = Broker::start();
+    for topic in ["t", "copy"] {
+        broker.done(&format!("topic create {topic} -p 1 -c batch_bytes_max=4000000"));
+    }
+    let value = "x".repeat(2_000_000);
+    broker.produce("t", &value);
+    broker.done(&format!("{WHOLE} topic:copy"));
+    assert_eq!(broker.done("consume copy -o start:end -f %v").len(), value.len());
+}
