@@ -2,13 +2,14 @@
 
 use clap::Args;
 use serde_json::json;
-use tidelog_client::ConfigChange;
+use tidelog_client::{Client, ConfigChange};
 
 use super::configs::{key_value, note_short_retention};
 use crate::error::CommandError;
 use crate::losses::{Preview, records};
 use crate::session::Connection;
 use crate::terminal::{Counted, Output, note};
+use crate::topic_configs::batch_bytes_max;
 use crate::views::queues::Queues;
 
 #[derive(Clone, Debug, Args)]
@@ -50,6 +51,9 @@ impl Alter {
         }
         client.admin().alter_topic_configs(topic, changes).await?;
         note_short_retention(&self.config);
+        if self.config.iter().any(|(key, _)| key.contains("bytes")) {
+            note_small_dead_letter_topics(&client, topic).await;
+        }
         let text = format!("topic {topic}: {} changed", Counted(count as u64, "config", "configs"));
         output.line(text, || json!({ "type": "altered", "topic": topic, "name": topic, "config_count": count }))
     }
@@ -68,4 +72,25 @@ impl AddPartitions {
         let text = format!("topic {topic} has {}", Counted(count.into(), "partition", "partitions"));
         output.line(text, || json!({ "type": "topic", "topic": topic, "name": topic, "partition_count": count }))
     }
+}
+
+/// Warns of dead-letter topics that cannot hold the largest records of a topic. Skips those that it cannot describe.
+async fn note_small_dead_letter_topics(client: &Client, topic: &str) {
+    let Some(bytes) = batch_limit(client, topic).await else { return };
+    for queue in client.queues().await.unwrap_or_default() {
+        if queue.topic == topic
+            && let Some(letters) = &queue.dead_letter_topic
+            && batch_limit(client, letters).await.is_some_and(|limit| limit < bytes)
+        {
+            note(format!(
+                "large dead letters of queue {} will lack their content; raise batch_bytes_max of topic {letters} too",
+                queue.name
+            ));
+        }
+    }
+}
+
+async fn batch_limit(client: &Client, topic: &str) -> Option<u32> {
+    let described = client.admin().describe_topic(topic).await.ok()?;
+    batch_bytes_max(&described)
 }

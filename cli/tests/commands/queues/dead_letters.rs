@@ -131,3 +131,13 @@ fn a_filter_changes_no_record_that_it_cannot_read() {
     assert_eq!(broker.run("queue dlq emails drop --filter 'value.n && value.n != 1'").code, 0);
     assert_eq!(broker.done("queue dlq emails list -f %k"), "a");
 }
+
+/// A topic could outgrow its dead-letter topic without a warning.
+#[test]
+fn raising_the_batch_size_of_a_topic_names_its_smaller_dead_letter_topic() {
+    let broker = Broker::with_queue("", "");
+    let raise = "topic alter orders -c batch_bytes_max=17760256";
+    assert!(broker.run(raise).stderr.contains("raise batch_bytes_max of topic emails.dlq"));
+    broker.done("topic alter emails.dlq -c batch_bytes_max=17760256");
+    assert_eq!(broker.run(raise).stderr, "");
+}
