@@ -162,3 +162,24 @@ fn an_imported_expiry_spares_a_queue_with_a_native_consumer() {
     });
     assert_eq!(left.len(), 1);
 }
+
+/// A queue kept its limit, but the policy or the queue for its dead letters was skipped.
+#[test]
+fn an_import_skips_no_route_of_a_queue_with_limits() {
+    let broker = with_backlog();
+    let mut definition = json!({ "dead-letter-exchange": "", "dead-letter-routing-key": "dead" });
+    let skipped_policy = json!({
+        "queues": [{ "name": "w", "arguments": { "x-message-ttl": 200 } }, { "name": "dead" }],
+        "policies": [{ "name": "p", "pattern": "^w(?!x)", "definition": definition }],
+    });
+    definition["max-length"] = json!(2);
+    let skipped_target = json!({
+        "queues": [{ "name": "dead", "arguments": { "x-queue-type": "stream" } }],
+        "policies": [{ "name": "p", "pattern": "^q", "definition": definition }],
+    });
+    for (definitions, cause) in [(skipped_policy, "cannot be skipped"), (skipped_target, "reach no queue")] {
+        let run = broker.run(&import(&broker, &definitions, "--skip-unsupported"));
+        assert!(run.code == 1 && run.stderr.contains(cause), "{run:?}");
+    }
+    assert_eq!(length(&broker, "q"), 20);
+}

@@ -1,15 +1,17 @@
 //! Finds the ways in which the policies of an import could drop messages that their author has meant to keep.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use serde_json::Value as Json;
 
 use super::Planner;
+use super::order::{flows, has_limits, targets_first};
 use crate::definitions::fields::Fields;
 use crate::definitions::file::File;
 use crate::topology::arguments::Options;
-use crate::topology::entry::{Entry, Id, Kind};
+use crate::topology::entry::{Entry, Id, Kind, Route};
+use crate::topology::names;
 
 /// The keys by which a policy removes messages.
 const LIMITS: [&str; 5] = ["delivery-limit", "expires", "max-length", "max-length-bytes", "message-ttl"];
@@ -23,6 +25,31 @@ impl Planner<'_> {
         for (index, object) in file.parameters.iter().enumerate() {
             if object["component"] == "operator_policy" {
                 self.check_gap(&format!("parameters[{index}]"), object, true);
+            }
+        }
+    }
+
+    /// Stops the import if it skips a part of the topology, and the letters of a queue with limits then reach no queue.
+    pub(super) fn check_dead_ends(&mut self) {
+        let is_topology =
+            |place: &str| ["exchanges[", "queues[", "bindings["].into_iter().any(|it| place.starts_with(it));
+        if !self.plan.findings.iter().any(|it| it.is_unsupported && is_topology(&it.place)) {
+            return;
+        }
+        let topology = &self.topology;
+        let flows = flows(topology);
+        let is_queue = |id: Id| topology.get(id).is_some_and(|it| it.kind() == Kind::Queue);
+        let mut checked = HashSet::new();
+        for queue in topology.all(Kind::Queue) {
+            let options = queue.options();
+            let needs_target = self.spellings.contains_key(names::host(&queue.virtual_host))
+                && has_limits(&options)
+                && Route::of(&options).is_some_and(|route| !route.is_open() && !route.keeps_letters);
+            let next = flows.get(&queue.id).cloned().unwrap_or_default();
+            if needs_target && checked.insert(next.clone()) && !targets_first(&flows, next).into_keys().any(is_queue) {
+                self.plan.obstacles.push(format!(
+                    "without the unsupported parts, the dead letters of {queue} reach no queue; correct or remove these parts"
+                ));
             }
         }
     }
@@ -85,7 +112,16 @@ impl Planner<'_> {
                 && other.apply_to != "exchanges"
                 && other.keys().any(|key| LIMITS.contains(&key))
         });
-        if let Some(other) = exposed {
+        // The limit can also be an argument of a queue. Without a usable pattern, any queue may be meant.
+        let definition = fields.get("definition").cloned().and_then(Fields::of).unwrap_or_default().0;
+        let has_guard = definition.keys().any(|key| key.starts_with("dead") || key == "overflow");
+        let unguarded = self.topology.all(Kind::Queue).find(|queue| {
+            has_guard
+                && virtual_host.is_none_or(|host| queue.is_in(host))
+                && queue.own_options.next_exchange.is_none()
+                && has_limits(&queue.own_options)
+        });
+        if let Some(other) = exposed.or(unguarded) {
             self.plan.obstacles.push(format!(
                 "{place} cannot be skipped, because {other} could then drop messages; correct or remove it"
             ));

@@ -57,8 +57,14 @@ impl Planner<'_> {
     }
 }
 
+/// Checks whether a queue can remove messages that no consumer has rejected.
+pub(super) fn has_limits(options: &Options) -> bool {
+    let length = options.length_max.or(options.length_bytes_max).filter(|_| !options.overflow.rejects());
+    length.or(options.ttl_ms).or(options.delivery_limit).is_some()
+}
+
 /// Returns where each exchange and queue can pass messages, whatever the keys of the bindings.
-fn flows(topology: &Topology) -> HashMap<Id, Vec<Id>> {
+pub(super) fn flows(topology: &Topology) -> HashMap<Id, Vec<Id>> {
     let mut flows = HashMap::<Id, Vec<Id>>::new();
     for binding in topology.all(Kind::Binding) {
         flows.entry(binding.source).or_default().push(binding.target);
@@ -72,7 +78,7 @@ fn flows(topology: &Topology) -> HashMap<Id, Vec<Id>> {
 }
 
 /// Numbers all that the roots reach, each after its targets unless they form a circle.
-fn targets_first(flows: &HashMap<Id, Vec<Id>>, roots: Vec<Id>) -> HashMap<Id, usize> {
+pub(super) fn targets_first(flows: &HashMap<Id, Vec<Id>>, roots: Vec<Id>) -> HashMap<Id, usize> {
     let mut positions = HashMap::new();
     let mut seen = HashSet::new();
     let mut stack: Vec<Id> = roots.into_iter().rev().collect();
