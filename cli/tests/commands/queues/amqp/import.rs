@@ -57,6 +57,7 @@ fn an_import_skips_nothing_that_protects_messages() {
         (json!([policy("keep", "^q(?!x)", 9, 1000), cap]), "policies[0] cannot be skipped"),
         (json!([mistyped]), "policies[0] cannot be skipped"),
         (json!([policy("all", "", 0, 1000), cap]), "'cap' and 'all' have the same priority"),
+        (json!([policy("all", "", 0, 1000), policy("later", "^job", 0, 2)]), "same priority for queue 'job'"),
     ] {
         let run = broker.run(&import(&broker, &json!({ "policies": policies }), "--skip-unsupported"));
         assert_eq!(length(&broker, "q"), 20);

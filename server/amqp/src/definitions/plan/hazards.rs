@@ -10,7 +10,7 @@ use super::order::{flows, has_limits, targets_first};
 use crate::definitions::fields::Fields;
 use crate::definitions::file::File;
 use crate::topology::arguments::Options;
-use crate::topology::entry::{Entry, Id, Kind, Route};
+use crate::topology::entry::{Declared, Entry, Id, Kind, Route, new_id};
 use crate::topology::names;
 
 /// The keys by which a policy removes messages.
@@ -60,7 +60,9 @@ impl Planner<'_> {
             return;
         }
         let mut ties = BTreeMap::new();
-        for target in self.topology.all(Kind::Exchange).chain(self.topology.all(Kind::Queue)) {
+        // Programs can declare queues that the file does not have.
+        let later: Vec<_> = self.topology.all(Kind::Policy).map(|policy| example_queue(policy)).collect();
+        for target in self.topology.all(Kind::Exchange).chain(self.topology.all(Kind::Queue)).chain(&later) {
             for pair in [false, true].into_iter().filter_map(|it| self.topology.policies.tie(target, it)) {
                 let ids = pair.map(Entry::named_id);
                 if ids.iter().all(|id| self.policies.contains(id)) {
@@ -127,4 +129,11 @@ impl Planner<'_> {
             ));
         }
     }
+}
+
+/// Returns a classic queue that matches a policy whose pattern is a plain name, prefix or suffix.
+fn example_queue(policy: &Entry) -> Arc<Declared> {
+    let literal = policy.pattern.replace(".*", "").replace(['^', '$', '\\'], "");
+    let name = if literal.is_empty() { "any" } else { literal.as_str() };
+    Arc::new(Declared::new(new_id(), Entry { creates_topic: true, ..Kind::Queue.named(&policy.virtual_host, name) }))
 }
