@@ -154,3 +154,19 @@ async fn a_forwarder_leaves_when_it_is_idle_and_returns_for_the_next_letter() {
         assert_eq!(dead.next().await.body, body);
     }
 }
+
+/// The second change replaced the former route by one that led nowhere.
+#[tokio::test]
+async fn a_missing_exchange_does_not_displace_the_former_route() {
+    let cluster = Cluster::secured(1).await;
+    let mut holder = cluster.client(1).await;
+    holder.run(&[queue("dead", "", &[]), bind("dead", "amq.fanout", ""), queue("w", "", &[])]).await;
+    assert_eq!(set(&cluster, "^w", json!({ "dead-letter-exchange": "amq.fanout", "message-ttl": 500 })).await, 201);
+    holder.run(&[consume("w", "")]).await;
+    holder.publish("", "w", "held").await;
+    holder.next().await;
+    assert_eq!(set(&cluster, "^w", json!({ "dead-letter-exchange": "mistyped" })).await, 204);
+    assert_eq!(cluster.manage(&cluster.admin, "DELETE", POLICY, json!({})).await.0, 204);
+    holder.close().await;
+    await_total(&cluster, &["dead"], 1).await;
+}

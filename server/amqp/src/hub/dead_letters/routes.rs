@@ -46,10 +46,17 @@ impl Hub {
     /// Records the route of the options whose limits the native queue has now.
     pub(in crate::hub) async fn record_route(&self, queue: &Declared, options: &Options) -> Result<()> {
         let route = Route::of(options).map(Box::new);
-        let former_route = self.route_mark(queue).route;
-        if route == former_route {
+        let last = self.route_mark(queue);
+        if route == last.route {
             return Ok(());
         }
+        // A mistyped exchange must not displace the route that older messages still need.
+        let is_dead_end = last.route.as_ref().is_some_and(|it| {
+            !it.keeps_letters
+                && !it.exchange.is_empty()
+                && self.topology.read().named(Kind::Exchange, &queue.virtual_host, &it.exchange).is_none()
+        });
+        let former_route = last.former_route.filter(|_| is_dead_end).or(last.route);
         let mark = Entry { target: queue.id, route, former_route, ..Kind::Route.entry() };
         self.write(vec![(Kind::Route.mark_of(queue.id), Some(mark))]).await
     }
