@@ -184,3 +184,24 @@ fn an_import_skips_no_route_of_a_queue_with_limits() {
     }
     assert_eq!(length(&broker, "q"), 20);
 }
+
+/// The retry queue of an existing queue came before its own policy, and dropped what expired meanwhile.
+#[test]
+fn a_new_retry_queue_comes_after_its_policy_or_is_named() {
+    let broker = with_backlog();
+    let route = |from: &str, to: &str| {
+        let definition = json!({ "dead-letter-exchange": "", "dead-letter-routing-key": to });
+        json!({ "name": from, "pattern": format!("^{from}$"), "definition": definition })
+    };
+    let definitions = json!({
+        "queues": [{ "name": "retry", "arguments": { "x-message-ttl": 200 } }],
+        "policies": [route("q", "retry"), route("retry", "q")],
+    });
+    let mut limited = definitions.clone();
+    limited["policies"][0]["definition"]["max-length"] = json!(5);
+    assert!(broker.done(&import(&broker, &limited, "--dry-run")).contains("stop its publishers"));
+    broker.done(&import(&broker, &definitions, ""));
+    let output = broker.command("consume __amqp -o :end -f '%v'").output().unwrap();
+    let log = String::from_utf8_lossy(&output.stdout);
+    assert!(log.find("^retry$").unwrap() < log.find("x-message-ttl").unwrap());
+}

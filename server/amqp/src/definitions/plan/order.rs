@@ -3,7 +3,7 @@
 //! A queue takes messages as soon as it exists. So it comes after the policies, and after the queues that get its dead
 //! letters. Only the queues that existing ones need under their new policies come before those.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use super::Planner;
@@ -33,11 +33,16 @@ impl Planner<'_> {
     pub(super) fn order_steps(&mut self, before: &HashMap<Id, Arc<Options>>) {
         let topology = &self.topology;
         let flows = flows(topology);
-        let is_changed = |queue: &&Arc<Declared>| before.get(&queue.id).is_some_and(|it| *it != *queue.options());
+        // A queue without limits loses nothing new while its first route is incomplete.
+        let is_changed = |queue: &&Arc<Declared>| {
+            let after = queue.options();
+            before.get(&queue.id).is_some_and(|it| *it != *after && (it.next_exchange.is_some() || has_limits(&after)))
+        };
         let changed: Vec<_> = topology.all(Kind::Queue).filter(is_changed).collect();
         let needs_any = changed.iter().any(|it| Route::of(&it.options()).is_some_and(|route| route.is_open()));
         let needed = targets_first(&flows, changed.iter().map(|queue| queue.id).collect());
         let positions = targets_first(&flows, topology.all(Kind::Queue).map(|queue| queue.id).collect());
+        let mut exposed = BTreeSet::new();
         self.plan.steps.sort_by_cached_key(|step| {
             let subject = step.subject.and_then(|id| topology.get(id));
             let Some(queue) = subject.filter(|it| it.kind() == Kind::Queue && !before.contains_key(&it.id)) else {
@@ -51,9 +56,16 @@ impl Planner<'_> {
                 (Some(_), Some(_)) => Letters::ByTime,
             };
             let is_needed = needed.contains_key(&queue.id) || needs_any && letters != Letters::ByTime;
+            if is_needed && has_limits(&queue.own_options) && Route::of(&queue.own_options) != Route::of(&options) {
+                exposed.insert(queue.to_string());
+            }
             let stage = if is_needed { Stage::NeededQueues } else { Stage::OtherQueues };
             (stage, letters, positions.get(&queue.id))
         });
+        self.place = "queues".into();
+        for queue in exposed {
+            self.note(format!("{queue} can drop messages until the policies are imported; stop its publishers first"));
+        }
     }
 }
 
