@@ -39,6 +39,17 @@ const CLOSE_TIMEOUT_MS = 5000;
 /** The library expects no answers from a sender with this ID. */
 const EMITTER_UID = "emitter";
 
+/** The messages that complete a request, which a closed adapter still needs. */
+const ANSWER_TYPES = new Set([
+  MessageType.FETCH_SOCKETS_RESPONSE,
+  MessageType.SERVER_SIDE_EMIT_RESPONSE,
+  MessageType.BROADCAST_CLIENT_COUNT,
+  MessageType.BROADCAST_ACK,
+  MessageType.ADAPTER_CLOSE,
+]);
+/** How long a closed adapter gets answers. */
+const ANSWERS_AFTER_CLOSE_MS = 60_000;
+
 /** Binary data is a string of Base64 after this mark. A text that starts with the mark gets a second one. */
 const MARK = "~";
 
@@ -187,6 +198,8 @@ class Bus {
   #server = randomUUID();
   /** @type {Map<string, TidelogAdapter>} By namespace. */
   #adapters = new Map();
+  /** @type {Map<string, Set<TidelogAdapter>>} The recently closed adapters, by namespace. */
+  #closed = new Map();
   /** @type {Map<string, { nsp: string, seenMs: number }>} The other servers' adapters by ID, longest silent first. */
   #peers = new Map();
   #createdMs = performance.now();
@@ -232,6 +245,7 @@ class Bus {
   async remove(adapter) {
     if (this.#adapters.get(adapter.nsp.name) !== adapter) return;
     this.#adapters.delete(adapter.nsp.name);
+    this.#keepForAnswers(adapter);
     if (this.#adapters.size > 0) return;
     const done = new AbortController();
     const isLate = await Promise.race([this.#written, delay(CLOSE_TIMEOUT_MS, true, { signal: done.signal })]);
@@ -239,6 +253,21 @@ class Bus {
     clearTimeout(this.#followTimer);
     this.#stream?.close();
     if (isLate) this.#report("the last messages may not reach the other servers", "no broker has confirmed them");
+  }
+
+  /**
+   * Socket.IO closes an empty dynamic namespace before the last `disconnect` handler, which may still make requests.
+   * @param {TidelogAdapter} adapter
+   */
+  #keepForAnswers(adapter) {
+    const { name } = adapter.nsp;
+    const closed = this.#closed.get(name) ?? new Set();
+    this.#closed.set(name, closed.add(adapter));
+    const forget = () => {
+      closed.delete(adapter);
+      if (closed.size === 0) this.#closed.delete(name);
+    };
+    setTimeout(forget, ANSWERS_AFTER_CLOSE_MS).unref();
   }
 
   /**
@@ -341,11 +370,21 @@ class Bus {
     for (const message of messages) {
       try {
         this.#notePeer(message);
-        this.#adapters.get(message.nsp)?.onMessage(restoreBinary(message));
+        this.#deliver(message);
       } catch (error) {
         this.#report(what, error);
       }
     }
+  }
+
+  /** @param {ClusterMessage} message */
+  #deliver(message) {
+    const open = this.#adapters.get(message.nsp);
+    const closed = ANSWER_TYPES.has(message.type) ? this.#closed.get(message.nsp) : undefined;
+    if (!open && !closed) return;
+    const restored = restoreBinary(message);
+    open?.onMessage(restored);
+    for (const adapter of closed ?? []) adapter.onMessage(restored);
   }
 
   /** @param {ClusterMessage} message */

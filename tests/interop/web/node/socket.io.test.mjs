@@ -176,6 +176,18 @@ function lifetimes() {
     assert.equal(await team.adapter.serverCount(), 1);
   });
 
+  it("a closed namespace gets the answers to its requests", async (t) => {
+    const [one, two] = await twoServers(t);
+    const team = one.of("/team");
+    await visit(t, `${one.url}/team`, "ada");
+    one.serverSideEmit("joined");
+    await new Promise((resolve) => two.on("joined", resolve));
+    const left = two.of("/team");
+    await left.adapter.close();
+    assert.equal((await left.timeout(PATIENCE_MS).fetchSockets()).length, 1);
+    assert.equal(await team.adapter.serverCount(), 1);
+  });
+
   it("a server that starts without a broker gets what was sent meanwhile", async (t) => {
     const topic = await cluster.topic();
     const relay = await Relay.start(t, cluster.urls[0]);
