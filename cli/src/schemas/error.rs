@@ -59,6 +59,11 @@ pub(crate) enum SchemaFault {
     UnknownMessage { name: String, known: String },
     #[error("only the message of a schema file can have an index, as in Order@2 or Order.Line@2.0")]
     MessageIndex,
+    #[error(
+        "{name} follows a map field, so readers differ on its index; use --schema with --schema-id, and --message \
+         {name}@{counted} if they count each map as a message, or else the index without the maps"
+    )]
+    IndexAfterMap { name: String, counted: String },
     #[error("the schema has no message")]
     NoMessage,
     #[error("only a Protobuf schema has messages to choose from")]

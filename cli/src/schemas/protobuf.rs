@@ -135,7 +135,7 @@ impl ProtobufSchema {
     pub(super) fn write_indexes(&self, chosen: &Chosen, to: &mut Vec<u8>) -> Result<(), SchemaFault> {
         let mut indexes = match &chosen.indexes {
             Some(indexes) => indexes.clone(),
-            None if chosen.message.parent_file() == self.file => indexes_of(&chosen.message),
+            None if chosen.message.parent_file() == self.file => self.unambiguous_indexes(&chosen.message)?,
             None => return Err(self.unknown(chosen.message.full_name())),
         };
         if indexes == [0] {
@@ -146,6 +146,15 @@ impl ProtobufSchema {
             encode_varint(2 * index as u64, to);
         }
         Ok(())
+    }
+
+    /// Returns the place of a message, unless that depends on whether a reader counts the hidden messages of maps.
+    fn unambiguous_indexes(&self, message: &MessageDescriptor) -> Result<Vec<usize>, SchemaFault> {
+        let indexes = indexes_of(message);
+        if self.has_hidden_messages && self.find(&indexes, false).as_ref() != Some(message) {
+            return Err(SchemaFault::IndexAfterMap { name: message.full_name().to_owned(), counted: dotted(&indexes) });
+        }
+        Ok(indexes)
     }
 
     fn unknown(&self, name: &str) -> SchemaFault {

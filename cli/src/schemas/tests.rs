@@ -165,6 +165,19 @@ fn protobuf_has_its_own_names_and_defaults_and_shows_unknown_fields() {
 }
 
 #[test]
+fn a_message_after_a_map_is_framed_only_with_an_explicit_index() {
+    // A reader that does not count maps took the index of B for that of C.
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("e.proto");
+    let text = "syntax = 'proto3'; message E { message A {} map<int32, int32> m = 1; message B {} message C {} }";
+    fs::write(&path, text).unwrap();
+    let encoder = |name: &str| Encoder::from_file(&path, Some(name), Some(1)).map_err(|error| error.to_string());
+    fails(encoder("E.B"), "E.B@0.2");
+    assert_eq!(encoder("E.B@0.1").unwrap().encode(b"{}").unwrap(), [0, 0, 0, 0, 1, 4, 0, 2]);
+    assert_eq!(encoder("E.A").unwrap().encode(b"{}").unwrap(), [0, 0, 0, 0, 1, 4, 0, 0]);
+}
+
+#[test]
 fn descriptor_sets_and_spelled_out_maps_are_read() {
     let text = "syntax = 'proto3'; message A { repeated MEntry m = 1;
         message MEntry { option map_entry = true; string key = 1; int32 value = 2; } }";
