@@ -153,6 +153,12 @@ async fn unfit_lines_are_left_out_only_on_request() {
 }
 
 #[tokio::test]
+async fn zeros_of_a_truncated_log_are_not_taken_for_an_encoding() {
+    let (_cluster, http) = Cluster::start(1, &[]).await;
+    http.expect("POST topics/t/records?split=lines \0\0\0\0a\nb", 200, r#""offset":1"#).await;
+}
+
+#[tokio::test]
 async fn an_endless_body_stores_nothing_and_gets_advice() {
     let (_cluster, http) = Cluster::start(1, &[("request_timeout_ms", "3000")]).await;
     let mut stream = TcpStream::connect(http.address).await.unwrap();

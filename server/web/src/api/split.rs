@@ -165,7 +165,9 @@ impl Splitter {
     /// Adds each line that is not blank. Logs mix encodings, so a line may have any bytes.
     async fn add_lines(&mut self, call: &mut Call<'_>, body: &Bytes) -> Result<()> {
         // Lines in UTF-16, and compressed ones, have zero bytes. Without one, only the first line is odd.
-        if !self.found.skips_invalid || body.contains(&0) {
+        let may_be_encoded = !self.found.skips_invalid || body.contains(&0);
+        // A log file that was truncated under its writer starts with more zeros than a character has.
+        if may_be_encoded && !body.starts_with(&[0; 4]) {
             body::check_plain(body)?;
         }
         // Within lines that end with LF, a CR is text, as in a progress bar.
