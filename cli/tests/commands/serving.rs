@@ -262,7 +262,7 @@ fn a_broker_raises_its_soft_limit_of_open_files() {
         };
     }
     let broker = Broker::start_by(limited, dir);
-    broker.done("topic create many -p 60");
+    broker.done("topic create many -p 180");
     for partition in [0, 59] {
         broker.done(&format!("produce many --partitioner manual -p {partition} --value v"));
     }
@@ -276,7 +276,7 @@ fn health_names_the_limit_of_open_files_if_partitions_cannot_open() {
     let mut limit = 100;
     broker.limit_open_files(limit);
     // Run the command in the background, because it blocks on partitions that the broker cannot open.
-    let _creating = broker.spawn("topic create many -p 60");
+    let _creating = broker.spawn("topic create many -p 180");
     poll("health names the limit", || {
         // Raise the limit by one for each attempt: the partitions may have used every descriptor, leaving none for the
         // connection of the health check.

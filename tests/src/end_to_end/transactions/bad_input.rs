@@ -70,7 +70,7 @@ async fn the_timeout_aborts_for_a_silent_producer_without_fencing_it() {
     assert_eq!(committed(&client, "t").await, "behind next");
 }
 
-/// The broker needs three file descriptors for each partition, so `ulimit -n` must be about 20,000.
+/// The broker needs up to three file descriptors for each partition, so `ulimit -n` must be about 20,000.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "takes long; `just long` runs it"]
 async fn a_transaction_with_five_thousand_partitions_is_aborted() {
