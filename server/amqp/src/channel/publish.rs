@@ -136,22 +136,21 @@ impl Channel {
         targets.iter().map(|queue| self.authorize_queue(queue)).collect()
     }
 
-    /// Checks that the user may write to the queue that the routing key names, if a dead letter would go there.
+    /// Checks that the user may write to the queues that the keys name, if a dead letter would go there.
     fn authorize_dead_letter(&mut self, message: &Message, targets: &Targets) -> Result<()> {
-        let follows_key = |queue: &Arc<Declared>| {
-            let options = queue.options();
-            options.next_exchange.as_deref() == Some("")
-                && options.dead_letter_key.is_none()
-                && message.key != queue.name.as_bytes()
-        };
-        if !targets.iter().any(follows_key) {
+        if !targets.iter().any(|queue| queue.options().has_open_route()) {
             return Ok(());
         }
-        let named = self.session.named(Kind::Queue, String::from_utf8_lossy(&message.key).into_owned());
-        // The forwarder itself bars the topics of other protocols.
-        let Some(queue) = self.hub.known(&named).filter(|it| it.creates_topic || it.exclusive) else { return Ok(()) };
-        let usual = self.session.rights.deciding_topic(&queue, &queue.native, Operation::Write);
-        self.check_write(usual.as_ref().unwrap_or(&queue.native).as_str(), true).map(drop)
+        for key in message.keys() {
+            let named = self.session.named(Kind::Queue, String::from_utf8_lossy(key).into_owned());
+            // The forwarder itself bars the topics of other protocols.
+            let Some(queue) = self.hub.known(&named).filter(|it| it.creates_topic || it.exclusive) else { continue };
+            if targets.iter().all(|target| target.id != queue.id) {
+                let usual = self.session.rights.deciding_topic(&queue, &queue.native, Operation::Write);
+                self.check_write(usual.as_ref().unwrap_or(&queue.native).as_str(), true)?;
+            }
+        }
+        Ok(())
     }
 
     fn authorize_queue(&mut self, queue: &Arc<Declared>) -> Result<Destination> {

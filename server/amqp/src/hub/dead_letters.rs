@@ -36,7 +36,7 @@ use super::Hub;
 use super::send::{Destination, Outcome, Sending};
 use crate::errors::{PATIENCE, unavailable};
 use crate::exclusive::Dead;
-use crate::message::record::header;
+use crate::message::record::{SEAL, header};
 use crate::message::{Message, death};
 use crate::session::rights::{on_queue, on_topic};
 use crate::topology::entry::{Declared, Id, Kind, Route};
@@ -246,8 +246,10 @@ impl Hub {
             Box::pin(self.catch_up()).await?;
         }
         let routes = self.routes_of(queue, reason, record.timestamp_ms);
+        let seal = header(&record, SEAL).cloned();
         let mut letter = Letter::new(Message::of_record(record, &queue.name, FRAME_MAX), reason, routes);
         letter.is_kept |= is_inherited;
+        letter.is_unchecked = seal.is_none_or(|seal| seal != letter.message.seal(queue.id));
         self.forward_for_owner(queue, letter, served).await
     }
 

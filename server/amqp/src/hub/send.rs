@@ -230,7 +230,8 @@ pub(super) fn record_headers<'a>(queue: &'a Declared, message: &'a Message, cloc
     let ttl_ms = queue.options().ttl_ms;
     let priority_max = queue.own_options.priority_max;
     let has_two_priorities = queue.creates_topic && queue.own_options.has_two_priorities();
-    message.record_headers(&Terms { ttl_ms, priority_max, has_two_priorities, only_for, now_ms, doubt_ms })
+    let seal_id = queue.options().has_open_route().then_some(queue.id);
+    message.record_headers(&Terms { seal_id, ttl_ms, priority_max, has_two_priorities, only_for, now_ms, doubt_ms })
 }
 
 /// Checks whether a deletion with `if-empty` has begun, which may not count a message that is stored now.

@@ -10,6 +10,7 @@ use tidelog_client::{RecordHeader, RecordRef};
 use tidelog_link::headers::{SENDER, is_interpreted, is_reserved};
 use tidelog_proto::api::v1;
 use tidelog_proto::queue::{DELIVER_AT, EXPIRES_AT, ONLY_FOR_QUEUE, PRIORITY, PRIORITY_MAX, PRIORITY_STEP, TTL};
+use tidelog_proto::security::crypto::sha256;
 
 use super::Message;
 use super::json::json;
@@ -19,6 +20,7 @@ use crate::wire::table::{Table, Value};
 const DEATHS: &str = "amqp-deaths";
 const EXCHANGE: &str = "amqp-exchange";
 const PROPERTIES: &str = "amqp-properties";
+pub(crate) const SEAL: &str = "amqp-seal";
 
 const READABLE: [(&str, Property); 5] = [
     ("content-type", Property::ContentType),
@@ -47,6 +49,8 @@ pub(crate) struct Terms<'a> {
     pub(crate) has_two_priorities: bool,
     /// The queue's name, if its topic has another one.
     pub(crate) only_for: Option<&'a str>,
+    /// The queue's ID, if its dead letters go where their publisher's keys say.
+    pub(crate) seal_id: Option<u64>,
     /// The latest time that it can be.
     pub(crate) now_ms: i64,
     /// How much earlier it can be, while clocks disagree.
@@ -76,6 +80,7 @@ impl Message {
         add(PROPERTIES, Some(Cow::Borrowed(&self.properties)));
         add(EXCHANGE, (!self.exchange.is_empty()).then(|| self.exchange.as_bytes().into()));
         add(DEATHS, (self.deaths > 0).then(|| number(self.deaths.into())));
+        add(SEAL, terms.seal_id.map(|id| self.seal(id).into()));
         add(ONLY_FOR_QUEUE, terms.only_for.map(|queue| queue.as_bytes().into()));
         // The later clock could hold a delayed message back for weeks, so the earlier one counts. The time to live
         // makes up for what that may take from the delay.
@@ -103,6 +108,12 @@ impl Message {
             headers.push((key, text));
         }
         Headers(headers)
+    }
+
+    /// Returns the proof that a broker has written this message to a queue. Producers do not know the queue's random ID.
+    pub(crate) fn seal(&self, queue_id: u64) -> Vec<u8> {
+        let parts: [&[u8]; 4] = [&queue_id.to_be_bytes(), &self.key, &self.properties, &self.body];
+        sha256(parts.map(sha256).as_flattened()).to_vec()
     }
 
     /// Returns the message for a record of `queue`. The properties of another producer's record fit `frame_max`.

@@ -12,8 +12,15 @@ use crate::message::record::{Terms, header};
 use crate::wire::properties::{Properties, Property};
 use crate::wire::table::Value;
 
-const PLAIN: Terms<'static> =
-    Terms { ttl_ms: None, priority_max: 0, has_two_priorities: false, only_for: None, now_ms: 1000, doubt_ms: 0 };
+const PLAIN: Terms<'static> = Terms {
+    ttl_ms: None,
+    priority_max: 0,
+    has_two_priorities: false,
+    only_for: None,
+    seal_id: None,
+    now_ms: 1000,
+    doubt_ms: 0,
+};
 
 fn message(values: &[(Property, &[u8])]) -> Message {
     let properties = values.iter().fold(Properties::default(), |all, (it, value)| all.with(*it, Some(value))).encode();

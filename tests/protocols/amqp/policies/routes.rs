@@ -4,12 +4,13 @@ use serde_json::json;
 use tidelog_amqp::wire::method::Method;
 use tidelog_amqp::wire::properties::{Properties, Property};
 use tidelog_amqp::wire::table::Value;
-use tidelog_proto::api::v1::DescribeQueueRequest;
+use tidelog_proto::api::v1::broker_client::BrokerClient;
 use tidelog_proto::api::v1::queues_client::QueuesClient;
+use tidelog_proto::api::v1::{self, DescribeQueueRequest};
 
 use super::{POLICY, listener, reject, set};
 use crate::amqp::client::*;
-use crate::amqp::cluster::Cluster;
+use crate::amqp::cluster::{Cluster, named, signed};
 use crate::users::{Users as _, until};
 
 fn is_stuck(cluster: &Cluster, queue: &str) -> bool {
@@ -126,6 +127,12 @@ async fn a_publisher_does_not_borrow_the_rights_of_an_owner() {
         let headers = table(&[("CC", Value(b'A', &keys))]);
         let properties = Properties::default().with(Property::Headers, Some(headers.bytes()));
         client.write(&message(&publish(name, key), &properties, "m")).await;
+        if copy == "denied" {
+            assert_eq!(client.call(PROBE).await, Err(403));
+            admin.write(&message(&publish(name, key), &properties, "m")).await;
+            until("the admin's copy arrives", async || admin.drain("denied").await == ["m"]).await;
+            continue;
+        }
         until("the letter is barred", async || {
             assert_eq!([admin.count("native").await, admin.count("denied").await], [Ok(0); 2], "{name}");
             is_stuck(&cluster, name)
@@ -134,6 +141,29 @@ async fn a_publisher_does_not_borrow_the_rights_of_an_owner() {
     }
     client.publish("a", "denied", "m").await;
     assert_eq!(client.call(PROBE).await, Err(403));
+}
+
+/// The key of a record from another protocol reached every queue of the virtual host.
+#[tokio::test]
+async fn a_record_of_another_protocol_reaches_only_queues_that_all_its_possible_writers_may_write() {
+    let cluster = Cluster::secured(1).await;
+    let mut admin = cluster.client(1).await;
+    let arguments = [("x-dead-letter-exchange", Value::of_text("")), ("x-max-length", Value(b'b', &[0]))];
+    admin.run(&[queue("delay", "", &arguments), queue("allowed", "", &[]), queue("denied", "", &[])]).await;
+    admin.run(&[bind("delay", "amq.fanout", "")]).await;
+    cluster.brokers.allow("write topic:delay, write topic:allowed").await;
+    admin.publish("amq.fanout", "denied", "sealed").await;
+    until("the admin's letter arrives", async || admin.drain("denied").await == ["sealed"]).await;
+    let copied_headers = cluster.records("delay").await.remove(0).headers;
+    for key in ["denied", "allowed"] {
+        let headers = copied_headers.clone();
+        let record = v1::NewRecord { key: Some(key.into()), value: Some("m".into()), headers, ..Default::default() };
+        let request = v1::ProduceRecordsRequest { topic: named("delay"), records: vec![record], ..Default::default() };
+        BrokerClient::new(cluster.channel(1).await).produce_records(signed(&cluster.ana, request)).await.unwrap();
+    }
+    until("one letter arrives", async || admin.count("allowed").await == Ok(1)).await;
+    until("the other is barred", async || is_stuck(&cluster, "delay")).await;
+    assert_eq!(admin.count("denied").await, Ok(0));
 }
 
 /// Each queue with a dead-letter exchange had a member and a timer for as long as it existed.

@@ -3,8 +3,11 @@
 //! A policy changes the route at once, but its limits last longer: a native queue gets its configs later, and a message
 //! keeps its time to live. So a message from before the change takes the former route if the present one has no queue.
 
+use std::sync::Arc;
+
 use tidelog_proto::ids::TopicName;
-use tidelog_proto::security::AccessMode;
+use tidelog_proto::security::{AccessMode, Effect, Operation, Resource, virtual_host_group};
+use tidelog_raft::metadata::security::Roles;
 
 use crate::hub::Hub;
 use crate::hub::send::Targets;
@@ -12,7 +15,7 @@ use crate::message::{Message, death};
 use crate::topology::arguments::Options;
 use crate::topology::entry::{Declared, Entry, Kind, Route};
 use crate::topology::names;
-use crate::wire::fault::{Code, Result, fault};
+use crate::wire::fault::{Code, Result, ensure};
 
 /// How long after a change a broker that lags behind may still apply the former limits.
 const LAG_MS: i64 = 60_000;
@@ -28,12 +31,14 @@ pub(super) struct Letter {
     pub(super) routes: Vec<Route>,
     /// Whether it waits for a queue, and for room in it. Otherwise it is dropped.
     pub(super) is_kept: bool,
+    /// Whether it may come from another protocol, in which nobody has checked its keys.
+    pub(super) is_unchecked: bool,
 }
 
 impl Letter {
     pub(super) fn new(message: Message, reason: &'static str, routes: impl IntoIterator<Item = Route>) -> Self {
         let routes: Vec<_> = routes.into_iter().collect();
-        Self { message, reason, is_kept: routes.iter().any(|route| route.keeps_letters), routes }
+        Self { message, reason, is_kept: routes.iter().any(|route| route.keeps_letters), is_unchecked: false, routes }
     }
 }
 
@@ -90,6 +95,9 @@ impl Hub {
                 message.set_header("CC", None);
             }
             let targets = self.authorized_targets(queue, route, &mut message, barred).await?;
+            if letter.is_unchecked && route.is_open() {
+                targets.iter().try_for_each(|target| self.check_writers(queue, target))?;
+            }
             if !targets.is_empty() {
                 return Ok((message, targets));
             }
@@ -132,12 +140,36 @@ impl Hub {
         for target in targets.iter().filter(|target| !message.would_circle(&target.name)) {
             // The message has been in its own queue already.
             let is_own = target.id == queue.id;
-            if has_logins && !is_own && !target.is_for_replies() && message.key != target.name.as_bytes() {
-                return Err(fault!(AccessRefused, "the header CC reaches {target} only through a named exchange"));
-            }
             check(target.topic(), (is_own || target.belongs_to_host()).then_some(host))?;
         }
         Ok(targets)
+    }
+
+    /// Checks that all who may write to the topic of a queue may also write to the target of one of its letters.
+    fn check_writers(&self, queue: &Declared, target: &Declared) -> Result<()> {
+        let security = Arc::clone(self.metadata.borrow().security());
+        if security.mode != AccessMode::Login || target.is_for_replies() {
+            return Ok(());
+        }
+        let source = self.topic_of(queue.native.clone());
+        let host = virtual_host_group(&queue.virtual_host);
+        let users = security.users.keys().map(|user| (user, Roles::Own));
+        // The subject of a JWT can have any role.
+        let config = &self.node().config;
+        let roles = security.roles.keys().filter(|_| config.jwt_issuer.is_some() || !config.jwt_issuers.is_empty());
+        for (name, roles) in users.chain(roles.map(|role| (role, Roles::Further([role.clone()].into())))) {
+            let effect = |resource| security.decide(name, &roles, Operation::Write, resource).map(|it| it.rule.effect);
+            let on_target = [Resource::Topic(target.topic().as_str()), Resource::Group(&host)];
+            // A rule that denies sorts first.
+            ensure!(
+                effect(Resource::Topic(source.as_str())) != Some(Effect::Allow)
+                    || on_target.into_iter().filter_map(effect).min() == Some(Effect::Allow),
+                AccessRefused,
+                "a letter may come from {name}, who may write topic:{source} but not topic:{}",
+                target.topic()
+            );
+        }
+        Ok(())
     }
 
     /// Returns the mark `Route` of a queue, or else one with the route of its declaration.
