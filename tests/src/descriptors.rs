@@ -25,7 +25,7 @@ fn sealed_segments_hold_no_descriptors() {
     let found = log.reader.read_entries(RaftIndex::new(0), end, u64::MAX).expect("the entries are valid");
     assert_eq!(found.len(), frames.len());
     assert!(log.reader.segments().len() > 20);
-    assert_eq!(open_files(&dir), 3, "the active segment and its two indexes");
+    assert_eq!(open_files(&dir), 1, "the active segment, whose small indexes are in memory");
 }
 
 fn no_op(index: u64) -> Frame {

@@ -39,7 +39,7 @@ async fn bad_frames_get_their_reply_code_and_other_connections_go_on() {
         ("body without a header", 505, begun(&[raw(3, 1, b"a")])),
         ("two headers", 505, begun(&[header(1), header(1)])),
         ("method within content", 505, begun(&[header(1), framed(1, &PROBE)])),
-        ("large message", 406, message(&to_q, &Properties::default(), &"x".repeat(8_000_001))),
+        ("large message", 406, message(&to_q, &Properties::default(), &"x".repeat(16 * 1024 * 1024 + 1))),
         ("expiration", 406, with(Property::Expiration, b"-1")),
         ("user-id", 406, with(Property::UserId, b"admin")),
         ("unknown tag", 406, framed(1, &Method::Ack { tag: 7, multiple: false })),

@@ -141,6 +141,9 @@ async fn all(cluster: &TestCluster) -> Told {
 async fn use_a_queue(client: &Client) -> QueueConsumer {
     client.admin().create_topic(NewTopic::new("tasks").partitions(1)).await.expect("the topic is created");
     let queue = client.queue("jobs").topic("tasks").open().await.expect("the queue is created");
+    // This queue cannot read the values.
+    let filtered = client.queue("urgent").topic("tasks").config("filter", "value.urgent == true");
+    filtered.open().await.expect("the queue is created");
     let mut member = queue.consumer().build();
     let mut deliver = async |record| {
         queue.submit(record).await.expect("the record is stored");

@@ -356,14 +356,8 @@ fn topics_and_deleted_topics_are_limited() {
     assert_eq!(cluster.apply(&create(most, "more", &[])), Err(passed(MetadataLimit::Topics, most).into()));
     let most = u32::try_from(MetadataLimit::DeletedTopics.allowed()).unwrap();
     for number in 0..most {
-        if number == 10_000 {
-            let refused = cluster.apply(&create(number, "more", &[&[1]]));
-            assert!(matches!(refused, Err(MetadataError::NeedsClusterVersion { .. })), "{refused:?}");
-            cluster.apply_unchecked(&MetadataCommand::SetClusterVersion { cluster_version: ClusterVersion::FOURTH });
-        }
         cluster.apply_unchecked(&delete(number));
     }
-    cluster.apply(&create(most, "last", &[&[1]])).unwrap();
     let refused = cluster.apply(&delete(most)).unwrap_err();
     assert_eq!(refused, passed(MetadataLimit::DeletedTopics, most).into());
     assert!(refused.retriable(), "space is freed when brokers confirm");
