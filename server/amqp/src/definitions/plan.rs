@@ -124,7 +124,7 @@ impl Plan {
         planner.order_steps(&before);
         planner.plan.steps.append(&mut planner.last_steps);
         planner.check_gaps(file);
-        planner.check_dead_ends();
+        planner.check_dead_ends(file);
         planner.check_ties(file);
         planner.check_lengths(&before);
         planner.check_effects();

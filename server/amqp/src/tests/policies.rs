@@ -174,3 +174,19 @@ fn a_plan_counts_the_dead_letter_queues_of_policies() {
         assert_eq!(refused(&plan(&json!({ "queues": queues, "policies": [policy] }))).join(" "), expected);
     }
 }
+
+/// Another queue at the dead-letter exchange hid that the target of the letters was skipped.
+#[test]
+fn a_plan_skips_no_binding_that_the_letters_of_a_limited_queue_may_need() {
+    let binding =
+        |name| json!({ "source": "x", "destination": name, "destination_type": "queue", "routing_key": name });
+    for (bindings, obstacles) in [(vec![binding("other")], 0), (vec![binding("other"), binding("dead")], 1)] {
+        let queues = json!([
+            { "name": "work", "arguments": { "x-max-length": 2, "x-dead-letter-exchange": "x" } },
+            { "name": "dead", "arguments": { "x-queue-type": "stream" } },
+            { "name": "other" },
+        ]);
+        let file = json!({ "exchanges": [{ "name": "x", "type": "direct" }], "queues": queues, "bindings": bindings });
+        assert_eq!(plan(&file).obstacles.len(), obstacles);
+    }
+}

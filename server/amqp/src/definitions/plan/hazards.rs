@@ -29,8 +29,8 @@ impl Planner<'_> {
         }
     }
 
-    /// Stops the import if it skips a part of the topology, and the letters of a queue with limits then reach no queue.
-    pub(super) fn check_dead_ends(&mut self) {
+    /// Stops the import if it skips a part of the topology, and the letters of a queue with limits may then be lost.
+    pub(super) fn check_dead_ends(&mut self, file: &File) {
         let is_topology =
             |place: &str| ["exchanges[", "queues[", "bindings["].into_iter().any(|it| place.starts_with(it));
         if !self.plan.findings.iter().any(|it| it.is_unsupported && is_topology(&it.place)) {
@@ -39,6 +39,7 @@ impl Planner<'_> {
         let topology = &self.topology;
         let flows = flows(topology);
         let is_queue = |id: Id| topology.get(id).is_some_and(|it| it.kind() == Kind::Queue);
+        let cut = self.cut_exchanges(file);
         let mut checked = HashSet::new();
         for queue in topology.all(Kind::Queue) {
             let options = queue.options();
@@ -46,12 +47,29 @@ impl Planner<'_> {
                 && has_limits(&options)
                 && Route::of(&options).is_some_and(|route| !route.is_open() && !route.keeps_letters);
             let next = flows.get(&queue.id).cloned().unwrap_or_default();
-            if needs_target && checked.insert(next.clone()) && !targets_first(&flows, next).into_keys().any(is_queue) {
+            if !needs_target || !checked.insert(next.clone()) {
+                continue;
+            }
+            let reached = targets_first(&flows, next);
+            if !reached.keys().copied().any(is_queue) || reached.keys().any(|id| cut.contains(id)) {
                 self.plan.obstacles.push(format!(
-                    "without the unsupported parts, the dead letters of {queue} reach no queue; correct or remove these parts"
+                    "without the unsupported parts, the dead letters of {queue} may reach no queue; correct or \
+                     remove these parts"
                 ));
             }
         }
+    }
+
+    /// Returns the exchanges of which the import skips a binding.
+    fn cut_exchanges(&self, file: &File) -> HashSet<Id> {
+        let skipped = self.plan.findings.iter().filter(|it| it.is_unsupported);
+        let sources = skipped.filter_map(|finding| {
+            let index: usize = finding.place.strip_prefix("bindings[")?.strip_suffix(']')?.parse().ok()?;
+            let binding = file.bindings.get(index)?;
+            let virtual_host = binding["vhost"].as_str().or(self.default_host.as_deref())?;
+            self.topology.named(Kind::Exchange, virtual_host, binding["source"].as_str()?)
+        });
+        sources.map(|exchange| exchange.id).collect()
     }
 
     /// Reports policies of equal priority for one queue or exchange. RabbitMQ may have chosen either.
