@@ -195,7 +195,7 @@ impl Hub {
         let mut last_letter = Instant::now();
         while self.led_letters(queue).is_some() {
             if last_letter.elapsed() >= LINGER && !self.has_local_letters(queue) && !self.has_spread_letters(queue) {
-                break;
+                return self.forget_writers(queue).await;
             }
             let mut next = timeout(4 * INTERVAL, poll_fn(|context| member.poll_next(context))).await.ok();
             let mut sent: Vec<(Job, _, _)> = Vec::new();

@@ -173,6 +173,9 @@ pub(crate) struct Entry {
     pub(crate) route: Option<Box<Route>>,
     #[prost(message, optional, boxed, tag = "36")]
     pub(crate) former_route: Option<Box<Route>>,
+    /// Of the mark `Route`: the users and roles for which a letter waits.
+    #[prost(string, repeated, tag = "37")]
+    pub(crate) barred_writers: Vec<String>,
 }
 
 /// An entry of the log, with what is derived from it.

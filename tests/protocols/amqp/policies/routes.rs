@@ -163,7 +163,20 @@ async fn a_record_of_another_protocol_reaches_only_queues_that_all_its_possible_
     }
     until("one letter arrives", async || admin.count("allowed").await == Ok(1)).await;
     until("the other is barred", async || is_stuck(&cluster, "delay")).await;
-    assert_eq!(admin.count("denied").await, Ok(0));
+    // The end of the writer's rights released its letter.
+    cluster.brokers.allow("").await;
+    let mut queues = QueuesClient::new(cluster.channel(1).await);
+    let mut first_attempts = None;
+    until("the letter has failed again", async || {
+        assert_eq!(admin.count("denied").await, Ok(0));
+        let request = v1::ListRecordsRequest { queue: "delay.dlq".into(), records_max: 9, ..Default::default() };
+        let records = queues.list_records(signed(&cluster.admin, request)).await.unwrap().into_inner().records;
+        let attempts = records.into_iter().filter_map(|it| it.status).map(|it| it.attempts).max().unwrap_or(0);
+        attempts > *first_attempts.get_or_insert(attempts.max(1))
+    })
+    .await;
+    cluster.brokers.allow("write topic:denied").await;
+    until("the permission releases it", async || admin.count("denied").await == Ok(1)).await;
 }
 
 /// Each queue with a dead-letter exchange had a member and a timer for as long as it existed.

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use tidelog_proto::ids::TopicName;
-use tidelog_proto::security::{AccessMode, Effect, Operation, Resource, virtual_host_group};
+use tidelog_proto::security::{AccessMode, Effect, Name, Operation, Resource, virtual_host_group};
 use tidelog_raft::metadata::security::Roles;
 
 use crate::hub::Hub;
@@ -15,10 +15,16 @@ use crate::message::{Message, death};
 use crate::topology::arguments::Options;
 use crate::topology::entry::{Declared, Entry, Kind, Route};
 use crate::topology::names;
-use crate::wire::fault::{Code, Result, ensure};
+use crate::wire::fault::{Code, Result, fault};
 
 /// How long after a change a broker that lags behind may still apply the former limits.
 const LAG_MS: i64 = 60_000;
+
+/// How many barred writers a queue remembers.
+const BARRED_WRITERS_MAX: usize = 1000;
+
+/// Tells a role from a user among them.
+const ROLE_PREFIX: &str = "role:";
 
 /// Returns why the user of a queue may not write to a topic by a route, if that is so. Also takes the virtual host that
 /// the topic belongs to, if any.
@@ -62,7 +68,8 @@ impl Hub {
                 && self.topology.read().named(Kind::Exchange, &queue.virtual_host, &it.exchange).is_none()
         });
         let former_route = last.former_route.filter(|_| is_dead_end).or(last.route);
-        let mark = Entry { target: queue.id, route, former_route, ..Kind::Route.entry() };
+        let mark =
+            Entry { target: queue.id, route, former_route, barred_writers: last.barred_writers, ..Kind::Route.entry() };
         self.write(vec![(Kind::Route.mark_of(queue.id), Some(mark))]).await
     }
 
@@ -96,7 +103,9 @@ impl Hub {
             }
             let targets = self.authorized_targets(queue, route, &mut message, barred).await?;
             if letter.is_unchecked && route.is_open() {
-                targets.iter().try_for_each(|target| self.check_writers(queue, target))?;
+                for target in &targets {
+                    self.check_writers(queue, target).await?;
+                }
             }
             if !targets.is_empty() {
                 return Ok((message, targets));
@@ -146,30 +155,63 @@ impl Hub {
     }
 
     /// Checks that all who may write to the topic of a queue may also write to the target of one of its letters.
-    fn check_writers(&self, queue: &Declared, target: &Declared) -> Result<()> {
-        let security = Arc::clone(self.metadata.borrow().security());
-        if security.mode != AccessMode::Login || target.is_for_replies() {
+    /// Remembers those who may not, so that the end of their rights releases no letter.
+    async fn check_writers(&self, queue: &Declared, target: &Declared) -> Result<()> {
+        let mut mark = self.route_mark(queue);
+        let barred = self.barred_writers(queue, target, &mark.barred_writers);
+        let Some(first) = barred.first().cloned() else { return Ok(()) };
+        let known = mark.barred_writers.len();
+        for name in barred {
+            if !mark.barred_writers.contains(&name) && mark.barred_writers.len() < BARRED_WRITERS_MAX {
+                mark.barred_writers.push(name);
+            }
+        }
+        if mark.barred_writers.len() > known {
+            self.write(vec![(Kind::Route.mark_of(queue.id), Some(Entry { target: queue.id, ..mark }))]).await?;
+        }
+        Err(fault!(
+            AccessRefused,
+            "a letter may come from {first}, who may not write topic:{}; allow that, or see: tidelog queue dlq {}",
+            target.topic(),
+            queue.native
+        ))
+    }
+
+    /// Forgets the barred writers of a queue. Call it when no letter is left.
+    pub(super) async fn forget_writers(&self, queue: &Declared) -> Result<()> {
+        let mark = self.route_mark(queue);
+        if mark.barred_writers.is_empty() {
             return Ok(());
         }
-        let source = self.topic_of(queue.native.clone());
-        let host = virtual_host_group(&queue.virtual_host);
-        let users = security.users.keys().map(|user| (user, Roles::Own));
-        // The subject of a JWT can have any role.
-        let config = &self.node().config;
-        let roles = security.roles.keys().filter(|_| config.jwt_issuer.is_some() || !config.jwt_issuers.is_empty());
-        for (name, roles) in users.chain(roles.map(|role| (role, Roles::Further([role.clone()].into())))) {
-            let effect = |resource| security.decide(name, &roles, Operation::Write, resource).map(|it| it.rule.effect);
-            let on_target = [Resource::Topic(target.topic().as_str()), Resource::Group(&host)];
-            // A rule that denies sorts first.
-            ensure!(
-                effect(Resource::Topic(source.as_str())) != Some(Effect::Allow)
-                    || on_target.into_iter().filter_map(effect).min() == Some(Effect::Allow),
-                AccessRefused,
-                "a letter may come from {name}, who may write topic:{source} but not topic:{}",
-                target.topic()
-            );
+        self.write(vec![(Kind::Route.mark_of(queue.id), Some(Entry { barred_writers: Vec::new(), ..mark }))]).await
+    }
+
+    /// Lists the present and `earlier` writers of a queue's topic that may not write to a target.
+    fn barred_writers(&self, queue: &Declared, target: &Declared, earlier: &[String]) -> Vec<String> {
+        let security = Arc::clone(self.metadata.borrow().security());
+        if security.mode != AccessMode::Login || target.is_for_replies() {
+            return Vec::new();
         }
-        Ok(())
+        let may_write = |writer: &str, resources: &[Resource<'_>]| {
+            let role = writer.strip_prefix(ROLE_PREFIX);
+            let Ok(name) = Name::new(role.unwrap_or(writer)) else { return false };
+            let roles = if role.is_some() { Roles::Further([name.clone()].into()) } else { Roles::Own };
+            let decisions = resources.iter().filter_map(|it| security.decide(&name, &roles, Operation::Write, *it));
+            // A rule that denies sorts first.
+            decisions.map(|decision| decision.rule.effect).min() == Some(Effect::Allow)
+        };
+        let mut writers: Vec<String> = security.users.keys().map(ToString::to_string).collect();
+        // The subject of a JWT can have any role.
+        if self.node().config.jwt_issuer.is_some() || !self.node().config.jwt_issuers.is_empty() {
+            writers.extend(security.roles.keys().map(|role| format!("{ROLE_PREFIX}{role}")));
+        }
+        let source = self.topic_of(queue.native.clone());
+        writers.retain(|writer| may_write(writer, &[Resource::Topic(source.as_str())]));
+        writers.extend_from_slice(earlier);
+        let host = virtual_host_group(&queue.virtual_host);
+        writers
+            .retain(|writer| !may_write(writer, &[Resource::Topic(target.topic().as_str()), Resource::Group(&host)]));
+        writers
     }
 
     /// Returns the mark `Route` of a queue, or else one with the route of its declaration.
