@@ -166,13 +166,13 @@ async fn a_record_of_another_protocol_reaches_only_queues_that_all_its_possible_
     // The end of the writer's rights released its letter.
     cluster.brokers.allow("").await;
     let mut queues = QueuesClient::new(cluster.channel(1).await);
-    let mut first_attempts = None;
+    let mut first_due_ms = None;
     until("the letter has failed again", async || {
         assert_eq!(admin.count("denied").await, Ok(0));
         let request = v1::ListRecordsRequest { queue: "delay.dlq".into(), records_max: 9, ..Default::default() };
         let records = queues.list_records(signed(&cluster.admin, request)).await.unwrap().into_inner().records;
-        let attempts = records.into_iter().filter_map(|it| it.status).map(|it| it.attempts).max().unwrap_or(0);
-        attempts > *first_attempts.get_or_insert(attempts.max(1))
+        let due_ms = records.into_iter().find_map(|it| it.status?.due_ms);
+        due_ms.is_some_and(|due_ms| due_ms > *first_due_ms.get_or_insert(due_ms))
     })
     .await;
     cluster.brokers.allow("write topic:denied").await;
