@@ -190,3 +190,23 @@ fn a_plan_skips_no_binding_that_the_letters_of_a_limited_queue_may_need() {
         assert_eq!(plan(&file).obstacles.len(), obstacles);
     }
 }
+
+#[test]
+fn a_plan_skips_no_alternate_exchange_or_keyed_queue_that_letters_may_need() {
+    let work =
+        |exchange| json!({ "name": "w", "arguments": { "x-max-length": 2, "x-dead-letter-exchange": exchange } });
+    let stream = json!({ "name": "dead", "arguments": { "x-queue-type": "stream" } });
+    assert_eq!(plan(&json!({ "queues": [work(""), stream] })).obstacles.len(), 1);
+
+    let alternate = json!({ "alternate-exchange": "rest" });
+    let mut file = json!({
+        "exchanges": [{ "name": "x", "type": "direct", "arguments": alternate }, { "name": "rest", "type": "x-random" }],
+        "queues": [work("x"), { "name": "other" }],
+        "bindings": [{ "source": "x", "destination": "other", "destination_type": "queue", "routing_key": "other" }],
+    });
+    assert_eq!(plan(&file).obstacles.len(), 1);
+    file["exchanges"][1]["type"] = json!("fanout");
+    assert_eq!(plan(&file).obstacles.len(), 0);
+    file["policies"] = json!([{ "name": "p", "pattern": "x(?!y)", "apply-to": "exchanges", "definition": alternate }]);
+    assert_eq!(plan(&file).obstacles.len(), 1);
+}

@@ -31,9 +31,9 @@ impl Planner<'_> {
 
     /// Stops the import if it skips a part of the topology, and the letters of a queue with limits may then be lost.
     pub(super) fn check_dead_ends(&mut self, file: &File) {
-        let is_topology =
-            |place: &str| ["exchanges[", "queues[", "bindings["].into_iter().any(|it| place.starts_with(it));
-        if !self.plan.findings.iter().any(|it| it.is_unsupported && is_topology(&it.place)) {
+        let skips = |list: &str| self.plan.findings.iter().any(|it| it.is_unsupported && it.place.starts_with(list));
+        let skips_queue = skips("queues[");
+        if !skips_queue && !skips("exchanges[") && !skips("bindings[") {
             return;
         }
         let topology = &self.topology;
@@ -45,13 +45,15 @@ impl Planner<'_> {
             let options = queue.options();
             let needs_target = self.spellings.contains_key(names::host(&queue.virtual_host))
                 && has_limits(&options)
-                && Route::of(&options).is_some_and(|route| !route.is_open() && !route.keeps_letters);
+                && Route::of(&options).is_some_and(|route| !route.keeps_letters);
             let next = flows.get(&queue.id).cloned().unwrap_or_default();
-            if !needs_target || !checked.insert(next.clone()) {
+            // Without a fixed key, any queue can be the target.
+            let is_open = options.has_open_route();
+            if !needs_target || is_open && !skips_queue || !checked.insert(next.clone()) {
                 continue;
             }
             let reached = targets_first(&flows, next);
-            if !reached.keys().copied().any(is_queue) || reached.keys().any(|id| cut.contains(id)) {
+            if is_open || !reached.keys().copied().any(is_queue) || reached.keys().any(|id| cut.contains(id)) {
                 self.plan.obstacles.push(format!(
                     "without the unsupported parts, the dead letters of {queue} may reach no queue; correct or \
                      remove these parts"
@@ -60,7 +62,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Returns the exchanges of which the import skips a binding.
+    /// Returns the exchanges of which the import skips a binding, or whose alternate exchange is missing.
     fn cut_exchanges(&self, file: &File) -> HashSet<Id> {
         let skipped = self.plan.findings.iter().filter(|it| it.is_unsupported);
         let sources = skipped.filter_map(|finding| {
@@ -69,7 +71,9 @@ impl Planner<'_> {
             let virtual_host = binding["vhost"].as_str().or(self.default_host.as_deref())?;
             self.topology.named(Kind::Exchange, virtual_host, binding["source"].as_str()?)
         });
-        sources.map(|exchange| exchange.id).collect()
+        let lacks_alternate =
+            |it: &&Arc<Declared>| it.options().next_exchange.is_some() && self.topology.next_exchange(it).is_none();
+        sources.chain(self.topology.all(Kind::Exchange).filter(lacks_alternate)).map(|exchange| exchange.id).collect()
     }
 
     /// Reports policies of equal priority for one queue or exchange. RabbitMQ may have chosen either.
@@ -121,7 +125,10 @@ impl Planner<'_> {
     fn check_gap(&mut self, place: &str, object: &Json, is_operator: bool) {
         let fields = Fields::of(object.get("value").unwrap_or(object).clone()).unwrap_or_default().0;
         let spares_queues = matches!(fields.get("apply-to").and_then(Json::as_str), Some("exchanges" | "streams"));
-        if spares_queues || self.intact_policies.contains(place) {
+        let definition = fields.get("definition").cloned().and_then(Fields::of).unwrap_or_default().0;
+        // Dead letters can need an alternate exchange.
+        let has_alternate = definition.contains_key("alternate-exchange");
+        if spares_queues && !has_alternate || self.intact_policies.contains(place) {
             return;
         }
         let virtual_host = object["vhost"].as_str().or(self.default_host.as_deref());
@@ -133,7 +140,6 @@ impl Planner<'_> {
                 && other.keys().any(|key| LIMITS.contains(&key))
         });
         // The limit can also be an argument of a queue. Without a usable pattern, any queue may be meant.
-        let definition = fields.get("definition").cloned().and_then(Fields::of).unwrap_or_default().0;
         let has_guard = definition.keys().any(|key| key.starts_with("dead") || key == "overflow");
         let unguarded = self.topology.all(Kind::Queue).find(|queue| {
             has_guard
@@ -141,7 +147,13 @@ impl Planner<'_> {
                 && queue.own_options.next_exchange.is_none()
                 && has_limits(&queue.own_options)
         });
-        if let Some(other) = exposed.or(unguarded) {
+        let routed = self.topology.all(Kind::Queue).find(|queue| {
+            has_alternate
+                && virtual_host.is_none_or(|host| queue.is_in(host))
+                && queue.options().next_exchange.is_some()
+                && has_limits(&queue.options())
+        });
+        if let Some(other) = exposed.or(unguarded).filter(|_| !spares_queues).or(routed) {
             self.plan.obstacles.push(format!(
                 "{place} cannot be skipped, because {other} could then drop messages; correct or remove it"
             ));
