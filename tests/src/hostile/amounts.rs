@@ -13,7 +13,7 @@ use super::wire::sends_message;
 const EMPTY_ELEMENTS: usize = 100_000;
 
 /// A message size that exceeds the broker's limit by 1 MiB.
-const LARGE_BYTES: usize = 9 << 20;
+const LARGE_BYTES: usize = 18 << 20;
 
 /// Returns a test case that sends `message` and expects an error that names `limit`.
 fn above<M: Message>(limit: &str, method: &'static str, what: &str, message: impl FnOnce() -> M + 'static) -> Row {
@@ -25,7 +25,7 @@ fn empty<M: Message>(method: &'static str, elements: &str, message: impl FnOnce(
 }
 
 fn large<M: Message>(method: &'static str, message: impl FnOnce(String) -> M + 'static) -> Row {
-    above("message_bytes_max", method, "with a message of 9 MiB", || message("x".repeat(LARGE_BYTES)))
+    above("message_bytes_max", method, "with a message of 18 MiB", || message("x".repeat(LARGE_BYTES)))
 }
 
 fn many<T: Clone + Default>() -> Vec<T> {
