@@ -105,7 +105,8 @@ async fn a_consumer_that_never_reads_leaves_the_messages_to_others() {
 
 #[tokio::test]
 async fn an_overfull_exclusive_queue_closes_only_its_own_connection() {
-    let (cluster, body) = (Cluster::start(1).await, "x".repeat(16 * 1024 * 1024));
+    let cluster = Cluster::start(1).await;
+    let body = "x".repeat(16 * 1024 * 1024);
     let (mut owner, mut other) = (cluster.client(1).await, cluster.client(1).await);
     owner.run(&[queue("own", "exclusive", &[])]).await;
     for _ in 0..5 {

@@ -642,7 +642,7 @@ pub struct ScheduleCursor {
     #[prost(sint64, optional, tag = "5")]
     pub last_ms: ::core::option::Option<i64>,
 }
-/// At most 64 MiB; 0.2.0 reads 32 MiB. All fields are always present, so truncation is detected.
+/// At most 255 MiB; 0.3.0 reads 64, 0.2.0 32. All fields are always present, so truncation is detected.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Snapshot {
     /// always 1
