@@ -22,7 +22,7 @@ REFUSALS = [
     "subject must have 1 to 256 bytes",
     "the grants have more than",
     "last and from exclude each other|last excludes limit and wait|before needs last",
-    "key_field needs values|is not a JSON object with the field|repartition needs records",
+    "key_field needs values|is not a JSON object with the field|repartition needs records|skip needs split",
     "the idempotency key was used for other records",
 ]
 # The messages for random texts where the API has a syntax. They do not excuse a request with real values.
