@@ -37,7 +37,7 @@ pub(super) struct Letter {
     pub(super) routes: Vec<Route>,
     /// Whether it waits for a queue, and for room in it. Otherwise it is dropped.
     pub(super) is_kept: bool,
-    /// Whether it may come from another protocol, in which nobody has checked its keys.
+    /// Whether it may come from another protocol, where the broker does not authorize its keys.
     pub(super) is_unchecked: bool,
 }
 
