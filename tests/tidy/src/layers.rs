@@ -4,13 +4,14 @@ use crate::tree::Manifest;
 
 /// Each crate's folder, its package name, and the crates of ours (without the prefix `tidelog-`) and `CONFINED`
 /// libraries that it may use.
-const LAYERS: [(&str, &str, &str); 23] = [
+const LAYERS: [(&str, &str, &str); 24] = [
     ("proto", "tidelog-proto", "tonic prost"),
     ("proto/generator", "tidelog-proto-generator", "prost tonic"),
     ("log", "tidelog-log", "proto"),
     ("raft/state", "tidelog-state", "proto log prost"),
     ("raft", "tidelog-raft", "proto log state tokio tonic hyper prost openraft"),
-    ("server/broker", "tidelog-broker", "proto log state raft tokio prost"),
+    ("server/tier", "tidelog-tier", "tokio"),
+    ("server/broker", "tidelog-broker", "proto log state raft tier tokio prost"),
     ("server/kafka", "tidelog-kafka", "proto log state raft broker tokio prost"),
     ("server/link", "tidelog-link", "proto raft broker client tokio tonic hyper"),
     ("server/web", "tidelog-web", "proto log raft broker port link client tokio tonic hyper prost"),
@@ -20,7 +21,7 @@ const LAYERS: [(&str, &str, &str); 23] = [
     (
         "server",
         "tidelog-server",
-        "proto log state raft broker port grpc kafka link amqp web client tokio tonic hyper prost",
+        "proto log state raft tier broker port grpc kafka link amqp web client tokio tonic hyper prost",
     ),
     ("client", "tidelog-client", "proto tokio tonic hyper prost"),
     ("cli", "tidelog", "proto log server client prove tokio prost"),
@@ -36,7 +37,7 @@ const LAYERS: [(&str, &str, &str); 23] = [
 ];
 
 const EVERYTHING: &str =
-    "proto log state raft broker grpc kafka amqp server client checker prove testkit tokio tonic hyper prost";
+    "proto log state raft tier broker grpc kafka amqp server client checker prove testkit tokio tonic hyper prost";
 
 /// Libraries that only some layers may use. `tokio` also stands for `tokio-util`, and so on.
 const CONFINED: [&str; 5] = ["tokio", "tonic", "hyper", "prost", "openraft"];

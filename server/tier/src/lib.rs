@@ -1,0 +1,3 @@
+//! Object stores for tiered storage.
+
+#![forbid(unsafe_code)]
