@@ -1383,6 +1383,26 @@ pub struct AssignReplicasResult {
     #[prost(message, optional, tag = "1")]
     pub error: ::core::option::Option<Error>,
 }
+/// Changes the replication factor of a topic.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetReplicationFactorRequest {
+    /// The topic.
+    #[prost(message, optional, tag = "1")]
+    pub topic: ::core::option::Option<TopicRef>,
+    /// Number of replicas per partition, from 1 to the number of brokers, and at most 7.
+    #[prost(uint32, tag = "2")]
+    pub replication_factor: u32,
+    /// Validates the request without changing anything.
+    #[prost(bool, tag = "3")]
+    pub validate_only: bool,
+}
+/// The result of a `SetReplicationFactorRequest`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetReplicationFactorResponse {
+    /// The error, if nothing was changed. Absent: the moves have started.
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<Error>,
+}
 /// Accepts the loss of a broker's data directory.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplaceBrokerRequest {
@@ -1541,6 +1561,11 @@ pub mod admin_client {
         super::AssignReplicasRequest,
         super::AssignReplicasResponse,
     > = Method::new("/tidelog.v1.Admin/AssignReplicas");
+    /// The method `SetReplicationFactor`.
+    pub const SET_REPLICATION_FACTOR: Method<
+        super::SetReplicationFactorRequest,
+        super::SetReplicationFactorResponse,
+    > = Method::new("/tidelog.v1.Admin/SetReplicationFactor");
     /// The method `ReplaceBroker`.
     pub const REPLACE_BROKER: Method<
         super::ReplaceBrokerRequest,
@@ -1999,6 +2024,32 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("tidelog.v1.Admin", "AssignReplicas"));
             self.inner.unary(req, path, codec).await
         }
+        /// Changes the number of replicas of all partitions of a topic. The replicas move in the background, as after
+        /// `AssignReplicas`. The call may be repeated. Needs cluster version 4.
+        pub async fn set_replication_factor(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetReplicationFactorRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetReplicationFactorResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::api::grpc::codec::BytesCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Admin/SetReplicationFactor",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Admin", "SetReplicationFactor"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Accepts the loss of a broker's data directory, so that the broker may start with an empty one. Its replicas are
         /// rebuilt from other brokers. A partition without another replica loses all records.
         pub async fn replace_broker(
@@ -2312,6 +2363,17 @@ pub mod admin_server {
             request: tonic::Request<super::AssignReplicasRequest>,
         ) -> std::result::Result<
             tonic::Response<super::AssignReplicasResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Changes the number of replicas of all partitions of a topic. The replicas move in the background, as after
+        /// `AssignReplicas`. The call may be repeated. Needs cluster version 4.
+        async fn set_replication_factor(
+            &self,
+            request: tonic::Request<super::SetReplicationFactorRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetReplicationFactorResponse>,
             tonic::Status,
         > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
@@ -3076,6 +3138,51 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AssignReplicasSvc(inner);
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Admin/SetReplicationFactor" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetReplicationFactorSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::SetReplicationFactorRequest>
+                    for SetReplicationFactorSvc<T> {
+                        type Response = super::SetReplicationFactorResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetReplicationFactorRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::set_replication_factor(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetReplicationFactorSvc(inner);
                         let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

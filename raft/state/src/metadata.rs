@@ -81,8 +81,8 @@ mod topic_configs;
 
 pub use address::{Address, AddressError, ListenerAddresses, ListenerName, Rack, RackError};
 pub use broker::{Broker, FIRST_INCARNATION, RemovedBroker};
-pub use cluster_configs::{ClusterConfigs, OFFSETS_RETENTION};
-pub use command::{Assignment, ConfigChange, CreateTopic, MetadataCommand, PutQueue, RegisterBroker};
+pub use cluster_configs::{ClusterConfigs, HealConfigKey, OFFSETS_RETENTION};
+pub use command::{Assignment, ConfigChange, CreateTopic, MetadataCommand, PutQueue, RegisterBroker, ReplicaMove};
 pub use error::{AssignmentError, MetadataError};
 pub use identity::{BootId, ClusterId, ClusterVersion, DirectoryId};
 pub use limits::{LimitPassed, MetadataLimit};

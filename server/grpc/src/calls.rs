@@ -76,6 +76,7 @@ calls! {
         DescribeBroker: Users, Request, "`describe` on `cluster`";
         TransferLeadership: Users, Request, "`alter` on `cluster`";
         AssignReplicas: Users, Request, "`alter` on `cluster`";
+        SetReplicationFactor: Users, Request, "`alter` on `cluster`";
         SpreadReplicas: Users, Request, "`alter` on `cluster`";
         ReplaceBroker: Users, Request, "`alter` on `cluster`";
         RemoveBroker: Users, Request, "`alter` on `cluster`";

@@ -211,6 +211,8 @@ fn cluster(names: &Names) -> Vec<Row> {
             -> TransferLeadershipResponse, "alter cluster"),
         row!("Admin/AssignReplicas", AssignReplicasRequest { assignments: assignments }
             -> AssignReplicasResponse, "alter cluster"),
+        row!("Admin/SetReplicationFactor", SetReplicationFactorRequest { topic: topic(), replication_factor: 1 }
+            -> SetReplicationFactorResponse, "alter cluster"),
         row!("Admin/SpreadReplicas", SpreadReplicasRequest {} -> SpreadReplicasResponse, "alter cluster"),
         row!("Admin/ReplaceBroker", ReplaceBrokerRequest { broker_id: 77 } -> ReplaceBrokerResponse, "alter cluster")
             .fails("77"),

@@ -301,7 +301,7 @@ pub struct Quota {
 pub struct Command {
     #[prost(
         oneof = "command::Verb",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26"
     )]
     pub verb: ::core::option::Option<command::Verb>,
 }
@@ -364,6 +364,9 @@ pub mod command {
         AlterClusterConfigs(super::AlterClusterConfigs),
         #[prost(message, tag = "25")]
         ReportConfigs(super::ReportConfigs),
+        /// since cluster version 4
+        #[prost(message, tag = "26")]
+        MoveReplicas(super::MoveReplicas),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -500,6 +503,25 @@ pub struct AssignReplicas {
     pub partition: u32,
     #[prost(uint32, repeated, tag = "3")]
     pub broker_ids: ::prost::alloc::vec::Vec<u32>,
+}
+/// Rejected as a whole unless each partition has the brokers `from` or `to`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MoveReplicas {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(message, repeated, tag = "2")]
+    pub moves: ::prost::alloc::vec::Vec<ReplicaMove>,
+    #[prost(uint32, optional, tag = "3")]
+    pub replication_factor: ::core::option::Option<u32>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplicaMove {
+    #[prost(uint32, tag = "1")]
+    pub partition: u32,
+    #[prost(uint32, repeated, tag = "2")]
+    pub from: ::prost::alloc::vec::Vec<u32>,
+    #[prost(uint32, repeated, tag = "3")]
+    pub to: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplicasMoved {

@@ -105,6 +105,9 @@ impl MetadataState {
             MetadataCommand::AssignReplicas { topic_id, partition, assignment } => {
                 self.assign_replicas(log(topic_id, partition), &assignment.brokers)
             }
+            MetadataCommand::MoveReplicas { topic_id, moves, replication_factor } => {
+                self.move_replicas(cluster, *topic_id, moves, *replication_factor)
+            }
             MetadataCommand::ReplicasMoved { topic_id, partition, replicas } => {
                 self.note_moved(log(topic_id, partition), replicas)
             }

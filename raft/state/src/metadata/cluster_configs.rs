@@ -1,7 +1,10 @@
 //! The configs that must be equal on all brokers.
 
-use std::collections::BTreeSet;
+mod heal;
 
+use std::collections::{BTreeMap, BTreeSet};
+
+pub use self::heal::HealConfigKey;
 use super::{
     ConfigChange, ConfigKind, ConfigValue, MetadataError, TopicConfigError, TopicConfigKey, TopicConfigs,
     canonical_config, parse_quantity,
@@ -26,13 +29,19 @@ pub struct ClusterConfigs {
     pub offsets_retention_minutes: Option<u64>,
     /// The keys whose values yield to the config of a broker that keeps more.
     minimums: BTreeSet<String>,
+    heal: BTreeMap<HealConfigKey, ConfigValue>,
 }
 
 impl ClusterConfigs {
     /// Converts a change as users write it to the form of commands. Keys may start with `topic.`, as in config files.
     #[must_use]
     pub fn canonical(key: &str, value: Option<String>) -> ConfigChange {
-        if key.trim().to_ascii_lowercase().replace(['.', '-'], "_") != OFFSETS_RETENTION {
+        let name = key.trim().to_ascii_lowercase().replace(['.', '-'], "_");
+        if let Some(key) = HealConfigKey::from_key(&name) {
+            let plain = |text: String| parse_quantity(&text, key.unit()).map_or(text, |number| number.to_string());
+            return ConfigChange { key: name, value: value.map(plain) };
+        }
+        if name != OFFSETS_RETENTION {
             return canonical_config(key.trim().trim_start_matches("topic.").to_owned(), value);
         }
         let minutes = |text: String| parse_quantity(&text, Some("minutes")).map_or(text, |minutes| minutes.to_string());
@@ -51,6 +60,12 @@ impl ClusterConfigs {
         self.minimums.contains(key)
     }
 
+    /// Returns a config of self-healing, if it is set.
+    #[must_use]
+    pub fn heal(&self, key: HealConfigKey) -> Option<ConfigValue> {
+        self.heal.get(&key).copied()
+    }
+
     /// Returns the configs after applying all changes.
     ///
     /// # Errors
@@ -59,7 +74,15 @@ impl ClusterConfigs {
         let mut offsets_retention_minutes = self.offsets_retention_minutes;
         let mut of_topics = Vec::new();
         let mut minimums = self.minimums.clone();
+        let mut heal = self.heal.clone();
         for mut change in changes.iter().cloned() {
+            if let Some(key) = HealConfigKey::from_key(&change.key) {
+                match &change.value {
+                    Some(text) => heal.insert(key, key.parse(text)?),
+                    None => heal.remove(&key),
+                };
+                continue;
+            }
             if let Some(key) = change.key.strip_prefix(MINIMUM).filter(|_| change.value.is_some()) {
                 change.key = key.to_owned();
                 minimums.insert(change.key.clone());
@@ -70,12 +93,14 @@ impl ClusterConfigs {
                 offsets_retention_minutes = change.value.as_deref().map(minutes).transpose()?;
             } else if TopicConfigKey::from_key(&change.key).is_some() {
                 of_topics.push(change);
+            } else if change.key.starts_with("heal") {
+                return Err(MetadataError::UnknownHealConfig { key: change.key });
             } else {
                 let nearest = TopicConfigKey::nearest(&change.key);
                 return Err(TopicConfigError::UnknownKey { key: change.key, nearest }.into());
             }
         }
-        Ok(Self { topic: self.topic.altered(&of_topics)?, offsets_retention_minutes, minimums })
+        Ok(Self { topic: self.topic.altered(&of_topics)?, offsets_retention_minutes, minimums, heal })
     }
 
     /// Returns the changes that lead from no configs to these.
@@ -89,7 +114,8 @@ impl ClusterConfigs {
             }
             ConfigChange { key: key.to_owned(), value: Some(value.to_string()) }
         };
-        of_topics.chain(of_groups).map(change).collect()
+        let of_healing = self.heal.iter().map(|(key, value)| (key.as_str(), *value));
+        of_topics.chain(of_groups).chain(of_healing).map(change).collect()
     }
 }
 

@@ -74,6 +74,15 @@ pub enum MetadataCommand {
         /// Brokers that hold the partition after the reassignment.
         assignment: Assignment,
     },
+    /// Reassigns partitions of a topic, all or none. Requires [`ClusterVersion::FOURTH`].
+    MoveReplicas {
+        /// Topic ID.
+        topic_id: TopicId,
+        /// The reassignments.
+        moves: Vec<ReplicaMove>,
+        /// The topic's new replication factor, which every partition must have after the moves; `None` keeps it.
+        replication_factor: Option<u32>,
+    },
     /// Completes a reassignment. The partition's leader proposes this once its Raft group has exactly the assigned
     /// replicas.
     ReplicasMoved {
@@ -250,6 +259,17 @@ pub struct PutQueue {
 pub struct Assignment {
     /// Broker IDs.
     pub brokers: Vec<BrokerId>,
+}
+
+/// A reassignment that cannot overwrite one that was made after it was planned.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReplicaMove {
+    /// Partition.
+    pub partition: PartitionId,
+    /// The assigned brokers at the time of planning. The move is rejected if they have changed.
+    pub from: Vec<BrokerId>,
+    /// The new brokers, with the preferred leader first.
+    pub to: Vec<BrokerId>,
 }
 
 /// A change to one config, not yet validated. The key and value are validated when the command is applied.

@@ -8,7 +8,7 @@ use tidelog_proto::ids::{BrokerId, PartitionId, TopicId, TopicName};
 use tidelog_proto::text::Counted;
 
 use super::security::SecurityError;
-use super::{ClusterId, ClusterVersion, DirectoryId, LimitPassed, QueueConfigError, TopicConfigError};
+use super::{ClusterId, ClusterVersion, DirectoryId, HealConfigKey, LimitPassed, QueueConfigError, TopicConfigError};
 
 /// Error from a rejected command. The state is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -199,6 +199,28 @@ pub enum MetadataError {
         /// The rejected value.
         value: String,
     },
+    /// A config of self-healing is invalid.
+    #[error("{} cannot be {value:?}: it must be {}", .key.as_str(), .key.kind())]
+    HealConfig {
+        /// The config.
+        key: HealConfigKey,
+        /// The rejected value.
+        value: String,
+    },
+    /// A key resembles those of self-healing, but is none of them.
+    #[error("unknown config {key:?}; self-healing has heal_after_ms, heal_disk_percent and heal_moves_max")]
+    UnknownHealConfig {
+        /// The rejected key.
+        key: String,
+    },
+    /// A partition does not have the replicas for which a move was planned.
+    #[error("the replicas of partition {name}/{partition} have changed meanwhile; try again")]
+    ReplicasChanged {
+        /// Name of the topic.
+        name: TopicName,
+        /// Partition.
+        partition: PartitionId,
+    },
     /// The command contains no config change.
     #[error("no config change requested")]
     NoChanges,
@@ -318,11 +340,13 @@ impl MetadataError {
             Self::UnknownTopic { .. } => ErrorCode::UnknownTopicId,
             Self::UnknownPartition { .. } => ErrorCode::UnknownTopicOrPartition,
             Self::ReservedName { .. } | Self::InternalTopic { .. } => ErrorCode::InvalidTopic,
-            Self::PartitionMoving { .. } => ErrorCode::ReassignmentInProgress,
+            Self::PartitionMoving { .. } | Self::ReplicasChanged { .. } => ErrorCode::ReassignmentInProgress,
             Self::NoReplica { .. } => ErrorCode::InvalidReplicaAssignment,
             Self::NoPartitions | Self::PartitionsChanged { .. } => ErrorCode::InvalidPartitions,
             Self::Assignment { error, .. } => error.code(),
-            Self::OffsetsRetention { .. } => ErrorCode::InvalidConfig,
+            Self::OffsetsRetention { .. } | Self::HealConfig { .. } | Self::UnknownHealConfig { .. } => {
+                ErrorCode::InvalidConfig
+            }
             Self::Config(error) => error.code(),
             Self::QueueConfig(error) => error.code(),
             Self::Security(error) => error.code(),

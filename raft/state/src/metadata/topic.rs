@@ -111,6 +111,12 @@ impl Partition {
         }
     }
 
+    /// Lists the brokers of the assigned replicas, preferred leader first.
+    #[must_use]
+    pub fn brokers(&self) -> Vec<BrokerId> {
+        self.replicas.iter().map(|replica| replica.broker()).collect()
+    }
+
     /// Lists all replicas that may have files.
     pub(super) fn all_replicas(&self) -> impl Iterator<Item = &ReplicaId> {
         self.replicas.iter().chain(&self.leaving).chain(&self.left)

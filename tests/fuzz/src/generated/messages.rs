@@ -168,4 +168,6 @@
     check::<peer::RelayResponse>,
     check::<v1::DescribeQueuesRequest>,
     check::<v1::DescribeQueuesResponse>,
+    check::<v1::SetReplicationFactorRequest>,
+    check::<v1::SetReplicationFactorResponse>,
 ]

@@ -6,7 +6,8 @@ use tidelog_log::LogIdentity;
 use tidelog_proto::ids::{BrokerId, TopicId};
 
 use super::{Applied, MetadataError, MetadataLimit, MetadataOutcome, MetadataState};
-use crate::metadata::{Partition, Topic};
+use crate::metadata::state::Cluster;
+use crate::metadata::{ClusterVersion, Partition, ReplicaMove, Topic};
 use crate::replica_id::ReplicaId;
 
 impl MetadataState {
@@ -36,6 +37,43 @@ impl MetadataState {
         self.put_partition(log, Partition { replicas, is_moving: true, joining, leaving, initial_voters, left })?;
         let topic = self.settle_replicas_wanted(log.topic_id, brokers.len() < held_before);
         Ok(MetadataOutcome::ReplicasAssigned(topic))
+    }
+
+    /// Starts all of `moves` and sets the replication factor, or changes nothing. Idempotent.
+    pub(super) fn move_replicas(
+        &mut self,
+        cluster: Cluster,
+        topic_id: TopicId,
+        moves: &[ReplicaMove],
+        replication_factor: Option<u32>,
+    ) -> Applied {
+        cluster.require(ClusterVersion::FOURTH)?;
+        let old = Arc::clone(self.topic(topic_id).ok_or(MetadataError::UnknownTopic { topic_id })?);
+        let changed = |partition| MetadataError::ReplicasChanged { name: old.name.clone(), partition };
+        let mut next = self.clone();
+        for planned in moves {
+            let log = LogIdentity { topic_id, partition: planned.partition };
+            let brokers = next.known_partition(log)?.1.brokers();
+            if brokers != planned.from && brokers != planned.to {
+                return Err(changed(planned.partition));
+            }
+            next.assign_replicas(log, &planned.to)?;
+        }
+        let topic = Arc::make_mut(&mut next.topics).get_mut(&topic_id).expect("the topic was just looked up");
+        if let Some(factor) = replication_factor {
+            if let Some((log, _)) = topic.partitions().find(|(_, it)| it.replicas.len() != factor as usize) {
+                return Err(changed(log.partition));
+            }
+            let topic = Arc::make_mut(topic);
+            topic.replication_factor = factor;
+            topic.replicas_wanted = None;
+        }
+        if *topic == old {
+            return Ok(MetadataOutcome::Unchanged);
+        }
+        let outcome = MetadataOutcome::ReplicasAssigned(Arc::clone(topic));
+        *self = next;
+        Ok(outcome)
     }
 
     /// Clears the topic's pending replication factor (`replicas_wanted`) once every partition has that many replicas.

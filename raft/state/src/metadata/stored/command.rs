@@ -6,7 +6,9 @@ use tidelog_proto::ids::BrokerId;
 
 use super::messages::command::Verb;
 use super::{decode, messages};
-use crate::metadata::command::{Assignment, ConfigChange, CreateTopic, MetadataCommand, PutQueue, RegisterBroker};
+use crate::metadata::command::{
+    Assignment, ConfigChange, CreateTopic, MetadataCommand, PutQueue, RegisterBroker, ReplicaMove,
+};
 use crate::replica_id::ReplicaId;
 use crate::stored::{Stored, StoredError, stored_structs, stored_variants};
 
@@ -52,6 +54,7 @@ stored_variants! {
         AllocateProducerIds { broker_id, count }
         ReplicaDataDeleted { broker_id, topic_id }
         AssignReplicas { [assignment = broker_ids] topic_id, partition }
+        MoveReplicas { topic_id, moves, replication_factor }
         ReplicasMoved { topic_id, partition, replicas }
         ReplicaRemoved { [replica = replicas] topic_id, partition }
         ReplaceBroker { broker_id }
@@ -80,6 +83,7 @@ stored_structs! {
     CreateTopic = CreateTopic { topic_id, name, internal, assignments, configs, replicas_wanted }
     PutQueue = PutQueue { name, topic_id, starts, dead_letter_topic, configs, owner }
     Assignment = Assignment { [brokers = broker_ids] }
+    ReplicaMove = ReplicaMove { partition, from, to }
     ConfigChange = Config { key, value }
 }
 
