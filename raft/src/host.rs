@@ -7,6 +7,7 @@ mod clock_jump;
 mod error;
 mod lone_cluster;
 mod old_replicas;
+mod seed;
 mod superseded_metadata;
 mod truncated;
 

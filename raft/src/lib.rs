@@ -14,6 +14,7 @@
 //! - [`coordinator`]: the replicated state of consumer groups: members, assignments, committed offsets
 //! - [`queues`]: the replicated delivery state of queues
 //! - [`transactions`]: the replicated state of transactions
+//! - [`tier`], [`WholeLog`]: the objects of a tiered partition, and its log together with them
 //! - [`peers`]: connections to other brokers, shared by all groups
 //! - [`Stage`]: a stage of a batch on its path through the group, for latency measurements
 //!
@@ -28,7 +29,7 @@
 //! state_machine                 applies the entries of each kind of group
 //! snapshot                      the applied state, as bytes and as files
 //! consensus                     openraft's types, and its log store
-//! replicated_log                the interface of a partition
+//! replicated_log, whole_log     the interface of a partition
 //! journal, directory, metrics   votes and purge marks; the identity of this broker; counters
 //! producers, clock, tasks       the state of idempotent producers; the guarded clock; boxed tasks and blocking work
 //! ```
@@ -81,6 +82,7 @@ mod replicated_log;
 mod snapshot;
 mod state_machine;
 mod tasks;
+mod whole_log;
 
 #[cfg(test)]
 mod cluster_tests;
@@ -107,4 +109,5 @@ pub use replicated_log::{
 pub use snapshot::format::StateError;
 pub use tasks::{Supervisor, TaskPanic, block_in_place_on_this_thread, blocking, spawn};
 pub use tidelog_state::metadata::METADATA_LOG;
-pub use tidelog_state::{ReplicaId, coordinator, metadata, queues, transactions};
+pub use tidelog_state::{ReplicaId, coordinator, metadata, queues, tier, transactions};
+pub use whole_log::WholeLog;

@@ -6,6 +6,7 @@ use std::fmt;
 use std::future::Future;
 use std::ops::Range;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
@@ -15,11 +16,13 @@ use tidelog_proto::batch::RecordBatch;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::TransactionalId;
 use tidelog_proto::ids::{BrokerId, LeaderEpoch, Offset};
+use tidelog_state::tier::TierState;
 use tidelog_state::transactions::{Begin, ProducerIdAndEpoch, TransactionError};
 use tokio::sync::{oneshot, watch};
 
 use crate::producers::SequenceError;
 use crate::replicated_log::batch_observer::BatchObserver;
+use crate::whole_log::WholeLog;
 
 /// One partition's replicated log, as its local replica sees it.
 ///
@@ -38,6 +41,23 @@ pub trait ReplicatedLog: fmt::Debug + Send + Sync {
 
     /// Returns the reader of this replica's log. Records at or above the high watermark may still be truncated.
     fn reader(&self) -> &LogReader;
+
+    /// Returns the objects in tiered storage; `None` if the partition cannot have any.
+    fn tier(&self) -> Option<Arc<TierState>> {
+        None
+    }
+
+    /// Returns the log start offset. In a tiered partition, [`ReplicatedLog::reader`] may start later.
+    fn log_start_offset(&self) -> Offset {
+        // In this order, a partition that gets its first object meanwhile is not taken for one without objects.
+        let local_start = self.reader().log_start_offset();
+        self.tier().map_or(local_start, |tier| tier.log_start)
+    }
+
+    /// Returns this replica's log together with the list of its objects.
+    fn whole_log(&self) -> WholeLog {
+        WholeLog { local: self.reader().clone(), tier: self.tier() }
+    }
 
     /// Watches the high watermark: the first offset that is not known to be committed. It never decreases, and this
     /// replica can read every record below it.

@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use tidelog_proto::frame::FrameType;
 use tidelog_proto::ids::{RaftIndex, RaftTerm};
 use tidelog_state::metadata::{ClusterVersion, MetadataState};
+use tidelog_state::tier::TierState;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -142,10 +143,11 @@ impl GroupState {
                 let is_recovery = self.membership.voter_ids().all(|id| membership.voter_ids().all(|new| new != id));
                 if is_recovery && let Machine::Data(machine) = &self.machine {
                     machine.partition().queues().forget_dead_letter_writers();
+                    machine.partition().change_tier(TierState::note_recovery);
                 }
                 self.membership = StoredMembership::new(Some(entry.log_id()), membership);
             }
-            FrameType::LogStart => {
+            FrameType::LogStart | FrameType::Tier => {
                 // Wait until this entry is in the local log, because a majority may have committed it before this
                 // replica wrote it. The log deletes only records that it knows to be committed.
                 if !self.log.written(index).await {

@@ -167,7 +167,11 @@ impl<'a> Rewrite<'a> {
         let Some(batch) = frame.batch() else {
             let is_bookkeeping = matches!(
                 frame.frame_type(),
-                FrameType::NoOp | FrameType::LogStart | FrameType::QueueChange | FrameType::Transaction
+                FrameType::NoOp
+                    | FrameType::LogStart
+                    | FrameType::QueueChange
+                    | FrameType::Transaction
+                    | FrameType::Tier
             );
             return Ok(if is_bookkeeping { Retained::None } else { Retained::All });
         };

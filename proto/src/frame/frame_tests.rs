@@ -171,7 +171,7 @@ fn header_fields_out_of_range_are_refused() {
         FrameView::parse(seed(), &bytes).unwrap_err()
     };
     assert_eq!(with(4, &[0]), FrameError::UnknownType(0));
-    assert_eq!(with(4, &[9]), FrameError::UnknownType(9));
+    assert_eq!(with(4, &[10]), FrameError::UnknownType(10));
     assert_eq!(with(5, &[2]), FrameError::UnknownVersion(2));
     assert_eq!(with(6, &[0, 1]), FrameError::UnknownFlags(0x100));
     assert_eq!(with(8, &7_u32.to_le_bytes()), FrameError::BodyTooShort { body_bytes: 7, needed: 8 });

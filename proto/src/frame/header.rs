@@ -40,11 +40,13 @@ pub enum FrameType {
     QueueChange = 7,
     /// The begin or the end of a transaction. Takes no offset. Requires cluster version 3.
     Transaction = 8,
+    /// A change to the list of objects in tiered storage. Requires cluster version 4.
+    Tier = 9,
 }
 
 impl FrameType {
     /// All types, ordered by number.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Data,
         Self::TransactionMarker,
         Self::NoOp,
@@ -53,6 +55,7 @@ impl FrameType {
         Self::CoordinatorCommand,
         Self::QueueChange,
         Self::Transaction,
+        Self::Tier,
     ];
 
     /// Returns the type with this number, if there is one.
@@ -67,6 +70,7 @@ impl FrameType {
             6 => Some(Self::CoordinatorCommand),
             7 => Some(Self::QueueChange),
             8 => Some(Self::Transaction),
+            9 => Some(Self::Tier),
             _ => None,
         }
     }
@@ -88,9 +92,12 @@ impl FrameType {
         match self {
             Self::Data | Self::TransactionMarker => BATCH_BYTES_MIN,
             Self::LogStart => BASE_OFFSET_BYTES + LOG_START_PAYLOAD_BYTES,
-            Self::NoOp | Self::Membership | Self::CoordinatorCommand | Self::QueueChange | Self::Transaction => {
-                BASE_OFFSET_BYTES
-            }
+            Self::NoOp
+            | Self::Membership
+            | Self::CoordinatorCommand
+            | Self::QueueChange
+            | Self::Transaction
+            | Self::Tier => BASE_OFFSET_BYTES,
         }
     }
 }

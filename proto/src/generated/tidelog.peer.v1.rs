@@ -549,6 +549,9 @@ pub struct Heartbeat {
     /// The time that the caller has counted on since a majority agreed with it. It excludes a jump that is in doubt.
     #[prost(int64, optional, tag = "6")]
     pub trusted_time_ms: ::core::option::Option<i64>,
+    /// Whether the caller is close to rejecting records, so that tiered partitions should free their uploaded segments.
+    #[prost(bool, tag = "7")]
+    pub is_low: bool,
 }
 /// The difference between two versions of the groups that a broker leads.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -958,7 +958,7 @@ pub struct PartitionDescription {
     pub leaving_ids: ::prost::alloc::vec::Vec<u32>,
 }
 /// The log of one replica, at the time of the response.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplicaDescription {
     /// The log start offset: the first offset that is kept.
     #[prost(uint64, tag = "1")]
@@ -972,6 +972,28 @@ pub struct ReplicaDescription {
     /// Size of the log files on disk, in bytes.
     #[prost(uint64, tag = "4")]
     pub log_bytes: u64,
+    /// What the partition has in the object store. Absent: the topic has never been tiered.
+    #[prost(message, optional, tag = "5")]
+    pub tier: ::core::option::Option<TierDescription>,
+}
+/// The tiered storage of a partition, as one replica knows it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TierDescription {
+    /// The first offset on the broker's disk, inclusive. Earlier records are read from the object store.
+    #[prost(uint64, tag = "1")]
+    pub local_start_offset: u64,
+    /// The exclusive end of the offsets that are uploaded or deleted.
+    #[prost(uint64, tag = "2")]
+    pub uploaded_end_offset: u64,
+    /// Size of the partition's objects, in bytes.
+    #[prost(uint64, tag = "3")]
+    pub stored_bytes: u64,
+    /// Size of the segments that are not uploaded yet, in bytes.
+    #[prost(uint64, tag = "4")]
+    pub waiting_bytes: u64,
+    /// Why the leader cannot upload or delete objects. Absent: it can, or this replica does not lead.
+    #[prost(string, optional, tag = "5")]
+    pub fault: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// Deletes topics.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3993,6 +4015,10 @@ pub struct ListedOffset {
     /// or no tombstone has expired.
     #[prost(uint64, optional, tag = "4")]
     pub tombstone_horizon: ::core::option::Option<u64>,
+    /// The offset below which records are only in the object store. Absent: the query was not for the earliest offset, or
+    /// the broker has all records.
+    #[prost(uint64, optional, tag = "5")]
+    pub local_start_offset: ::core::option::Option<u64>,
 }
 /// Visibility of the records of transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

@@ -30,6 +30,8 @@ pub(crate) enum Outcome {
     Transaction(Result<(), TransactionError>),
     /// A queue's delivery state has changed.
     QueueChanged,
+    /// Whether a tier entry has fitted the list of objects.
+    Tier { is_applied: bool },
     /// The resulting log start offset, which may be higher than the proposed one.
     LogStart(Offset),
     /// The result of a metadata command.

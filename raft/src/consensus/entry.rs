@@ -37,6 +37,8 @@ pub(crate) enum Proposal {
     QueueChange(Bytes, RaftTerm),
     /// The begin or the end of a transaction. Valid in any term, because it is checked when it is applied.
     Transaction(Bytes),
+    /// A change to the list of objects. Like a queue change, it is valid only in the term that has decided it.
+    Tier(Bytes, RaftTerm),
     /// No change. Valid in every kind of group.
     NoOp,
 }
@@ -129,15 +131,17 @@ impl LogEntry {
     }
 
     /// Replaces a new entry with an empty one if its proposal is stale. A batch is stale if, according to `fence`, its
-    /// sequence number check is outdated, or if it expects another offset than `next_offset`. A queue change is stale
-    /// if it was decided in another term.
+    /// sequence number check is outdated, or if it expects another offset than `next_offset`. A queue change or a tier
+    /// entry is stale if it was decided in another term.
     pub(crate) fn unless_fenced(mut self, fence: &Fence, next_offset: Offset) -> Self {
         let term = RaftTerm::new(*self.leader_id);
         let is_fenced = match &self.body {
             Body::New(Payload::Proposal(Proposal::Batch(_, ticket, _, expected))) => {
                 ticket.is_some_and(|ticket| !fence.admits(ticket, term)) || expected.is_some_and(|it| it != next_offset)
             }
-            Body::New(Payload::Proposal(Proposal::QueueChange(_, decided))) => *decided != term,
+            Body::New(Payload::Proposal(Proposal::QueueChange(_, decided) | Proposal::Tier(_, decided))) => {
+                *decided != term
+            }
             _ => false,
         };
         if is_fenced {
@@ -193,6 +197,7 @@ fn frame_new(
         Payload::Proposal(Proposal::Command(bytes)) => (internal(FrameType::CoordinatorCommand, &bytes)?, None),
         Payload::Proposal(Proposal::QueueChange(bytes, _)) => (internal(FrameType::QueueChange, &bytes)?, None),
         Payload::Proposal(Proposal::Transaction(bytes)) => (internal(FrameType::Transaction, &bytes)?, None),
+        Payload::Proposal(Proposal::Tier(bytes, _)) => (internal(FrameType::Tier, &bytes)?, None),
         Payload::Proposal(Proposal::LogStart(offset)) => {
             (Frame::log_start(seed, stamp, next_offset, offset).map_err(PlaceError::Frame)?, None)
         }
@@ -289,6 +294,7 @@ impl fmt::Display for Proposal {
             Self::Command(bytes) => write!(f, "command of {} bytes", bytes.len()),
             Self::QueueChange(bytes, _) => write!(f, "queue change of {} bytes", bytes.len()),
             Self::Transaction(bytes) => write!(f, "transaction entry of {} bytes", bytes.len()),
+            Self::Tier(bytes, _) => write!(f, "tier entry of {} bytes", bytes.len()),
             Self::NoOp => f.write_str("no-op"),
         }
     }

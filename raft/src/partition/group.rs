@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
-use std::sync::atomic::AtomicU64;
+
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
@@ -18,6 +18,7 @@ use tidelog_proto::group::TransactionalId;
 use tidelog_proto::ids::{BrokerId, LeaderEpoch, Offset};
 use tidelog_state::ReplicaId;
 use tidelog_state::coordinator::CoordinatorState;
+use tidelog_state::tier::TierState;
 use tidelog_state::transactions::{Begin, ProducerIdAndEpoch};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
@@ -46,6 +47,7 @@ use crate::state_machine::kind::Machine;
 mod append;
 mod clean_up;
 mod delivery_state;
+mod tier;
 mod transactions;
 
 pub use clean_up::{CleanUpError, Removed};
@@ -75,9 +77,9 @@ pub struct Group {
     /// The consumer groups, if the partition stores them.
     coordinator: Option<Coordinator>,
     proposals: mpsc::Sender<Proposed>,
-    /// The Raft start index at which retention last removed old snapshots. It only saves work, so its ordering is
-    /// relaxed.
-    released_to: AtomicU64,
+    /// The Raft start index at which retention last removed old snapshots. Its lock is held while segments are
+    /// released.
+    released_to: tokio::sync::Mutex<u64>,
     removed: parking_lot::Mutex<Removed>,
 }
 
@@ -122,7 +124,7 @@ impl Group {
             partition,
             coordinator,
             proposals,
-            released_to: AtomicU64::new(0),
+            released_to: tokio::sync::Mutex::default(),
             removed: parking_lot::Mutex::default(),
         })
     }
@@ -297,6 +299,10 @@ impl ReplicatedLog for Group {
         &self.replica.log.reader
     }
 
+    fn tier(&self) -> Option<Arc<TierState>> {
+        self.partition.tier()
+    }
+
     fn high_watermark(&self) -> watch::Receiver<Offset> {
         self.partition.high_watermark.subscribe()
     }
@@ -388,7 +394,7 @@ impl ReplicatedLog for Group {
             self.replica.serving()?;
             let high_watermark = *self.partition.high_watermark.borrow();
             if offset > high_watermark {
-                let log_start_offset = self.replica.log.reader.log_start_offset();
+                let log_start_offset = self.log_start_offset();
                 return Err(ProduceError::OffsetOutOfRange { offset, log_start_offset, high_watermark });
             }
             let start = self.move_start(offset, |removed| &mut removed.on_request).await?;

@@ -34,6 +34,17 @@ impl Peers {
         self.0.space.is_any_full.store(is_any_full, Ordering::Relaxed);
     }
 
+    /// Tells the other brokers whether this one is close to its reserve.
+    pub fn set_low(&self, is_low: bool) {
+        self.liveness().is_low.store(is_low, Ordering::Relaxed);
+    }
+
+    /// Checks whether another broker has said that it is close to its reserve.
+    #[must_use]
+    pub fn is_low(&self, broker: BrokerId) -> bool {
+        self.liveness().heard().is_low(broker)
+    }
+
     /// Takes bytes from the budget. Returns `false` if it was used up before.
     pub(super) fn take_space(&self, bytes: u64) -> bool {
         let take = |budget: u64| (budget > 0).then(|| budget.saturating_sub(bytes));

@@ -36,6 +36,8 @@ pub(crate) struct Heartbeats {
     news: watch::Sender<u64>,
     /// Whether this broker rejects records for lack of disk space.
     pub(crate) is_full: AtomicBool,
+    /// Whether this broker is close to that.
+    pub(crate) is_low: AtomicBool,
 }
 
 /// The state behind the lock of [`Heartbeats`].
@@ -69,6 +71,7 @@ struct Broker {
     is_unanswered: bool,
     /// Whether this peer rejects records for lack of disk space.
     is_full: bool,
+    is_low: bool,
     version: u64,
     leads: BTreeMap<LogIdentity, LeaderClaim>,
     /// Recent readings of the origin of this peer's clock, newest last.
@@ -132,6 +135,7 @@ impl Heartbeats {
             heard: Mutex::default(),
             news: watch::Sender::new(0),
             is_full: AtomicBool::new(false),
+            is_low: AtomicBool::new(false),
         }
     }
 
@@ -151,6 +155,7 @@ impl Heartbeats {
             let broker = brokers.entry(from).or_default();
             let was_down = broker.up_until.replace(Instant::now() + SILENCE).is_none();
             (broker.is_gone, broker.is_full) = (false, heartbeat.is_full);
+            broker.is_low = heartbeat.is_low;
             if let Some(time_ms) = heartbeat.time_ms {
                 broker.note_clock(self.clock.origin_of(time_ms));
                 broker.trusted_ahead_ms = heartbeat.trusted_time_ms.map(|ms| ms.saturating_sub(time_ms));
@@ -205,6 +210,7 @@ impl Heartbeats {
             time_ms: Some(self.environment.now_ms()),
             trusted_time_ms: self.clock.trusted_ms(),
             is_full: self.is_full.load(Ordering::Relaxed),
+            is_low: self.is_low.load(Ordering::Relaxed),
             ..led.message(known)
         }
     }
@@ -272,6 +278,10 @@ impl PeerHeartbeats {
     /// Checks whether a broker rejects records for lack of disk space.
     pub(crate) fn is_full(&self, broker: BrokerId) -> bool {
         self.brokers.get(&broker).is_some_and(|broker| broker.is_full)
+    }
+
+    pub(crate) fn is_low(&self, broker: BrokerId) -> bool {
+        self.brokers.get(&broker).is_some_and(|broker| broker.is_low)
     }
 
     /// Checks whether a broker refuses connections.

@@ -1,5 +1,7 @@
 //! Encoding of snapshots, for files and for transfer to other replicas.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use prost::Message;
 use tidelog_proto::ids::{Offset, ProducerEpoch, ProducerId, RaftIndex, Sequence};
@@ -8,6 +10,7 @@ use tidelog_state::metadata::{MetadataState, SnapshotError, StoredError};
 use tidelog_state::queues::{PartitionQueues, StoredQueueError};
 use tidelog_state::snapshot as messages;
 use tidelog_state::snapshot::state::Content;
+use tidelog_state::tier::TierState;
 use tidelog_state::transactions::{Ledger, StoredLedgerError};
 
 use crate::consensus::membership::{MembershipError, decode_membership, encode_membership};
@@ -42,6 +45,7 @@ pub(crate) enum StateContent {
 pub(crate) struct DataContent {
     /// The offset after the last record that the snapshot covers.
     pub(crate) high_watermark: Offset,
+    /// The first offset that brokers keep.
     pub(crate) log_start_offset: Offset,
     /// Idempotent producers.
     pub(crate) producers: Producers,
@@ -49,6 +53,8 @@ pub(crate) struct DataContent {
     pub(crate) queues: PartitionQueues,
     /// Open and aborted transactions.
     pub(crate) ledger: Ledger,
+    /// The objects, and the log start offset that clients see.
+    pub(crate) tier: Arc<TierState>,
 }
 
 /// Returns the offset at which committed reads stop. Records of an open transaction may have been deleted.
@@ -71,7 +77,14 @@ impl DataContent {
     pub(crate) fn empty() -> Self {
         let producers = Producers::new(ProducersConfig::default());
         let (queues, ledger) = (PartitionQueues::default(), Ledger::default());
-        Self { high_watermark: Offset::ZERO, log_start_offset: Offset::ZERO, producers, queues, ledger }
+        Self {
+            high_watermark: Offset::ZERO,
+            log_start_offset: Offset::ZERO,
+            producers,
+            queues,
+            ledger,
+            tier: Arc::default(),
+        }
     }
 
     pub(crate) fn last_stable_offset(&self) -> Offset {
@@ -158,6 +171,7 @@ impl DataContent {
             producers: producers.collect(),
             queues: self.queues.encode(),
             ledger: self.ledger.encode(),
+            tier: self.tier.encode(),
         }
     }
 
@@ -165,6 +179,8 @@ impl DataContent {
         let mut content = Self::empty();
         content.high_watermark = offset(stored.high_watermark)?;
         content.log_start_offset = offset(stored.log_start_offset)?;
+        let tier = TierState::decode(&stored.tier).map_err(|_| StateError::NotOurs)?;
+        content.tier = Arc::new(tier.unwrap_or_else(|| TierState::new(content.log_start_offset)));
         content.queues = PartitionQueues::decode(&stored.queues)?;
         content.ledger = Ledger::decode(&stored.ledger)?;
         content.ledger.all_open().for_each(|(id, _)| content.producers.set_in_transaction(*id, true));

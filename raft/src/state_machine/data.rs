@@ -8,6 +8,7 @@ use tidelog_proto::frame::{Frame, FrameType};
 use tidelog_proto::ids::{Offset, RaftIndex};
 use tidelog_state::metadata::{ClusterVersion, MetadataState};
 use tidelog_state::queues::QueueChange;
+use tidelog_state::tier::TierEntry;
 use tidelog_state::transactions::{LedgerEntry, ProducerIdAndEpoch, TransactionError};
 use tokio::sync::watch;
 
@@ -25,7 +26,7 @@ pub(crate) struct DataMachine {
     log: Arc<ReplicaLog>,
     /// The first offset after the last applied entry.
     next_offset: Offset,
-    /// The log start offset as of the last applied entry.
+    /// The first offset that brokers keep, as of the last applied entry.
     log_start_offset: Offset,
     /// A copy from the ledger, so that partitions without transactions never take its lock.
     first_unstable_offset: Option<Offset>,
@@ -81,13 +82,17 @@ impl DataMachine {
             }
             FrameType::LogStart => {
                 let start = frame.view().log_start_offset().ok_or_else(|| foreign_entry(frame))?;
-                let start = self.log_start_offset.max(start);
-                self.log_start_offset = start;
-                self.log
-                    .write_with_retries(Arc::new(move |writer| writer.advance_start(start, RaftIndex::ZERO)))
-                    .await?;
-                self.partition.drop_ranges(|ranges| ranges.drop_deleted(start));
-                Ok(Outcome::LogStart(start))
+                self.partition.change_tier(|tier| tier.raise_log_start(start));
+                self.raise_local_start(start).await?;
+                Ok(Outcome::LogStart(self.partition.tier_state().log_start))
+            }
+            FrameType::Tier => {
+                let payload = frame.payload().ok_or_else(|| foreign_entry(frame))?;
+                let entry = TierEntry::decode(&payload).map_err(io::Error::other)?;
+                if let TierEntry::LocalStart { offset } = entry {
+                    self.raise_local_start(self.partition.tier_state().allowed_local_start(offset)).await?;
+                }
+                Ok(Outcome::Tier { is_applied: self.partition.change_tier(|tier| tier.apply(&entry)) })
             }
             FrameType::QueueChange => {
                 let payload = frame.payload().ok_or_else(|| foreign_entry(frame))?;
@@ -104,6 +109,14 @@ impl DataMachine {
             }
             FrameType::NoOp | FrameType::Membership | FrameType::CoordinatorCommand => Err(foreign_entry(frame)),
         }
+    }
+
+    async fn raise_local_start(&mut self, offset: Offset) -> io::Result<()> {
+        let start = self.log_start_offset.max(offset);
+        self.log_start_offset = start;
+        self.log.write_with_retries(Arc::new(move |writer| writer.advance_start(start, RaftIndex::ZERO))).await?;
+        self.partition.drop_ranges(|ranges| ranges.drop_deleted(start));
+        Ok(())
     }
 
     fn apply_to_ledger(&mut self, entry: &LedgerEntry, time_ms: i64) -> Result<(), TransactionError> {
@@ -160,11 +173,13 @@ impl DataMachine {
             producers,
             queues: self.partition.queues().clone(),
             ledger,
+            tier: self.partition.tier_state(),
         })
     }
 
     pub(crate) fn install(&mut self, content: DataContent) {
-        let DataContent { high_watermark, log_start_offset, producers, queues, mut ledger } = content;
+        let DataContent { high_watermark, log_start_offset, producers, queues, mut ledger, tier } = content;
+        self.partition.change_tier(|own| *own = Arc::unwrap_or_clone(tier));
         self.first_unstable_offset = ledger.first_unstable_offset();
         // Readers use the old log until it is replaced, and the leader may have dropped ranges that it needs.
         ledger.aborted.merge(&self.partition.ledger().aborted);

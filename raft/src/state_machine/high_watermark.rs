@@ -1,11 +1,13 @@
 //! The state that a partition's handles share with its state machine: its ends, producers, queues and transactions.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use tidelog_proto::ids::Offset;
 use tidelog_state::queues::PartitionQueues;
+use tidelog_state::tier::TierState;
 use tidelog_state::transactions::{AbortedRanges, Ledger};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -32,6 +34,10 @@ pub(crate) struct Partition {
     sequencer: Mutex<Sequencer>,
     /// The delivery state of the partition's queues. The lock is held for one read or one change at a time.
     queues: Mutex<PartitionQueues>,
+    /// The objects, and the log start offset. It changes before the local log does.
+    tier: Mutex<Arc<TierState>>,
+    /// Whether the partition may have objects. Others never take the lock of `tier` for a read.
+    expects_objects: AtomicBool,
     /// When an end was last seen to have a subscriber.
     watched_at: Mutex<Option<Instant>>,
 }
@@ -45,8 +51,32 @@ impl Partition {
             range_drops: AtomicU64::new(0),
             sequencer: Mutex::new(Sequencer::new(content.producers.clone())),
             queues: Mutex::new(content.queues.clone()),
+            tier: Mutex::new(Arc::clone(&content.tier)),
+            expects_objects: AtomicBool::new(content.tier.is_used()),
             watched_at: Mutex::default(),
         }
+    }
+
+    /// Returns the objects; `None` if the partition cannot have any.
+    pub(crate) fn tier(&self) -> Option<Arc<TierState>> {
+        self.expects_objects.load(Ordering::Acquire).then(|| self.tier_state())
+    }
+
+    pub(crate) fn tier_state(&self) -> Arc<TierState> {
+        Arc::clone(&self.tier.lock())
+    }
+
+    pub(crate) fn expect_objects(&self) {
+        self.expects_objects.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn change_tier<T>(&self, change: impl FnOnce(&mut TierState) -> T) -> T {
+        let mut tier = self.tier.lock();
+        let outcome = change(Arc::make_mut(&mut tier));
+        if tier.is_used() {
+            self.expect_objects();
+        }
+        outcome
     }
 
     pub(crate) fn sequencer(&self) -> MutexGuard<'_, Sequencer> {

@@ -112,6 +112,7 @@ impl MachineKind {
             | Proposal::LogStart(_)
             | Proposal::QueueChange(..)
             | Proposal::Trim(_)
+            | Proposal::Tier(..)
             | Proposal::Transaction(_) => {
                 matches!(self, Self::Data)
             }

@@ -5,6 +5,7 @@
 //! - [`coordinator`]: consumer groups: members, assignments, committed offsets
 //! - [`transactions`]: transactional ids at their coordinator, and the open and aborted transactions of a partition
 //! - [`queues`]: the delivery state of queues
+//! - [`tier`]: the objects of a tiered partition
 //! - [`ReplicaId`]: the identity of a voter or learner
 //!
 //! Commands and states are stored as the messages of `raft/state/proto`. The enums grow with these formats.
@@ -16,6 +17,7 @@ pub mod metadata;
 pub mod queues;
 mod replica_id;
 mod stored;
+pub mod tier;
 pub mod transactions;
 
 /// The messages of `raft/state/proto/snapshot.proto`, which wrap the state of any kind of Raft group.

@@ -125,6 +125,24 @@ macro_rules! stored_field {
 }
 pub(crate) use stored_field;
 
+/// Implements [`Stored`] for structs in fields that must be present, although protobuf makes every message optional.
+macro_rules! stored_required {
+    ($($name:ident = $message:ident),*) => {
+        $(
+            impl Stored<Option<messages::$message>> for $name {
+                fn stored(&self) -> Option<messages::$message> {
+                    Some(self.stored())
+                }
+
+                fn restored(stored: Option<messages::$message>, field: &'static str) -> Result<Self, StoredError> {
+                    Self::restored(stored.ok_or(StoredError::Field { field })?, field)
+                }
+            }
+        )*
+    };
+}
+pub(crate) use stored_required;
+
 stored_field!(bool = bool: |value| *value, |stored| Some(stored));
 stored_field!(i64 = i64: |value| *value, |stored| Some(stored));
 stored_field!(u32 = u32: |value| *value, |stored| Some(stored));

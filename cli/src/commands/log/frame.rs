@@ -93,6 +93,7 @@ fn type_name(frame_type: FrameType) -> &'static str {
         FrameType::CoordinatorCommand => "command",
         FrameType::QueueChange => "queue change",
         FrameType::Transaction => "transaction",
+        FrameType::Tier => "tier",
     }
 }
 

@@ -3,7 +3,6 @@
 //! Each step first checks in memory whether it has anything to do, because it runs regularly for every replica.
 
 use std::io;
-use std::sync::atomic::Ordering;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -17,7 +16,7 @@ use crate::consensus::entry::Proposal;
 use crate::consensus::storage_requests::ask_writer;
 use crate::producers::Trim;
 use crate::replica::Release;
-use crate::replicated_log::ProduceError;
+use crate::replicated_log::{ProduceError, ReplicatedLog as _};
 use crate::tasks::blocking;
 
 /// What a replica has removed as the leader. Records below a new log start count by their offsets.
@@ -78,7 +77,7 @@ impl Group {
                 // A coordinator's log has no retention. Instead, entries are deleted once a snapshot covers them.
                 return self.release(Release::Applied, Hold::default()).await;
             }
-            if self.replica.accepting().is_ok() && self.replica.log.reader.may_need_retention(config, now_ms) {
+            if self.replica.accepting().is_ok() && self.whole_log().may_need_retention(config, now_ms) {
                 self.retain(config, now_ms, hold).await?;
             }
             self.release(if config.cleanup_policy.compacts() { Release::Applied } else { Release::BelowLogStart }, hold)
@@ -189,15 +188,14 @@ impl Group {
     }
 
     /// Deletes the segments that `release` selects, and the snapshots that earlier calls have made obsolete.
-    async fn release(&self, release: Release, hold: Hold) -> Result<(), CleanUpError> {
+    pub(super) async fn release(&self, release: Release, hold: Hold) -> Result<(), CleanUpError> {
         let reader = &self.replica.log.reader;
+        let mut released_to = self.released_to.lock().await;
         let raft_start = reader.raft_start().get();
         let is_selected = |end: Offset| release == Release::Applied || end <= reader.log_start_offset();
-        if reader.end_of_first_raft_segment().is_some_and(is_selected)
-            || self.released_to.load(Ordering::Relaxed) < raft_start
-        {
-            self.replica.release_segments(release, hold.index).await.map_err(CleanUpError::Io)?;
-            self.released_to.store(raft_start, Ordering::Relaxed);
+        if reader.end_of_first_raft_segment().is_some_and(is_selected) || *released_to < raft_start {
+            self.replica.release_segments(release, self.held_index(hold.index)).await.map_err(CleanUpError::Io)?;
+            *released_to = raft_start;
         }
         Ok(())
     }
@@ -205,14 +203,14 @@ impl Group {
     /// Raises the log start offset as retention demands, and seals the active segment if its records are due for
     /// deletion or compaction.
     async fn retain(&self, config: &LogConfig, now_ms: i64, hold: Hold) -> Result<(), CleanUpError> {
-        let reader = self.replica.log.reader.clone();
+        let log = self.whole_log();
         let limits = [LogConfig { retention_bytes: None, ..config.clone() }, config.clone()];
-        let look = move || (limits.map(|limit| reader.retention_start(&limit, now_ms)), reader.active_segment(now_ms));
+        let look = move || (limits.map(|limit| log.retention_start(&limit, now_ms)), log.local.active_segment(now_ms));
         let ([by_age, by_size], active) = blocking(look).await.map_err(CleanUpError::Io)?;
         let stable = *self.partition.last_stable_offset.borrow();
         let allowed = |start: Option<Offset>| {
             let start = start?.min(stable).min(hold.offset.unwrap_or(stable));
-            (start > self.replica.log.reader.log_start_offset()).then_some(start)
+            (start > self.log_start_offset()).then_some(start)
         };
         if let Some(start) = allowed(by_age) {
             self.move_start(start, |removed| &mut removed.by_age).await.map_err(CleanUpError::Retention)?;
@@ -232,7 +230,7 @@ impl Group {
         offset: Offset,
         reason: fn(&mut Removed) -> &mut u64,
     ) -> Result<Offset, ProduceError> {
-        let before = self.replica.log.reader.log_start_offset();
+        let before = self.log_start_offset();
         let Outcome::LogStart(start) = self.replica.propose(Proposal::LogStart(offset)).await?.outcome else {
             return Err(ProduceError::Stopped);
         };

@@ -301,7 +301,7 @@ pub struct Quota {
 pub struct Command {
     #[prost(
         oneof = "command::Verb",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29"
     )]
     pub verb: ::core::option::Option<command::Verb>,
 }
@@ -367,6 +367,13 @@ pub mod command {
         /// since cluster version 4
         #[prost(message, tag = "26")]
         MoveReplicas(super::MoveReplicas),
+        /// since cluster version 4, like all that follow
+        #[prost(message, tag = "27")]
+        ReportStore(super::ReportStore),
+        #[prost(message, tag = "28")]
+        PlanPurge(super::PlanPurge),
+        #[prost(message, tag = "29")]
+        FinishPurge(super::FinishPurge),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -471,6 +478,27 @@ pub struct ReportConfigs {
     pub boot_id: ::prost::bytes::Bytes,
     #[prost(message, repeated, tag = "3")]
     pub configs: ::prost::alloc::vec::Vec<Config>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportStore {
+    #[prost(uint32, tag = "1")]
+    pub broker_id: u32,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub boot_id: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    pub store_id: ::core::option::Option<::prost::bytes::Bytes>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PlanPurge {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(sint64, optional, tag = "2")]
+    pub at_ms: ::core::option::Option<i64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FinishPurge {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreatePartitions {
@@ -718,6 +746,62 @@ pub struct Content {
     /// BrokerConfigs
     #[prost(bytes = "bytes", repeated, tag = "13")]
     pub broker_configs: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// since cluster version 4; absent if it is empty
+    #[prost(message, optional, tag = "14")]
+    pub tier: ::core::option::Option<Tier>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Tier {
+    #[prost(bytes = "bytes", optional, tag = "1")]
+    pub store_id: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(message, repeated, tag = "2")]
+    pub stores: ::prost::alloc::vec::Vec<BrokerStore>,
+    #[prost(message, repeated, tag = "3")]
+    pub topics: ::prost::alloc::vec::Vec<StoredTopic>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BrokerStore {
+    #[prost(uint32, tag = "1")]
+    pub broker_id: u32,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub store_id: ::prost::bytes::Bytes,
+}
+/// a topic that may have objects
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StoredTopic {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+    /// other folders whose objects it may delete
+    #[prost(message, repeated, tag = "2")]
+    pub owned: ::prost::alloc::vec::Vec<Home>,
+    /// partitions whose founder starts from the newest manifest, if it has no log
+    #[prost(uint32, repeated, tag = "3")]
+    pub refounded: ::prost::alloc::vec::Vec<u32>,
+    /// present once the topic is deleted
+    #[prost(message, optional, tag = "4")]
+    pub remains: ::core::option::Option<Remains>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Home {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub cluster_id: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub topic_id: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Remains {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub partition_count: u32,
+    #[prost(uint32, tag = "3")]
+    pub replication_factor: u32,
+    #[prost(message, repeated, tag = "4")]
+    pub configs: ::prost::alloc::vec::Vec<Config>,
+    #[prost(sint64, optional, tag = "5")]
+    pub purge_at_ms: ::core::option::Option<i64>,
+    #[prost(bool, tag = "6")]
+    pub is_purging: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BrokerConfigs {

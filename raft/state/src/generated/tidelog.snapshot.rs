@@ -59,6 +59,9 @@ pub struct Data {
     /// Ledger in transactions.proto, since cluster version 3
     #[prost(bytes = "bytes", tag = "5")]
     pub ledger: ::prost::bytes::Bytes,
+    /// State in tier.proto, since cluster version 4; log_start_offset is then the local start
+    #[prost(bytes = "bytes", tag = "6")]
+    pub tier: ::prost::bytes::Bytes,
 }
 /// Ordered by last append, oldest first, like its batches.
 #[derive(Clone, PartialEq, ::prost::Message)]

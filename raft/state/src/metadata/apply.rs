@@ -22,6 +22,7 @@ mod schedules;
 pub(crate) mod test_commands;
 #[cfg(test)]
 mod tests;
+mod tier;
 
 use std::sync::Arc;
 
@@ -93,6 +94,11 @@ impl MetadataState {
             MetadataCommand::ReportConfigs { broker_id, boot_id, configs } => {
                 self.report_configs(cluster, *broker_id, *boot_id, configs)
             }
+            MetadataCommand::ReportStore { broker_id, boot_id, store_id } => {
+                self.report_store(cluster, *broker_id, *boot_id, *store_id)
+            }
+            MetadataCommand::PlanPurge { topic_id, at_ms } => Ok(self.plan_purge(*topic_id, *at_ms)),
+            MetadataCommand::FinishPurge { topic_id } => Ok(self.finish_purge(*topic_id)),
             MetadataCommand::CreateTopic(command) => self.create_topic(cluster, command),
             MetadataCommand::DeleteTopic { topic_id } => self.delete_topic(*topic_id),
             MetadataCommand::AlterTopicConfigs { topic_id, changes } => {

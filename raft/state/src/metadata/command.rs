@@ -4,7 +4,7 @@ use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{BrokerId, Offset, PartitionId, TopicId, TopicName};
 
 use super::security::SecurityCommand;
-use super::{Address, BootId, ClusterId, ClusterVersion, DirectoryId, ListenerAddresses, Rack};
+use super::{Address, BootId, ClusterId, ClusterVersion, DirectoryId, ListenerAddresses, Rack, StoreId};
 use crate::replica_id::ReplicaId;
 
 /// A change to the metadata. Any random or time-dependent value is chosen by the proposer and stored in the command, so
@@ -183,6 +183,27 @@ pub enum MetadataCommand {
         boot_id: BootId,
         /// The defaults.
         configs: Vec<ConfigChange>,
+    },
+    /// Records the store that a broker has found at its `tier_url`. Requires [`ClusterVersion::FOURTH`].
+    ReportStore {
+        /// Broker ID.
+        broker_id: BrokerId,
+        /// The run of the broker. The report of an earlier run has no effect.
+        boot_id: BootId,
+        /// `None` if the broker has no store.
+        store_id: Option<StoreId>,
+    },
+    /// Sets when the objects of a deleted topic are due for deletion, unless that is set.
+    PlanPurge {
+        /// Topic ID.
+        topic_id: TopicId,
+        /// `None` begins the deletion, after which the topic cannot be restored.
+        at_ms: Option<i64>,
+    },
+    /// Forgets a deleted topic whose objects are gone.
+    FinishPurge {
+        /// Topic ID.
+        topic_id: TopicId,
     },
     /// Confirms that a broker has deleted all data of a deleted topic.
     ReplicaDataDeleted {

@@ -8,7 +8,9 @@ use tidelog_proto::ids::{BrokerId, PartitionId, TopicId, TopicName};
 use tidelog_proto::text::Counted;
 
 use super::security::SecurityError;
-use super::{ClusterId, ClusterVersion, DirectoryId, HealConfigKey, LimitPassed, QueueConfigError, TopicConfigError};
+use super::{
+    ClusterId, ClusterVersion, DirectoryId, HealConfigKey, LimitPassed, QueueConfigError, TierError, TopicConfigError,
+};
 
 /// Error from a rejected command. The state is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -268,6 +270,9 @@ pub enum MetadataError {
     /// A change of users, roles, tokens or access settings is rejected.
     #[error(transparent)]
     Security(#[from] SecurityError),
+    /// The command conflicts with tiered storage.
+    #[error(transparent)]
+    Tier(#[from] TierError),
     /// A limit is exceeded.
     #[error(transparent)]
     Limit(#[from] LimitPassed),
@@ -348,6 +353,7 @@ impl MetadataError {
                 ErrorCode::InvalidConfig
             }
             Self::Config(error) => error.code(),
+            Self::Tier(error) => error.code(),
             Self::QueueConfig(error) => error.code(),
             Self::Security(error) => error.code(),
             Self::SecurityChanged => ErrorCode::Overloaded,

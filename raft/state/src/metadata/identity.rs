@@ -49,6 +49,11 @@ random_id! {
     BootId
 }
 
+random_id! {
+    /// ID of an object store. The first broker that finds none in the store creates it.
+    StoreId
+}
+
 /// Version of the commands and formats that a cluster uses. Every broker must support it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);

@@ -42,6 +42,8 @@ pub enum MetadataOutcome {
     QueueDeleted(GroupId),
     /// Users, roles, tokens or access settings were changed.
     SecurityChanged,
+    /// The store of a broker, or the deletion of objects, was recorded.
+    TierChanged,
     /// The broker confirmed that it deleted the topic's data.
     ReplicaDataDeleted {
         /// Topic ID.

@@ -14,7 +14,7 @@ use super::security::Security;
 use super::shared_map::SharedMap;
 use super::{
     Broker, ClusterConfigs, ClusterId, ClusterVersion, DeletedTopic, DirectoryId, MetadataError, MetadataLimit, Queue,
-    RemovedBroker, Topic,
+    RemovedBroker, Tier, Topic,
 };
 use crate::queues::QueueNumber;
 use crate::replica_id::ReplicaId;
@@ -51,6 +51,7 @@ pub struct MetadataState {
     pub(super) security: Arc<Security>,
     pub(super) cluster_configs: Arc<ClusterConfigs>,
     pub(super) broker_configs: Arc<BTreeMap<BrokerId, ClusterConfigs>>,
+    pub(super) tier: Arc<Tier>,
 }
 
 /// ID and version of the cluster.
@@ -108,6 +109,7 @@ impl MetadataState {
             security: Arc::default(),
             cluster_configs: Arc::default(),
             broker_configs: Arc::default(),
+            tier: Arc::default(),
         }
     }
 
@@ -150,6 +152,7 @@ impl MetadataState {
             && self.removed.is_empty()
             && self.topics().all(|topic| topic.internal && topic.name.as_str() == AUDIT_TOPIC)
             && self.deleted.is_empty()
+            && self.tier.topics.is_empty()
     }
 
     /// Returns the defaults that are set for the whole cluster.
@@ -162,6 +165,12 @@ impl MetadataState {
     #[must_use]
     pub fn broker_configs(&self) -> &Arc<BTreeMap<BrokerId, ClusterConfigs>> {
         &self.broker_configs
+    }
+
+    /// Returns the stores of the brokers, and the topics that may have objects.
+    #[must_use]
+    pub fn tier(&self) -> &Arc<Tier> {
+        &self.tier
     }
 
     /// Returns a registered broker.

@@ -8,11 +8,12 @@ mod security;
 pub(crate) mod snapshot;
 #[cfg(test)]
 mod snapshot_tests;
+mod tier;
 
 use bytes::Bytes;
 use prost::Message;
 
-use super::{Address, BootId, ClusterId, ClusterVersion, DirectoryId, ListenerName, Rack};
+use super::{Address, BootId, ClusterId, ClusterVersion, DirectoryId, ListenerName, Rack, StoreId};
 use crate::stored::{Stored, StoredEntry, StoredError, stored_field};
 
 /// Messages of `raft/state/proto/metadata.proto`.
@@ -22,7 +23,7 @@ mod messages {
 }
 
 stored_field!(ClusterVersion = u32: |version| version.get(), |version| Some(Self::new(version)));
-stored_field!(BootId, ClusterId, DirectoryId = Bytes: |id| Bytes::copy_from_slice(&id.get()),
+stored_field!(BootId, ClusterId, DirectoryId, StoreId = Bytes: |id| Bytes::copy_from_slice(&id.get()),
     |stored| stored.as_ref().try_into().ok().map(Self::new));
 stored_field!(Address, Rack = String: |text| text.to_string(), |stored| Self::new(stored).ok());
 stored_field!(ListenerName = String: |name| name.to_string(), |stored| Self::new(stored));

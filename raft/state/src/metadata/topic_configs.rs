@@ -140,6 +140,12 @@ impl TopicConfigs {
         self.set.get(&key).copied()
     }
 
+    /// Checks whether `tiered` is set to true.
+    #[must_use]
+    pub fn is_tiered(&self) -> bool {
+        self.get(TopicConfigKey::Tiered) == Some(ConfigValue::Word("true"))
+    }
+
     /// Lists the explicitly set configs, ordered by key.
     pub fn iter(&self) -> impl Iterator<Item = (TopicConfigKey, ConfigValue)> {
         self.set.iter().map(|(key, value)| (*key, *value))
@@ -162,9 +168,10 @@ impl TopicConfigs {
     pub fn in_force(&self, key: TopicConfigKey, broker: &Self) -> ConfigInForce {
         let of = |source, value| ConfigInForce { key, value, source };
         let topic = self.get(key).map(|value| of(ConfigSource::Topic, value));
-        topic
-            .or_else(|| broker.get(key).map(|value| of(ConfigSource::Broker, value)))
-            .unwrap_or_else(|| of(ConfigSource::Default, key.default_value()))
+        // A topic stores `tiered` at its creation, because the files of brokers can differ.
+        let of_broker = broker.get(key).filter(|_| key != TopicConfigKey::Tiered);
+        let default = if self.is_tiered() { key.tiered_default() } else { key.default_value() };
+        topic.or(of_broker.map(|value| of(ConfigSource::Broker, value))).unwrap_or(of(ConfigSource::Default, default))
     }
 
     /// Lists the effective value of every config, ordered by key. `broker` holds the broker-wide defaults.

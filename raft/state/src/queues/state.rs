@@ -105,6 +105,31 @@ impl PartitionQueues {
         is_current
     }
 
+    /// Returns the state with which a restored partition continues, if its log ends at `end`. Deliveries, transactions
+    /// and dead letters in flight are lost with the partition, so their records are available again.
+    #[must_use]
+    pub fn for_restore(mut self, end: Offset) -> Self {
+        for state in self.queues.values_mut().map(Arc::make_mut) {
+            state.remove(end..Offset::MAX);
+            state.message_ids.retain(|id| id.offset < end);
+            state.summary.frontier = state.summary.frontier.min(end);
+            state.summary.known_from = state.summary.known_from.min(end);
+            for record in state.unsettled.values_mut() {
+                if !matches!(record.phase, RecordPhase::Waiting { .. } | RecordPhase::Blocking) {
+                    record.phase = RecordPhase::Available;
+                }
+            }
+        }
+        self
+    }
+
+    /// Returns the queues under the numbers that `renumber` gives them, without those for which it has none.
+    #[must_use]
+    pub fn renumbered(self, renumber: impl Fn(QueueNumber) -> Option<QueueNumber>) -> Self {
+        let queues = self.queues.into_iter().filter_map(|(number, state)| Some((renumber(number)?, state)));
+        Self { queues: queues.collect() }
+    }
+
     /// Makes each queue choose a new producer for its dead letters. After a forced recovery, it repeats the numbers of
     /// lost dead letters, which their topic would take for duplicates.
     pub fn forget_dead_letter_writers(&mut self) {

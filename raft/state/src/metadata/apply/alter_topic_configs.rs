@@ -21,10 +21,14 @@ impl MetadataState {
             return Err(MetadataError::NoChanges);
         }
         check_configs_bytes(changes)?;
-        let configs = topic.configs.altered(changes)?;
+        let mut configs = topic.configs.altered(changes)?;
         cluster.require(TopicConfigs::cluster_version(changes))?;
+        self.keep_compaction(&topic, &mut configs)?;
         if configs == topic.configs {
             return Ok(MetadataOutcome::Unchanged);
+        }
+        if configs.is_tiered() {
+            self.start_tiering(topic_id)?;
         }
         Arc::make_mut(&mut topic).configs = configs;
         Arc::make_mut(&mut self.topics).insert(topic_id, Arc::clone(&topic));

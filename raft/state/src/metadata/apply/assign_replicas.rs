@@ -21,6 +21,7 @@ impl MetadataState {
         if old.replicas.iter().map(|replica| replica.broker()).eq(brokers.iter().copied()) {
             return Ok(MetadataOutcome::Unchanged);
         }
+        self.check_stores(log.topic_id, brokers.iter().copied().filter(|broker| old.replica_on(*broker).is_none()))?;
         let replica =
             |broker_id: &BrokerId| old.replica_on(*broker_id).map_or_else(|| self.next_replica(*broker_id), Ok);
         let replicas: Vec<ReplicaId> = brokers.iter().map(replica).collect::<Result<_, _>>()?;

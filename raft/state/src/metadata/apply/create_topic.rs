@@ -30,6 +30,9 @@ impl MetadataState {
         let replication_factor = u32::try_from(first.brokers.len()).unwrap_or(u32::MAX);
         let new = self.new_partitions(first_partition, replication_factor, &command.assignments)?;
 
+        if configs.is_tiered() {
+            self.start_tiering(command.topic_id)?;
+        }
         let topic = Arc::new(Topic {
             id: command.topic_id,
             name: command.name.clone(),
@@ -52,7 +55,7 @@ impl MetadataState {
         cluster.require(name_version(&command.name, command.internal).ok_or_else(reserved)?)?;
         let topic_id = command.topic_id;
         let is_taken = self.topics.contains_key(&topic_id) || self.deleted.contains_key(&topic_id);
-        if is_taken || topic_id == METADATA_TOPIC_ID {
+        if is_taken || self.tier.topics.contains_key(&topic_id) || topic_id == METADATA_TOPIC_ID {
             return Err(MetadataError::TopicIdTaken { topic_id });
         }
         Ok(())
@@ -76,6 +79,7 @@ impl MetadataState {
         MetadataLimit::Partitions.check(self.partition_count + assignments.len())?;
         let new = self.new_partitions(first_partition, topic.replication_factor, assignments)?;
 
+        self.check_stores(topic_id, assignments.iter().flat_map(|assignment| &assignment.brokers).copied())?;
         let partitions = self.issue(new);
         Arc::make_mut(&mut topic).partitions.extend(partitions);
         Arc::make_mut(&mut self.topics).insert(topic_id, Arc::clone(&topic));

@@ -21,6 +21,7 @@ impl MetadataState {
         Arc::make_mut(&mut self.topics).remove(&topic_id);
         Arc::make_mut(&mut self.names).remove(&topic.name);
         self.partition_count -= topic.partitions.len();
+        self.keep_remains(&topic);
         let pending = self.brokers.keys().copied().collect();
         Arc::make_mut(&mut self.deleted).insert(topic_id, DeletedTopic { pending });
         Ok(MetadataOutcome::TopicDeleted(topic_id))

@@ -22,6 +22,7 @@ impl MetadataState {
         Arc::make_mut(&mut self.removed).insert(broker_id, removed);
         Arc::make_mut(&mut self.brokers).remove(&broker_id);
         Arc::make_mut(&mut self.broker_configs).remove(&broker_id);
+        Arc::make_mut(&mut self.tier).stores.remove(&broker_id);
         for topic in Arc::make_mut(&mut self.topics).values_mut() {
             let mut left = topic.partitions.iter().flat_map(|partition| &partition.left);
             if left.any(|replica| replica.broker() == broker_id) {

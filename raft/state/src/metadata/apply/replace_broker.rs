@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidelog_proto::ids::BrokerId;
+use tidelog_proto::ids::{BrokerId, PartitionId};
 
 use super::{Applied, MetadataError, MetadataOutcome, MetadataState};
 use crate::metadata::Partition;
@@ -42,7 +42,8 @@ impl MetadataState {
             if !topic.partitions.iter().any(|partition| partition.all_replicas().any(is_held)) {
                 continue;
             }
-            for partition in &mut Arc::make_mut(topic).partitions {
+            let topic = Arc::make_mut(topic);
+            for (number, partition) in (0..).zip(&mut topic.partitions) {
                 // Forget the broker's replicas that were due for deletion: their files are gone with the old directory.
                 partition.left.retain(|replica| !is_held(replica));
                 partition.leaving.retain(|replica| !is_held(replica));
@@ -57,7 +58,8 @@ impl MetadataState {
                 partition.joining.push(*replica);
                 partition.is_moving = true;
                 if partition.replicas.len() == 1 && partition.leaving.is_empty() {
-                    // No other replica has the data. The partition restarts empty.
+                    // No other replica has the data. The partition restarts empty, or from its objects.
+                    Arc::make_mut(&mut self.tier).note_refounded(topic.id, PartitionId::new(number));
                     *partition = Partition {
                         left: std::mem::take(&mut partition.left),
                         ..Partition::new(partition.replicas.clone())

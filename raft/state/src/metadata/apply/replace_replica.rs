@@ -1,5 +1,7 @@
 //! Replaces individual damaged replicas. Their brokers stay in the cluster.
 
+use std::sync::Arc;
+
 use tidelog_log::LogIdentity;
 use tidelog_proto::ids::BrokerId;
 
@@ -46,6 +48,7 @@ impl MetadataState {
         let replicas = std::iter::once(broker_id).chain(others).map(|broker_id| self.next_replica(broker_id));
         let replicas: Vec<ReplicaId> = replicas.collect::<Result<_, _>>()?;
         self.note_issued(&replicas);
+        Arc::make_mut(&mut self.tier).note_refounded(log.topic_id, log.partition);
         let gone = old.replicas.into_iter().chain(old.leaving).filter(|replica| *replica != survivor);
         let new = Partition {
             initial_voters: vec![replicas[0]],

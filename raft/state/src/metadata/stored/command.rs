@@ -48,6 +48,9 @@ stored_variants! {
         SetListeners { broker_id, boot_id, listeners }
         AlterClusterConfigs { changes }
         ReportConfigs { broker_id, boot_id, configs }
+        ReportStore { broker_id, boot_id, store_id }
+        PlanPurge { topic_id, at_ms }
+        FinishPurge { topic_id }
         DeleteTopic { topic_id }
         AlterTopicConfigs { topic_id, changes }
         CreatePartitions { topic_id, first_partition, assignments }

@@ -12,9 +12,9 @@ use crate::metadata::shared_map::SharedMap;
 use crate::metadata::state::Cluster;
 use crate::metadata::{
     Broker, ClusterConfigs, ClusterVersion, ConfigChange, DeletedTopic, KafkaConfig, MetadataLimit, MetadataState,
-    Partition, Queue, QueueConfigs, QueueOwner, RemovedBroker, Schedule, ScheduleCursor, Topic, TopicConfigs,
+    Partition, Queue, QueueConfigs, QueueOwner, RemovedBroker, Schedule, ScheduleCursor, Tier, Topic, TopicConfigs,
 };
-use crate::stored::{Stored, StoredEntry, StoredError, stored_entries, stored_structs};
+use crate::stored::{Stored, StoredEntry, StoredError, stored_entries, stored_required, stored_structs};
 
 /// Maximum size of a snapshot in bytes. It suffices even for a cluster that has reached all metadata limits.
 pub const SNAPSHOT_BYTES_MAX: usize = 255 * 1024 * 1024;
@@ -40,6 +40,7 @@ impl MetadataState {
             security: (self.security.version > 0).then(|| self.security.stored()),
             cluster_configs: self.cluster_configs.stored(),
             broker_configs: encode_entries(self.broker_configs.iter()),
+            tier: (*self.tier != Tier::default()).then(|| self.tier.stored()),
         };
         seal(content.encode_to_vec().into())
     }
@@ -84,6 +85,7 @@ impl MetadataState {
             security: Arc::new(Option::restored(stored.security, "security")?.unwrap_or_default()),
             cluster_configs: Arc::new(Stored::restored(stored.cluster_configs, "cluster_configs")?),
             broker_configs: decode_entries(stored.broker_configs)?,
+            tier: Arc::new(Option::restored(stored.tier, "tier")?.unwrap_or_default()),
         };
         state.check()?;
         state.update_totals(&SharedMap::default());
@@ -174,15 +176,7 @@ impl StoredEntry<String, messages::ChangeSchedule> for Arc<Schedule> {
     }
 }
 
-impl Stored<Option<messages::ScheduleCursor>> for ScheduleCursor {
-    fn stored(&self) -> Option<messages::ScheduleCursor> {
-        Some(self.stored())
-    }
-
-    fn restored(stored: Option<messages::ScheduleCursor>, field: &'static str) -> Result<Self, StoredError> {
-        Self::restored(stored.ok_or(StoredError::Field { field })?, field)
-    }
-}
+stored_required!(ScheduleCursor = ScheduleCursor);
 
 impl Stored<messages::Partition> for Partition {
     fn stored(&self) -> messages::Partition {

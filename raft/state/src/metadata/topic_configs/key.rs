@@ -114,6 +114,12 @@ topic_config_keys! {
     IndexIntervalBytes = "index_interval_bytes", Some("bytes"),
         ConfigKind::Number { min: 512, max: 64 * MIB }, ConfigValue::Number(4 * KIB),
         "Number of log bytes between two index entries.";
+    LocalRetentionBytes = "local_retention_bytes", Some("bytes"),
+        ConfigKind::NumberOrNone { min: 0, max: NUMBER_MAX }, ConfigValue::Number(1024 * MIB),
+        "How many bytes of a tiered partition stay on the brokers; older segments are only in the object store.";
+    LocalRetentionMs = "local_retention_ms", Some("milliseconds"),
+        ConfigKind::NumberOrNone { min: 0, max: NUMBER_MAX }, ConfigValue::Number(DAY_MS),
+        "How long the records of a tiered topic stay on the brokers; older segments are only in the object store.";
     MaxCompactionLagMs = "max_compaction_lag_ms", Some("milliseconds"),
         ConfigKind::NumberOrNone { min: 1, max: NUMBER_MAX }, ConfigValue::Unlimited,
         "Age at which a record's segment is sealed and compacted, whatever its size. This bounds how long overwritten \
@@ -142,6 +148,13 @@ topic_config_keys! {
     SegmentMs = "segment_ms", Some("milliseconds"),
         ConfigKind::Number { min: 1, max: NUMBER_MAX }, ConfigValue::Number(7 * DAY_MS),
         "Maximum time between the first and the last append to a segment.";
+    TierKeepDeletedMs = "tier_keep_deleted_ms", Some("milliseconds"),
+        ConfigKind::Number { min: 0, max: NUMBER_MAX }, ConfigValue::Number(DAY_MS),
+        "How long the objects of a tiered topic outlast its deletion, so that it can be restored.";
+    Tiered = "tiered", None,
+        ConfigKind::Word(&["false", "true"]), ConfigValue::Word("false"),
+        "Whether sealed segments go to the object store. It lowers the defaults of segment_bytes to 128 MiB and of \
+         segment_ms to 1 hour. As a default, it applies only to topics that are created later.";
     TimestampAheadMaxMs = "timestamp_ahead_max_ms", Some("milliseconds"),
         ConfigKind::NumberOrNone { min: 0, max: NUMBER_MAX }, ConfigValue::Number(HOUR_MS),
         "Maximum time by which a record's timestamp may be ahead of the broker's clock.";
@@ -157,10 +170,22 @@ impl TopicConfigKey {
         Self::ALL.iter().copied().find(|known| known.as_str() == key)
     }
 
+    /// Returns the default for a tiered topic, whose records reach the store only once their segment is sealed.
+    pub(super) const fn tiered_default(self) -> ConfigValue {
+        match self {
+            Self::SegmentBytes => ConfigValue::Number(128 * MIB),
+            Self::SegmentMs => ConfigValue::Number(HOUR_MS),
+            _ => self.default_value(),
+        }
+    }
+
     /// Returns the cluster version from which a topic can set the config.
     #[must_use]
     pub const fn cluster_version(self) -> ClusterVersion {
         match self {
+            Self::LocalRetentionBytes | Self::LocalRetentionMs | Self::TierKeepDeletedMs | Self::Tiered => {
+                ClusterVersion::FOURTH
+            }
             Self::MaxCompactionLagMs | Self::QueueHoldMaxMs => ClusterVersion::THIRD,
             Self::BatchBytesMax
             | Self::CleanupPolicy

@@ -25,6 +25,10 @@ pub struct TopicSettings {
     /// How many milliseconds the timestamps of Kafka's producers may be behind and ahead of the broker's clock, by the
     /// configs that only Kafka has.
     pub kafka_timestamps_ms: [Option<i64>; 2],
+    /// How many bytes of a tiered partition stay on the brokers; `None` for no limit.
+    pub local_retention_bytes: Option<u64>,
+    /// How long the records of a tiered topic stay on the brokers; `None` for no limit.
+    pub local_retention_ms: Option<u64>,
     /// Age at which a record's segment is sealed and compacted; `None` for no limit.
     pub max_compaction_lag_ms: Option<u64>,
     /// Compaction starts when at least this share of the sealed bytes, from 0 to 1, is uncompacted.
@@ -41,6 +45,10 @@ pub struct TopicSettings {
     pub segment_bytes: u64,
     /// Maximum time between the first and the last append to a segment.
     pub segment_ms: u64,
+    /// How long the objects outlast the deletion of the topic.
+    pub tier_keep_deleted_ms: u64,
+    /// Whether sealed segments go to the object store.
+    pub is_tiered: bool,
     /// Maximum time by which a record's timestamp may be ahead of the broker's clock; `None` for no limit.
     pub timestamp_ahead_max_ms: Option<u64>,
     /// Source of record timestamps.
@@ -81,6 +89,8 @@ impl TopicConfigs {
             headers_max: small(TopicConfigKey::HeadersMax),
             index_interval_bytes: small(TopicConfigKey::IndexIntervalBytes),
             kafka_timestamps_ms: [before.or(difference), difference],
+            local_retention_bytes: limit(value(TopicConfigKey::LocalRetentionBytes)),
+            local_retention_ms: limit(value(TopicConfigKey::LocalRetentionMs)),
             max_compaction_lag_ms: limit(value(TopicConfigKey::MaxCompactionLagMs)),
             min_cleanable_dirty_ratio: share(value(TopicConfigKey::MinCleanableDirtyRatio)),
             min_compaction_lag_ms: number(TopicConfigKey::MinCompactionLagMs),
@@ -89,6 +99,8 @@ impl TopicConfigs {
             retention_ms: limit(value(TopicConfigKey::RetentionMs)),
             segment_bytes: number(TopicConfigKey::SegmentBytes),
             segment_ms: number(TopicConfigKey::SegmentMs),
+            tier_keep_deleted_ms: number(TopicConfigKey::TierKeepDeletedMs),
+            is_tiered: self.is_tiered(),
             timestamp_ahead_max_ms: limit(value(TopicConfigKey::TimestampAheadMaxMs)),
             timestamp_type: match value(TopicConfigKey::TimestampType) {
                 ConfigValue::Word("log_append_time") => TimestampType::LogAppendTime,
@@ -114,6 +126,12 @@ fn share(value: ConfigValue) -> f64 {
 }
 
 impl TopicSettings {
+    /// Checks whether records leave the brokers once they are uploaded. Those of a compacted topic stay.
+    #[must_use]
+    pub fn offloads(&self) -> bool {
+        self.is_tiered && !self.cleanup_policy.compacts()
+    }
+
     /// Returns the config of a partition's log. Settings that are not topic configs are taken from `engine`.
     #[must_use]
     pub fn log_config(&self, engine: &LogConfig) -> LogConfig {

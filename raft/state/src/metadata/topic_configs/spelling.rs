@@ -8,15 +8,16 @@ use crate::metadata::command::ConfigChange;
 
 /// The Kafka names of configs that have a different name in Tidelog. Dots in the Kafka names are written as
 /// underscores.
-const ALIASES: [(&str, TopicConfigKey); 3] = [
+const ALIASES: [(&str, TopicConfigKey); 4] = [
     ("max_message_bytes", TopicConfigKey::BatchBytesMax),
     ("message_timestamp_after_max_ms", TopicConfigKey::TimestampAheadMaxMs),
     ("message_timestamp_type", TopicConfigKey::TimestampType),
+    ("remote_storage_enable", TopicConfigKey::Tiered),
 ];
 
 /// Kafka configs that Tidelog lacks, each with an explanation for the user. Dots in the names are written as
 /// underscores.
-const WITHOUT_COUNTERPART: [(&str, &str); 25] = [
+const WITHOUT_COUNTERPART: [(&str, &str); 22] = [
     ("compression_type", "batches keep the compression of their producer; set it there"),
     ("compression_gzip_level", "batches keep the compression of their producer; set it there"),
     ("compression_lz4_level", "batches keep the compression of their producer; set it there"),
@@ -31,11 +32,8 @@ const WITHOUT_COUNTERPART: [(&str, &str); 25] = [
     ("message_timestamp_before_max_ms", "past timestamps are not limited"),
     ("message_timestamp_difference_max_ms", "only future timestamps are limited, by timestamp_ahead_max_ms"),
     ("preallocate", "disk space is always preallocated"),
-    ("remote_storage_enable", "segments are always stored on the brokers"),
-    ("remote_log_copy_disable", "segments are always stored on the brokers"),
-    ("remote_log_delete_on_disable", "segments are always stored on the brokers"),
-    ("local_retention_bytes", "segments are always stored on the brokers, as retention_bytes allows"),
-    ("local_retention_ms", "segments are always stored on the brokers, as retention_ms allows"),
+    ("remote_log_copy_disable", "tiered=false stops the uploads"),
+    ("remote_log_delete_on_disable", "with tiered=false, objects stay readable until retention deletes them"),
     ("segment_index_bytes", "indexes grow with their segment"),
     ("segment_jitter_ms", "partitions roll their segments independently"),
     ("retention_hours", "retention_ms accepts units, such as 48h"),

@@ -1,0 +1,160 @@
+//! What the metadata know of tiered storage: the store of each broker, and the topics that may have objects.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use tidelog_proto::error_code::ErrorCode;
+use tidelog_proto::ids::{BrokerId, PartitionId, TopicId, TopicName};
+
+use super::shared_map::SharedMap;
+use super::{ClusterId, StoreId, TopicConfigs};
+
+/// The most topics that may have objects, including deleted ones. It bounds the size of a snapshot.
+pub(super) const STORED_TOPICS_MAX: usize = 35_000;
+
+/// The tiered storage of a cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Tier {
+    /// The store that has the cluster's objects; `None` while no topic may have any.
+    pub store_id: Option<StoreId>,
+    /// The store that each broker has last found at its `tier_url`.
+    pub stores: BTreeMap<BrokerId, StoreId>,
+    pub(super) topics: SharedMap<TopicId, StoredTopic>,
+}
+
+/// A topic that is or was tiered. It is listed until its objects are deleted.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StoredTopic {
+    /// The folders of the topics that it was restored from, if it may delete their objects.
+    pub owned: Vec<Home>,
+    /// The partitions that have been founded again. If their founder has no log, it starts from the newest manifest.
+    pub refounded: BTreeSet<PartitionId>,
+    /// Present once the topic is deleted.
+    pub remains: Option<Remains>,
+}
+
+/// A deleted topic whose objects still exist.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Remains {
+    /// Its last name.
+    pub name: TopicName,
+    /// Its number of partitions.
+    pub partition_count: u32,
+    /// Its replication factor.
+    pub replication_factor: u32,
+    /// Its configs.
+    pub configs: TopicConfigs,
+    /// When its objects are due for deletion; `None` until the controller has set that.
+    pub purge_at_ms: Option<i64>,
+    /// Whether that deletion has begun, so that the topic cannot be restored.
+    pub is_purging: bool,
+}
+
+/// The folder of a topic in the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Home {
+    /// Cluster ID.
+    pub cluster_id: ClusterId,
+    /// Topic ID. It seeds the checksums of the frames.
+    pub topic_id: TopicId,
+}
+
+impl Home {
+    /// Returns the folder of a partition's objects.
+    #[must_use]
+    pub fn objects(self, partition: PartitionId) -> String {
+        format!("{self}/{partition}/data")
+    }
+
+    /// Returns the folder of a partition's manifests.
+    #[must_use]
+    pub fn manifests(self, partition: PartitionId) -> String {
+        format!("{self}/{partition}/manifest")
+    }
+}
+
+impl fmt::Display for Home {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.cluster_id, self.topic_id)
+    }
+}
+
+impl Tier {
+    /// Returns a topic that may have objects.
+    #[must_use]
+    pub fn topic(&self, topic_id: TopicId) -> Option<&StoredTopic> {
+        self.topics.get(&topic_id)
+    }
+
+    /// Lists the topics that may have objects, including deleted ones.
+    pub fn topics(&self) -> impl ExactSizeIterator<Item = (TopicId, &StoredTopic)> {
+        self.topics.iter().map(|(id, topic)| (*id, topic))
+    }
+
+    /// Checks whether a broker can read all records of a topic, and so may get a replica.
+    #[must_use]
+    pub fn allows_replica(&self, topic_id: TopicId, broker_id: BrokerId) -> bool {
+        !self.topics.contains_key(&topic_id) || self.stores.get(&broker_id) == self.store_id.as_ref()
+    }
+
+    /// Checks that all `brokers` have the same store, which must be that of the cluster's objects. Returns it.
+    ///
+    /// # Errors
+    /// Names the first broker that has none or another one.
+    pub fn shared_store(&self, brokers: impl IntoIterator<Item = BrokerId>) -> Result<Option<StoreId>, TierError> {
+        let mut shared = self.store_id;
+        for broker_id in brokers {
+            let store_id = *self.stores.get(&broker_id).ok_or(TierError::NoStore { broker_id })?;
+            if *shared.get_or_insert(store_id) != store_id {
+                return Err(TierError::OtherStore { broker_id });
+            }
+        }
+        Ok(shared)
+    }
+
+    pub(super) fn note_refounded(&mut self, topic_id: TopicId, partition: PartitionId) {
+        if let Some(topic) = self.topics.get_mut(&topic_id) {
+            topic.refounded.insert(partition);
+        }
+    }
+}
+
+/// Why a command conflicts with tiered storage.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TierError {
+    /// A broker has reported no store.
+    #[error(
+        "broker {broker_id} has no object store: set its tier_url, or see why it fails with: tidelog cluster health"
+    )]
+    NoStore {
+        /// Broker ID.
+        broker_id: BrokerId,
+    },
+    /// A broker has another store than the rest of the cluster.
+    #[error("the tier_url of broker {broker_id} leads to another object store than the cluster's; all must share one")]
+    OtherStore {
+        /// Broker ID.
+        broker_id: BrokerId,
+    },
+    /// Compaction was switched on or off.
+    #[error("a topic that is or was tiered cannot start or stop being compacted; replay it into a new topic")]
+    Compaction,
+    /// Too many topics have objects.
+    #[error("at most {STORED_TOPICS_MAX} topics can be tiered, including deleted ones within tier_keep_deleted_ms")]
+    TooManyTopics,
+    /// A restore would take over objects that are in use, or are being deleted.
+    #[error("the objects of topic {topic_id} belong to a topic of this cluster, or are being deleted")]
+    NotRestorable {
+        /// The topic that has uploaded them.
+        topic_id: TopicId,
+    },
+}
+
+impl TierError {
+    pub(super) const fn code(&self) -> ErrorCode {
+        match self {
+            Self::NoStore { .. } | Self::OtherStore { .. } | Self::Compaction => ErrorCode::InvalidConfig,
+            Self::TooManyTopics | Self::NotRestorable { .. } => ErrorCode::InvalidRequest,
+        }
+    }
+}
