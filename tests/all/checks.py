@@ -61,7 +61,7 @@ CHECKS = [
     Check("lint/api-code", 30, "cargo test --locked -p tidelog-proto-generator --features generate", "compiler"),
 
     Check("tests/runner", 5, "python3 tests/all/runner_test.py"),
-    Check("tests/quick", 90, "cargo test --workspace --locked", RUST_TESTS),
+    Check("tests/quick", 90, "cargo test --workspace --locked", f"{RUST_TESTS} minio"),
     Check("tests/slow", 90, 'tests/prove/slow "$TIDELOG"', RUST_TESTS),
     Check("tests/long", 150, 'TESTED_TIDELOG="$TIDELOG" tests/prove/long', RUST_TESTS),
     Check("tests/crash-points", 60,

@@ -23,6 +23,7 @@ OTHER_SCRIPTS = {
     "tests/compat/batches.py": "is part of tests/compat/make",
     "tests/compat/freeze_*": "record the API of a release",
     "tests/compat/make": "records the data of a release",
+    "tests/interop/s3/install": "installs MinIO for the tests in Rust",
 }
 # Scripts that a check starts, by the file that starts them. Imported modules need no entry.
 STARTED_BY = {

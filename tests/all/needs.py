@@ -53,6 +53,7 @@ CONDITIONS = {
     "compiler": "needs a build, but Rust is missing or --no-build is set",
     "internet": "needs --internet",
     "karapace": "needs Karapace: see docs/SCHEMAS.md",
+    "minio": "needs micromamba or conda, for tests/interop/s3/install",
     "namespaces": "needs network namespaces",
     "root": "needs root",
     "AMQP_INTEROP_RABBITMQ": "needs AMQP_INTEROP_RABBITMQ: the conda prefix of RabbitMQ, as benches/peers installs it",
@@ -62,6 +63,7 @@ CONDITIONS = {
 # Commands that succeed if a tool exists, for the tools that are no program in PATH.
 PROBES = {
     "llvm-profdata": "packaging/optimise --find-tool",
+    "minio": "tests/interop/s3/install",
     "namespaces": "unshare --net --mount true",
     "venv": "python3 -c 'import ensurepip'",
 }

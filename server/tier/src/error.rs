@@ -40,6 +40,11 @@ pub enum StoreError {
     TimedOut { place: String },
     #[error("cannot reach {endpoint}: {cause}; check tier_endpoint and the network")]
     Unreachable { endpoint: String, cause: String },
+    #[error(
+        "TLS with {endpoint} failed: {cause}; check that the server uses HTTPS, and that the system or SSL_CERT_FILE \
+         has its certificate authority"
+    )]
+    Tls { endpoint: String, cause: String },
     #[error("unexpected response from {endpoint}: {cause}; check that tier_endpoint names a working S3 API")]
     UnexpectedResponse { endpoint: String, cause: String },
     #[error("the listing of the folder {folder:?} is too long; check that nothing else writes to the prefix")]

@@ -5,7 +5,7 @@
 
 mod credentials;
 pub(crate) mod credentials_file;
-pub(crate) mod crypto;
+mod crypto;
 mod exchange;
 mod failure;
 pub(crate) mod network;
@@ -103,13 +103,7 @@ impl S3 {
 
     async fn download(&self, path: &Path, range: Range<u64>) -> Result<Bytes, Failure> {
         let options = GetOptions { range: Some(range.into()), ..GetOptions::default() };
-        let response = self.client.get_opts(path, options).await?;
-        let length = response.range.end - response.range.start;
-        let body = response.bytes().await?;
-        if body.len() as u64 != length {
-            return Err(Failure::Malformed { cause: "the body does not have the length of its range" });
-        }
-        Ok(body)
+        Ok(self.client.get_opts(path, options).await?.bytes().await?)
     }
 }
 

@@ -26,7 +26,7 @@ pub(crate) enum FileError {
     Value { line: usize, name: &'static str },
     #[error("line {line} gives {name} a second value")]
     Repeated { line: usize, name: &'static str },
-    #[error("the file has no keys in the profile [{profile}]; AWS_PROFILE selects another")]
+    #[error("the file has no profile [{profile}]; AWS_PROFILE selects another")]
     NoProfile { profile: String },
     #[error("the file has no value for {name}")]
     Missing { name: &'static str },
@@ -94,6 +94,7 @@ fn parse(text: &str) -> Result<Profiles<'_>, FileError> {
         }
         if let Some((heading, _)) = content.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
             profile = Some(heading.trim().trim_start_matches("profile ").trim());
+            profiles.entry(profile).or_default();
             continue;
         }
         let content = ["export ", "set ", "SET ", "$env:", "$Env:"].into_iter().fold(content, str::trim_start_matches);

@@ -6,7 +6,7 @@ use object_store::{Error, Result};
 use sha2::{Digest as _, Sha256};
 
 #[derive(Debug)]
-pub(crate) struct Crypto;
+pub(super) struct Crypto;
 
 struct Hashing<T> {
     state: T,

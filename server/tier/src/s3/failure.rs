@@ -1,7 +1,7 @@
 //! Why one request failed, whether to repeat it, and what to tell the operator.
 
 use std::error::Error;
-use std::iter;
+use std::{io, iter};
 
 use http::{StatusCode, response};
 use object_store::client::{HttpError, HttpErrorKind};
@@ -16,6 +16,8 @@ pub(super) enum Failure {
     Refused { status: StatusCode, code: Option<String>, region: Option<String> },
     #[error("{cause}")]
     Network { cause: String },
+    #[error("{cause}")]
+    Tls { cause: String },
     #[error("no response in time")]
     TimedOut,
     #[error("{cause}")]
@@ -65,7 +67,7 @@ impl Failure {
                     || code.as_deref() == Some("RequestTimeout")
             }
             Self::Network { .. } => true,
-            Self::TimedOut | Self::Malformed { .. } => false,
+            Self::Tls { .. } | Self::TimedOut | Self::Malformed { .. } => false,
             Self::NoCredentials { is_transient, .. } => *is_transient,
         }
     }
@@ -80,6 +82,7 @@ impl Bucket {
                 .explain_refusal(status, code.as_deref().unwrap_or_default(), region, key)
                 .unwrap_or(StoreError::UnexpectedResponse { endpoint, cause }),
             Failure::Network { .. } => StoreError::Unreachable { endpoint, cause },
+            Failure::Tls { .. } => StoreError::Tls { endpoint, cause },
             Failure::TimedOut => StoreError::TimedOut { place: endpoint },
             Failure::Malformed { .. } => StoreError::UnexpectedResponse { endpoint, cause },
             Failure::NoCredentials { .. } => StoreError::NoCredentials { cause },
@@ -121,7 +124,9 @@ impl From<object_store::Error> for Failure {
 impl From<HttpError> for Failure {
     fn from(error: HttpError) -> Self {
         // The outer errors only name the layers of the client.
-        Self::Network { cause: causes(&error).last().unwrap_or(&error).to_string() }
+        let innermost = causes(&error).last().unwrap_or(&error);
+        let cause = innermost.to_string();
+        if innermost.is::<rustls::Error>() { Self::Tls { cause } } else { Self::Network { cause } }
     }
 }
 
@@ -133,5 +138,9 @@ impl From<Failure> for HttpError {
 
 /// Returns an error and its sources.
 pub(super) fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
-    iter::successors(Some(error), |cause| (*cause).source())
+    iter::successors(Some(error), |&cause| match cause.downcast_ref::<io::Error>() {
+        // Its `source` skips the error that it wraps.
+        Some(error) => error.get_ref().map(|inner| inner as &dyn Error),
+        None => cause.source(),
+    })
 }
