@@ -751,6 +751,255 @@ impl ConfigSource {
         }
     }
 }
+/// Lists the clusters in the object store, or the topics of one.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListTierRequest {
+    /// The cluster whose topics are listed. Empty: lists the clusters.
+    #[prost(string, tag = "1")]
+    pub cluster_id: ::prost::alloc::string::String,
+    /// The `cursor` of the previous response. Empty at first.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub cursor: ::prost::bytes::Bytes,
+}
+/// A page of the result of a `ListTierRequest`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListTierResponse {
+    /// The error, if nothing is listed.
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<Error>,
+    /// The clusters.
+    #[prost(message, repeated, tag = "2")]
+    pub clusters: ::prost::alloc::vec::Vec<SavedCluster>,
+    /// The topics, including deleted ones that can be restored.
+    #[prost(message, repeated, tag = "3")]
+    pub topics: ::prost::alloc::vec::Vec<SavedTopic>,
+    /// Continues the list. Empty at its end.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub cursor: ::prost::bytes::Bytes,
+}
+/// A cluster in the object store.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SavedCluster {
+    /// The cluster ID.
+    #[prost(string, tag = "1")]
+    pub cluster_id: ::prost::alloc::string::String,
+    /// Whether it is the cluster that answers.
+    #[prost(bool, tag = "2")]
+    pub is_own: bool,
+    /// When its metadata were last saved, in milliseconds since 1970. Absent: none can be read.
+    #[prost(int64, optional, tag = "3")]
+    pub saved_ms: ::core::option::Option<i64>,
+    /// Number of its topics, without internal and deleted ones.
+    #[prost(uint32, tag = "4")]
+    pub topic_count: u32,
+    /// How many of these are or were tiered.
+    #[prost(uint32, tag = "5")]
+    pub tiered_topic_count: u32,
+    /// Why its newest metadata cannot be read.
+    #[prost(string, optional, tag = "6")]
+    pub fault: ::core::option::Option<::prost::alloc::string::String>,
+}
+/// What the object store has of a topic.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SavedTopic {
+    /// The name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The topic ID in the cluster that has saved it (16 bytes).
+    #[prost(bytes = "bytes", tag = "2")]
+    pub topic_id: ::prost::bytes::Bytes,
+    /// Number of partitions.
+    #[prost(uint32, tag = "3")]
+    pub partition_count: u32,
+    /// Whether it is or was tiered. Otherwise the store has none of its records.
+    #[prost(bool, tag = "4")]
+    pub is_tiered: bool,
+    /// Whether it is deleted.
+    #[prost(bool, tag = "5")]
+    pub is_deleted: bool,
+    /// When the objects of a deleted topic are due for deletion.
+    #[prost(int64, optional, tag = "6")]
+    pub purge_at_ms: ::core::option::Option<i64>,
+    /// The partitions of a tiered topic, in order.
+    #[prost(message, repeated, tag = "7")]
+    pub partitions: ::prost::alloc::vec::Vec<SavedPartition>,
+    /// Why its partitions cannot be listed.
+    #[prost(string, optional, tag = "8")]
+    pub fault: ::core::option::Option<::prost::alloc::string::String>,
+}
+/// What the object store has of a partition.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SavedPartition {
+    /// The partition.
+    #[prost(uint32, tag = "1")]
+    pub partition: u32,
+    /// The first offset.
+    #[prost(uint64, tag = "2")]
+    pub start_offset: u64,
+    /// The offset after the last record.
+    #[prost(uint64, tag = "3")]
+    pub end_offset: u64,
+    /// The end of the partition when its manifest was saved. It may have grown since.
+    #[prost(uint64, tag = "4")]
+    pub high_watermark: u64,
+    /// The size of the objects.
+    #[prost(uint64, tag = "5")]
+    pub bytes: u64,
+    /// When the last entry of the objects was appended. Absent: there are no objects.
+    #[prost(int64, optional, tag = "6")]
+    pub last_append_ms: ::core::option::Option<i64>,
+}
+/// Takes one step of a restore. The caller repeats the request with each response's `cluster_id` and `cursor`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreFromTierRequest {
+    /// The cluster that has saved the data. Empty: this cluster if it has deleted `topic`, or else the only other one.
+    #[prost(string, tag = "1")]
+    pub cluster_id: ::prost::alloc::string::String,
+    /// The name or the ID of the topic. Empty: the whole cluster.
+    #[prost(string, tag = "2")]
+    pub topic: ::prost::alloc::string::String,
+    /// Another name for `topic`. Its groups and queues are then not restored.
+    #[prost(string, tag = "3")]
+    pub new_name: ::prost::alloc::string::String,
+    /// Declares that the other cluster is gone, so that this one may delete its objects.
+    #[prost(bool, tag = "4")]
+    pub own: bool,
+    /// Validates the step without changing anything. Take all steps in this way first.
+    #[prost(bool, tag = "5")]
+    pub validate_only: bool,
+    /// The `cursor` of the previous response. Empty at first.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub cursor: ::prost::bytes::Bytes,
+}
+/// The result of a step of a restore.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RestoreFromTierResponse {
+    /// The error. The step may be repeated.
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<Error>,
+    /// The cluster that has saved the data.
+    #[prost(string, tag = "2")]
+    pub cluster_id: ::prost::alloc::string::String,
+    /// When it saved its metadata. Absent for this cluster.
+    #[prost(int64, optional, tag = "3")]
+    pub saved_ms: ::core::option::Option<i64>,
+    /// Number of topics in all steps together.
+    #[prost(uint32, tag = "4")]
+    pub topic_count: u32,
+    /// The topics of this step.
+    #[prost(message, repeated, tag = "5")]
+    pub topics: ::prost::alloc::vec::Vec<RestoredTopic>,
+    /// Offsets that the caller must commit before the next step, unless their group has one for the partition.
+    #[prost(message, repeated, tag = "6")]
+    pub offsets: ::prost::alloc::vec::Vec<SavedOffset>,
+    /// Number of cluster configs in this step.
+    #[prost(uint32, tag = "7")]
+    pub config_count: u32,
+    /// Number of users in this step.
+    #[prost(uint32, tag = "8")]
+    pub user_count: u32,
+    /// Number of AMQP's exchanges, queues, bindings, policies and virtual hosts in this step.
+    #[prost(uint32, tag = "9")]
+    pub amqp_entry_count: u32,
+    /// What is not as it was, in sentences for the operator.
+    #[prost(string, repeated, tag = "10")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Names the next step. Empty after the last.
+    #[prost(bytes = "bytes", tag = "11")]
+    pub cursor: ::prost::bytes::Bytes,
+}
+/// A restored topic.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RestoredTopic {
+    /// Its name in this cluster.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// What it was restored from.
+    #[prost(message, optional, tag = "2")]
+    pub saved: ::core::option::Option<SavedTopic>,
+    /// Whether an earlier request has restored it.
+    #[prost(bool, tag = "3")]
+    pub existed: bool,
+    /// Whether it reads objects that this cluster never deletes.
+    #[prost(bool, tag = "4")]
+    pub is_borrowed: bool,
+    /// The former values of the retention configs that the restore has switched off.
+    #[prost(message, repeated, tag = "5")]
+    pub former_retention: ::prost::alloc::vec::Vec<NewConfig>,
+    /// Its queues, which are restored paused.
+    #[prost(string, repeated, tag = "6")]
+    pub queues: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Number of schedules of these queues.
+    #[prost(uint32, tag = "7")]
+    pub schedule_count: u32,
+}
+/// The offset at which a consumer group resumes.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SavedOffset {
+    /// The group.
+    #[prost(string, tag = "1")]
+    pub group_id: ::prost::alloc::string::String,
+    /// The name of the topic.
+    #[prost(string, tag = "2")]
+    pub topic: ::prost::alloc::string::String,
+    /// The partition.
+    #[prost(uint32, tag = "3")]
+    pub partition: u32,
+    /// The committed offset, at most the restored end of the partition.
+    #[prost(uint64, tag = "4")]
+    pub offset: u64,
+    /// The text that was committed with it.
+    #[prost(string, tag = "5")]
+    pub metadata: ::prost::alloc::string::String,
+    /// Whether the group had read beyond the restored end.
+    #[prost(bool, tag = "6")]
+    pub is_lowered: bool,
+}
+/// Reads some of the objects that the newest manifest of a partition names, and verifies their checksums.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VerifyTierRequest {
+    /// The name of the topic. Empty: verifies the saved metadata, offsets and AMQP topology.
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// The partition.
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    /// The `cursor` of the previous response. Empty at first.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub cursor: ::prost::bytes::Bytes,
+}
+/// The result of a `VerifyTierRequest`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VerifyTierResponse {
+    /// The error, if the objects could not be checked.
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<Error>,
+    /// Number of intact objects.
+    #[prost(uint64, tag = "2")]
+    pub object_count: u64,
+    /// Their size.
+    #[prost(uint64, tag = "3")]
+    pub bytes: u64,
+    /// The objects that are missing or damaged.
+    #[prost(message, repeated, tag = "4")]
+    pub faults: ::prost::alloc::vec::Vec<TierFault>,
+    /// Continues the verification. Empty at its end.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub cursor: ::prost::bytes::Bytes,
+}
+/// An object that is missing or damaged.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TierFault {
+    /// What is wrong, with the key of the object.
+    #[prost(string, tag = "1")]
+    pub message: ::prost::alloc::string::String,
+    /// The first offset in the object. Absent if it is not one with records.
+    #[prost(uint64, optional, tag = "2")]
+    pub start_offset: ::core::option::Option<u64>,
+    /// The offset after its last record.
+    #[prost(uint64, optional, tag = "3")]
+    pub end_offset: ::core::option::Option<u64>,
+}
 /// Creates topics.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateTopicsRequest {
@@ -1618,6 +1867,19 @@ pub mod admin_client {
         super::SetLinkCutsRequest,
         super::SetLinkCutsResponse,
     > = Method::new("/tidelog.v1.Admin/SetLinkCuts");
+    /// The method `ListTier`.
+    pub const LIST_TIER: Method<super::ListTierRequest, super::ListTierResponse> = Method::new(
+        "/tidelog.v1.Admin/ListTier",
+    );
+    /// The method `RestoreFromTier`.
+    pub const RESTORE_FROM_TIER: Method<
+        super::RestoreFromTierRequest,
+        super::RestoreFromTierResponse,
+    > = Method::new("/tidelog.v1.Admin/RestoreFromTier");
+    /// The method `VerifyTier`.
+    pub const VERIFY_TIER: Method<super::VerifyTierRequest, super::VerifyTierResponse> = Method::new(
+        "/tidelog.v1.Admin/VerifyTier",
+    );
     /// Manages topics, configs and brokers. Every broker serves it.
     ///
     /// A successful change is committed to the cluster metadata. Other brokers, and later calls to the same broker, may see
@@ -2227,6 +2489,80 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("tidelog.v1.Admin", "SetLinkCuts"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lists what can be restored from the object store of tiered storage.
+        pub async fn list_tier(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListTierRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListTierResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::api::grpc::codec::BytesCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Admin/ListTier",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("tidelog.v1.Admin", "ListTier"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Restores a topic or a cluster from the object store, step by step. Needs cluster version 4.
+        pub async fn restore_from_tier(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RestoreFromTierRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreFromTierResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::api::grpc::codec::BytesCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Admin/RestoreFromTier",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Admin", "RestoreFromTier"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Checks that this cluster's objects can be read.
+        pub async fn verify_tier(
+            &mut self,
+            request: impl tonic::IntoRequest<super::VerifyTierRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::VerifyTierResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::api::grpc::codec::BytesCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Admin/VerifyTier",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Admin", "VerifyTier"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -2461,6 +2797,36 @@ pub mod admin_server {
             request: tonic::Request<super::SetLinkCutsRequest>,
         ) -> std::result::Result<
             tonic::Response<super::SetLinkCutsResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Lists what can be restored from the object store of tiered storage.
+        async fn list_tier(
+            &self,
+            request: tonic::Request<super::ListTierRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListTierResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Restores a topic or a cluster from the object store, step by step. Needs cluster version 4.
+        async fn restore_from_tier(
+            &self,
+            request: tonic::Request<super::RestoreFromTierRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreFromTierResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Checks that this cluster's objects can be read.
+        async fn verify_tier(
+            &self,
+            request: tonic::Request<super::VerifyTierRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::VerifyTierResponse>,
             tonic::Status,
         > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
@@ -3473,6 +3839,137 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SetLinkCutsSvc(inner);
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Admin/ListTier" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListTierSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::ListTierRequest>
+                    for ListTierSvc<T> {
+                        type Response = super::ListTierResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListTierRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::list_tier(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListTierSvc(inner);
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Admin/RestoreFromTier" => {
+                    #[allow(non_camel_case_types)]
+                    struct RestoreFromTierSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::RestoreFromTierRequest>
+                    for RestoreFromTierSvc<T> {
+                        type Response = super::RestoreFromTierResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RestoreFromTierRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::restore_from_tier(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RestoreFromTierSvc(inner);
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Admin/VerifyTier" => {
+                    #[allow(non_camel_case_types)]
+                    struct VerifyTierSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::VerifyTierRequest>
+                    for VerifyTierSvc<T> {
+                        type Response = super::VerifyTierResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::VerifyTierRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::verify_tier(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = VerifyTierSvc(inner);
                         let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -83,7 +83,9 @@ mod topic_configs;
 pub use address::{Address, AddressError, ListenerAddresses, ListenerName, Rack, RackError};
 pub use broker::{Broker, FIRST_INCARNATION, RemovedBroker};
 pub use cluster_configs::{ClusterConfigs, HealConfigKey, OFFSETS_RETENTION};
-pub use command::{Assignment, ConfigChange, CreateTopic, MetadataCommand, PutQueue, RegisterBroker, ReplicaMove};
+pub use command::{
+    Assignment, ConfigChange, CreateTopic, MetadataCommand, PutQueue, RegisterBroker, ReplicaMove, RestoreTopic,
+};
 pub use error::{AssignmentError, MetadataError};
 pub use identity::{BootId, ClusterId, ClusterVersion, DirectoryId, StoreId};
 pub use limits::{LimitPassed, MetadataLimit};
@@ -99,7 +101,7 @@ pub use state::MetadataState;
 pub use stored::command::COMMAND_BYTES_MAX;
 pub use stored::contradiction::Contradiction;
 pub use stored::snapshot::{SNAPSHOT_BYTES_MAX, SnapshotError};
-pub use tier::{Home, Remains, StoredTopic, Tier, TierError};
+pub use tier::{Home, Origin, Remains, StoredTopic, Tier, TierError};
 pub use topic::{DeletedTopic, INTERNAL_PREFIX, METADATA_LOG, METADATA_TOPIC_ID, Partition, Topic};
 pub use topic_configs::{
     ConfigInForce, ConfigKind, ConfigSource, ConfigValue, FlushMode, KafkaConfig, ORDINARY_BATCH_BYTES_MAX,

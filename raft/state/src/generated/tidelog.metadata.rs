@@ -301,7 +301,7 @@ pub struct Quota {
 pub struct Command {
     #[prost(
         oneof = "command::Verb",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33"
     )]
     pub verb: ::core::option::Option<command::Verb>,
 }
@@ -374,6 +374,14 @@ pub mod command {
         PlanPurge(super::PlanPurge),
         #[prost(message, tag = "29")]
         FinishPurge(super::FinishPurge),
+        #[prost(message, tag = "30")]
+        RestoreTopic(super::RestoreTopic),
+        #[prost(message, tag = "31")]
+        OwnObjects(super::OwnObjects),
+        #[prost(message, tag = "32")]
+        RestoreSchedule(super::RestoreSchedule),
+        #[prost(message, tag = "33")]
+        RestoreAccess(super::RestoreAccess),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -499,6 +507,42 @@ pub struct PlanPurge {
 pub struct FinishPurge {
     #[prost(bytes = "bytes", tag = "1")]
     pub topic_id: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RestoreTopic {
+    #[prost(message, optional, tag = "1")]
+    pub topic: ::core::option::Option<CreateTopic>,
+    /// absent if the topic had no objects
+    #[prost(message, optional, tag = "2")]
+    pub origin: ::core::option::Option<Origin>,
+    #[prost(message, repeated, tag = "3")]
+    pub owned: ::prost::alloc::vec::Vec<Home>,
+    /// with the next unused numbers, and without schedules
+    #[prost(message, repeated, tag = "4")]
+    pub queues: ::prost::alloc::vec::Vec<Queue>,
+    #[prost(uint64, tag = "5")]
+    pub producer_floor: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct OwnObjects {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(message, repeated, tag = "2")]
+    pub homes: ::prost::alloc::vec::Vec<Home>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreSchedule {
+    #[prost(string, tag = "1")]
+    pub queue: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub schedule: ::core::option::Option<Schedule>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RestoreAccess {
+    #[prost(message, optional, tag = "1")]
+    pub part: ::core::option::Option<Security>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreatePartitions {
@@ -758,6 +802,9 @@ pub struct Tier {
     pub stores: ::prost::alloc::vec::Vec<BrokerStore>,
     #[prost(message, repeated, tag = "3")]
     pub topics: ::prost::alloc::vec::Vec<StoredTopic>,
+    /// restored records may have any lower producer id
+    #[prost(uint64, tag = "4")]
+    pub producer_floor: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BrokerStore {
@@ -780,6 +827,16 @@ pub struct StoredTopic {
     /// present once the topic is deleted
     #[prost(message, optional, tag = "4")]
     pub remains: ::core::option::Option<Remains>,
+    /// present if the topic was restored, until it is deleted
+    #[prost(message, optional, tag = "5")]
+    pub origin: ::core::option::Option<Origin>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Origin {
+    #[prost(message, optional, tag = "1")]
+    pub home: ::core::option::Option<Home>,
+    #[prost(uint64, repeated, tag = "2")]
+    pub ends: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Home {

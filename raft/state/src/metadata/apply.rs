@@ -17,6 +17,9 @@ mod remove_broker;
 mod replace_broker;
 mod replace_replica;
 mod replicas;
+mod restore;
+#[cfg(test)]
+mod restore_tests;
 mod schedules;
 #[cfg(test)]
 pub(crate) mod test_commands;
@@ -75,6 +78,7 @@ impl MetadataState {
         self.clone().change(command)
     }
 
+    #[expect(clippy::too_many_lines, reason = "one arm for each command")]
     fn change(&mut self, command: &MetadataCommand) -> Applied {
         if let MetadataCommand::FormatCluster { cluster_id, cluster_version } = *command {
             return self.format_cluster(cluster_id, cluster_version);
@@ -99,6 +103,12 @@ impl MetadataState {
             }
             MetadataCommand::PlanPurge { topic_id, at_ms } => Ok(self.plan_purge(*topic_id, *at_ms)),
             MetadataCommand::FinishPurge { topic_id } => Ok(self.finish_purge(*topic_id)),
+            MetadataCommand::RestoreTopic(command) => self.restore_topic(cluster, command),
+            MetadataCommand::OwnObjects { topic_id, homes } => self.own_objects(cluster, *topic_id, homes),
+            MetadataCommand::RestoreSchedule { queue, name, schedule } => {
+                self.restore_schedule(cluster, queue, name, schedule)
+            }
+            MetadataCommand::RestoreAccess { part } => self.restore_access(cluster, part),
             MetadataCommand::CreateTopic(command) => self.create_topic(cluster, command),
             MetadataCommand::DeleteTopic { topic_id } => self.delete_topic(*topic_id),
             MetadataCommand::AlterTopicConfigs { topic_id, changes } => {

@@ -3,8 +3,10 @@
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{BrokerId, Offset, PartitionId, TopicId, TopicName};
 
-use super::security::SecurityCommand;
-use super::{Address, BootId, ClusterId, ClusterVersion, DirectoryId, ListenerAddresses, Rack, StoreId};
+use super::security::{Security, SecurityCommand};
+use super::{
+    Address, BootId, ClusterId, ClusterVersion, DirectoryId, Home, ListenerAddresses, Origin, Queue, Rack, StoreId,
+};
 use crate::replica_id::ReplicaId;
 
 /// A change to the metadata. Any random or time-dependent value is chosen by the proposer and stored in the command, so
@@ -205,6 +207,29 @@ pub enum MetadataCommand {
         /// Topic ID.
         topic_id: TopicId,
     },
+    /// Creates a topic again, with its queues. Requires [`ClusterVersion::FOURTH`], like the next three.
+    RestoreTopic(RestoreTopic),
+    /// Lets a restored topic delete the objects that it has borrowed from other clusters.
+    OwnObjects {
+        /// Topic ID.
+        topic_id: TopicId,
+        /// The folders of the objects. No other topic may own them.
+        homes: Vec<Home>,
+    },
+    /// Creates a schedule, unless it exists. Its owner need not exist yet.
+    RestoreSchedule {
+        /// The queue.
+        queue: GroupId,
+        /// The name of the schedule.
+        name: String,
+        /// The schedule.
+        schedule: super::Schedule,
+    },
+    /// Adds missing roles, common rules and users with their tokens, and the default quota unless one is set.
+    RestoreAccess {
+        /// As much of another cluster's settings as fits into a command.
+        part: Security,
+    },
     /// Confirms that a broker has deleted all data of a deleted topic.
     ReplicaDataDeleted {
         /// Broker ID.
@@ -253,6 +278,21 @@ pub struct CreateTopic {
     /// The replication factor to grow to once enough brokers are registered. With `None`, the topic keeps the number of
     /// replicas in `assignments`. Requires [`ClusterVersion::SECOND`].
     pub replicas_wanted: Option<u32>,
+}
+
+/// A topic to create from what the store has of it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RestoreTopic {
+    /// The topic. The first broker of each partition founds it from the manifest in the topic's folder.
+    pub topic: CreateTopic,
+    /// `None` if the topic had no objects. A deleted topic of this cluster hands all its objects over.
+    pub origin: Option<Origin>,
+    /// The folders of other clusters whose objects the topic may delete.
+    pub owned: Vec<Home>,
+    /// The queues, with the next unused numbers, as the manifests have them. Their schedules are ignored.
+    pub queues: Vec<Queue>,
+    /// A producer ID above all of the former cluster.
+    pub producer_floor: u64,
 }
 
 /// A queue to create, or to update if a queue of this name exists.

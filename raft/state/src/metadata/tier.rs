@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use tidelog_proto::error_code::ErrorCode;
-use tidelog_proto::ids::{BrokerId, PartitionId, TopicId, TopicName};
+use tidelog_proto::ids::{BrokerId, Offset, PartitionId, TopicId, TopicName};
 
 use super::shared_map::SharedMap;
 use super::{ClusterId, StoreId, TopicConfigs};
@@ -19,6 +19,8 @@ pub struct Tier {
     pub store_id: Option<StoreId>,
     /// The store that each broker has last found at its `tier_url`.
     pub stores: BTreeMap<BrokerId, StoreId>,
+    /// The lowest producer ID that brokers may still assign. Restored records may have any lower one.
+    pub producer_floor: u64,
     pub(super) topics: SharedMap<TopicId, StoredTopic>,
 }
 
@@ -31,6 +33,17 @@ pub struct StoredTopic {
     pub refounded: BTreeSet<PartitionId>,
     /// Present once the topic is deleted.
     pub remains: Option<Remains>,
+    /// Present if the topic was restored, until it is deleted.
+    pub origin: Option<Origin>,
+}
+
+/// What a topic was restored from. A repeated restore recognizes its work by this.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Origin {
+    /// The folder of the former topic.
+    pub home: Home,
+    /// The offset up to which each partition was restored.
+    pub ends: Vec<Offset>,
 }
 
 /// A deleted topic whose objects still exist.
@@ -142,6 +155,9 @@ pub enum TierError {
     /// Too many topics have objects.
     #[error("at most {STORED_TOPICS_MAX} topics can be tiered, including deleted ones within tier_keep_deleted_ms")]
     TooManyTopics,
+    /// The queues of a restored topic do not have the next unused numbers.
+    #[error("other queues were created during the restore; run it again")]
+    QueuesChanged,
     /// A restore would take over objects that are in use, or are being deleted.
     #[error("the objects of topic {topic_id} belong to a topic of this cluster, or are being deleted")]
     NotRestorable {
@@ -154,7 +170,7 @@ impl TierError {
     pub(super) const fn code(&self) -> ErrorCode {
         match self {
             Self::NoStore { .. } | Self::OtherStore { .. } | Self::Compaction => ErrorCode::InvalidConfig,
-            Self::TooManyTopics | Self::NotRestorable { .. } => ErrorCode::InvalidRequest,
+            Self::TooManyTopics | Self::QueuesChanged | Self::NotRestorable { .. } => ErrorCode::InvalidRequest,
         }
     }
 }

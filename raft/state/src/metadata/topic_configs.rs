@@ -151,6 +151,14 @@ impl TopicConfigs {
         self.set.iter().map(|(key, value)| (*key, *value))
     }
 
+    /// Returns the changes that lead from no configs to these.
+    #[must_use]
+    pub fn as_changes(&self) -> Vec<ConfigChange> {
+        let own = self.iter().map(|(key, value)| (key.to_string(), value.to_string()));
+        let kafka = self.kafka.iter().map(|(config, value)| (config.key(), value.clone()));
+        own.chain(kafka).map(|(key, value)| ConfigChange { key, value: Some(value) }).collect()
+    }
+
     /// Returns the value that a Kafka client has set for a config without a counterpart.
     #[must_use]
     pub fn kafka(&self, config: KafkaConfig) -> Option<&str> {

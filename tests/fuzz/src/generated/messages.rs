@@ -170,4 +170,10 @@
     check::<v1::DescribeQueuesResponse>,
     check::<v1::SetReplicationFactorRequest>,
     check::<v1::SetReplicationFactorResponse>,
+    check::<v1::ListTierRequest>,
+    check::<v1::ListTierResponse>,
+    check::<v1::RestoreFromTierRequest>,
+    check::<v1::RestoreFromTierResponse>,
+    check::<v1::VerifyTierRequest>,
+    check::<v1::VerifyTierResponse>,
 ]

@@ -71,6 +71,7 @@ impl MetadataState {
     /// Remembers a deleted topic, if it may have objects.
     pub(super) fn keep_remains(&mut self, topic: &Topic) {
         if let Some(stored) = Arc::make_mut(&mut self.tier).topics.get_mut(&topic.id) {
+            stored.origin = None;
             stored.remains = Some(Remains {
                 name: topic.name.clone(),
                 partition_count: topic.partition_count(),

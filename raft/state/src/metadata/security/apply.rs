@@ -42,6 +42,46 @@ impl Security {
         Ok(next)
     }
 
+    /// Returns the state with what it lacks of `part`. An existing user gains neither credentials nor rules.
+    ///
+    /// # Errors
+    /// A role, a certificate name or a token exists with another meaning, or a limit is exceeded.
+    pub(in crate::metadata) fn merged(&self, part: &Self) -> Result<Self, SecurityError> {
+        let mut next = self.clone();
+        next.common_rules.extend(part.common_rules.iter().cloned());
+        next.default_quota = self.default_quota.or(part.default_quota);
+        for (name, role) in &part.roles {
+            match self.role(name) {
+                Some(known) if known.rules == role.rules => {}
+                Some(_) => return Err(SecurityError::RoleExists(name.clone())),
+                None => drop(next.roles.insert(name.clone(), Arc::clone(role))),
+            }
+        }
+        let is_new = |name: &Name| part.users.contains_key(name) && !self.users.contains_key(name);
+        for (name, user) in part.users.iter().filter(|(name, _)| is_new(name)) {
+            next.check_roles(&user.roles)?;
+            if let Some(other) = user.certificate_names.iter().find_map(|name| self.certificates.get(name)) {
+                return Err(SecurityError::CertificateTaken(other.clone()));
+            }
+            // The clusters may share their secret, and a session that has ended there must not become valid here.
+            next.version = self.version.max(part.version);
+            let user = User { generation: next.version.saturating_add(1), ..User::clone(user) };
+            next.users.insert(name.clone(), Arc::new(user));
+        }
+        for (id, token) in part.tokens.iter().filter(|(_, token)| is_new(&token.user)) {
+            if next.tokens.insert(*id, Arc::clone(token)).is_some() {
+                return Err(SecurityError::TokenExists(*id));
+            }
+        }
+        if next != *self {
+            next.version = next.version.saturating_add(1);
+            next.index_certificates();
+            next.index_jwt_namesakes();
+            next.check_limits()?;
+        }
+        Ok(next)
+    }
+
     fn change(&mut self, command: SecurityCommand, brokers: &BTreeMap<BrokerId, Broker>) -> Result<(), SecurityError> {
         match command {
             SecurityCommand::Initialize { verifiers } if brokers.is_empty() => {

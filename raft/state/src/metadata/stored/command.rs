@@ -51,6 +51,9 @@ stored_variants! {
         ReportStore { broker_id, boot_id, store_id }
         PlanPurge { topic_id, at_ms }
         FinishPurge { topic_id }
+        OwnObjects { topic_id, homes }
+        RestoreSchedule { queue, name, schedule }
+        RestoreAccess { part }
         DeleteTopic { topic_id }
         AlterTopicConfigs { topic_id, changes }
         CreatePartitions { topic_id, first_partition, assignments }
@@ -73,6 +76,8 @@ stored_variants! {
     Verb::RegisterBroker(stored) => Self::RegisterBroker(Stored::restored(stored, "register_broker")?);
     Self::CreateTopic(command) => Verb::CreateTopic(command.stored()),
     Verb::CreateTopic(stored) => Self::CreateTopic(Stored::restored(stored, "create_topic")?);
+    Self::RestoreTopic(command) => Verb::RestoreTopic(command.stored()),
+    Verb::RestoreTopic(stored) => Self::RestoreTopic(Stored::restored(stored, "restore_topic")?);
     Self::PutQueue(command) => Verb::PutQueue(command.stored()),
     Verb::PutQueue(stored) => Self::PutQueue(Stored::restored(stored, "put_queue")?);
     Self::Security(command) => Verb::Security(command.stored()),

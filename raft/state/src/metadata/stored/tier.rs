@@ -3,14 +3,16 @@
 use tidelog_proto::ids::{BrokerId, TopicId};
 
 use super::messages;
-use crate::metadata::{Home, Remains, StoreId, StoredTopic, Tier};
-use crate::stored::{Stored, StoredEntry, StoredError, stored_entries, stored_structs};
+use crate::metadata::security::Security;
+use crate::metadata::{CreateTopic, Home, Origin, Remains, RestoreTopic, Schedule, StoreId, StoredTopic, Tier};
+use crate::stored::{Stored, StoredEntry, StoredError, stored_entries, stored_required, stored_structs};
 
 impl Stored<messages::Tier> for Tier {
     fn stored(&self) -> messages::Tier {
         messages::Tier {
             store_id: self.store_id.stored(),
             stores: self.stores.stored(),
+            producer_floor: self.producer_floor,
             topics: self.topics().map(|(id, topic)| topic.stored_entry(&id)).collect(),
         }
     }
@@ -19,6 +21,7 @@ impl Stored<messages::Tier> for Tier {
         Ok(Self {
             store_id: Stored::restored(stored.store_id, field)?,
             stores: Stored::restored(stored.stores, field)?,
+            producer_floor: stored.producer_floor,
             topics: stored.topics.into_iter().map(StoredTopic::restored_entry).collect::<Result<_, _>>()?,
         })
     }
@@ -35,10 +38,14 @@ impl StoredEntry<BrokerId, messages::BrokerStore> for StoreId {
 }
 
 stored_entries! {
-    topic_id: TopicId => StoredTopic = StoredTopic { owned, refounded, remains }
+    topic_id: TopicId => StoredTopic = StoredTopic { owned, refounded, remains, origin }
 }
 
 stored_structs! {
     Home = Home { cluster_id, topic_id }
     Remains = Remains { name, partition_count, replication_factor, configs, purge_at_ms, is_purging }
+    Origin = Origin { home, ends }
+    RestoreTopic = RestoreTopic { topic, origin, owned, queues, producer_floor }
 }
+
+stored_required!(CreateTopic = CreateTopic, Home = Home, Schedule = Schedule, Security = Security);
