@@ -1,0 +1,47 @@
+//! Starts a partition from its objects, if it is founded again and no replica has its log.
+
+use std::io;
+
+use futures_util::{StreamExt as _, stream};
+use tidelog_log::{LogConfig, LogIdentity, LogPart};
+use tidelog_proto::frame::{Frame, FrameSeed, FrameType};
+use tidelog_raft::metadata::Home;
+use tidelog_raft::tier::Row;
+
+use super::Node;
+use crate::cold::{Bucket, ColdError};
+
+/// Prepares the files of a partition's only initial voter, unless it has some. Without a manifest, it starts empty.
+pub(super) async fn seed(node: &Node, identity: LogIdentity, config: LogConfig) -> io::Result<()> {
+    if !node.host.is_blank(identity) {
+        return Ok(());
+    }
+    let bucket = &node.plane.cold.bucket;
+    let home = Home { cluster_id: node.host.me().identity.cluster_id, topic_id: identity.topic_id };
+    bucket.check().await.map_err(io::Error::other)?;
+    let newest = bucket.newest_manifest(home, identity.partition).await.map_err(io::Error::other)?;
+    let Some((_, manifest)) = newest else { return Ok(()) };
+    let copied = if manifest.state.is_copy { &manifest.state.rows[..] } else { &[] };
+    let copied = bucket.objects(copied, identity.partition).await.map_err(io::Error::other)?;
+    let parts = stream::iter(copied).then(|row| async move { segment(bucket, identity, row).await.map_err(io::Error::other) });
+    let end_offset = manifest.state.covered_end();
+    node.host.seed_group(identity, config, manifest, parts.boxed()).await?;
+    tracing::warn!(partition = %identity, %end_offset, "partition restored from its objects; later records are lost");
+    Ok(())
+}
+
+/// Downloads the committed batches of an object of a compacted log, as one segment.
+async fn segment(bucket: &Bucket, identity: LogIdentity, row: Row) -> Result<LogPart, ColdError> {
+    let seed = FrameSeed::new(row.home.topic_id, identity.partition);
+    let mut frames = Vec::new();
+    for chunk in bucket.footer(&row, identity.partition).await?.chunks {
+        let mut rest = bucket.chunk(&row, identity.partition, &chunk).await?;
+        for number in 0..chunk.frame_count as usize {
+            let frame = Frame::decode(seed, &rest).map_err(|_| ColdError::Damaged { key: row.key(identity.partition) })?;
+            rest = rest.slice(frame.frame_bytes()..);
+            let kept = frame.batch().filter(|_| frame.frame_type() == FrameType::Data && !chunk.is_aborted(number));
+            frames.extend(kept.map(|batch| Frame::data(identity.seed(), frame.stamp(), batch)));
+        }
+    }
+    Ok(LogPart { frames, is_compacted: true, tombstones_since_ms: None, ends_segment: true })
+}

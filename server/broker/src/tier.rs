@@ -1,0 +1,30 @@
+//! Tiered storage: leaders upload sealed segments, brokers keep a tail, and objects end with their records.
+//!
+//! The list of objects is replicated state of each partition, so brokers start and take records without the store.
+//! `cold` reads the objects.
+//!
+//! - `rounds`: runs a round for each led partition that has work
+//! - `leader`: what one leader of a partition knows and does; its steps are `upload`, `publish` and `sweep`
+//! - `plan`, `export`: which entries are due, and their objects
+//! - `tail`: seals segments, and deletes uploaded ones from the brokers
+//! - `purge`: deletes the objects of deleted topics
+//! - `store_id`: checks and reports which store this broker has
+//! - `monitor`: faults, alerts and gauges
+
+mod export;
+mod leader;
+pub mod monitor;
+mod plan;
+mod purge;
+mod rounds;
+pub(crate) mod store_id;
+pub(crate) mod tail;
+
+use std::sync::Arc;
+
+use crate::replicas::Node;
+
+/// Runs all work of tiered storage. None of it waits for another, because the store may hang.
+pub(crate) async fn run(node: Arc<Node>) {
+    tokio::join!(store_id::run(&node), rounds::run(&node), tail::run(&node), purge::run(&node), monitor::run(&node));
+}

@@ -1,0 +1,170 @@
+//! The work of a partition's leader within one epoch. A round has these steps, and rounds never overlap:
+//!
+//! 1. Compare the state with the newest manifest, once.
+//! 2. Upload objects, read them back, and commit their rows.
+//! 3. Publish the manifest.
+//! 4. Delete what that manifest no longer names.
+//!
+//! A deposed leader does no harm. Its entries are rejected, its manifests sort before those of its successor, and it
+//! deletes only what no later state can name.
+
+mod publish;
+mod sweep;
+mod upload;
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidelog_log::ReadError;
+use tidelog_proto::ids::{LeaderEpoch, Offset, PartitionId};
+use tidelog_raft::metadata::Home;
+use tidelog_raft::tier::{TierEntry, TierState};
+use tidelog_raft::{ProduceError, ReplicatedLog as _};
+use tokio::time::{Instant, timeout};
+
+use self::publish::Published;
+pub(super) use self::upload::Uplink;
+use super::monitor::RETRY;
+use super::plan::{Plan, Situation};
+use crate::cold::{Bucket, ColdError};
+use crate::replicas::Node;
+use crate::replicas::open_partition::OpenPartition;
+
+/// How long a step waits for the partition's quorum.
+pub(super) const COMMIT_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// One leader of a partition.
+pub(super) struct Leader<'a> {
+    node: &'a Node,
+    uplink: &'a Uplink,
+    pub(super) open: Arc<OpenPartition>,
+    pub(super) epoch: LeaderEpoch,
+    /// The sequence of the last manifest that it has tried to write.
+    sequence: u64,
+    /// The newest manifest, which has a committed state; `None` before the comparison.
+    published: Option<Published>,
+    sweep_at: Instant,
+    /// When to repeat a round that has failed.
+    retry_at: Option<Instant>,
+}
+
+/// Why a round has failed. The next one continues its work.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RoundError {
+    #[error(transparent)]
+    Store(#[from] ColdError),
+    #[error(transparent)]
+    Commit(#[from] ProduceError),
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("the replicas did not answer within {} s", COMMIT_TIMEOUT.as_secs())]
+    TimedOut,
+    #[error("the log has changed during the upload")]
+    Outdated,
+    #[error("the partition lists as many objects as it can; lower its retention")]
+    TooManyRows,
+    #[error(
+        "offsets {from} to {to} (exclusive) are neither on this broker nor in a known object; to give up all records \
+         before {to}, run tidelog topic delete-records"
+    )]
+    Gap { from: Offset, to: Offset },
+}
+
+impl<'a> Leader<'a> {
+    pub(super) fn new(node: &'a Node, uplink: &'a Uplink, open: Arc<OpenPartition>, epoch: LeaderEpoch) -> Self {
+        // An earlier leader may have left objects behind. The random pause spreads the listings of a broker's start.
+        let pause = node.config.tier_save_interval;
+        let percent = u32::try_from(node.host.environment().random_u64() % 100).unwrap_or(0);
+        let sweep_at = Instant::now() + pause + pause * percent / 100;
+        Self { node, uplink, open, epoch, sequence: 0, published: None, sweep_at, retry_at: None }
+    }
+
+    /// Checks whether a round would make a request.
+    pub(super) fn has_work(&self) -> bool {
+        if let Some(retry_at) = self.retry_at {
+            return retry_at <= Instant::now();
+        }
+        let state = self.state();
+        self.plan().is_some() || state.is_used() && (self.is_manifest_due(&state) || self.sweep_at <= Instant::now())
+    }
+
+    pub(super) async fn round(&mut self) -> Result<(), RoundError> {
+        let outcome = self.steps().await;
+        self.retry_at = outcome.is_err().then(|| Instant::now() + RETRY);
+        if outcome.is_err() {
+            self.sweep_soon();
+        }
+        outcome
+    }
+
+    async fn steps(&mut self) -> Result<(), RoundError> {
+        self.bucket().check().await?;
+        if self.published.is_none() {
+            self.compare().await?;
+        }
+        // Deletions go on while uploads fail, because the store may be full.
+        let uploaded = self.upload().await;
+        let listed = self.update_lists().await;
+        let state = self.state();
+        if state.is_used() && self.is_manifest_due(&state) {
+            self.publish().await?;
+        }
+        if self.sweep_at <= Instant::now() {
+            self.sweep().await?;
+        }
+        uploaded.and(listed)
+    }
+
+    fn plan(&self) -> Option<Plan> {
+        let group = &self.open.group;
+        let last_stable_offset = *group.last_stable_offset().borrow();
+        let situation = Situation {
+            state: &self.state(),
+            settings: &self.open.hosted.settings(),
+            segments: &group.reader().segments(),
+            committed_end: group.reader().committed_end(),
+            last_stable_offset,
+            now_ms: self.node.plane.now_ms(),
+        };
+        situation.plan()
+    }
+
+    async fn commit(&self, entry: TierEntry) -> Result<(), RoundError> {
+        let is_applied = in_time(self.open.group.change_tier(&entry, self.epoch)).await?;
+        if is_applied { Ok(()) } else { Err(RoundError::Outdated) }
+    }
+
+    fn sweep_soon(&mut self) {
+        self.sweep_at = self.sweep_at.min(Instant::now() + self.node.config.tier_save_interval);
+    }
+
+    fn state(&self) -> Arc<TierState> {
+        self.open.group.tier_state()
+    }
+
+    fn bucket(&self) -> &'a Bucket {
+        &self.node.plane.cold.bucket
+    }
+
+    fn partition(&self) -> PartitionId {
+        self.open.group.identity().partition
+    }
+
+    fn home(&self) -> Home {
+        Home { cluster_id: self.node.host.me().identity.cluster_id, topic_id: self.open.group.identity().topic_id }
+    }
+
+    /// Returns the folders in which this partition may delete. Objects in any other are borrowed.
+    fn owned_homes(&self) -> Vec<Home> {
+        let tier = Arc::clone(self.node.metadata.state().borrow().tier());
+        let inherited = tier.topic(self.home().topic_id).into_iter().flat_map(|topic| &topic.owned);
+        inherited.copied().chain([self.home()]).collect()
+    }
+}
+
+async fn in_time<T>(call: impl Future<Output = Result<T, ProduceError>>) -> Result<T, RoundError> {
+    Ok(timeout(COMMIT_TIMEOUT, call).await.map_err(|_| RoundError::TimedOut)??)
+}

@@ -1,0 +1,128 @@
+//! Keeps the manifest current, and deletes the objects that it no longer names.
+
+use std::collections::BTreeSet;
+
+use tidelog_raft::ReplicatedLog as _;
+use tidelog_raft::queues::{PartitionQueues, QueueNumber};
+use tidelog_raft::tier::{Manifest, ManifestName, TierEntry, TierState};
+use tokio::time::Instant;
+
+use super::{Leader, RoundError, in_time};
+use crate::cold::Bucket;
+
+/// What the newest manifest has.
+#[derive(Debug)]
+pub(super) struct Published {
+    pub(super) state: TierState,
+    queue_versions: Vec<(QueueNumber, u64)>,
+    at: Instant,
+}
+
+impl Published {
+    fn new(state: TierState, queues: &PartitionQueues) -> Self {
+        Self { state, queue_versions: versions(queues), at: Instant::now() }
+    }
+}
+
+impl Leader<'_> {
+    pub(super) fn is_manifest_due(&self, state: &TierState) -> bool {
+        let Some(published) = &self.published else { return true };
+        let have_queues_changed = || self.open.group.look_at_queues(versions) != published.queue_versions;
+        published.state.version != state.version
+            || published.state.log_start != state.log_start
+            || published.at.elapsed() >= self.node.config.tier_save_interval && have_queues_changed()
+    }
+
+    /// Compares the state with the newest manifest. That is ahead only if the replicas have lost committed entries: in
+    /// a forced recovery, or because they run on old copies of their directories.
+    pub(super) async fn compare(&mut self) -> Result<(), RoundError> {
+        let name = self.bucket().manifests(self.home(), self.partition()).await?.pop();
+        let Some(name) = name else {
+            self.published = Some(Published::new(TierState::default(), &PartitionQueues::default()));
+            return Ok(());
+        };
+        let manifest = match self.bucket().manifest(self.home(), self.partition(), name).await {
+            Err(error) if error.is_damage() => None,
+            manifest => Some(manifest?),
+        };
+        // A deposed leader must not take the manifest of its successor for a loss.
+        in_time(self.open.group.read_barrier()).await?;
+        self.sequence = self.sequence.max(name.sequence);
+        let own = self.state();
+        let is_ahead = |it: &Manifest| it.state.version > own.version || it.state.log_start > own.log_start;
+        if name > self.manifest_name() || name.recovery == own.recovery && manifest.as_ref().is_none_or(is_ahead) {
+            tracing::warn!(partition = %self.open.group.identity(), "manifest is ahead or damaged; keeping its objects");
+            self.commit(TierEntry::Branch { recovery: name.recovery.saturating_add(1) }).await?;
+        }
+        match manifest {
+            Some(manifest) if name.recovery == self.state().recovery && manifest.state.recovery == name.recovery => {
+                self.published = Some(Published::new(manifest.state, &manifest.queues));
+                return Ok(());
+            }
+            Some(manifest) if !manifest.state.is_copy => self.catch_up(&manifest.state).await?,
+            _ => {}
+        }
+        self.publish().await
+    }
+
+    /// Takes over what a lost leader has done with the records that this replica lacks.
+    async fn catch_up(&self, lost: &TierState) -> Result<(), RoundError> {
+        let local_start = self.open.hosted.local_start_offset();
+        let deleted_end = lost.log_start.min(local_start.max(self.state().uploaded.offset));
+        if deleted_end > self.state().log_start {
+            in_time(self.open.group.delete_records(deleted_end)).await?;
+        }
+        if self.state().covered_end() < local_start {
+            for row in self.bucket().objects(&lost.rows, self.partition()).await? {
+                if self.state().covered_end() < row.span.end.offset && row.span.end.offset <= local_start {
+                    self.commit(TierEntry::Add { row }).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn publish(&mut self) -> Result<(), RoundError> {
+        let manifest = self.open.group.manifest(self.epoch, self.node.plane.now_ms()).await?;
+        self.sequence += 1;
+        let name = self.manifest_name();
+        self.bucket().put_manifest(self.home(), self.partition(), name, &manifest).await?;
+        let before = self.published.take();
+        let mut keys = before.map(|before| self.dropped(&before.state, &manifest.state)).unwrap_or_default();
+        self.published = Some(Published::new(manifest.state, &manifest.queues));
+        if let Some(sequence) = name.sequence.checked_sub(2) {
+            keys.push(Bucket::manifest_key(self.home(), self.partition(), ManifestName { sequence, ..name }));
+        }
+        Ok(self.bucket().delete_all(keys).await?)
+    }
+
+    /// Returns the name of this leader's latest manifest.
+    pub(super) fn manifest_name(&self) -> ManifestName {
+        ManifestName { recovery: self.state().recovery, epoch: self.epoch, sequence: self.sequence }
+    }
+
+    /// Returns the keys of the objects that have left the state. If a list may be involved, a sweep finds them.
+    fn dropped(&mut self, before: &TierState, now: &TierState) -> Vec<String> {
+        let named: BTreeSet<_> = now.rows.iter().map(|row| row.name).collect();
+        let is_replaced = now.is_copy && now.rows.iter().all(|row| !row.is_list);
+        let owned = self.owned_homes();
+        let mut keys = Vec::new();
+        for row in before.rows.iter().filter(|row| !named.contains(&row.name) && owned.contains(&row.home)) {
+            if !row.is_list && (is_replaced || row.span.end.offset <= now.log_start) {
+                keys.push(row.key(self.partition()));
+            } else if row.is_list || now.is_copy {
+                self.sweep_soon();
+            }
+        }
+        // An object that has come and gone between two manifests is in neither.
+        let has_overtaken = now.uploaded != before.uploaded && now.log_start >= before.uploaded.offset;
+        if has_overtaken || before.unfolded != now.unfolded {
+            self.sweep_soon();
+        }
+        keys
+    }
+}
+
+fn versions(queues: &PartitionQueues) -> Vec<(QueueNumber, u64)> {
+    queues.iter().map(|(number, queue)| (number, queue.summary.version)).collect()
+}

@@ -1,0 +1,79 @@
+//! Deletes the objects of deleted topics, after `tier_keep_deleted_ms`. Only what the metadata list is ever deleted.
+
+use tidelog_proto::ids::TopicId;
+use tidelog_raft::metadata::{Home, MetadataCommand, MetadataState, Remains};
+use tokio::time::sleep;
+
+use super::monitor::{RETRY, faults, tick};
+use crate::cold::{Bucket, ColdError};
+use crate::replicas::Node;
+
+pub(super) async fn run(node: &Node) {
+    loop {
+        tick(node).await;
+        let is_controller = node.metadata.leadership().borrow().is_serving;
+        let fault = if is_controller { advance_all(node).await.err() } else { None };
+        faults(node).purge.lock().clone_from(&fault);
+        if fault.is_some() {
+            sleep(RETRY).await;
+        }
+    }
+}
+
+/// Takes each deleted topic one step further, if that is due.
+async fn advance_all(node: &Node) -> Result<(), ColdError> {
+    let metadata = node.metadata.state().borrow().clone();
+    for (topic_id, topic) in metadata.tier().topics() {
+        let Some(remains) = &topic.remains else { continue };
+        let mut homes = topic.owned.clone();
+        homes.push(Home { cluster_id: node.host.me().identity.cluster_id, topic_id });
+        if let Some(command) = next_step(node, &metadata, topic_id, remains, &homes).await? {
+            node.propose_or_log(&command).await;
+        }
+    }
+    Ok(())
+}
+
+async fn next_step(
+    node: &Node,
+    metadata: &MetadataState,
+    topic_id: TopicId,
+    remains: &Remains,
+    homes: &[Home],
+) -> Result<Option<MetadataCommand>, ColdError> {
+    let bucket = &node.plane.cold.bucket;
+    if remains.is_purging {
+        bucket.check().await?;
+        delete_folders(bucket, homes.iter().map(Home::to_string).collect()).await?;
+        return Ok(Some(MetadataCommand::FinishPurge { topic_id }));
+    }
+    let Some(now) = node.clock().confirmed() else { return Ok(None) };
+    if let Some(at_ms) = remains.purge_at_ms {
+        return Ok((at_ms <= now.ms()).then_some(MetadataCommand::PlanPurge { topic_id, at_ms: None }));
+    }
+    let deleted = metadata.deleted_topics().find(|(id, _)| *id == topic_id);
+    let may_upload = deleted.is_some_and(|(_, topic)| topic.pending.iter().any(|broker| node.is_up(*broker)));
+    let defaults = node.defaults();
+    if may_upload || !defaults.is_confirmed || !defaults.follows(metadata) {
+        return Ok(None);
+    }
+    // Short-lived topics that have uploaded nothing must not pile up.
+    bucket.check().await?;
+    let mut kept_ms = 0;
+    for home in homes {
+        if !bucket.list(&home.to_string()).await?.folders.is_empty() {
+            kept_ms = defaults.settings(&remains.configs).tier_keep_deleted_ms;
+        }
+    }
+    Ok(Some(MetadataCommand::PlanPurge { topic_id, at_ms: Some(now.ms().saturating_add_unsigned(kept_ms)) }))
+}
+
+/// Takes the last folder first, so that a partition loses its manifests before the objects that they name.
+async fn delete_folders(bucket: &Bucket, mut folders: Vec<String>) -> Result<(), ColdError> {
+    while let Some(folder) = folders.pop() {
+        let listing = bucket.list(&folder).await?;
+        bucket.delete_all(listing.objects.iter().map(|object| format!("{folder}/{}", object.name)).collect()).await?;
+        folders.extend(listing.folders.iter().map(|name| format!("{folder}/{name}")));
+    }
+    Ok(())
+}

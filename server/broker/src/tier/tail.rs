@@ -1,0 +1,88 @@
+//! Keeps the tail on the brokers short: seals segments for their upload, and deletes uploaded ones. It makes no request
+//! to the store.
+
+use std::sync::Arc;
+
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+use tidelog_log::LogConfig;
+use tidelog_log::retention::new_start;
+use tidelog_proto::ids::Offset;
+use tidelog_raft::tier::TierEntry;
+use tidelog_raft::{CleanUpError, Group, ProduceError, ReplicatedLog as _};
+use tokio::time::timeout;
+
+use super::leader::COMMIT_TIMEOUT;
+use super::monitor::{faults, replicas, tick};
+use crate::replicas::feature::Feature;
+use crate::replicas::open_partition::OpenPartition;
+use crate::replicas::{Node, disks};
+
+/// How many partitions are visited at the same time, so that one without a quorum does not delay the others.
+const VISITS_MAX: usize = 16;
+
+/// On a low disk, an active segment of this size is sealed early.
+const EARLY_SEAL_BYTES: u64 = 1024 * 1024;
+
+/// Holds records against compaction until they are uploaded, so that the copy in the store need not be replaced.
+#[derive(Debug)]
+pub(crate) struct UploadHolds;
+
+impl Feature for UploadHolds {
+    fn uncompacted_from(&self, node: &Node, group: &Group) -> Option<Offset> {
+        let is_tiered = node.metadata.state().borrow().topic(group.identity().topic_id)?.configs.is_tiered();
+        let can_wait = || faults(node).store.lock().is_none() && !disks::is_low_for_any(node, group.identity());
+        (is_tiered && can_wait()).then(|| group.tier_state().covered_end())
+    }
+}
+
+pub(super) async fn run(node: &Node) {
+    loop {
+        tick(node).await;
+        stream::iter(replicas(node)).for_each_concurrent(VISITS_MAX, |open| visit(node, open)).boxed().await;
+    }
+}
+
+async fn visit(node: &Node, open: Arc<OpenPartition>) {
+    let group = &open.group;
+    group.expect_objects();
+    let steps = async {
+        if group.log_start_offset() < open.hosted.local_start_offset() {
+            group.release_uploaded().await?;
+        }
+        shorten(node, &open).await.map_err(CleanUpError::Retention)
+    };
+    // Other alerts report a replica without a quorum or a working disk.
+    if let Ok(Err(error)) = timeout(COMMIT_TIMEOUT, steps).await {
+        tracing::debug!(partition = %group.identity(), %error, "failed to shorten the tail, will retry");
+    }
+}
+
+/// Raises the local start and seals the active segment as they are due, if this replica leads.
+async fn shorten(node: &Node, open: &OpenPartition) -> Result<(), ProduceError> {
+    let group = &open.group;
+    let leadership = *group.leadership().borrow();
+    let settings = open.hosted.settings();
+    if !leadership.is_serving || !settings.is_tiered {
+        return Ok(());
+    }
+    let state = group.tier_state();
+    let now_ms = node.plane.now_ms();
+    let lacks_room = settings.offloads() && disks::is_low_for_any(node, group.identity());
+    let retention_bytes = if lacks_room { Some(0) } else { settings.local_retention_bytes };
+    let tail = LogConfig { retention_bytes, retention_ms: settings.local_retention_ms, ..LogConfig::default() };
+    // A store that fails may have lost its objects, of which the tail then has the last copy.
+    if settings.offloads()
+        && faults(node).store.lock().is_none()
+        && let Some(start) = new_start(&group.reader().segments_at(now_ms), &tail, now_ms, state.uploaded.index)
+        && state.allowed_local_start(start.log_start_offset) > open.hosted.local_start_offset()
+    {
+        group.change_tier(&TierEntry::LocalStart { offset: start.log_start_offset }, leadership.epoch).await?;
+    }
+    let active = group.reader().active_segment(now_ms);
+    let is_old = active.first_append_time_ms.is_none_or(|ms| ms.saturating_add_unsigned(settings.segment_ms) <= now_ms);
+    let is_next = active.base_offset <= state.covered_end() && state.log_start < active.end_offset;
+    if is_old && active.base_offset < active.end_offset || lacks_room && is_next && active.log_bytes > EARLY_SEAL_BYTES {
+        group.seal_segment().await?;
+    }
+    Ok(())
+}
