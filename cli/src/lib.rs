@@ -6,6 +6,7 @@
 
 #![forbid(unsafe_code)]
 
+mod blocked_moves;
 mod commands;
 mod console;
 mod error;

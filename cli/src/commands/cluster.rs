@@ -1,6 +1,5 @@
 //! `tidelog cluster`: health, brokers, replicas and leaders of the cluster.
 
-mod blocked_moves;
 mod bundle;
 mod config;
 mod health;

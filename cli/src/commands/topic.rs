@@ -6,6 +6,7 @@ mod create;
 mod delete;
 pub(crate) mod describe;
 mod list;
+mod replication_factor;
 
 use clap::Subcommand;
 
@@ -30,9 +31,10 @@ pub(crate) enum TopicCommand {
     #[command(after_help = "Example:
   tidelog topic describe orders")]
     Describe(describe::Describe),
-    /// Alter configs of a topic.
+    /// Alter the configs or the replication factor of a topic.
     #[command(after_help = "Examples:
   tidelog topic alter orders -c retention_ms=3600000
+  tidelog topic alter orders --replication-factor 3
   tidelog topic alter orders -c retention_ms=          # back to the default")]
     Alter(alter::Alter),
     /// Increase the number of partitions of a topic. Existing keys may then map to other partitions.
@@ -61,7 +63,7 @@ impl TopicCommand {
                 Self::Create(verb) => verb.run(&mut output).await?,
                 Self::List(verb) => verb.run(&mut output).await?,
                 Self::Describe(verb) => verb.run(&mut output).await?,
-                Self::Alter(verb) => verb.run(&mut output).await?,
+                Self::Alter(verb) => verb.run(&mut output, options.quiet).await?,
                 Self::AddPartitions(verb) => verb.run(&mut output).await?,
                 Self::Delete(verb) => verb.run(&mut output).await?,
                 Self::DeleteRecords(verb) => verb.run(&mut output).await?,

@@ -3,8 +3,10 @@
 use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
-use tidelog_testkit::pass;
+use serde_json::{Value, json};
+use tidelog_testkit::{pass, poll};
 
+use crate::broker::Broker;
 use crate::dev_cluster::DevCluster;
 
 /// The size of the partition that moves, in MiB. `just moves` uses a larger one.
@@ -148,4 +150,66 @@ fn rebalance_evens_out_the_bytes_of_brokers_with_equally_many_replicas() {
     let leaders = leaders();
     let on_first: Vec<bool> = (0..6).filter(|number| leaders[*number] == 1).map(|it| large.contains(&it)).collect();
     assert!(on_first == [true, false] || on_first == [false, true], "{leaders:?}, large: {large:?}");
+}
+
+/// Returns the brokers of each partition of a topic.
+fn replicas(cluster: &DevCluster, topic: &str) -> Vec<Vec<Value>> {
+    let partitions = cluster.run(&format!("topic describe {topic} --output json")).objects_of("partition");
+    partitions.iter().map(|partition| partition["replicas"].as_array().unwrap().clone()).collect()
+}
+
+#[test]
+fn a_topic_keeps_its_records_while_its_replication_factor_changes() {
+    let cluster = DevCluster::up(3);
+    cluster.done("topic create t -p 2 -r 1");
+    cluster.produce("t --partition 0", "kept\n");
+    let counts = || replicas(&cluster, "t").iter().map(Vec::len).collect::<Vec<_>>();
+    cluster.refuses("topic alter t -r 4", "the cluster has 3 brokers");
+    cluster.refuses("topic alter t -r 0", "must be at least 1");
+    cluster.wait_until_healthy();
+    assert_eq!(cluster.done("topic alter t --replication-factor 3"), "topic t has 3 replicas of each partition\n");
+    assert!(cluster.done("topic alter t -r 2 --dry-run").contains("loses 2 replicas"));
+    assert_eq!(counts(), [3, 3]);
+
+    assert_eq!(cluster.json("topic alter t -r 2", "altered")[0]["replication_factor"], 2);
+    cluster.done("topic add-partitions t 3");
+    poll("the new partition has the new factor", || (counts() == [2, 2, 2]).then_some(()));
+    assert_eq!(cluster.done("consume t -p 0 -o start:end"), "kept\n");
+}
+
+#[test]
+fn self_healing_rebuilds_lost_replicas_and_reports_those_that_it_cannot() {
+    let cluster = DevCluster::up_with(4, "alert_after_ms=1000");
+    cluster.done("topic create t -p 1 -r 3");
+    cluster.done("topic create single -p 1 -r 1");
+    cluster.done("cluster reassign t/0 1,2,4");
+    cluster.done("cluster reassign single/0 4");
+    cluster.produce("t", "kept\n");
+    // The machine's own disk may be nearly full.
+    cluster.done("cluster config set heal_after_ms=1s heal_disk_percent=none");
+    cluster.done("dev kill 4");
+
+    poll("broker 3 takes the replica", || (json!(replicas(&cluster, "t")) == json!([[1, 2, 3]])).then_some(()));
+    poll("the alert fires", || cluster.run("alert list").stdout.contains("single/0 cannot heal").then_some(()));
+    let alone = cluster.run("cluster reassign t/0 3");
+    assert_eq!(alone.code, 0, "{alone:?}");
+    assert_eq!(cluster.run("consume t -o start:end").stdout, "kept\n");
+}
+
+#[test]
+fn self_healing_configs_are_validated_and_listed() {
+    let broker = Broker::start();
+    broker.done("topic create t");
+    let delay = || {
+        let configs = broker.json("cluster config list", "config");
+        configs.iter().find(|config| config["key"] == "heal_after_ms").unwrap()["value"].clone()
+    };
+    broker.refuses("cluster config set heal_after_ms=1h heal_moves_max=0", "from 1 to 1000");
+    broker.refuses("cluster config set heal=on", "heal_after_ms");
+    broker.done("cluster config set heal_after_ms=1h --dry-run");
+    assert_eq!(delay(), "none");
+    broker.done("cluster config set heal_after_ms=15m");
+    assert_eq!(delay(), "900000");
+    broker.done("cluster config reset heal_after_ms");
+    assert_eq!(delay(), "none");
 }

@@ -8,7 +8,7 @@ use tidelog_proto::ids::BrokerId;
 use super::{Admin, AdminError, ConfigChange, Subject, done};
 use crate::cluster::Target;
 
-/// A default that holds for the whole cluster: that of a topic config, or `offsets_retention_minutes`.
+/// A config of the whole cluster: the default of a topic config, `offsets_retention_minutes`, or one of self-healing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClusterConfig {

@@ -17,6 +17,7 @@ use tidelog_raft::{Host, ProposeError, blocking};
 use tokio::time::Instant;
 
 pub use self::find_cluster::leave_empty_cluster;
+use crate::admin::replicas::healing;
 use crate::consumer_groups::{ConsumerGroups, lag};
 use crate::data_plane::DataPlane;
 use crate::lifecycle::find_cluster::{JOIN_RETRY, find_cluster, look_for_others};
@@ -114,6 +115,7 @@ impl Node {
             self.spawn(maintenance::watch_disk(Arc::clone(self)));
             self.spawn(scrub::run(Arc::clone(self)));
             self.spawn(preferred_leaders::run(Arc::clone(self)));
+            self.spawn(healing::run(Arc::clone(self)));
             self.spawn(lag::run(Arc::clone(self)));
             self.spawn(transactions::run(Arc::clone(self)));
             // Answer requests after a bounded time, for the partitions that are open by then. But return, which makes the

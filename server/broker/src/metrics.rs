@@ -126,6 +126,10 @@ metrics! {
         "cleanups_failed", "Failed runs of retention or compaction of a partition; they are retried";
     pub(crate) producer_states_evicted: Counter = Counter::default(), "producer_states_evicted",
         "States of idempotent producers that this broker dropped as a leader, to keep within producer_states_max";
+    pub(crate) heal_moves: Counter =
+        Counter::default(), "heal_moves", "Moves of partitions that self-healing has started on this controller";
+    pub(crate) heal_blocked: Gauge =
+        Gauge::default(), "heal_blocked", "1 on the controller if self-healing cannot solve a problem, otherwise 0";
     pub alerts_delivered: Counter =
         Counter::default(), "alerts_delivered", "Fired and resolved alerts delivered to alert_webhook";
     pub alerts_undelivered: Counter = Counter::default(),

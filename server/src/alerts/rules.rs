@@ -141,6 +141,7 @@ fn check_rules(node: &Node, sync_p99: Option<Duration>) -> Vec<Finding> {
     }
 
     findings.extend(tidelog_broker::replicas::defaults::findings(node));
+    findings.extend(tidelog_broker::admin::replicas::healing::finding(node));
     findings.extend(foreign_cluster(node));
     findings.extend(node.queues().reports.lock().values().flat_map(|report| report.findings.clone()));
     findings.extend(tidelog_broker::queues::owner::findings(node));

@@ -18,7 +18,10 @@ use crate::views::health::is_deleted;
 use crate::views::partitions::describe_listed;
 use crate::views::text::listed;
 
-/// The only config of a cluster that is no default of topics.
+/// Starts the keys of self-healing, which are no defaults of topics.
+const HEAL_PREFIX: &str = "heal_";
+
+/// The only other config of a cluster that is no default of topics.
 const OFFSETS_RETENTION: &str = "offsets_retention_minutes";
 
 #[derive(Clone, Debug, Subcommand)]
@@ -32,7 +35,8 @@ pub(crate) enum ConfigCommand {
   tidelog cluster config set retention_ms=3d --dry-run
   tidelog cluster config set retention_ms=30d offsets_retention_minutes=30d")]
     Set {
-        /// A topic config, or offsets_retention_minutes. Several are set atomically.
+        /// A topic config, offsets_retention_minutes, or for self-healing heal_after_ms, heal_disk_percent or
+        /// heal_moves_max. Several are set atomically.
         #[arg(value_name = "KEY=VALUE", value_parser = key_value, required = true)]
         configs: Vec<(String, String)>,
         #[command(flatten)]
@@ -118,7 +122,8 @@ async fn losses(client: &Client, before: &[ClusterConfig], changed: &[ClusterCon
             Err(error) if is_deleted(&error) => continue,
             described => own_configs(&described?),
         };
-        let inherited = changed.iter().filter(|it| it.key != OFFSETS_RETENTION && !own.contains_key(&it.key));
+        let of_topics = changed.iter().filter(|it| it.key != OFFSETS_RETENTION && !it.key.starts_with(HEAL_PREFIX));
+        let inherited = of_topics.filter(|it| !own.contains_key(&it.key));
         let changes: Vec<_> =
             inherited.map(|it| ConfigChange::Set { key: it.key.clone(), value: it.value.clone() }).collect();
         if !changes.is_empty() {
@@ -139,6 +144,9 @@ fn print(configs: &[ClusterConfig], output: &mut Output) -> Result<(), CommandEr
 fn source(config: &ClusterConfig) -> String {
     if config.is_set {
         return "cluster".to_owned();
+    }
+    if config.brokers.is_empty() {
+        return "default".to_owned();
     }
     if BTreeSet::from_iter(config.brokers.values()).len() <= 1 {
         return "brokers".to_owned();

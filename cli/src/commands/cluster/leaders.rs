@@ -8,8 +8,8 @@ use serde_json::json;
 use tidelog_client::{Admin, BrokerId};
 use tokio::time::{Instant, sleep};
 
-use super::blocked_moves::unless_blocked;
-use super::targets::{answers, check_members, describe, named_partition, partitions};
+use super::targets::{check_members, describe, named_partition};
+use crate::blocked_moves::{answers, partitions, unless_blocked};
 use crate::error::{ClusterError, CommandError};
 use crate::options::{Options, Outcome};
 use crate::session::{Connection, POLL_INTERVAL};
@@ -116,5 +116,5 @@ async fn wait_for_moves(admin: &Admin, options: Options) -> Result<(), CommandEr
             sleep(POLL_INTERVAL).await;
         }
     };
-    unless_blocked(admin, None, moved).await
+    unless_blocked(admin, |_, _| true, moved).await
 }

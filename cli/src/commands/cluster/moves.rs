@@ -1,7 +1,6 @@
 //! `tidelog cluster reassign`, `add`, `remove` and `replace`: changes of replica assignments.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use clap::Args;
 use futures_util::future::join_all;
@@ -9,20 +8,16 @@ use serde_json::json;
 use tidelog_client::{Admin, BrokerId, BrokerRemoval, PartitionDescription};
 use tokio::time::{Instant, sleep};
 
-use super::blocked_moves::unless_blocked;
 use super::kept_defaults::DifferingDefaults;
 use super::leaders::{Offline, rebalance};
-use super::targets::{answers, check_members, describe, named_partition, partitions};
+use super::targets::{check_members, describe, named_partition};
+use crate::blocked_moves::{SUPERSEDED_AFTER, answers, partitions, unless_blocked};
 use crate::error::{ClusterError, CommandError};
 use crate::flags::values;
 use crate::options::{Options, Outcome};
 use crate::session::{Connection, POLL_INTERVAL};
 use crate::terminal::{Progress, listed, note};
 use crate::views::health::{Group, is_led, some_of};
-
-/// If a partition's replicas differ from the requested ones for this long, the command assumes that a later
-/// reassignment has overridden its request. A shorter mismatch may just be stale metadata on one broker.
-const SUPERSEDED_AFTER: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Reassign {
@@ -78,7 +73,7 @@ impl Reassign {
                 sleep(POLL_INTERVAL).await;
             }
         };
-        unless_blocked(&admin, Some(Group::Partition(topic.to_owned(), number)), moved).await?;
+        unless_blocked(&admin, |name, partition| name == topic && partition == number, moved).await?;
         let seconds = started.elapsed().as_secs_f64();
         let text = listed(&self.brokers);
         options.print_line(format_args!("{topic}/{number} was moved to brokers {text} in {seconds:.1} s"), || {
@@ -108,7 +103,7 @@ impl Broker {
             }
             Ok(())
         };
-        unless_blocked(&admin, None, removed).await?;
+        unless_blocked(&admin, |_, _| true, removed).await?;
         drop(progress);
         defaults.note_kept(&admin).await;
         options.print_line(

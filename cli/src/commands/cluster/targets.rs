@@ -1,13 +1,9 @@
 //! Looks up and validates the partition and the brokers given on the command line.
 
-use tidelog_client::{Admin, AdminError, BrokerId, PartitionDescription};
-use tokio::time::timeout;
+use tidelog_client::{Admin, PartitionDescription};
 
 use crate::error::{CommandError, UsageError};
-use crate::session::ANSWER_TIMEOUT;
 use crate::views::error::RequestError;
-use crate::views::health::is_deleted;
-use crate::views::partitions::describe_listed;
 
 /// Parses a partition written as `topic/number`.
 pub(crate) fn named_partition(text: &str) -> Result<(&str, u32), UsageError> {
@@ -43,22 +39,4 @@ pub(super) async fn check_members(admin: &Admin, brokers: &[u32]) -> Result<(), 
             Err(CommandError::NotAMember { broker, address })
         }
     }
-}
-
-/// Checks whether a broker answers.
-pub(super) async fn answers(admin: &Admin, broker: BrokerId) -> bool {
-    timeout(ANSWER_TIMEOUT, admin.describe_broker(broker)).await.is_ok_and(|status| status.is_ok())
-}
-
-/// Lists all partitions, each with the name of its topic.
-pub(super) async fn partitions(admin: &Admin) -> Result<Vec<(String, PartitionDescription)>, AdminError> {
-    let mut all = Vec::new();
-    for described in describe_listed(admin, &admin.list_topics(true).await?).await {
-        match described {
-            Ok(topic) => all.extend(topic.partitions.into_iter().map(|it| (topic.name.to_string(), it))),
-            Err(error) if is_deleted(&error) => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(all)
 }

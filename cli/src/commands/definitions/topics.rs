@@ -126,7 +126,10 @@ fn resize(subject: &Subject, topic: &file::Topic, existing: &current::Topic, pla
         && *replicas.get_ref() != existing.replicas
         && Some(*replicas.get_ref()) != existing.replicas_wanted
     {
-        let reason = format!("its replication factor is {}, and apply does not move replicas", existing.replicas);
+        let reason = format!(
+            "its replication factor is {}, and apply does not move replicas; use tidelog topic alter -r",
+            existing.replicas
+        );
         plan.refuse(&subject.at(replicas), reason);
     }
     let Some(partitions) = &topic.partitions else { return };

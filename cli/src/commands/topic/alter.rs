@@ -5,6 +5,7 @@ use serde_json::json;
 use tidelog_client::{Client, ConfigChange};
 
 use super::configs::{key_value, note_short_retention};
+use super::replication_factor;
 use crate::error::CommandError;
 use crate::losses::{Preview, records};
 use crate::session::Connection;
@@ -18,8 +19,12 @@ pub(crate) struct Alter {
     topic: String,
     /// Config to set. An empty value resets the config to its default. Can be repeated; the changes are applied
     /// atomically.
-    #[arg(short, long, value_name = "KEY=VALUE", value_parser = key_value, required = true)]
+    #[arg(short, long, value_name = "KEY=VALUE", value_parser = key_value, required_unless_present = "replication_factor")]
     config: Vec<(String, String)>,
+    /// New number of replicas of each partition. The command waits until they are complete; after an interrupt, the
+    /// brokers continue.
+    #[arg(short, long, value_name = "N", conflicts_with = "config")]
+    replication_factor: Option<u32>,
     #[command(flatten)]
     preview: Preview,
     #[command(flatten)]
@@ -38,7 +43,21 @@ pub(crate) struct AddPartitions {
 }
 
 impl Alter {
-    pub(super) async fn run(&self, output: &mut Output) -> Result<(), CommandError> {
+    pub(super) async fn run(&self, output: &mut Output, is_quiet: bool) -> Result<(), CommandError> {
+        let Some(factor) = self.replication_factor else { return self.alter_configs(output).await };
+        let topic = &self.topic;
+        let admin = self.connection.admin().await?;
+        if self.preview.ends_with(replication_factor::losses(&admin, topic, factor), output).await? {
+            return Ok(());
+        }
+        replication_factor::change(&admin, topic, factor, is_quiet).await?;
+        let text = format!("topic {topic} has {} of each partition", Counted(factor.into(), "replica", "replicas"));
+        output.line(text, || {
+            json!({ "type": "altered", "topic": topic, "name": topic, "config_count": 0, "replication_factor": factor })
+        })
+    }
+
+    async fn alter_configs(&self, output: &mut Output) -> Result<(), CommandError> {
         let (topic, count) = (&self.topic, self.config.len());
         let changes = self.config.iter().map(|(key, value)| match value.as_str() {
             "" => ConfigChange::Reset { key: key.clone() },

@@ -71,6 +71,8 @@ admin_calls! {
         serve(brokers::describe::describe_broker);
     transfer_leadership(TransferLeadershipRequest) -> TransferLeadershipResponse = serve(transfer_leadership);
     assign_replicas(AssignReplicasRequest) -> AssignReplicasResponse = serve(replicas::assign::assign_replicas);
+    set_replication_factor(SetReplicationFactorRequest) -> SetReplicationFactorResponse =
+        serve(replicas::replication_factor::set);
     replace_broker(ReplaceBrokerRequest) -> ReplaceBrokerResponse = serve(brokers::replace::replace_broker);
     remove_broker(RemoveBrokerRequest) -> RemoveBrokerResponse = serve(brokers::remove::remove_broker);
     spread_replicas(SpreadReplicasRequest) -> SpreadReplicasResponse = serve(replicas::assign::spread_replicas);

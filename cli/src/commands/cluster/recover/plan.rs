@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 use tidelog_client::{Admin, BrokerId, LeaderEpoch, Offset, PartitionDescription};
 use tokio::time::timeout;
 
-use crate::commands::cluster::targets::{answers, describe};
+use crate::blocked_moves::answers;
+use crate::commands::cluster::targets::describe;
 use crate::error::{ClusterError, CommandError};
 use crate::session::ANSWER_TIMEOUT;
 use crate::views::health::is_led;

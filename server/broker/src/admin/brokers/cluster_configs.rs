@@ -2,7 +2,7 @@
 
 use tidelog_proto::api::v1;
 use tidelog_proto::ids::RaftIndex;
-use tidelog_raft::metadata::{ClusterConfigs, MetadataCommand};
+use tidelog_raft::metadata::{ClusterConfigs, HealConfigKey, MetadataCommand, MetadataState};
 
 use crate::access::permission::{AlterClusterConfigs, DescribeClusterConfigs};
 use crate::access::permit::Permit;
@@ -18,7 +18,7 @@ pub async fn describe(
     _: v1::DescribeClusterConfigsRequest,
 ) -> Result<v1::DescribeClusterConfigsResponse, CallError> {
     let metadata = node.metadata.state().borrow().clone();
-    Ok(v1::DescribeClusterConfigsResponse { configs: Defaults::at(node, &metadata).describe() })
+    Ok(v1::DescribeClusterConfigsResponse { configs: listed(node, &metadata) })
 }
 
 pub async fn alter(
@@ -27,17 +27,17 @@ pub async fn alter(
     request: v1::AlterClusterConfigsRequest,
 ) -> Result<v1::AlterClusterConfigsResponse, CallError> {
     Ok(match apply(node, permit, request).await {
-        Ok(defaults) => v1::AlterClusterConfigsResponse { error: None, configs: defaults.describe() },
+        Ok(configs) => v1::AlterClusterConfigsResponse { error: None, configs },
         Err(error) => v1::AlterClusterConfigsResponse { error: Some(error), configs: Vec::new() },
     })
 }
 
-/// Returns the defaults after the change.
+/// Returns the configs after the change.
 async fn apply(
     node: &Node,
     permit: &Permit<AlterClusterConfigs>,
     request: v1::AlterClusterConfigsRequest,
-) -> Result<Defaults, v1::Error> {
+) -> Result<Vec<v1::ClusterConfig>, v1::Error> {
     let changes = request.changes.into_iter().map(|change| ClusterConfigs::canonical(&change.key, change.value));
     let command = MetadataCommand::AlterClusterConfigs { changes: changes.collect() };
     let mut metadata = node.metadata.state().borrow().clone();
@@ -58,5 +58,21 @@ async fn apply(
         change::propose(node, permit, &command).await?;
         node.wait_until_reconciled().await;
     }
-    Ok(after)
+    Ok(listed(node, &metadata))
+}
+
+/// Lists the defaults and the configs of self-healing, sorted by key.
+fn listed(node: &Node, metadata: &MetadataState) -> Vec<v1::ClusterConfig> {
+    let mut configs = Defaults::at(node, metadata).describe();
+    for &key in HealConfigKey::ALL {
+        let set = metadata.cluster_configs().heal(key);
+        configs.push(v1::ClusterConfig {
+            key: key.as_str().to_owned(),
+            value: set.unwrap_or(key.default_value()).to_string(),
+            is_set: set.is_some(),
+            brokers: Vec::new(),
+        });
+    }
+    configs.sort_unstable_by(|one, other| one.key.cmp(&other.key));
+    configs
 }

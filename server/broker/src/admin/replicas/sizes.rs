@@ -16,6 +16,7 @@ use crate::replicas::Node;
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The size of each partition's largest replica.
+#[derive(Default)]
 pub(super) struct Sizes {
     known: BTreeMap<LogIdentity, u64>,
     /// The average of the known sizes.
@@ -33,8 +34,13 @@ impl Sizes {
                 Vec::new()
             })
         });
+        Self::new(join_all(asked).await.into_iter().flatten())
+    }
+
+    /// Combines the sizes that brokers have reported.
+    pub(super) fn new(reported: impl IntoIterator<Item = v1::ReplicaSize>) -> Self {
         let mut known = BTreeMap::<LogIdentity, u64>::new();
-        for size in join_all(asked).await.into_iter().flatten() {
+        for size in reported {
             let Ok(topic_id) = size.topic_id.as_ref().try_into().map(TopicId::new) else { continue };
             let bytes = known.entry(LogIdentity { topic_id, partition: PartitionId::new(size.partition) }).or_default();
             *bytes = size.log_bytes.max(*bytes);

@@ -4,13 +4,18 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tidelog_client::{Admin, BrokerId, PartitionDescription};
-use tokio::time::{Instant, sleep};
+use tidelog_client::{Admin, AdminError, BrokerId, PartitionDescription};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::targets::{answers, partitions};
 use crate::error::{ClusterError, CommandError};
+use crate::session::ANSWER_TIMEOUT;
 use crate::terminal::{listed, note};
-use crate::views::health::{Group, is_led, some_of};
+use crate::views::health::{Group, is_deleted, is_led, some_of};
+use crate::views::partitions::describe_listed;
+
+/// If a partition's replicas differ from the requested ones for this long, the command assumes that a later
+/// reassignment has overridden its request. A shorter mismatch may just be stale metadata on one broker.
+pub(crate) const SUPERSEDED_AFTER: Duration = Duration::from_secs(5);
 
 /// The pause before each check.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
@@ -18,20 +23,20 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// How long moves may be blocked before the command fails. A restart of a broker takes less.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Runs `wait`, which waits for the moves of the partition `only`, or of all. Says why moves are blocked.
+/// Runs `wait`, which waits for the moves that `is_awaited` selects by topic and partition. Says why they are blocked.
 ///
 /// # Errors
 /// `wait` has failed, or moves stay blocked.
-pub(super) async fn unless_blocked(
+pub(crate) async fn unless_blocked(
     admin: &Admin,
-    only: Option<Group>,
+    is_awaited: impl Fn(&str, u32) -> bool,
     wait: impl Future<Output = Result<(), CommandError>>,
 ) -> Result<(), CommandError> {
     let blocked = async {
         let mut blocked_since: Option<Instant> = None;
         loop {
             sleep(CHECK_INTERVAL).await;
-            match (obstacle(admin, only.as_ref()).await, blocked_since) {
+            match (obstacle(admin, &is_awaited).await, blocked_since) {
                 (None, _) => blocked_since = None,
                 (Some(reason), None) => {
                     note(reason);
@@ -49,7 +54,7 @@ pub(super) async fn unless_blocked(
 }
 
 /// Describes what blocks moves, with the remedy. Finds nothing for a user that may not describe the cluster.
-async fn obstacle(admin: &Admin, only: Option<&Group>) -> Option<String> {
+async fn obstacle(admin: &Admin, is_awaited: &impl Fn(&str, u32) -> bool) -> Option<String> {
     let brokers = admin.describe_cluster().await.ok()?.brokers;
     let asked = brokers.iter().map(async |broker| (!answers(admin, broker.id).await).then_some(broker.id));
     let down: Vec<BrokerId> = join_all(asked).await.into_iter().flatten().collect();
@@ -58,7 +63,7 @@ async fn obstacle(admin: &Admin, only: Option<&Group>) -> Option<String> {
     }
     let group = |topic: &str, held: &PartitionDescription| Group::Partition(topic.to_owned(), held.partition.get());
     let mut moving = partitions(admin).await.ok()?;
-    moving.retain(|(topic, held)| held.is_moving && only.is_none_or(|only| *only == group(topic, held)));
+    moving.retain(|(topic, held)| held.is_moving && is_awaited(topic, held.partition.get()));
     let asked = moving
         .iter()
         .map(async |(topic, held)| (!is_led(admin, topic, held.partition.get()).await).then(|| group(topic, held)));
@@ -87,4 +92,22 @@ async fn obstacle(admin: &Admin, only: Option<&Group>) -> Option<String> {
             listed(&down)
         )
     })
+}
+
+/// Checks whether a broker answers.
+pub(crate) async fn answers(admin: &Admin, broker: BrokerId) -> bool {
+    timeout(ANSWER_TIMEOUT, admin.describe_broker(broker)).await.is_ok_and(|status| status.is_ok())
+}
+
+/// Lists all partitions, each with the name of its topic.
+pub(crate) async fn partitions(admin: &Admin) -> Result<Vec<(String, PartitionDescription)>, AdminError> {
+    let mut all = Vec::new();
+    for described in describe_listed(admin, &admin.list_topics(true).await?).await {
+        match described {
+            Ok(topic) => all.extend(topic.partitions.into_iter().map(|it| (topic.name.to_string(), it))),
+            Err(error) if is_deleted(&error) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(all)
 }
