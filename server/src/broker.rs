@@ -4,6 +4,7 @@ pub(crate) mod advertised_address;
 pub mod disk_space;
 mod extra_ports;
 pub(crate) mod local_link;
+mod object_store;
 pub mod process;
 #[cfg(test)]
 mod tests;
@@ -36,6 +37,7 @@ use tidelog_port::tls::dialer::Dialer;
 use tidelog_proto::ids::BrokerId;
 use tidelog_raft::metadata::{Address, AddressError, ListenerAddresses, RackError};
 use tidelog_raft::{DirectoryIdentity, Host, HostConfig, HostError, blocking};
+use tidelog_tier::Store;
 
 use crate::alerts::{AlertGauges, rules};
 use crate::broker::advertised_address::advertised;
@@ -79,6 +81,16 @@ impl Broker {
     /// # Errors
     /// A config is invalid, a port or the data directory cannot be used, or the cluster rejects the broker.
     pub fn start_on(machine: Platform, settings: &Settings) -> BoxFuture<'_, Result<Self, BrokerError>> {
+        Self::start_with_store(machine, None, settings)
+    }
+
+    /// Like [`Broker::start_on`]. A `store` takes the place of the one that `tier_url` names, for simulations.
+    #[doc(hidden)]
+    pub fn start_with_store(
+        machine: Platform,
+        store: Option<Arc<dyn Store>>,
+        settings: &Settings,
+    ) -> BoxFuture<'_, Result<Self, BrokerError>> {
         async move {
             let config = Arc::new(BrokerConfig::new(settings).map_err(BrokerError::Config)?);
             for ignored in settings.ignored_variables() {
@@ -93,7 +105,7 @@ impl Broker {
             let http_address = ports.http.address().map_err(BrokerError::Io)?;
             let web_address = ports.web.as_ref().map(|port| port.address()).transpose().map_err(BrokerError::Io)?;
             let Platform { environment, connector, .. } = machine;
-            let plane = Arc::new(DataPlane::new(Arc::clone(&config)));
+            let plane = data_plane(&config, store)?;
             let advertised = advertised_address(&config, address)?;
             let prepared = startup::prepare(&plane, &environment, connector, &advertised).await;
             let Prepared { connector, dialer, first_admin } = prepared.map_err(BrokerError::Security)?;
@@ -273,6 +285,15 @@ pub fn recover_metadata(data_dir: &Path) -> BoxFuture<'_, Result<BrokerId, Broke
     .boxed()
 }
 
+fn data_plane(config: &Arc<BrokerConfig>, store: Option<Arc<dyn Store>>) -> Result<Arc<DataPlane>, BrokerError> {
+    let plane = DataPlane::new(Arc::clone(config));
+    let store = if store.is_some() { store } else { object_store::open(config).map_err(BrokerError::Io)? };
+    if let Some(store) = store {
+        plane.cold.bucket.connect(store);
+    }
+    Ok(Arc::new(plane))
+}
+
 async fn end_streams_after_panic(node: Arc<Node>) {
     node.supervisor().panicked().await;
     node.transfer_leadership(2).await;
@@ -346,7 +367,7 @@ pub enum BrokerError {
         /// The directory.
         dir: PathBuf,
     },
-    /// The bound address cannot be read.
+    /// The bound address cannot be read, or the configs of the object store do not fit together.
     #[error("{0}")]
     Io(io::Error),
 }

@@ -1,7 +1,7 @@
 //! Single HTTP and HTTPS requests to other servers: webhooks, and issuers of JWTs.
 
 #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
-mod tls;
+pub(crate) mod tls;
 
 use std::error::Error;
 use std::{env, io, iter};

@@ -13,6 +13,7 @@ use tokio::sync::{Semaphore, watch};
 
 use crate::access::gate::Gate;
 use crate::blocking_pool::BlockingPool;
+use crate::cold::ColdReader;
 use crate::config::BrokerConfig;
 use crate::connections::Listeners;
 use crate::connections::in_flight::InFlightBudget;
@@ -53,6 +54,7 @@ pub struct DataPlane {
     pub config: Arc<BrokerConfig>,
     pub gate: Arc<Gate>,
     pub blocking: BlockingPool,
+    pub cold: Arc<ColdReader>,
     broker_bytes: Arc<Semaphore>,
     /// While set, the broker rejects records. Set by the task that watches free disk space.
     disk_shortage: ArcSwapOption<DiskShortage>,
@@ -83,6 +85,7 @@ impl DataPlane {
         let metrics = Metrics::default();
         Self {
             table: PartitionTable::default(),
+            cold: ColdReader::new(config.tier_cache_bytes, &metrics),
             gate: Arc::new(Gate::new(Arc::clone(&config), (&metrics).into())),
             metrics,
             blocking: BlockingPool::new(config.blocking_tasks_max),

@@ -27,6 +27,10 @@ pub enum AlertRule {
     QueueStalled,
     QueueSuspended,
     SlowSync,
+    TierDamaged,
+    TierLimit,
+    TierStore,
+    TierUpload,
     TransactionBlocking,
     TransactionFenced,
     TransactionLimit,
@@ -49,6 +53,7 @@ impl AlertRule {
                 | Self::OpenFiles
                 | Self::QueueMissed
                 | Self::QueueSuspended
+                | Self::TierDamaged
         )
     }
 
@@ -63,6 +68,9 @@ impl AlertRule {
                 | Self::LogConflict
                 | Self::ForeignCluster
                 | Self::QueueSchedule
+                | Self::TierDamaged
+                | Self::TierStore
+                | Self::TierUpload
                 | Self::TransactionBlocking
                 | Self::TransactionStuck
         )
@@ -95,6 +103,10 @@ impl AlertRule {
             Self::QueueStalled => "queue-stalled",
             Self::QueueSuspended => "queue-suspended",
             Self::SlowSync => "slow-sync",
+            Self::TierDamaged => "tier-damaged",
+            Self::TierLimit => "tier-limit",
+            Self::TierStore => "tier-store",
+            Self::TierUpload => "tier-upload",
             Self::TransactionBlocking => "transaction-blocking",
             Self::TransactionFenced => "transaction-fenced",
             Self::TransactionLimit => "transaction-limit",

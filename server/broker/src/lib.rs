@@ -6,6 +6,7 @@
 //! ```text
 //! lifecycle, gauges, metadata_calls      start and stop; what concerns all features
 //! admin, security, schedules             the calls of administrators; tasks at fixed times
+//! tier, restore                          uploads to the object store, and restores from it
 //! transactions                           ends transactions in partitions, groups and queues
 //! consumer_groups, queues                features, which own their state
 //! cluster, replicas                      the metadata, and the replicas that it assigns to this broker
@@ -13,6 +14,7 @@
 //! participation                          how a partition joins a transaction
 //! data_plane, connections, remote        what sessions share; listeners; calls to other brokers
 //! access, partitions                     what callers may do; the table of partitions
+//! cold                                   reads from the object store
 //! config, metrics, trace, reply_error
 //! ```
 //!
@@ -27,6 +29,7 @@ pub mod alert_book;
 mod blocking_pool;
 pub mod clock;
 pub mod cluster;
+pub mod cold;
 pub mod config;
 pub mod connections;
 pub mod consumer_groups;
@@ -48,9 +51,11 @@ pub mod remote;
 pub mod removal;
 pub mod replicas;
 pub mod reply_error;
+pub mod restore;
 pub mod schedules;
 pub mod security;
 #[cfg(test)]
 mod testing;
+pub mod tier;
 pub mod trace;
 pub mod transactions;

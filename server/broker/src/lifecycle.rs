@@ -27,6 +27,7 @@ use crate::replicas::{
     Node, clock_skew, defaults, directory_marks, maintenance, metadata_voters, preferred_leaders, reconcile, routing,
     scrub,
 };
+use crate::tier::tail::UploadHolds;
 use crate::transactions::{self, TransactionCoordinators};
 use crate::{gauges as cluster, queues};
 
@@ -68,7 +69,7 @@ impl Node {
                 described,
                 host,
                 metadata,
-                &[&ConsumerGroups, &QueueHolds, &TransactionCoordinators],
+                &[&ConsumerGroups, &QueueHolds, &TransactionCoordinators, &UploadHolds],
             ));
             cluster::register(&node.plane.metrics, &node);
             Ok(node)
@@ -118,6 +119,9 @@ impl Node {
             self.spawn(healing::run(Arc::clone(self)));
             self.spawn(lag::run(Arc::clone(self)));
             self.spawn(transactions::run(Arc::clone(self)));
+            self.spawn(crate::tier::run(Arc::clone(self)));
+            self.spawn(crate::restore::save::run(Arc::clone(self)));
+            crate::tier::store_id::await_report(self).await;
             // Answer requests after a bounded time, for the partitions that are open by then. But return, which makes the
             // broker ready, only when all replicas are open, however long that takes.
             let version = self.metadata.state().borrow().metadata_version();

@@ -118,6 +118,11 @@ metrics! {
     disk_bytes: Gauge = Gauge::default(), "disk_bytes", "Size of the data directory's file system";
     disk_free_bytes: Gauge =
         Gauge::default(), "disk_free_bytes", "Free space in the data directory's file system";
+    pub(crate) tier_stored_bytes: Gauge = Gauge::default(), "tier_stored_bytes",
+        "Size of the objects of the partitions that this broker leads";
+    pub(crate) tier_waiting_bytes: Gauge = Gauge::default(), "tier_waiting_bytes",
+        "Size of the segments that this broker has yet to upload, including active ones";
+    pub(crate) tier_cache_bytes: Gauge = Gauge::default(), "tier_cache_bytes", "Memory of downloaded chunks";
     removals: Family<[(&'static str, &'static str); 2], Counter> =
         Family::default(), "removed", "Records, offsets and state that this broker has removed, by kind and reason";
     deleted_segments: Counter = Counter::default(), "deleted_segments", "Segments deleted by retention";

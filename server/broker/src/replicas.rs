@@ -4,6 +4,7 @@
 //! - `feature`: how consumer groups and queues take part in the life of replicas
 //! - `open_partition`: an open replica
 //! - `reconcile`: opens, reconfigures, closes and removes replicas as the metadata change; reopens stopped ones
+//! - `seed`: starts a partition from its objects
 //! - `routing`: keeps the partition table current
 //! - `rebuild`: rebuilds damaged replicas from healthy ones
 //! - `metadata_voters`: the voters of the metadata group, and moves of partitions
@@ -47,6 +48,7 @@ mod rebuild;
 pub(crate) mod reconcile;
 pub(crate) mod routing;
 pub(crate) mod scrub;
+mod seed;
 pub(crate) mod standstills;
 pub mod status;
 

@@ -10,6 +10,7 @@ use tidelog_proto::error_code::{ErrorCode, ExtendedErrorCode};
 use tidelog_proto::ids::{Offset, ProducerEpoch};
 use tidelog_raft::{Leadership, ProduceError, SequenceError};
 
+use crate::cold::{ColdError, ReadFailure};
 use crate::partitions::table::{ClusterSnapshot, LookupError};
 
 /// An error that ends a whole call. Each protocol has its own form of it.
@@ -36,6 +37,18 @@ pub type CallStream<T> = BoxStream<'static, Result<T, CallError>>;
 impl From<v1::Error> for CallError {
     fn from(error: v1::Error) -> Self {
         Self::Refused(Box::new(error))
+    }
+}
+
+impl From<ReadFailure> for CallError {
+    fn from(failure: ReadFailure) -> Self {
+        match failure {
+            ReadFailure::Cold(ColdError::Stopped) => shutting_down(),
+            ReadFailure::Cold(error) => v1::Error::from(error).into(),
+            ReadFailure::Log(_) | ReadFailure::NotLoaded(_) => {
+                v1::Error::new(ErrorCode::CorruptLog, failure.to_string()).into()
+            }
+        }
     }
 }
 

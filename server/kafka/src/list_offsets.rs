@@ -20,6 +20,8 @@ use super::failure::Failure;
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 const LARGEST_TIMESTAMP: i64 = -3;
+const EARLIEST_LOCAL: i64 = -4;
+const LATEST_TIERED: i64 = -5;
 
 /// How many queries run concurrently. Each waits for a quorum to confirm the leadership.
 const QUERIES_AT_ONCE: usize = 32;
@@ -82,7 +84,13 @@ async fn list(
         let end = latest_readable(plane, &partition, isolation).await?;
         match asked.timestamp {
             LATEST => Ok(without_time(end)),
-            EARLIEST => Ok(without_time(partition.log().reader().log_start_offset())),
+            EARLIEST => Ok(without_time(partition.log().log_start_offset())),
+            EARLIEST_LOCAL => Ok(without_time(partition.local_start_offset())),
+            LATEST_TIERED => {
+                let last =
+                    partition.log().tier().and_then(|tier| tier.rows.last()?.span.end.offset.get().checked_sub(1));
+                Ok(last.map(Offset::new).and_then(without_time))
+            }
             LARGEST_TIMESTAMP => largest_timestamp(plane, &partition, end).await,
             timestamp @ 0.. => find_timestamp(plane, &partition, timestamp).await,
             _ => Err(Box::new(v1::Error::new(ErrorCode::UnsupportedVersion, "the timestamp is negative"))),
@@ -100,9 +108,12 @@ async fn largest_timestamp(
     partition: &Arc<HostedPartition>,
     end: Offset,
 ) -> Result<Option<TimestampOffset>, Box<v1::Error>> {
-    let (mut largest, mut low, mut high) = (None, 0, i64::MAX - 1);
+    let (mut largest, mut low, mut high) = (None, 0_i64, i64::MAX - 1);
+    // Starting at the largest timestamp of the objects, the search downloads only one chunk.
+    let mut first =
+        partition.log().tier().and_then(|tier| tier.rows.iter().filter_map(|row| row.span.max_timestamp).max());
     while low <= high {
-        let middle = low.midpoint(high);
+        let middle = first.take().map_or(low.midpoint(high), |first: i64| first.clamp(low, high));
         match find_timestamp(plane, partition, middle).await?.filter(|found| found.offset < end) {
             Some(found) => (largest, low) = (Some(found), found.timestamp.max(middle).saturating_add(1)),
             None => high = middle - 1,

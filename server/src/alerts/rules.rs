@@ -146,6 +146,7 @@ fn check_rules(node: &Node, sync_p99: Option<Duration>) -> Vec<Finding> {
     findings.extend(node.queues().reports.lock().values().flat_map(|report| report.findings.clone()));
     findings.extend(tidelog_broker::queues::owner::findings(node));
     findings.extend(tidelog_broker::replicas::findings::findings(node, &|identity| name(node, identity)));
+    findings.extend(tidelog_broker::tier::monitor::findings(node, &|identity| name(node, identity)));
     findings.extend(tidelog_amqp::findings(node));
     findings.extend(tidelog_broker::schedules::ticker::findings(node));
     findings.extend(tidelog_broker::transactions::monitor::findings(node));

@@ -9,7 +9,7 @@ use tidelog_port::tls::provider::{client_config, read_certificates};
 use tidelog_proto::security::SYSTEM_CA_FILES;
 
 /// Trusts the authorities of the operating system, or those in the file `SSL_CERT_FILE`. Blocks on the disk.
-pub(super) fn config(is_https: bool) -> io::Result<ClientConfig> {
+pub(crate) fn config(is_https: bool) -> io::Result<ClientConfig> {
     if !is_https {
         // The client needs settings even so. These need neither certificates nor a processor that supports TLS.
         let builder = ClientConfig::builder_with_provider(Arc::new(rustls_graviola::default_provider()));

@@ -52,7 +52,7 @@ pub enum Credentials {
 }
 
 /// Why a text is no [`Location`]. The messages do not repeat the text, which may contain a secret.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum ParseLocationError {
     #[error("expected s3://BUCKET/PREFIX or a directory; the address of an S3 server belongs in tier_endpoint")]

@@ -11,7 +11,8 @@ use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{TopicId, TopicName};
 use tidelog_proto::text::Counted;
 use tidelog_raft::metadata::{
-    Assignment, BrokerLoad, ClusterVersion, CreateTopic, MetadataCommand, MetadataLimit, canonical_config, place,
+    Assignment, BrokerLoad, ClusterVersion, CreateTopic, MetadataCommand, MetadataLimit, TopicConfigKey, TopicConfigs,
+    canonical_config, place,
 };
 use tokio::time::timeout;
 
@@ -198,7 +199,12 @@ async fn create_with_id(node: &Node, plan: TopicPlan<'_>, topic_id: TopicId) -> 
     MetadataLimit::PartitionsPerTopic.check(count).map_err(|passed| v1::Error::from(&passed))?;
     let assignments = assignments(node, state.broker_loads(), plan.assigned, partition_count, replication_factor)?;
     let configs = configs.iter().map(|config| canonical_config(config.key.clone(), Some(config.value.clone())));
-    let configs = configs.collect();
+    let mut configs: Vec<_> = configs.collect();
+    let tiered = TopicConfigKey::Tiered.to_string();
+    if !internal && node.defaults().topic.is_tiered() && configs.iter().all(|config| config.key != tiered) {
+        configs.push(canonical_config(tiered, Some("true".to_owned())));
+    }
+    node.defaults().pin_policy(&TopicConfigs::default(), &mut configs);
     let command =
         CreateTopic { topic_id, name: permit.target().name.clone(), internal, assignments, configs, replicas_wanted };
     change::apply(node, permit, &MetadataCommand::CreateTopic(command), validate_only).await?;

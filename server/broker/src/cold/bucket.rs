@@ -39,9 +39,11 @@ impl Bucket {
     pub(super) fn new(metrics: &Metrics) -> Self {
         Self {
             requests: metrics.add("tier_requests", "Requests to the object store"),
-            failures: metrics.add("tier_requests_failed", "Requests to the object store that failed after their retries"),
+            failures: metrics
+                .add("tier_requests_failed", "Requests to the object store that failed after their retries"),
             uploaded_bytes: metrics.add("tier_uploaded_bytes", "Bytes written to the object store"),
-            downloaded_bytes: metrics.add("tier_downloaded_bytes", "Bytes read from the object store, also to check uploads"),
+            downloaded_bytes: metrics
+                .add("tier_downloaded_bytes", "Bytes read from the object store, also to check uploads"),
             ..Self::default()
         }
     }
@@ -90,7 +92,9 @@ impl Bucket {
     /// Reads a range of an object, cut at its end. An object counts as missing only in the right store.
     pub async fn get(&self, key: &str, range: Range<u64>) -> Result<Bytes, ColdError> {
         match self.request(|store| store.get(key, range)).await {
-            Err(ColdError::Store(StoreError::NotFound { key })) => self.check().await.and(Err(ColdError::Missing { key })),
+            Err(ColdError::Store(StoreError::NotFound { key })) => {
+                self.check().await.and(Err(ColdError::Missing { key }))
+            }
             read => read.inspect(|bytes| _ = self.downloaded_bytes.inc_by(bytes.len() as u64)),
         }
     }
@@ -123,7 +127,12 @@ impl Bucket {
         Ok(Some((name, self.manifest(home, partition, name).await?)))
     }
 
-    pub(crate) async fn manifest(&self, home: Home, partition: PartitionId, name: ManifestName) -> Result<Manifest, ColdError> {
+    pub(crate) async fn manifest(
+        &self,
+        home: Home,
+        partition: PartitionId,
+        name: ManifestName,
+    ) -> Result<Manifest, ColdError> {
         let key = Self::manifest_key(home, partition, name);
         Manifest::decode(&self.get(&key, 0..Manifest::BYTES_MAX).await?).map_err(|_| ColdError::Damaged { key })
     }

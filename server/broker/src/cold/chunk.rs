@@ -107,7 +107,8 @@ impl ColdChunk {
     /// Lists the frames with their numbers, from the first on that `is_passed` rejects.
     fn frames_after(&self, is_passed: impl Fn(&FrameView<'_>) -> bool) -> impl Iterator<Item = (usize, FrameView<'_>)> {
         let Content { frames, positions, .. } = &self.piece.content;
-        let view = |position: &usize| FrameView::parse(self.seed, &frames[*position..]).expect("parsed at its download");
+        let view =
+            |position: &usize| FrameView::parse(self.seed, &frames[*position..]).expect("parsed at its download");
         let first = positions.partition_point(|position| is_passed(&view(position)));
         (first..).zip(positions[first..].iter().map(view))
     }

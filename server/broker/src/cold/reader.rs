@@ -97,7 +97,8 @@ impl Objects {
             if !is_wanted(&row.span) {
                 continue;
             }
-            let mut objects = if row.is_list { self.footer(*row).await?.content.footer.rows.clone() } else { vec![*row] };
+            let mut objects =
+                if row.is_list { self.footer(*row).await?.content.footer.rows.clone() } else { vec![*row] };
             objects.retain(|object| is_wanted(&object.span));
             for object in objects {
                 let footer = self.footer(object).await?;

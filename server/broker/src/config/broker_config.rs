@@ -42,7 +42,7 @@ impl BrokerConfig {
             return Err(ConfigError::Contradiction { low, high });
         }
         config.check_listeners().map_err(|(key, problem)| refused((key, Some(problem))))?;
-        config.check_security()?;
+        config.check_companions()?;
         config.check_jwt_issuers().map(|()| config)
     }
 
@@ -55,8 +55,8 @@ impl BrokerConfig {
         tolerated_partitions(settings).map_or(Ok(()), error)
     }
 
-    /// Rejects a config of security that would have no effect without another.
-    fn check_security(&self) -> Result<(), ConfigError> {
+    /// Rejects a config that would have no effect without another.
+    fn check_companions(&self) -> Result<(), ConfigError> {
         let (certificate, key) =
             ((Key::TlsCertFile, self.tls_cert_file.is_some()), (Key::TlsKeyFile, self.tls_key_file.is_some()));
         let (issuer, audience) =
@@ -71,6 +71,7 @@ impl BrokerConfig {
             (audience, keys),
             (keys, issuer),
             ((Key::WebListen, self.web_listen.is_some()), (Key::HttpApi, self.http_api)),
+            ((Key::TierEndpoint, self.tier_endpoint.is_some()), (Key::TierUrl, self.tier_url.is_some())),
         ];
         let lacking = needs.into_iter().find(|((_, is_set), (_, has_other))| *is_set && !has_other);
         lacking.map_or(Ok(()), |((key, _), (needs, _))| Err(ConfigError::Incomplete { key, needs }))
@@ -86,7 +87,11 @@ fn refused(settings: &Settings, key: Key, problem: Option<ValueProblem>) -> Conf
     let Some(((text, source), problem)) = settings.get(key).zip(problem) else { return ConfigError::Missing { key } };
     // The value may hold a secret: print its scheme only.
     let scheme = ["http://", "https://"].into_iter().find(|scheme| text.starts_with(scheme)).unwrap_or_default();
-    let value = if key.is_sensitive() { format!("{scheme}...") } else { text.to_owned() };
+    let value = if key.is_sensitive() || matches!(key, Key::TierUrl | Key::TierCredentials) {
+        format!("{scheme}...")
+    } else {
+        text.to_owned()
+    };
     ConfigError::Value { source, key, value, problem }
 }
 

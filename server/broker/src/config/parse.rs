@@ -8,6 +8,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use tidelog_proto::ids::BrokerId;
 use tidelog_raft::metadata::{Address, ListenerAddresses, ListenerName, Rack, parse_quantity};
+use tidelog_tier::{Credentials, Location};
 
 use super::home_dir::expanded_path;
 use super::jwt_issuers::{self, JwtIssuer};
@@ -70,6 +71,8 @@ parsed! {
     // `listen`.
     String = |text, _| Ok(text.to_owned());
     PathBuf = |text, _| expanded_path(text);
+    Location = |text, _| expanded_path(text)?.to_string_lossy().parse().map_err(ValueProblem::Store);
+    Credentials = |text, _| text.parse().map_err(|_| ValueProblem::Credentials);
     TlsMode = |text, _| Self::from_name(text).ok_or(ValueProblem::Kind);
     Rack = |text, _| Self::new(text).map_err(|_| ValueProblem::Rack);
     SocketAddr = |text, row| value::listen_address(text, default_port(row));

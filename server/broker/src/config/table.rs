@@ -9,6 +9,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use tidelog_proto::ids::BrokerId;
 use tidelog_raft::metadata::{Address, ListenerAddresses, ListenerName, MetadataLimit, Rack, TopicConfigs};
+use tidelog_tier::{Credentials, Location};
 
 use super::jwt_issuers::JwtIssuer;
 use super::kind::{Kind, Row};
@@ -201,6 +202,21 @@ broker_configs! {
          and Protobuf. It is read when the broker starts.";
     DiskReserveBytes disk_reserve_bytes: u64 = "disk_reserve_bytes", bytes(0, 1024 * GIB), Some("1073741824"),
         "The broker rejects records when the disk has less free space than this.";
+    TierUrl tier_url: Option<Location> = "tier_url", (Kind::Text, None), None,
+        "Object store for tiered topics: s3://BUCKET/PREFIX, or a directory. All brokers must have the same store.";
+    TierEndpoint tier_endpoint: Option<String> = "tier_endpoint", (Kind::Text, None), None,
+        "URL of an S3 server other than Amazon's, such as https://s3.example.org:9000.";
+    TierRegion tier_region: Option<String> = "tier_region", (Kind::Word, None), None,
+        "Region of the bucket in tier_url. Without it, us-east-1.";
+    TierCredentials tier_credentials: Credentials = "tier_credentials", (Kind::Text, None), Some("environment"),
+        "The only source of the credentials for S3: environment, file:PATH, web-identity, container or instance.";
+    TierCacheBytes tier_cache_bytes: u64 = "tier_cache_bytes", bytes(4 * MIB, 256 * GIB), Some("134217728"),
+        "Memory for reading from the object store.";
+    TierRateBytes tier_rate_bytes: Option<u64> = "tier_rate_bytes", number(KIB, 1024 * GIB, "bytes a second"), None,
+        "Maximum rate at which the broker uploads segments. Without it, there is no limit.";
+    TierSaveIntervalMs tier_save_interval: Duration =
+        "tier_save_interval_ms", milliseconds(100, 60 * MINUTE_MS), Some("60000"),
+        "How often changes to topics, users, groups and queues are saved in the object store, once a topic is tiered.";
     AlertWebhook alert_webhook: Option<WebhookUrl> = "alert_webhook", (Kind::WebhookUrl, None), None,
         "URL that receives alerts as JSON when they fire and when they resolve. Without it, alerts are only listed \
          and logged.";

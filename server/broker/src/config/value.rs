@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use ipnet::IpNet;
 use tidelog_proto::security::host::host_name;
 use tidelog_raft::metadata::{Address, AddressError, Rack};
+use tidelog_tier::{ParseCredentialsError, ParseLocationError};
 
 use crate::config::WebhookError;
 
@@ -53,6 +54,12 @@ pub enum ValueProblem {
     /// The path starts with `~` or a variable that is not set.
     #[error("it begins with a variable that is not set; write the absolute path")]
     Home,
+    /// The place of the object store is malformed.
+    #[error("{0}")]
+    Store(ParseLocationError),
+    /// The source of credentials is unknown.
+    #[error("{ParseCredentialsError}")]
+    Credentials,
 }
 
 /// Parses an address to bind: `IP:PORT`, `localhost:PORT`, or a port alone, which binds 127.0.0.1.

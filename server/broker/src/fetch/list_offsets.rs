@@ -100,9 +100,15 @@ async fn list(
         let found = match asked.position {
             Position::Latest => v1::ListedOffset { offset: Some(latest.get()), ..Default::default() },
             Position::Earliest | Position::Offset(_) => {
-                let earliest = partition.log().reader().log_start_offset();
+                let earliest = partition.log().log_start_offset();
                 let tombstone_horizon = tombstone_horizon(partition, plane.now_ms());
-                v1::ListedOffset { offset: Some(earliest.get()), tombstone_horizon, ..Default::default() }
+                let local_start_offset = Some(partition.local_start_offset().get()).filter(|it| *it > earliest.get());
+                v1::ListedOffset {
+                    offset: Some(earliest.get()),
+                    tombstone_horizon,
+                    local_start_offset,
+                    ..Default::default()
+                }
             }
             Position::Timestamp(timestamp_ms) => {
                 let found = find_timestamp(plane, partition, timestamp_ms).await?;

@@ -14,6 +14,7 @@ use super::state::{Bounds, Located};
 use crate::access::Access;
 use crate::access::permission::{NamedTopic, Permission};
 use crate::access::permit::Permit;
+use crate::cold::ReadFailure;
 use crate::data_plane::DataPlane;
 use crate::partitions::hosted::HostedPartition;
 use crate::reply_error;
@@ -43,7 +44,7 @@ pub async fn locate(
     in_time(plane, async {
         let position = match position {
             Position::Offset(offset) => check_offset(plane, partition, offset).await?,
-            Position::Earliest => partition.log().reader().log_start_offset(),
+            Position::Earliest => partition.log().log_start_offset(),
             Position::Latest => latest_readable(plane, partition, isolation).await?,
             Position::Timestamp(timestamp_ms) => match find_timestamp(plane, partition, timestamp_ms).await? {
                 Some(found) => found.offset,
@@ -84,10 +85,8 @@ pub async fn find_timestamp(
     partition: &Arc<HostedPartition>,
     timestamp_ms: i64,
 ) -> Result<Option<TimestampOffset>, Box<v1::Error>> {
-    let searched = Arc::clone(partition);
     let limit = high_watermark(partition);
-    let search = move || searched.log().reader().offset_for_timestamp(timestamp_ms, limit, searched.decode_limits());
-    let found = plane.blocking.run(search).await.ok_or_else(ending)?;
+    let found = partition.offset_for_timestamp(&plane.blocking, timestamp_ms, limit).await;
     found.map_err(|error| read_error(plane, partition, limit, &error))
 }
 
@@ -99,7 +98,7 @@ pub(crate) async fn find_append_time(
     limit: Offset,
 ) -> Result<Option<i64>, Box<v1::Error>> {
     let searched = Arc::clone(partition);
-    let search = move || searched.log().reader().append_time_ms(offset, limit);
+    let search = move || searched.log().whole_log().append_time_ms(offset, limit).map_err(ReadFailure::Log);
     let found = plane.blocking.run(search).await.ok_or_else(ending)?;
     found.map_err(|error| read_error(plane, partition, limit, &error))
 }
@@ -132,7 +131,7 @@ async fn check_offset(
     partition: &HostedPartition,
     offset: Offset,
 ) -> Result<Offset, Box<v1::Error>> {
-    let log_start_offset = partition.log().reader().log_start_offset();
+    let log_start_offset = partition.log().log_start_offset();
     let mut known = high_watermark(partition);
     let mut is_kept = offset >= log_start_offset;
     if offset > known {
@@ -155,8 +154,19 @@ pub(crate) fn read_error(
     plane: &DataPlane,
     partition: &HostedPartition,
     limit: Offset,
-    error: &ReadError,
+    failure: &ReadFailure,
 ) -> Box<v1::Error> {
+    let leadership = *partition.log().leadership().borrow();
+    let error = match failure {
+        ReadFailure::Log(error) => error,
+        // A follower may lack the entry that adds or deletes an object.
+        ReadFailure::Cold(error) if !leadership.is_serving => {
+            let leader = reply_error::leader_hint(&plane.table.load(), leadership);
+            return Box::new(v1::Error { leader, ..v1::Error::new(ErrorCode::FetchFromLeader, error.to_string()) });
+        }
+        ReadFailure::Cold(error) => return Box::new(error.clone().into()),
+        ReadFailure::NotLoaded(_) => return Box::new(v1::Error::new(ErrorCode::StorageError, failure.to_string())),
+    };
     if let ReadError::Damaged(damage) = error
         && let Some(lost) =
             partition.log().damaged_records().iter().find(|it| it.is_final && it.offsets.contains(&damage.offset))
@@ -167,7 +177,6 @@ pub(crate) fn read_error(
             format!("offsets {start} to {last} are damaged, and no replica has a copy; continue at offset {end}");
         return Box::new(v1::Error::extended(ExtendedErrorCode::RecordsDamaged, message));
     }
-    let leadership = *partition.log().leadership().borrow();
     Box::new(reply_error::read_error(&plane.table.load(), leadership, limit, error))
 }
 

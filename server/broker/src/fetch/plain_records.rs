@@ -18,6 +18,7 @@ use super::locate;
 use crate::access::Access;
 use crate::access::permission::ReadTopic;
 use crate::access::permit::Denied;
+use crate::cold::ColdChunk;
 use crate::data_plane::{DataPlane, ended};
 use crate::limits::{MESSAGE_BYTES_MAX, ORDINARY_MESSAGE_BYTES_MAX, USUAL_MESSAGE_BYTES_MAX};
 use crate::metrics::OpenStream;
@@ -193,16 +194,15 @@ impl RecordsSession {
         };
         let limit = self.end.map_or(limit, |end| end.min(limit));
         let (partition, read_seconds) = (Arc::clone(&self.partition), self.plane.metrics.read_seconds.clone());
-        let read = move || {
+        let read = move |chunk: Option<&ColdChunk>| {
             let started_at = Instant::now();
-            let read = partition.read_isolated(isolation, &mut ReadPlace::at(position), limit, READ_BYTES);
+            let read = partition.read(chunk, isolation, &mut ReadPlace::at(position), limit, READ_BYTES);
             read_seconds.observe(started_at.elapsed().as_secs_f64());
             read
         };
-        let read = self.plane.blocking.run(read).await;
-        let (ReadBatches { batches, next_offset }, _) = read
-            .ok_or_else(locate::ending)?
-            .map_err(|error| locate::read_error(&self.plane, &self.partition, limit, &error))?;
+        let read = self.partition.read_in(&self.plane.blocking, read).await;
+        let (ReadBatches { batches, next_offset }, _) =
+            read.map_err(|error| locate::read_error(&self.plane, &self.partition, limit, &error))?;
         if batches.is_empty() {
             self.position = self.position.max(next_offset);
         }
@@ -293,7 +293,7 @@ impl RecordsSession {
             records,
             next_offset: self.position.get(),
             high_watermark: log.high_watermark().borrow().get(),
-            log_start_offset: log.reader().log_start_offset().get(),
+            log_start_offset: log.log_start_offset().get(),
         }))
     }
 }

@@ -1,5 +1,7 @@
 //! Reads the batches of a partition for a client of either protocol.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use tidelog_log::ReadPlace;
 use tidelog_proto::api::{IsolationLevel, v1};
@@ -10,23 +12,63 @@ use tokio::time::Instant;
 
 use super::locate;
 use super::state::{Bounds, Found};
+use crate::cold::{ColdChunk, ReadFailure};
 use crate::data_plane::DataPlane;
 use crate::partitions::hosted::HostedPartition;
 
-/// Reads batches from the log without copying them. With a filter, skips the batches in which no record matches.
-pub fn read_batches(
+/// A read for a client.
+#[derive(Clone, Debug)]
+pub struct BatchRead {
+    /// The offset at which the read stops, exclusive.
+    pub limit: Offset,
+    pub max_bytes: u64,
+    pub isolation: IsolationLevel,
+    /// Skips the batches in which no record matches.
+    pub filter: Option<Arc<Filter>>,
+}
+
+impl BatchRead {
+    /// Reads at once, if that needs neither the disk nor a filter, which decompresses batches. Failures are left to
+    /// [`BatchRead::run`].
+    pub fn try_now(&self, plane: &DataPlane, partition: &HostedPartition, place: &mut ReadPlace) -> Option<Found> {
+        if self.filter.is_some() || !partition.log().reader().has_in_memory(place, self.max_bytes) {
+            return None;
+        }
+        read_batches(plane, partition, None, self, place).ok()
+    }
+
+    /// Reads on the blocking pool, after any download. Also returns where the next read starts.
+    pub async fn run(
+        self,
+        plane: &Arc<DataPlane>,
+        partition: &Arc<HostedPartition>,
+        mut place: ReadPlace,
+    ) -> Result<(Found, ReadPlace), Box<v1::Error>> {
+        let own_plane = Arc::clone(plane);
+        let own_partition = Arc::clone(partition);
+        let found = partition.read_in(&plane.blocking, move |chunk| {
+            Ok((read_batches(&own_plane, &own_partition, chunk, &self, &mut place)?, place.clone()))
+        });
+        found.await.map_err(|error| {
+            let high_watermark = *partition.log().high_watermark().borrow();
+            locate::read_error(plane, partition, high_watermark, &error)
+        })
+    }
+}
+
+fn read_batches(
     plane: &DataPlane,
     partition: &HostedPartition,
-    (limit, max_bytes): (Offset, u64),
+    chunk: Option<&ColdChunk>,
+    read: &BatchRead,
     place: &mut ReadPlace,
-    isolation: IsolationLevel,
-    filter: Option<&Filter>,
-) -> Result<Found, Box<v1::Error>> {
-    let (started_at, from) = (Instant::now(), place.offset());
-    let found = partition.read_isolated(isolation, place, limit, max_bytes);
+) -> Result<Found, ReadFailure> {
+    let BatchRead { limit, max_bytes, isolation, .. } = *read;
+    let filter = read.filter.as_deref();
+    let started_at = Instant::now();
+    let from = place.offset();
+    let (found, has_aborted) = partition.read(chunk, isolation, place, limit, max_bytes)?;
     let bounds = Bounds::of(partition, isolation);
-    let (found, has_aborted) =
-        found.map_err(|error| locate::read_error(plane, partition, bounds.high_watermark, &error))?;
     let read_count = found.batches.len();
     // Compaction may have removed the last batches of the log, and then no batch takes the client to the end.
     let reached = found.batches.last().map_or(from.get(), |last| last.header().last_offset().get() + 1);
@@ -55,7 +97,7 @@ impl Bounds {
         let last_stable_offset = *log.last_stable_offset().borrow();
         let high_watermark = *log.high_watermark().borrow();
         let readable_end = if isolation == IsolationLevel::ReadCommitted { last_stable_offset } else { high_watermark };
-        Self { log_start_offset: log.reader().log_start_offset(), last_stable_offset, high_watermark, readable_end }
+        Self { log_start_offset: log.log_start_offset(), last_stable_offset, high_watermark, readable_end }
     }
 }
 

@@ -25,7 +25,7 @@ use tokio::sync::watch;
 
 use super::command::command;
 use super::locate;
-use super::read::read_batches;
+use super::read::BatchRead;
 use super::state::{Decisions, FetchState, Found, Locate, Located, Read, Token, Watch};
 use super::stream_error::{COMMANDS_MAX, StreamError};
 use crate::access::Access;
@@ -69,6 +69,10 @@ struct OpenPartition {
     removal: AbortHandle,
     /// Cancels waiting for the high watermark to rise; `None` if the session is not waiting.
     rise: Option<AbortHandle>,
+    /// Cancels waiting for the latest download from the object store.
+    download: Option<AbortHandle>,
+    /// The position whose download has ended, until it is read.
+    downloaded: Option<Token>,
 }
 
 /// A completed operation.
@@ -76,6 +80,7 @@ enum Event {
     Located { fetch_id: u32, token: Token, outcome: Result<LocatedPartition, Box<v1::Error>> },
     Committed { fetch_id: u32, token: Token, readable_end: Offset },
     Read { fetch_id: u32, token: Token, found: Result<Found, Box<v1::Error>>, place: Option<ReadPlace> },
+    Downloaded { fetch_id: u32, token: Token },
     Ended { fetch_id: u32, error: Box<v1::Error> },
 }
 
@@ -204,6 +209,12 @@ impl FetchSession {
                 }
                 self.state.read(fetch_id, token, found, &mut out);
             }
+            Some(Event::Downloaded { fetch_id, token }) => {
+                if let Some(open) = self.open.get_mut(&fetch_id) {
+                    open.downloaded = Some(token);
+                }
+                self.state.resume_read(fetch_id, token, &mut out);
+            }
             Some(Event::Ended { fetch_id, error }) => self.state.fail(fetch_id, *error, &mut out)?,
         }
         self.carry_out(out);
@@ -281,8 +292,20 @@ impl FetchSession {
             Event::Ended { fetch_id, error: Box::new(error) }
         });
         self.events.push(ended.map(Result::ok).boxed());
-        self.open
-            .insert(fetch_id, OpenPartition { partition, permit, isolation, filter, place: None, removal, rise: None });
+        self.open.insert(
+            fetch_id,
+            OpenPartition {
+                partition,
+                permit,
+                isolation,
+                filter,
+                place: None,
+                removal,
+                rise: None,
+                download: None,
+                downloaded: None,
+            },
+        );
         located
     }
 
@@ -312,30 +335,34 @@ impl FetchSession {
         let Some(open) = self.open.get_mut(&fetch_id) else {
             return self.on(Some(Event::Read { fetch_id, token, found: Err(locate::ending()), place: None }));
         };
-        let (plane, partition, filter) = (Arc::clone(&self.plane), Arc::clone(&open.partition), open.filter.clone());
-        let isolation = open.isolation;
         let place = open.place.take().filter(|place| place.offset() == read.from);
         let mut place = place.unwrap_or_else(|| ReadPlace::at(read.from));
-        // Filtered reads always run on the blocking pool, because filtering decompresses batches.
-        if filter.is_none() && partition.log().reader().has_in_memory(&place, read.max_bytes) {
-            let found = read_batches(&plane, &partition, (read.limit, read.max_bytes), &mut place, isolation, None);
-            return self.on(Some(Event::Read { fetch_id, token, found, place: Some(place) }));
+        let batches = BatchRead {
+            limit: read.limit,
+            max_bytes: read.max_bytes,
+            isolation: open.isolation,
+            filter: open.filter.clone(),
+        };
+        if let Some(found) = batches.try_now(&self.plane, &open.partition, &mut place) {
+            return self.on(Some(Event::Read { fetch_id, token, found: Ok(found), place: Some(place) }));
         }
+        // After one download, the read waits for any further one, so that it ends even if the cache is crowded.
+        if open.downloaded.take() != Some(token)
+            && let Some(download) = open.partition.prefetch(read.from)
+        {
+            let (download, handle) = abortable(download.map(move |()| Event::Downloaded { fetch_id, token }));
+            open.download.replace(handle).inspect(AbortHandle::abort);
+            self.events.push(download.map(Result::ok).boxed());
+            self.state.postpone_read();
+            return Ok(());
+        }
+        let plane = Arc::clone(&self.plane);
+        let partition = Arc::clone(&open.partition);
         let reading = async move {
-            let pool = plane.blocking.clone();
-            let read = move || {
-                let found = read_batches(
-                    &plane,
-                    &partition,
-                    (read.limit, read.max_bytes),
-                    &mut place,
-                    isolation,
-                    filter.as_deref(),
-                );
-                (found, Some(place))
-            };
-            let (found, place) = pool.run(read).await.unwrap_or_else(|| (Err(locate::ending()), None));
-            Some(Event::Read { fetch_id, token, found, place })
+            Some(match batches.run(&plane, &partition, place).await {
+                Ok((found, place)) => Event::Read { fetch_id, token, found: Ok(found), place: Some(place) },
+                Err(error) => Event::Read { fetch_id, token, found: Err(error), place: None },
+            })
         };
         self.events.push(reading.boxed());
         Ok(())
@@ -344,6 +371,7 @@ impl FetchSession {
     fn forget(&mut self, fetch_id: u32) {
         if let Some(open) = self.open.remove(&fetch_id) {
             open.removal.abort();
+            open.download.inspect(AbortHandle::abort);
             if let Some(rise) = open.rise {
                 rise.abort();
             }

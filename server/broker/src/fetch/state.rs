@@ -275,6 +275,18 @@ impl FetchState {
         None
     }
 
+    /// Gives up the read in progress, so that other partitions are read while its records are downloaded.
+    pub(super) fn postpone_read(&mut self) {
+        self.is_reading = false;
+    }
+
+    /// Queues a partition again after its download.
+    pub(super) fn resume_read(&mut self, fetch_id: u32, token: Token, out: &mut Decisions) {
+        if self.reading(fetch_id, token).is_some() {
+            self.go_on(fetch_id, out);
+        }
+    }
+
     /// Handles the result of a read.
     pub(super) fn read(
         &mut self,

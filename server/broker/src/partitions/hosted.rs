@@ -1,11 +1,12 @@
 //! A partition with a replica on this broker.
 
+mod reading;
+
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use tidelog_log::{ReadBatches, ReadError, ReadPlace};
 use tidelog_proto::api::IsolationLevel;
 use tidelog_proto::batch::DecodeLimits;
 use tidelog_proto::group::GroupId;
@@ -14,6 +15,7 @@ use tidelog_raft::ReplicatedLog;
 use tidelog_raft::metadata::TopicSettings;
 use tokio::sync::watch;
 
+use crate::cold::{ColdError, ColdReader};
 use crate::metrics::TopicTraffic;
 use crate::partitions::write_ids::WriteIds;
 
@@ -27,6 +29,10 @@ pub struct HostedPartition {
     /// partition.
     removed: watch::Sender<bool>,
     traffic: TopicTraffic,
+    /// Reads the records that are only in the object store.
+    cold: Option<Arc<ColdReader>>,
+    /// The damage that a reader has last met there. Downloads share it.
+    damage: Arc<Mutex<Option<Box<ColdError>>>>,
     end_limits: Mutex<Vec<Weak<EndLimit>>>,
     /// `None` without recent idempotent writes. Each such write holds the lock from its check until it is queued.
     pub(crate) write_ids: tokio::sync::Mutex<Option<Box<WriteIds>>>,
@@ -51,7 +57,20 @@ impl HostedPartition {
     #[must_use]
     pub fn new(log: Arc<dyn ReplicatedLog>, settings: Arc<TopicSettings>, traffic: TopicTraffic) -> Self {
         let (settings, removed) = (ArcSwap::new(settings), watch::Sender::new(false));
-        Self { log, settings, removed, traffic, end_limits: Mutex::default(), write_ids: Default::default() }
+        Self {
+            log,
+            settings,
+            removed,
+            traffic,
+            cold: None,
+            damage: Arc::default(),
+            end_limits: Mutex::default(),
+            write_ids: Default::default(),
+        }
+    }
+
+    pub(crate) fn with_objects(self, cold: Arc<ColdReader>) -> Self {
+        Self { cold: Some(cold), ..self }
     }
 
     /// Adds a limit for a queue, which has no effect until it is set.
@@ -80,44 +99,12 @@ impl HostedPartition {
         &self.log
     }
 
-    /// Reads batches for a consumer of any kind, from `place` up to `limit` (exclusive), and never beyond the high
-    /// watermark. May wait for the disk.
-    pub(crate) fn read(&self, place: &mut ReadPlace, limit: Offset, max_bytes: u64) -> Result<ReadBatches, ReadError> {
-        let readable_end = limit.min(*self.log.high_watermark().borrow());
-        self.log.reader().read_on(place, readable_end, max_bytes)
-    }
-
-    /// Reads like [`HostedPartition::read`], but stops at the last stable offset and skips aborted batches. Also returns
-    /// whether it has skipped any.
-    pub(crate) fn read_committed(
-        &self,
-        place: &mut ReadPlace,
-        limit: Offset,
-        max_bytes: u64,
-    ) -> Result<(ReadBatches, bool), ReadError> {
-        self.log.read_committed(place, limit, max_bytes)
-    }
-
     /// Watches the offset at which the reads of an isolation level stop.
     #[must_use]
     pub fn readable_end(&self, isolation: IsolationLevel) -> watch::Receiver<Offset> {
         match isolation {
             IsolationLevel::ReadUncommitted => self.log.high_watermark(),
             IsolationLevel::ReadCommitted => self.log.last_stable_offset(),
-        }
-    }
-
-    /// Reads like [`HostedPartition::read`] or [`HostedPartition::read_committed`].
-    pub(crate) fn read_isolated(
-        &self,
-        isolation: IsolationLevel,
-        place: &mut ReadPlace,
-        limit: Offset,
-        max_bytes: u64,
-    ) -> Result<(ReadBatches, bool), ReadError> {
-        match isolation {
-            IsolationLevel::ReadUncommitted => self.read(place, limit, max_bytes).map(|read| (read, false)),
-            IsolationLevel::ReadCommitted => self.read_committed(place, limit, max_bytes),
         }
     }
 

@@ -9,18 +9,19 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::Shared;
-use tidelog_log::{LogReader, ReadError};
-use tidelog_proto::api::v1;
+use tidelog_log::{ReadError, ReadPlace};
+use tidelog_proto::api::{IsolationLevel, v1};
 use tidelog_proto::batch::RecordBatch;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{LeaderEpoch, Offset};
-use tidelog_raft::{AppendedBatch, Pending, ProduceError};
+use tidelog_raft::{AppendedBatch, Pending, ProduceError, WholeLog};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use crate::clock::after;
+use crate::cold::{ColdChunk, ReadFailure};
 use crate::data_plane::DataPlane;
-use crate::fetch::locate::{ending, log_error, read_error};
+use crate::fetch::locate::{log_error, read_error};
 use crate::partitions::hosted::HostedPartition;
 use crate::partitions::write_ids::{InFlight, Total, WINDOW, WriteId, WriteIds};
 
@@ -120,15 +121,15 @@ async fn current_ids<'a>(
         if ids.unloaded.as_ref().is_some_and(Range::is_empty) {
             return Ok(ids);
         }
-        let reader = partition.log().reader().clone();
+        let hosted = Arc::clone(partition);
         let end = *partition.log().high_watermark().borrow();
         let now_ms = plane.now_ms();
         let unloaded = ids.unloaded.clone();
-        let step = move || match unloaded {
-            Some(offsets) => load(&reader, offsets),
-            None => Ok(Loaded { writes: Vec::new(), rest: window_start(&reader, end, now_ms)?..end }),
+        let step = move |chunk: Option<&ColdChunk>| match unloaded.clone() {
+            Some(offsets) => load(&hosted, chunk, offsets),
+            None => Ok(Loaded { writes: Vec::new(), rest: window_start(&hosted.log().whole_log(), end, now_ms)?..end }),
         };
-        let loaded = plane.blocking.run(step).await.ok_or_else(ending)?;
+        let loaded = partition.read_in(&plane.blocking, step).await;
         // After an error, the next call starts over, because the window may have passed a damaged batch.
         ids.unloaded = None;
         let loaded = loaded.map_err(|error| read_error(plane, partition, end, &error))?;
@@ -140,8 +141,10 @@ async fn current_ids<'a>(
 }
 
 /// Returns the first offset whose writes a leader loads.
-fn window_start(reader: &LogReader, end: Offset, now_ms: i64) -> Result<Offset, ReadError> {
-    let mut low = reader.log_start_offset().get();
+fn window_start(log: &WholeLog, end: Offset, now_ms: i64) -> Result<Offset, ReadError> {
+    let reader = &log.local;
+    let local_start = reader.log_start_offset();
+    let mut low = local_start.get();
     let mut bytes = 0;
     for segment in reader.segments().iter().rev() {
         bytes += segment.log_bytes;
@@ -159,11 +162,21 @@ fn window_start(reader: &LogReader, end: Offset, now_ms: i64) -> Result<Offset, 
             high = middle;
         }
     }
-    Ok(Offset::new(low))
+    let mut start = Offset::new(low);
+    let objects = log.tier.iter().flat_map(|tier| tier.rows.iter().rev()).map(|row| row.span);
+    for span in objects.filter(|span| span.start.offset < local_start) {
+        if start > local_start || bytes >= LOADED_BYTES || after(span.last_append_ms, WINDOW) < now_ms {
+            break;
+        }
+        bytes += span.bytes;
+        start = span.start.offset;
+    }
+    Ok(start)
 }
 
-fn load(reader: &LogReader, offsets: Range<Offset>) -> Result<Loaded, ReadError> {
-    let read = reader.read(offsets.start.max(reader.log_start_offset()), offsets.end, STEP_BYTES)?;
+fn load(partition: &HostedPartition, chunk: Option<&ColdChunk>, offsets: Range<Offset>) -> Result<Loaded, ReadFailure> {
+    let mut place = ReadPlace::at(offsets.start.max(partition.log().log_start_offset()));
+    let (read, _) = partition.read(chunk, IsolationLevel::ReadUncommitted, &mut place, offsets.end, STEP_BYTES)?;
     let marked = read.batches.iter().filter(|batch| batch.header().has_write_mark());
     let writes = marked.filter_map(|batch| Some((WriteId::of(batch)?, batch.header().base_offset())));
     Ok(Loaded { writes: writes.collect(), rest: read.next_offset..offsets.end })

@@ -466,7 +466,7 @@ fn appended(partition: &HostedPartition, correlation_id: u64, batch: AppendedBat
         base_offset: batch.base_offset.get(),
         acks_reached: v1::Acks::All.into(),
         log_append_time_ms: log_append_time_ms(partition, batch),
-        log_start_offset: partition.log().reader().log_start_offset().get(),
+        log_start_offset: partition.log().log_start_offset().get(),
         duplicate: batch.is_duplicate,
     };
     v1::ProduceAck { correlation_id, result: Some(v1::produce_ack::Result::Appended(appended)) }

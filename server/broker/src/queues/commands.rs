@@ -148,7 +148,7 @@ pub(super) async fn report(task: &mpsc::Sender<Command>, pool: &BlockingPool) ->
     }
     let add_ages = move || {
         for (partition, (reader, offset)) in report.described.partitions.iter_mut().zip(oldest) {
-            let appended = reader.hosted.log().reader().append_time_ms(offset, Offset::new(partition.end_offset));
+            let appended = reader.hosted.log().whole_log().append_time_ms(offset, Offset::new(partition.end_offset));
             let age_ms = |append_ms: i64| u64::try_from(reader.clock.now_ms().saturating_sub(append_ms)).unwrap_or(0);
             partition.oldest_age_ms = appended.ok().flatten().map(age_ms);
         }

@@ -1,5 +1,5 @@
 //! Reads failures and results back from the log entries that committed them. The delivery state holds only the indexes
-//! of these entries. All reads may block.
+//! of these entries. The functions that take a `LogReader` may block.
 
 use std::collections::BTreeMap;
 
@@ -8,6 +8,10 @@ use tidelog_log::{LogReader, ReadError};
 use tidelog_proto::frame::Frame;
 use tidelog_proto::ids::{Offset, RaftIndex};
 use tidelog_raft::queues::{Failure, QueueChange};
+
+use crate::blocking_pool::BlockingPool;
+use crate::cold::ReadFailure;
+use crate::partitions::hosted::HostedPartition;
 
 /// The maximum number of failures that are read for a record.
 const FAILURES_MAX: usize = 8;
@@ -18,31 +22,32 @@ const DECODED_MAX: usize = 32;
 /// Reads the failed deliveries of records from the log. Caches decoded log entries, because one entry can hold the
 /// failures of many records.
 pub(super) struct History<'a> {
-    log: &'a LogReader,
+    partition: &'a HostedPartition,
+    pool: &'a BlockingPool,
     /// The cache. For each log entry: when it was appended, and the failures that it stores.
     decoded: BTreeMap<RaftIndex, (i64, Vec<Failure>)>,
 }
 
 impl<'a> History<'a> {
-    pub(super) fn new(log: &'a LogReader) -> Self {
-        Self { log, decoded: BTreeMap::new() }
+    pub(super) fn new(partition: &'a HostedPartition, pool: &'a BlockingPool) -> Self {
+        Self { partition, pool, decoded: BTreeMap::new() }
     }
 
     /// Returns a record's most recent failures with their times, newest first. The list ends early if retention has
     /// deleted a failure's log entry.
-    pub(super) fn failures(
+    pub(super) async fn failures(
         &mut self,
         offset: Offset,
         mut next: Option<RaftIndex>,
-    ) -> Result<Vec<(i64, Failure)>, ReadError> {
+    ) -> Result<Vec<(i64, Failure)>, ReadFailure> {
         if self.decoded.len() > DECODED_MAX {
             self.decoded.clear();
         }
         let mut found = Vec::new();
         while let Some(index) = next.filter(|_| found.len() < FAILURES_MAX) {
             if !self.decoded.contains_key(&index) {
-                self.decoded
-                    .extend(change(self.log, index)?.map(|(time_ms, change)| (index, (time_ms, change.failures))));
+                let change = self.change(index).await?;
+                self.decoded.extend(change.map(|(time_ms, change)| (index, (time_ms, change.failures))));
             }
             let Some((time_ms, failures)) = self.decoded.get(&index) else { break };
             let Ok(place) = failures.binary_search_by_key(&offset, |failure| failure.offset) else { break };
@@ -51,17 +56,23 @@ impl<'a> History<'a> {
         }
         Ok(found)
     }
-}
 
-/// Returns the result of a record, if the entry at `index` still exists and was appended at or after `since_ms`.
-pub(super) fn result(
-    log: &LogReader,
-    offset: Offset,
-    index: RaftIndex,
-    since_ms: i64,
-) -> Result<Option<Bytes>, ReadError> {
-    let results = change(log, index)?.filter(|(time_ms, _)| *time_ms >= since_ms).map(|(_, change)| change.results);
-    Ok(results.into_iter().flatten().find(|result| result.offset == offset).map(|result| result.value))
+    /// Returns the result of a record, if the entry at `index` still exists and was appended at or after `since_ms`.
+    pub(super) async fn result(
+        &self,
+        offset: Offset,
+        index: RaftIndex,
+        since_ms: i64,
+    ) -> Result<Option<Bytes>, ReadFailure> {
+        let results =
+            self.change(index).await?.filter(|(time_ms, _)| *time_ms >= since_ms).map(|(_, change)| change.results);
+        Ok(results.into_iter().flatten().find(|result| result.offset == offset).map(|result| result.value))
+    }
+
+    async fn change(&self, index: RaftIndex) -> Result<Option<(i64, QueueChange)>, ReadFailure> {
+        let decode = |frame: Frame| Some((frame.stamp().append_time_ms, QueueChange::decode(&frame.payload()?).ok()?));
+        Ok(self.partition.entry(self.pool, index).await?.and_then(decode))
+    }
 }
 
 /// Returns the index of the first committed entry that was appended at or after `since_ms`. The search starts at
@@ -86,11 +97,6 @@ pub(super) fn last_time_before(log: &LogReader, before_ms: i64) -> Option<i64> {
     let index = first_entry_since(log, log.raft_start(), before_ms).ok()?.get().checked_sub(1)?;
     let time_ms = entry(log, RaftIndex::new(index)).ok()??.stamp().append_time_ms;
     (time_ms < before_ms).then_some(time_ms)
-}
-
-fn change(log: &LogReader, index: RaftIndex) -> Result<Option<(i64, QueueChange)>, ReadError> {
-    let decode = |frame: Frame| Some((frame.stamp().append_time_ms, QueueChange::decode(&frame.payload()?).ok()?));
-    Ok(entry(log, index)?.and_then(decode))
 }
 
 fn entry(log: &LogReader, index: RaftIndex) -> Result<Option<Frame>, ReadError> {

@@ -113,7 +113,7 @@ impl LedPartition {
 
     /// Passes the current log start offset to the dispatcher.
     pub(super) fn follow_log_start(&mut self) {
-        self.dispatcher.evict(self.group.reader().log_start_offset());
+        self.dispatcher.evict(self.group.log_start_offset());
     }
 
     /// Applies `length_max`: drops the oldest records, or tells the partition from where on to refuse new ones.

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message as _;
 use tidelog_log::{ReadBatches, ReadError, ReadPlace};
-use tidelog_proto::api::v1;
+use tidelog_proto::api::{IsolationLevel, v1};
 use tidelog_proto::batch::{Compression, Record, RecordBatch, Records};
 use tidelog_proto::filter::Filter;
 use tidelog_proto::group::GroupId;
@@ -20,6 +20,8 @@ use tokio::time::Instant;
 
 use super::record::{QueuedRecord, Terms, millis};
 use super::sightings::Sightings;
+use crate::blocking_pool::BlockingPool;
+use crate::cold::{ColdChunk, ReadFailure};
 use crate::limits::{MESSAGE_BYTES_MAX, ORDINARY_MESSAGE_BYTES_MAX};
 use crate::partitions::hosted::HostedPartition;
 
@@ -43,6 +45,8 @@ const ORDINARY_RECORD_BYTES_MAX: usize = ORDINARY_MESSAGE_BYTES_MAX - 16 * 1024;
 #[derive(Clone, Debug)]
 pub(crate) struct RecordReader {
     pub(super) hosted: Arc<HostedPartition>,
+    /// The chunk of the object store that a read needs. Only the reader within [`RecordReader::run`] has one.
+    pub(super) chunk: Option<Box<ColdChunk>>,
     pub(super) clock: ClusterClock,
     pub(super) queue: GroupId,
     pub(super) policy: Arc<QueuePolicy>,
@@ -86,7 +90,7 @@ impl QueuedRecord {
 
 impl RecordReader {
     /// Reads at most `count` records, starting at `place` and stopping before the offset `end`.
-    pub(super) fn read_on(&self, mut place: ReadPlace, end: Offset, count: usize) -> Result<NewRecords, ReadError> {
+    pub(super) fn read_on(&self, mut place: ReadPlace, end: Offset, count: usize) -> Result<NewRecords, ReadFailure> {
         let from = place.offset();
         let batches = self.batches(&mut place, end, READ_BYTES)?;
         Ok(self.decode(batches, from, place, count))
@@ -106,17 +110,21 @@ impl RecordReader {
 
     /// Reads the committed records at `offsets`, in that order. Stops early once their total size reaches
     /// `DECODED_BYTES_MAX`, but reads at least one.
-    pub(super) fn read_each(&self, offsets: &[Offset]) -> Result<FoundRecords, ReadError> {
+    pub(super) fn read_each(&self, offsets: &[Offset]) -> Result<FoundRecords, ReadFailure> {
         self.read_matching(offsets, None)
     }
 
     /// Reads like [`RecordReader::read_each`], but treats records that do not match a filter as missing.
-    pub(super) fn read_matching(&self, offsets: &[Offset], filter: Option<&Filter>) -> Result<FoundRecords, ReadError> {
+    pub(super) fn read_matching(
+        &self,
+        offsets: &[Offset],
+        filter: Option<&Filter>,
+    ) -> Result<FoundRecords, ReadFailure> {
         let (mut found, mut bytes, mut open) = (Vec::new(), 0, None::<OpenBatch>);
         for offset in offsets.iter().copied() {
             if !open.as_ref().is_some_and(|open| (open.next..open.end).contains(&offset)) {
                 let batches = match self.batches(&mut ReadPlace::at(offset), offset.next(), 1) {
-                    // The records before a damaged one are delivered. The next read reports the error.
+                    // The records before one that is damaged or in another chunk are returned. The next read gets to it.
                     Err(_) if !found.is_empty() => break,
                     batches => batches?,
                 };
@@ -133,50 +141,93 @@ impl RecordReader {
         Ok(found)
     }
 
+    /// Runs `read` on the pool. If its first record is only in the object store, it runs again with that record's chunk.
+    pub(super) async fn run<T: Send + 'static>(
+        &self,
+        pool: &BlockingPool,
+        read: impl Fn(&Self) -> Result<T, ReadFailure> + Send + 'static,
+    ) -> Result<T, ReadFailure> {
+        let reader = self.clone();
+        self.hosted
+            .read_in(pool, move |chunk| read(&Self { chunk: chunk.cloned().map(Box::new), ..reader.clone() }))
+            .await
+    }
+
     /// Returns the first record in `range` that is meant for the queue, has this message ID, and was appended at or
-    /// after `since_ms`. Reads only the records since that time.
-    pub(super) fn find_id(&self, range: Range<Offset>, hash: u128, since_ms: i64) -> Result<Option<Offset>, ReadError> {
-        let log = self.hosted.log().reader();
-        let (mut low, mut high) = (range.start.max(log.log_start_offset()).get(), range.end.get());
+    /// after `since_ms`. Reads only the records since about that time.
+    pub(super) async fn find_id(
+        &self,
+        pool: &BlockingPool,
+        range: Range<Offset>,
+        hash: u128,
+        since_ms: i64,
+    ) -> Result<Option<Offset>, ReadFailure> {
+        let Range { start, end } = range;
+        let mut from = self.run(pool, move |reader| Ok(reader.start_since(start..end, since_ms)?)).await?;
+        while from < end {
+            let (records, next) =
+                self.run(pool, move |reader| reader.read_on(ReadPlace::at(from), end, usize::MAX)).await?;
+            let is_same = |(other, append_ms): (u128, i64)| other == hash && append_ms >= since_ms;
+            if let Some(found) =
+                records.iter().find(|it| !it.terms.is_excluded && it.terms.message_id.is_some_and(is_same))
+            {
+                return Ok(Some(Offset::new(found.content.offset)).filter(|offset| *offset < end));
+            }
+            if next.offset() <= from {
+                break;
+            }
+            from = next.offset();
+        }
+        Ok(None)
+    }
+
+    /// Returns an offset before which all records of `range` are older than `since_ms`.
+    fn start_since(&self, range: Range<Offset>, since_ms: i64) -> Result<Offset, ReadError> {
+        let log = self.hosted.log().whole_log();
+        let local_start = log.local.log_start_offset();
+        let cold = log.tier.as_ref().and_then(|tier| tier.first_row_since(since_ms));
+        if let Some(cold) = cold.filter(|cold| cold.offset < local_start) {
+            return Ok(cold.offset.max(range.start).max(log.log_start_offset()));
+        }
+        let mut low = range.start.max(local_start).get();
+        let mut high = range.end.get();
         while low < high {
             let middle = low.midpoint(high);
-            if log.stored_append_time_ms(Offset::new(middle), range.end)?.is_none_or(|append_ms| append_ms >= since_ms)
-            {
+            if log.local.stored_append_time_ms(Offset::new(middle), range.end)?.is_none_or(|ms| ms >= since_ms) {
                 high = middle;
             } else {
                 low = middle + 1;
             }
         }
-        let mut place = ReadPlace::at(Offset::new(low));
-        while place.offset() < range.end {
-            let from = place.offset();
-            let (records, next) = self.read_on(place, range.end, usize::MAX)?;
-            let has_id = |terms: &Terms| !terms.is_excluded && terms.message_id.is_some_and(|(other, _)| other == hash);
-            if let Some(found) = records.iter().find(|record| has_id(&record.terms)) {
-                return Ok(Some(Offset::new(found.content.offset)).filter(|offset| *offset < range.end));
-            }
-            if next.offset() <= from {
-                break;
-            }
-            place = next;
-        }
-        Ok(None)
+        Ok(Offset::new(low))
     }
 
     /// Checks whether the log has a record at `offset` whose transaction was aborted.
-    pub(super) fn is_aborted(&self, offset: Offset) -> bool {
-        self.hosted
-            .read_committed(&mut ReadPlace::at(offset), offset.next(), 1)
-            .is_ok_and(|(_, has_skipped)| has_skipped)
+    pub(super) fn is_aborted(&self, offset: Offset) -> Result<bool, ReadFailure> {
+        match self.read_committed(&mut ReadPlace::at(offset), offset.next(), 1) {
+            Err(ReadFailure::Log(_)) => Ok(false),
+            read => read.map(|(_, has_skipped)| has_skipped),
+        }
+    }
+
+    fn read_committed(
+        &self,
+        place: &mut ReadPlace,
+        end: Offset,
+        bytes: u64,
+    ) -> Result<(ReadBatches, bool), ReadFailure> {
+        self.hosted.read(self.chunk.as_deref(), IsolationLevel::ReadCommitted, place, end, bytes)
     }
 
     /// Reads batches of committed records. Returns none if retention has deleted them.
-    fn batches(&self, place: &mut ReadPlace, end: Offset, bytes: u64) -> Result<Vec<RecordBatch>, ReadError> {
-        match self.hosted.read_committed(place, end, bytes) {
+    fn batches(&self, place: &mut ReadPlace, end: Offset, bytes: u64) -> Result<Vec<RecordBatch>, ReadFailure> {
+        match self.read_committed(place, end, bytes) {
             Ok((ReadBatches { batches, .. }, _)) => {
                 Ok(batches.into_iter().filter(|batch| !batch.header().is_control()).collect())
             }
-            Err(ReadError::OffsetOutOfRange { offset, log_start_offset, .. }) if offset < log_start_offset => {
+            Err(ReadFailure::Log(ReadError::OffsetOutOfRange { offset, log_start_offset, .. }))
+                if offset < log_start_offset =>
+            {
                 Ok(Vec::new())
             }
             Err(error) => Err(error),
@@ -235,8 +286,11 @@ impl RecordReader {
     fn append_time(&self, batch: &RecordBatch) -> AppendTime {
         let header = batch.header();
         let now_ms = self.clock.now_ms();
-        match self.hosted.log().reader().stored_append_time_ms(header.base_offset(), header.next_offset()) {
-            Ok(Some(stored_ms)) if stored_ms <= now_ms + SIMULTANEOUS_MS => {
+        let cold = self.chunk.as_ref().and_then(|chunk| chunk.append_time_ms(header.base_offset()));
+        let local =
+            || self.hosted.log().reader().stored_append_time_ms(header.base_offset(), header.next_offset()).ok()?;
+        match cold.or_else(local) {
+            Some(stored_ms) if stored_ms <= now_ms + SIMULTANEOUS_MS => {
                 AppendTime { latest_ms: stored_ms.min(now_ms), is_known: true }
             }
             _ => {

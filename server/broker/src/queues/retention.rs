@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, stream};
-use tidelog_log::{LogConfig, LogIdentity, LogReader};
+use tidelog_log::{LogConfig, LogIdentity};
 use tidelog_proto::ids::{Offset, RaftIndex};
 use tidelog_raft::metadata::{Queue, QueuePolicy};
 use tidelog_raft::queues::{QueueChange, QueueNumber, QueueState};
-use tidelog_raft::{ConfirmedTime, Group, Hold, ReplicatedLog as _};
+use tidelog_raft::{ConfirmedTime, Group, Hold, ReplicatedLog as _, WholeLog};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -49,7 +49,7 @@ struct Needs {
 
 /// One run of retention for one partition.
 struct Run {
-    log: LogReader,
+    log: WholeLog,
     config: LogConfig,
     /// The log start offset that retention would set if there were no queues.
     wanted: Offset,
@@ -114,13 +114,18 @@ pub async fn hold(node: &Node, group: &Group, config: &LogConfig, now: Option<Co
     remove_deleted(group, &queues, metadata.last_queue()).await;
     // Dead letters cannot be written to a full disk. Holding records would then never end, and would block every topic
     // on the broker. Only a queue with `on_disk_low=hold` prefers that to a loss.
-    let is_full = disks::is_full_for_majority(node, identity);
+    let is_full = disks::is_full_for_majority(node, identity) && !offloads(node, identity);
     let queues: Vec<_> = queues.iter().filter(|queue| !is_full || queue.configs.hold_on_low_disk()).cloned().collect();
     if queues.is_empty() {
         return Hold::default();
     }
     let held = timeout(ANSWERED_WITHIN, ask_queues(node, group, &queues, config, now)).await;
     held.ok().flatten().unwrap_or(Hold { offset: Some(Offset::ZERO), index: Some(RaftIndex::ZERO) })
+}
+
+/// Checks whether a partition frees its disks by uploads, so that giving up records would gain nothing.
+fn offloads(node: &Node, identity: LogIdentity) -> bool {
+    node.partitions().get(&identity).is_some_and(|open| open.hosted.settings().offloads())
 }
 
 /// Deletes the settled records of topics that keep them only while there is room, if a disk of theirs is full. A disk
@@ -139,7 +144,9 @@ async fn drop_spare_history(node: &Node) {
             continue;
         }
         let identities = topic.partitions().map(|(identity, _)| identity);
-        full.extend(identities.filter(|identity| disks::is_full_for_any(node, *identity)));
+        full.extend(
+            identities.filter(|identity| disks::is_full_for_any(node, *identity) && !offloads(node, *identity)),
+        );
     }
     stream::iter(full).for_each_concurrent(DROPPING_MAX, |identity| drop_settled(node, identity, now)).await;
 }
@@ -165,12 +172,12 @@ async fn ask_queues(
 ) -> Option<Hold> {
     // Without a confirmed time, nothing has aged.
     let now_ms = now.map_or(0, ConfirmedTime::ms);
-    let (partition, log, config) = (group.identity().partition, group.reader().clone(), config.clone());
-    let is_disk_low = disks::is_low_for_majority(node, group.identity());
+    let (partition, log, config) = (group.identity().partition, group.whole_log(), config.clone());
+    let is_disk_low = disks::is_low_for_majority(node, group.identity()) && !offloads(node, group.identity());
     let hold_max = holds::limit(node, node.metadata.state().borrow().topic(group.identity().topic_id)?);
     let needs = |queue: &Queue| Needs::of_queue(group, queue);
     // Log entries applied after this read of the state may contain failures and results, so keep those entries too.
-    let unseen = log.committed_end();
+    let unseen = log.local.committed_end();
     let asked: Vec<_> = queues.iter().map(|queue| (Arc::clone(queue), needs(queue))).collect();
     let judge_all = move || {
         let wanted = log.retention_start(&config, now_ms).unwrap_or_default();
@@ -198,7 +205,7 @@ async fn ask_queues(
     for (Verdict { demands, is_holding_long, .. }, queue, unsettled) in judged {
         let task = node.queues().running.borrow().get(&queue.name).cloned()?;
         task.send(Command::CleanUp { partition, demands, is_holding_long }).await.ok()?;
-        if start > group.reader().log_start_offset() && start <= unsettled {
+        if start > group.log_start_offset() && start <= unsettled {
             // An operator may have reset an older record since the state was read. Block further resets, wait until the
             // pending ones are committed, and read the state again.
             let (reply, committed) = oneshot::channel();
@@ -233,7 +240,7 @@ async fn remove_deleted(group: &Group, existing: &[Arc<Queue>], last: QueueNumbe
 
 impl Needs {
     fn of_queue(group: &Group, queue: &Queue) -> Self {
-        let kept = group.reader().log_start_offset()..*group.last_stable_offset().borrow();
+        let kept = group.log_start_offset()..*group.last_stable_offset().borrow();
         let needs = group.look_at_queues(|queues| queues.get(queue.number).map(|state| Self::of(state, &kept)));
         needs.unwrap_or_else(|| Self::of(&QueueState::new(queue.start(group.identity().partition)), &kept))
     }
@@ -308,7 +315,11 @@ impl Run {
     /// Returns the index of the first entry that is younger than `age`, searching from the index `from`. Returns `from`
     /// if the log cannot be read.
     fn first_entry_within(&self, from: RaftIndex, age: Duration) -> RaftIndex {
-        first_entry_since(&self.log, from, self.now_ms.saturating_sub(millis(age))).unwrap_or(from)
+        let since_ms = self.now_ms.saturating_sub(millis(age));
+        let objects = self.log.tier.as_ref().filter(|tier| !tier.is_copy);
+        let cold = objects.and_then(|tier| tier.first_row_since(since_ms)).map(|start| start.index.max(from));
+        let local = || first_entry_since(&self.log.local, from, since_ms).ok();
+        cold.filter(|index| *index < self.log.local.raft_start()).or_else(local).unwrap_or(from)
     }
 }
 

@@ -9,7 +9,6 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::future::{BoxFuture, FutureExt as _};
 use futures_util::stream::FuturesUnordered;
-use tidelog_log::ReadError;
 use tidelog_proto::api::v1;
 use tidelog_proto::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, RaftIndex};
 use tidelog_raft::metadata::{MetadataState, Queue, QueuePolicy};
@@ -23,6 +22,7 @@ use super::dispatcher::{CleanUp, Holder, LostTime, Now};
 use super::members::{Members, StreamId};
 use super::partition::{LedPartition, MessageNumber, now};
 use super::reader::{FoundRecords, NewRecords};
+use crate::cold::ReadFailure;
 use crate::replicas::Node;
 
 mod commit;
@@ -72,7 +72,7 @@ enum Done {
     Measured(FoundRecords),
     /// Records were read from this offset on, only to be counted.
     Counted(Offset, NewRecords),
-    ReadFailed(ReadError),
+    ReadFailed(ReadFailure),
     /// The partition's last append time before the broker's start, if it has one.
     LastStored(Option<i64>),
     Committed(Box<QueueChange>, Result<RaftIndex, ProduceError>),

@@ -100,6 +100,17 @@ impl Defaults {
         settings
     }
 
+    /// Completes the `changes` that make a topic tiered. It stores its cleanup policy, so that no default can change it.
+    pub(crate) fn pin_policy(&self, configs: &TopicConfigs, changes: &mut Vec<ConfigChange>) {
+        let key = TopicConfigKey::CleanupPolicy;
+        let is_unpinned = |altered: TopicConfigs| altered.is_tiered() && altered.get(key).is_none();
+        if !configs.is_tiered() && configs.altered(changes).is_ok_and(is_unpinned) {
+            changes.retain(|change| change.key != key.as_str());
+            let value = configs.in_force(key, &self.topic).value;
+            changes.push(ConfigChange { key: key.to_string(), value: Some(value.to_string()) });
+        }
+    }
+
     /// Returns how long the offsets of a group without members are kept; `None` while that is not confirmed.
     pub(crate) fn offsets_retention(&self) -> Option<Duration> {
         self.is_confirmed.then(|| Duration::from_secs(self.offsets_retention_minutes.saturating_mul(60)))
@@ -246,7 +257,8 @@ fn keeps(key: TopicConfigKey, configs: &TopicConfigs) -> Option<u64> {
         | Key::MinCompactionLagMs
         | Key::QueueHoldMaxMs
         | Key::RetentionBytes
-        | Key::RetentionMs => Some(if let ConfigValue::Number(limit) = value { limit } else { u64::MAX }),
+        | Key::RetentionMs
+        | Key::TierKeepDeletedMs => Some(if let ConfigValue::Number(limit) = value { limit } else { u64::MAX }),
         Key::CleanupPolicy => Some(match value {
             ConfigValue::Word("delete") => 2,
             ConfigValue::Word("compact") => 1,
@@ -257,10 +269,13 @@ fn keeps(key: TopicConfigKey, configs: &TopicConfigs) -> Option<u64> {
         | Key::DecompressedBatchBytesMax
         | Key::HeadersMax
         | Key::IndexIntervalBytes
+        | Key::LocalRetentionBytes
+        | Key::LocalRetentionMs
         | Key::MaxCompactionLagMs
         | Key::MinCleanableDirtyRatio
         | Key::SegmentBytes
         | Key::SegmentMs
+        | Key::Tiered
         | Key::TimestampAheadMaxMs
         | Key::TimestampType => None,
     }

@@ -1,4 +1,4 @@
-//! Judges the disk space of a partition. Of other brokers, this one knows only whether they are full.
+//! Judges the disk space of a partition. Of other brokers, this one knows only whether they are full or nearly so.
 
 use tidelog_log::LogIdentity;
 use tidelog_proto::ids::BrokerId;
@@ -20,6 +20,12 @@ pub(crate) fn is_full_for_majority(node: &Node, partition: LogIdentity) -> bool 
 /// Like [`is_full_for_majority`], but this broker already counts when it is nearly full.
 pub(crate) fn is_low_for_majority(node: &Node, partition: LogIdentity) -> bool {
     leaves_no_majority(node, partition, is_low)
+}
+
+/// Checks whether any replica is nearly full, on a broker that is up.
+pub(crate) fn is_low_for_any(node: &Node, partition: LogIdentity) -> bool {
+    let mut up = brokers_of(node, partition).into_iter().filter(|broker| node.is_up(*broker));
+    up.any(|broker| is_low(node, broker) || node.peers().is_low(broker))
 }
 
 /// Checks whether any replica is full.

@@ -40,7 +40,7 @@ pub fn findings(node: &Node, name: &dyn Fn(LogIdentity) -> String) -> Vec<Findin
     findings.into_iter().flatten().collect()
 }
 
-fn summary(rule: AlertRule, messages: Vec<String>) -> Option<Finding> {
+pub(crate) fn summary(rule: AlertRule, messages: Vec<String>) -> Option<Finding> {
     let mut messages = messages.into_iter();
     let first = messages.next()?;
     let message = match messages.len() {

@@ -108,6 +108,7 @@ impl Node {
         features: &'static [&'static dyn Feature],
     ) -> Self {
         plane.gate.follow(metadata.security());
+        plane.cold.bucket.follow(metadata.state());
         plane.clock.get_or_init(|| host.peers().clock().clone());
         let defaults = Defaults::new(&metadata.state().borrow(), &plane.config, &Reports::new());
         Self {

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::ready;
-use futures_util::{StreamExt, stream};
+use futures_util::{FutureExt, StreamExt, stream};
 use tidelog_log::storage::Durability;
 use tidelog_log::{LogConfig, LogIdentity};
 use tidelog_proto::group::COORDINATOR_TOPIC;
@@ -24,7 +24,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use super::open_partition::OpenPartition;
-use super::{Node, defaults, routing};
+use super::{Node, defaults, routing, seed};
 use crate::partitions::hosted::HostedPartition;
 use crate::removal::Removal;
 use crate::replicas::rebuild::{replace_lost, replace_own};
@@ -66,6 +66,10 @@ struct WantedReplica {
     has_others: bool,
     /// Whether the replica founds a partition of an existing topic alone, as it does after a forced recovery.
     may_be_recovered: bool,
+    /// Whether the topic may have objects in tiered storage.
+    has_objects: bool,
+    /// Whether the replica founds the partition again, from its objects if it has no log.
+    is_refounder: bool,
     kind: GroupKind,
     topic: TopicName,
     settings: Arc<TopicSettings>,
@@ -204,10 +208,24 @@ fn wanted_here(node: &Node, before: &MetadataState, state: &MetadataState, topic
                     Bootstrap::Learner
                 };
                 let has_others = partition.replicas.len() > 1 || partition.is_moving;
-                let may_be_recovered = !is_new && partition.initial_voters == [replica];
+                let stored = state.tier().topic(identity.topic_id);
+                let has_objects = stored.is_some();
+                let is_alone = partition.initial_voters == [replica];
+                let is_refounder = is_alone && stored.is_some_and(|it| it.refounded.contains(&identity.partition));
+                let may_be_recovered = is_refounder || is_alone && !is_new;
                 Some((
                     identity,
-                    WantedReplica { replica, founding, has_others, may_be_recovered, kind, topic, settings },
+                    WantedReplica {
+                        replica,
+                        founding,
+                        has_others,
+                        may_be_recovered,
+                        has_objects,
+                        is_refounder,
+                        kind,
+                        topic,
+                        settings,
+                    },
                 ))
             };
             topic.partitions().filter_map(here).collect::<Vec<_>>()
@@ -291,11 +309,21 @@ async fn open_missing(node: &Arc<Node>, wanted: &Wanted) -> Topics {
 
 /// Opens a replica; returns its topic if that failed.
 async fn open_one(node: Arc<Node>, identity: LogIdentity, wanted: WantedReplica) -> Option<TopicId> {
-    let WantedReplica { replica, founding, has_others, may_be_recovered, kind, topic, settings } = wanted;
+    let WantedReplica { replica, founding, has_others, may_be_recovered, kind, topic, settings, .. } = wanted;
     let durability = durability_of(&settings, has_others);
     let config = settings.log_config(&LogConfig::default());
+    if wanted.is_refounder
+        && let Err(error) = seed::seed(&node, identity, config.clone()).boxed().await
+    {
+        tracing::error!(partition = %identity, %error, "failed to restore partition from its objects, will retry");
+        node.offline.lock().insert(identity);
+        return Some(identity.topic_id);
+    }
     match node.host.open_group(identity, replica.incarnation(), founding, config, durability, kind).await {
         Ok(group) => {
+            if wanted.has_objects {
+                group.expect_objects();
+            }
             if may_be_recovered && let Err(error) = recover(&node, &group).await {
                 tracing::error!(partition = %identity, %error, "failed to open partition, will retry");
                 node.offline.lock().insert(identity);
@@ -305,8 +333,8 @@ async fn open_one(node: Arc<Node>, identity: LogIdentity, wanted: WantedReplica)
                 return Some(identity.topic_id);
             }
             let group = Arc::new(group);
-            let hosted =
-                Arc::new(HostedPartition::new(Arc::clone(&group) as _, settings, node.plane.metrics.topic(&topic)));
+            let hosted = HostedPartition::new(Arc::clone(&group) as _, settings, node.plane.metrics.topic(&topic));
+            let hosted = Arc::new(hosted.with_objects(Arc::clone(&node.plane.cold)));
             let attachments = node.features.iter().filter_map(|feature| feature.attach(&node, &group)).collect();
             let partition = OpenPartition { group, hosted, attachments, has_others: AtomicBool::new(has_others) };
             node.partitions().insert(identity, Arc::new(partition));

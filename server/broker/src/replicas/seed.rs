@@ -23,7 +23,8 @@ pub(super) async fn seed(node: &Node, identity: LogIdentity, config: LogConfig) 
     let Some((_, manifest)) = newest else { return Ok(()) };
     let copied = if manifest.state.is_copy { &manifest.state.rows[..] } else { &[] };
     let copied = bucket.objects(copied, identity.partition).await.map_err(io::Error::other)?;
-    let parts = stream::iter(copied).then(|row| async move { segment(bucket, identity, row).await.map_err(io::Error::other) });
+    let parts =
+        stream::iter(copied).then(|row| async move { segment(bucket, identity, row).await.map_err(io::Error::other) });
     let end_offset = manifest.state.covered_end();
     node.host.seed_group(identity, config, manifest, parts.boxed()).await?;
     tracing::warn!(partition = %identity, %end_offset, "partition restored from its objects; later records are lost");
@@ -37,7 +38,8 @@ async fn segment(bucket: &Bucket, identity: LogIdentity, row: Row) -> Result<Log
     for chunk in bucket.footer(&row, identity.partition).await?.chunks {
         let mut rest = bucket.chunk(&row, identity.partition, &chunk).await?;
         for number in 0..chunk.frame_count as usize {
-            let frame = Frame::decode(seed, &rest).map_err(|_| ColdError::Damaged { key: row.key(identity.partition) })?;
+            let frame =
+                Frame::decode(seed, &rest).map_err(|_| ColdError::Damaged { key: row.key(identity.partition) })?;
             rest = rest.slice(frame.frame_bytes()..);
             let kept = frame.batch().filter(|_| frame.frame_type() == FrameType::Data && !chunk.is_aborted(number));
             frames.extend(kept.map(|batch| Frame::data(identity.seed(), frame.stamp(), batch)));

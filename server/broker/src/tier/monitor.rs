@@ -127,7 +127,10 @@ pub fn findings(node: &Node, name: &dyn Fn(LogIdentity) -> String) -> Vec<Findin
         }
     }
     let findings = [
-        summary(AlertRule::TierStore, store.or(purge).or_else(|| crate::restore::save::fault(node)).into_iter().collect()),
+        summary(
+            AlertRule::TierStore,
+            store.or(purge).or_else(|| crate::restore::save::fault(node)).into_iter().collect(),
+        ),
         summary(AlertRule::TierUpload, stalled),
         summary(AlertRule::TierDamaged, damaged),
         summary(AlertRule::TierLimit, large),
@@ -149,6 +152,7 @@ fn upload_fault(node: &Node, open: &OpenPartition) -> Option<String> {
     let unstable = open.group.look_at_ledger(|ledger| ledger.first_unstable_offset());
     let is_late = Duration::from_millis(waited_ms) >= node.config.alert_after;
     let blocking = unstable.filter(|offset| is_late && *offset < oldest.end_offset);
-    let blocking = blocking.map(|offset| format!("a transaction is open since offset {offset}; see tidelog transaction list"));
+    let blocking =
+        blocking.map(|offset| format!("a transaction is open since offset {offset}; see tidelog transaction list"));
     Some(format!("records have waited {} s for their upload: {}", waited_ms / 1000, failure.or(blocking)?))
 }

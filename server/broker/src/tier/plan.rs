@@ -36,13 +36,17 @@ impl Situation<'_> {
     pub(super) fn plan(&self) -> Option<Plan> {
         let state = self.state;
         let is_final = |segment: &SegmentInfo| {
-            segment.summary.is_some_and(|it| it.end_index <= self.committed_end && it.end_offset <= self.last_stable_offset)
+            segment
+                .summary
+                .is_some_and(|it| it.end_index <= self.committed_end && it.end_offset <= self.last_stable_offset)
         };
         let is_deleted = |segment: &SegmentInfo| segment.summary.is_some_and(|it| it.end_offset <= state.log_start);
-        let is_uploaded = |segment: &SegmentInfo| segment.summary.is_some_and(|it| it.end_index <= state.uploaded.index);
+        let is_uploaded =
+            |segment: &SegmentInfo| segment.summary.is_some_and(|it| it.end_index <= state.uploaded.index);
         let sealed = &self.segments[..self.segments.partition_point(is_final)];
         let kept = &sealed[sealed.partition_point(is_deleted)..];
-        let last = kept.last()?.summary.filter(|last| self.settings.is_tiered && last.end_offset >= state.uploaded.offset)?;
+        let last =
+            kept.last()?.summary.filter(|last| self.settings.is_tiered && last.end_offset >= state.uploaded.offset)?;
         let (old, new) = kept.split_at(kept.partition_point(is_uploaded));
         if self.settings.cleanup_policy.compacts() && self.is_copy_outdated(old, new) {
             return Some(Plan { entries: kept[0].name.base_index..last.end_index, bytes: bytes(kept), replaces: true });

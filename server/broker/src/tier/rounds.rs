@@ -30,7 +30,8 @@ pub(super) async fn run(node: &Node) {
             if !leadership.is_serving || busy.contains(&identity) {
                 continue;
             }
-            let leader = known.remove(&identity).filter(|it| it.epoch == leadership.epoch && Arc::ptr_eq(&it.open, &open));
+            let leader =
+                known.remove(&identity).filter(|it| it.epoch == leadership.epoch && Arc::ptr_eq(&it.open, &open));
             let leader = leader.unwrap_or_else(|| {
                 faults(node).rounds.lock().remove(&identity);
                 Leader::new(node, &uplink, open, leadership.epoch)

@@ -13,6 +13,7 @@ use tokio::time::timeout;
 
 use super::leader::COMMIT_TIMEOUT;
 use super::monitor::{faults, replicas, tick};
+use crate::cold::ColdError;
 use crate::replicas::feature::Feature;
 use crate::replicas::open_partition::OpenPartition;
 use crate::replicas::{Node, disks};
@@ -70,9 +71,10 @@ async fn shorten(node: &Node, open: &OpenPartition) -> Result<(), ProduceError> 
     let lacks_room = settings.offloads() && disks::is_low_for_any(node, group.identity());
     let retention_bytes = if lacks_room { Some(0) } else { settings.local_retention_bytes };
     let tail = LogConfig { retention_bytes, retention_ms: settings.local_retention_ms, ..LogConfig::default() };
-    // A store that fails may have lost its objects, of which the tail then has the last copy.
+    // If the store has lost its objects, the tail has the last copy of some.
+    let may_be_lost = matches!(*faults(node).store.lock(), Some(ColdError::NoId | ColdError::OtherStore { .. }));
     if settings.offloads()
-        && faults(node).store.lock().is_none()
+        && !may_be_lost
         && let Some(start) = new_start(&group.reader().segments_at(now_ms), &tail, now_ms, state.uploaded.index)
         && state.allowed_local_start(start.log_start_offset) > open.hosted.local_start_offset()
     {
@@ -81,7 +83,8 @@ async fn shorten(node: &Node, open: &OpenPartition) -> Result<(), ProduceError> 
     let active = group.reader().active_segment(now_ms);
     let is_old = active.first_append_time_ms.is_none_or(|ms| ms.saturating_add_unsigned(settings.segment_ms) <= now_ms);
     let is_next = active.base_offset <= state.covered_end() && state.log_start < active.end_offset;
-    if is_old && active.base_offset < active.end_offset || lacks_room && is_next && active.log_bytes > EARLY_SEAL_BYTES {
+    if is_old && active.base_offset < active.end_offset || lacks_room && is_next && active.log_bytes > EARLY_SEAL_BYTES
+    {
         group.seal_segment().await?;
     }
     Ok(())

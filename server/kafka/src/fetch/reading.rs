@@ -5,10 +5,12 @@ use std::future::pending;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, Shared};
 use tidelog_broker::access::permission::ReadTopic;
 use tidelog_broker::access::permit::Permit;
 use tidelog_broker::fetch::locate;
-use tidelog_broker::fetch::read::read_batches;
+use tidelog_broker::fetch::read::BatchRead;
 use tidelog_broker::partitions::hosted::HostedPartition;
 use tidelog_log::{LogIdentity, ReadPlace};
 use tidelog_proto::api::{IsolationLevel, Position, TopicSelector, v1};
@@ -37,6 +39,8 @@ pub(super) struct Reading {
     readable_end: watch::Receiver<Offset>,
     leadership: watch::Receiver<Leadership>,
     place: ReadPlace,
+    /// The download of the next records from the object store. The request reads its other partitions meanwhile.
+    download: Option<Shared<BoxFuture<'static, ()>>>,
     /// How many more bytes the response may have of this partition.
     pub(super) room: usize,
     /// Whether the next batch exceeds `room`, so that nothing more can be added.
@@ -83,7 +87,7 @@ impl Reading {
         let offset = Offset::new(u64::try_from(asked.fetch_offset).unwrap_or(i64::MAX.unsigned_abs()));
         let readable_end = partition.readable_end(isolation);
         let is_in_log = offset <= *readable_end.borrow() || offset <= *log.high_watermark().borrow();
-        if !is_in_log || offset < log.reader().log_start_offset() {
+        if !is_in_log || offset < log.log_start_offset() {
             Box::pin(locate::locate(plane, &partition, Position::Offset(offset), isolation)).await?;
         }
         let place = places.remove(&log.identity()).filter(|place| place.offset() == offset);
@@ -94,6 +98,7 @@ impl Reading {
             readable_end,
             leadership,
             place: place.unwrap_or_else(|| ReadPlace::at(offset)),
+            download: None,
             room: size(asked.max_bytes),
             is_full: false,
             batches: Vec::new(),
@@ -127,7 +132,7 @@ impl Reading {
         // If the read stops before this offset, it has reached a limit. Later records are no reason to stop waiting.
         let (end, is_own_limit) = (self.readable_end(), filling.room() >= self.room);
         self.read(call, filling, is_first).await?;
-        let is_limited = self.place.offset() < end;
+        let is_limited = self.place.offset() < end && self.download.is_none();
         self.is_full = is_limited && is_own_limit;
         Ok(is_limited && !is_own_limit)
     }
@@ -137,19 +142,20 @@ impl Reading {
         let (has_own_room, room) = (is_first || filling.room() >= self.room, filling.room().min(self.room));
         // Compaction may have removed all records of a read.
         while self.has_more() && (room > 0 || is_first) {
-            let (plane, partition, from) =
-                (Arc::clone(&call.node.plane), Arc::clone(&self.partition), self.place.offset());
-            let (limit, max_bytes, isolation) = (self.readable_end(), room.max(1) as u64, self.isolation);
-            let mut place = std::mem::replace(&mut self.place, ReadPlace::at(from));
-            let is_cached = partition.log().reader().has_in_memory(&place, max_bytes);
-            let read = move || {
-                read_batches(&plane, &partition, (limit, max_bytes), &mut place, isolation, None).map(|it| (it, place))
+            let plane = &call.node.plane;
+            let from = self.place.offset();
+            let read = BatchRead {
+                limit: self.readable_end(),
+                max_bytes: room.max(1) as u64,
+                isolation: self.isolation,
+                filter: None,
             };
-            let (mut found, place) = if is_cached {
-                read()
-            } else {
-                call.node.plane.blocking.run(read).await.ok_or_else(locate::ending)?
-            }?;
+            let mut place = std::mem::replace(&mut self.place, ReadPlace::at(from));
+            let (mut found, place) = match read.try_now(plane, &self.partition, &mut place) {
+                Some(found) => (found, place),
+                None if self.awaits_download() => break,
+                None => Box::pin(read.run(plane, &self.partition, place)).await?,
+            };
             let mut bytes = found.batches.iter().map(Bytes::len).sum();
             filling.read += bytes;
             if bytes > room && !is_first {
@@ -172,11 +178,24 @@ impl Reading {
         Ok(())
     }
 
+    /// Starts the download that the next read needs, and checks whether it is still in progress.
+    fn awaits_download(&mut self) -> bool {
+        self.download = match self.download.take() {
+            Some(download) => download.peek().is_none().then_some(download),
+            None => self.partition.prefetch(self.place.offset()).map(BoxFuture::shared),
+        };
+        self.download.is_some()
+    }
+
     /// Waits until the partition has more records, or this broker no longer leads it.
     pub(super) fn changed(&self) -> impl Future<Output = ()> + use<> {
         let (mut readable_end, mut leadership) = (self.readable_end.clone(), self.leadership.clone());
         let (is_full, offset) = (self.is_full, self.place.offset());
+        let download = self.download.clone().filter(|download| download.peek().is_none());
         async move {
+            if let Some(download) = download {
+                return download.await;
+            }
             let is_stopped = tokio::select! {
                 risen = readable_end.wait_for(|end| !is_full && *end > offset) => risen.is_err(),
                 moved = leadership.wait_for(|leadership| !leadership.is_serving) => moved.is_err(),
@@ -196,7 +215,7 @@ impl Reading {
         fetch::PartitionData {
             high_watermark,
             last_stable_offset,
-            log_start_offset: signed(log.reader().log_start_offset().get()),
+            log_start_offset: signed(log.log_start_offset().get()),
             records: Records(self.batches),
             ..Default::default()
         }

@@ -42,7 +42,9 @@ async fn alter(
         return Err(invalid(format!("{path}.changes"), "no changes are given"));
     }
     let (found, permit) = find_topic::<AlterTopicConfigs>(node, access, topic.topic.as_ref(), &path)?;
-    let changes: Vec<_> = topic.changes.into_iter().map(|change| canonical_config(change.key, change.value)).collect();
+    let mut changes: Vec<_> =
+        topic.changes.into_iter().map(|change| canonical_config(change.key, change.value)).collect();
+    node.defaults().pin_policy(&found.configs, &mut changes);
     let compacts = |configs: &TopicConfigs| node.defaults().settings(configs).cleanup_policy.compacts();
     if !compacts(&found.configs) && found.configs.altered(&changes).is_ok_and(|configs| compacts(&configs)) {
         let state = node.metadata.state().borrow().clone();

@@ -13,6 +13,7 @@ use crate::cluster::describe;
 use crate::queues::holds;
 use crate::replicas::Node;
 use crate::reply_error::CallError;
+use crate::tier::monitor;
 
 pub async fn list_topics(
     node: &Node,
@@ -79,9 +80,10 @@ fn replica(node: &Node, identity: LogIdentity) -> Option<v1::ReplicaDescription>
     let open = node.partitions().get(&identity).cloned()?;
     let reader = open.group.reader();
     Some(v1::ReplicaDescription {
-        log_start_offset: reader.log_start_offset().get(),
+        log_start_offset: open.group.log_start_offset().get(),
         high_watermark: open.group.high_watermark().borrow().get(),
         log_end_offset: reader.log_end_offset().get(),
         log_bytes: open.log_bytes(),
+        tier: monitor::describe(node, &open),
     })
 }

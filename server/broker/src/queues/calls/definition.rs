@@ -346,12 +346,13 @@ async fn dead_letter_topic(node: &Node, access: &Access, name: &str, source: &To
         ("timestamp_ahead_max_ms", "none"),
         ("cleanup_policy", "delete"),
     ];
+    let configs = configs.into_iter().chain(source.configs.is_tiered().then_some(("tiered", "true")));
     let configs = configs.map(|(key, value)| v1::NewConfig { key: key.to_owned(), value: value.to_owned() });
     let topic = v1::NewTopic {
         name: name.to_owned(),
         partition_count: Some(1),
         replication_factor: Some(source.replication_factor),
-        configs: configs.into(),
+        configs: configs.collect(),
         creation_id: None,
     };
     match create(node, access, &topic, &[], false).await {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_log::{LogIdentity, ReadError};
+use tidelog_log::LogIdentity;
 use tidelog_proto::api::v1::{self, RecordAction, RecordState};
 use tidelog_proto::batch::{Record, RecordHeader};
 use tidelog_proto::error_code::{ErrorCode, ExtendedErrorCode};
@@ -19,9 +19,10 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::definition::{readable, task};
 use crate::access::Access;
 use crate::access::permission::{DescribeTopic, NamedTopic, Permission, ReadGroup, ReadTopic, SeekGroup};
+use crate::cold::ReadFailure;
 use crate::queues::commands::Command;
 use crate::queues::dispatcher::Changed;
-use crate::queues::history::{self, History};
+use crate::queues::history::History;
 use crate::queues::partition::{LedPartition, now};
 use crate::queues::reader::{FoundRecords, RecordReader};
 use crate::queues::record::{Terms, millis};
@@ -91,21 +92,20 @@ pub async fn list(
     let (skipped, selected) = queue.visit(select).await?;
     let next_offset = selected.get(count).map(|(offset, ..)| offset.get()).or(next_offset);
     let unreadable = skipped.partition_point(|(offset, ..)| next_offset.is_none_or(|next| offset.get() < next)) as u64;
-    let explain_all = move |reader: &RecordReader| {
-        let mut history = History::new(reader.hosted.log().reader());
-        let records = selected.into_iter().take(count).map(|(offset, record, status, failure)| {
-            let timestamp_ms = record.content.timestamp_ms;
-            let empty = v1::Record { offset: offset.get(), timestamp_ms, ..v1::Record::default() };
-            let record = Some(if record.is_too_large() { empty } else { record.content });
-            Ok(v1::QueueRecord { record, status: Some(explain(status, offset, failure, &mut history)?) })
-        });
-        records.collect()
-    };
-    Ok(v1::ListRecordsResponse { records: queue.read(explain_all).await?, next_offset, unreadable })
+    let reader = queue.reader().await?;
+    let mut history = History::new(&reader.hosted, &node.plane.blocking);
+    let mut records = Vec::new();
+    for (offset, record, status, failure) in selected.into_iter().take(count) {
+        let timestamp_ms = record.content.timestamp_ms;
+        let empty = v1::Record { offset: offset.get(), timestamp_ms, ..v1::Record::default() };
+        let record = Some(if record.is_too_large() { empty } else { record.content });
+        records.push(v1::QueueRecord { record, status: Some(explain(status, offset, failure, &mut history).await?) });
+    }
+    Ok(v1::ListRecordsResponse { records, next_offset, unreadable })
 }
 
 /// Reads the records at the first of `offsets` that match a filter, or whose values it cannot read.
-fn read_page(reader: &RecordReader, offsets: &[Offset], filter: Option<&Filter>) -> Result<Page, ReadError> {
+fn read_page(reader: &RecordReader, offsets: &[Offset], filter: Option<&Filter>) -> Result<Page, ReadFailure> {
     let wider = filter.and_then(Filter::including_unreadable);
     let mut page = Page { found: reader.read_matching(offsets, wider.as_ref())?, unreadable: BTreeSet::new() };
     let Some(filter) = filter.filter(|filter| filter.reads_json()) else { return Ok(page) };
@@ -218,7 +218,7 @@ pub async fn seek(
     let (sender, committed) = oneshot::channel();
     let seek = move |led: &mut LedPartition| {
         // If another seek is in progress, the sender is dropped, and the client retries.
-        let is_accepted = led.dispatcher.seek(offset.max(led.group.reader().log_start_offset()).max(led.retained_from));
+        let is_accepted = led.dispatcher.seek(offset.max(led.group.log_start_offset()).max(led.retained_from));
         led.waiters.seeks.extend(is_accepted.then_some(sender));
         led.dispatcher.has_transactions()
     };
@@ -256,34 +256,34 @@ pub async fn wait(
             (.., Some(original), _) => offset = original,
             (.., Some(changed)) => drop(timeout_at(deadline, changed).await),
             (mut status, failure, entry, None, None) => {
-                let respond = move |reader: &RecordReader| {
-                    if status.state() == RecordState::Forgotten && reader.is_aborted(offset) {
-                        status.set_state(RecordState::Dropped);
-                        status.cause = Some("aborted".to_owned());
-                    }
-                    let (log, since_ms) =
-                        (reader.hosted.log().reader(), reader.clock.now_ms() - millis(reader.policy.result_retention));
-                    let entry = entry.filter(|_| status.state() == RecordState::Done);
-                    let result = entry.map_or(Ok(None), |index| history::result(log, offset, index, since_ms))?;
-                    Ok(v1::AwaitRecordResponse {
-                        status: Some(explain(status, offset, failure, &mut History::new(log))?),
-                        result,
-                    })
+                if status.state() == RecordState::Forgotten
+                    && queue.read(move |reader| reader.is_aborted(offset)).await?
+                {
+                    status.set_state(RecordState::Dropped);
+                    status.cause = Some("aborted".to_owned());
+                }
+                let reader = queue.reader().await?;
+                let mut history = History::new(&reader.hosted, &node.plane.blocking);
+                let since_ms = reader.clock.now_ms() - millis(reader.policy.result_retention);
+                let result = match entry.filter(|_| status.state() == RecordState::Done) {
+                    Some(index) => history.result(offset, index, since_ms).await?,
+                    None => None,
                 };
-                return queue.read(respond).await;
+                let status = Some(explain(status, offset, failure, &mut history).await?);
+                return Ok(v1::AwaitRecordResponse { status, result });
             }
         }
     }
 }
 
 /// Completes a record's status with the cause of its last failure and the most recent reason given.
-fn explain(
+async fn explain(
     mut status: v1::RecordStatus,
     offset: Offset,
     last_failure: Option<RaftIndex>,
     history: &mut History<'_>,
-) -> Result<v1::RecordStatus, ReadError> {
-    let failures = history.failures(offset, last_failure)?;
+) -> Result<v1::RecordStatus, ReadFailure> {
+    let failures = history.failures(offset, last_failure).await?;
     if let Some((_, last)) = failures.first() {
         (status.attempts, status.cause) = (last.attempts, Some(last.cause.to_string()));
         status.reason = failures.iter().find_map(|(_, failure)| failure.reason.as_deref().map(str::to_owned));
@@ -369,26 +369,26 @@ impl<'a> LedQueue<'a> {
     /// Runs `read` on the blocking pool, with a reader of the partition's log.
     async fn read<T: Send + 'static>(
         &self,
-        read: impl FnOnce(&RecordReader) -> Result<T, ReadError> + Send + 'static,
+        read: impl Fn(&RecordReader) -> Result<T, ReadFailure> + Send + 'static,
     ) -> Result<T, CallError> {
-        let reader = self.visit(|led| led.reader.clone()).await?;
-        let result =
-            self.node.plane.blocking.run(move || read(&reader)).await.ok_or_else(reply_error::shutting_down)?;
-        result.map_err(|error| CallError::from(v1::Error::new(ErrorCode::CorruptLog, error.to_string())))
+        Ok(self.reader().await?.run(&self.node.plane.blocking, read).await?)
+    }
+
+    async fn reader(&self) -> Result<RecordReader, CallError> {
+        self.visit(|led| led.reader.clone()).await
     }
 
     /// Reads the records at `offsets`, and returns the delivery properties (`Terms`) of each; `None` for a record that
     /// the log no longer has.
     pub(super) async fn terms(&self, offsets: Vec<Offset>) -> Result<Vec<(Offset, Option<Terms>)>, CallError> {
-        let read_all = move |reader: &RecordReader| {
-            let mut all = Vec::new();
-            while all.len() < offsets.len() {
-                let found = reader.read_each(&offsets[all.len()..])?;
-                all.extend(found.into_iter().map(|(offset, record)| (offset, record.map(|record| record.terms))));
-            }
-            Ok(all)
-        };
-        self.read(read_all).await
+        let reader = self.reader().await?;
+        let mut all = Vec::new();
+        while all.len() < offsets.len() {
+            let rest = offsets[all.len()..].to_vec();
+            let found = reader.run(&self.node.plane.blocking, move |reader| reader.read_each(&rest)).await?;
+            all.extend(found.into_iter().map(|(offset, record)| (offset, record.map(|record| record.terms))));
+        }
+        Ok(all)
     }
 
     /// Checks whether a record that the queue has not read yet is a duplicate, and if so drops it now.
@@ -402,7 +402,9 @@ impl<'a> LedQueue<'a> {
         let original = match self.visit(look).await? {
             None => None,
             Some((_, Some(known), _)) => Some(known),
-            Some((from, None, since_ms)) => self.read(move |log| log.find_id(from..offset, hash, since_ms)).await?,
+            Some((from, None, since_ms)) => {
+                self.reader().await?.find_id(&self.node.plane.blocking, from..offset, hash, since_ms).await?
+            }
         };
         let Some(original) = original else { return Ok(()) };
         self.visit(move |led| led.dispatcher.drop_duplicate(offset, original)).await

@@ -16,6 +16,7 @@ use tidelog_proto::queue;
 use tidelog_raft::queues::DeadLetterWriter;
 use tokio::time::timeout;
 
+use crate::cold::ReadFailure;
 use crate::queues::dispatcher::DeadRecord;
 use crate::queues::history::History;
 use crate::queues::partition::LedPartition;
@@ -82,9 +83,8 @@ pub(super) async fn copy(
     };
     let attempt = async {
         let Some(writer) = writer else { return new_writer.await };
-        let (reader, topic) = (reader.clone(), metadata.topic(source.topic_id).map(|topic| topic.name.to_string()));
-        let letters = node.plane.blocking.run(move || letters(&reader, &topic.unwrap_or_default(), &dead)).await;
-        let letters = letters.ok_or_else(|| unavailable("the broker is shutting down"))?.map_err(unavailable)?;
+        let topic = metadata.topic(source.topic_id).map(|topic| topic.name.to_string()).unwrap_or_default();
+        let letters = letters(node, reader, &topic, &dead).await.map_err(unavailable)?;
         match write_letters(node, letters, topic_id, writer).await {
             // The dead-letter topic has lost earlier dead letters, for example in a recovery. It would reject this
             // producer's sequence numbers forever, so switch to a new producer ID.
@@ -96,12 +96,20 @@ pub(super) async fn copy(
     copied.unwrap_or_else(|error| Copied::Failed(error.message))
 }
 
-/// Builds dead letters by reading the dead records and their failures from the log. May block on disk reads.
-fn letters(reader: &RecordReader, topic: &str, dead: &[DeadRecord]) -> Result<Vec<Letter>, tidelog_log::ReadError> {
-    let (source, mut history) = (reader.hosted.log().identity(), History::new(reader.hosted.log().reader()));
-    let records = reader.read_each(&dead.iter().map(|dead| dead.offset).collect::<Vec<Offset>>())?;
-    let letters = dead.iter().zip(records).map(|(dead, (offset, record))| {
-        let failures = history.failures(offset, dead.last_failure)?;
+/// Builds dead letters by reading the dead records and their failures from the log.
+async fn letters(
+    node: &Node,
+    reader: &RecordReader,
+    topic: &str,
+    dead: &[DeadRecord],
+) -> Result<Vec<Letter>, ReadFailure> {
+    let source = reader.hosted.log().identity();
+    let mut history = History::new(&reader.hosted, &node.plane.blocking);
+    let offsets: Vec<Offset> = dead.iter().map(|dead| dead.offset).collect();
+    let records = reader.run(&node.plane.blocking, move |reader| reader.read_each(&offsets)).await?;
+    let mut letters = Vec::with_capacity(records.len());
+    for (dead, (offset, record)) in dead.iter().zip(records) {
+        let failures = history.failures(offset, dead.last_failure).await?;
         let listed = failures.iter().rev().map(|(time_ms, failure)| {
             let (member, reason) = (failure.member.as_deref(), failure.reason.as_deref());
             serde_json::json!({
@@ -123,13 +131,13 @@ fn letters(reader: &RecordReader, topic: &str, dead: &[DeadRecord]) -> Result<Ve
         added.extend(reason.map(|reason| (queue::DLQ_REASON, reason.to_owned())));
         let original_ms = record.as_ref().map(|record| record.content.timestamp_ms);
         let letter = Letter { number: dead.number, record: v1::Record::default(), original_ms, added };
-        Ok(match record {
+        letters.push(match record {
             Some(record) if !record.is_too_large() => Letter { record: record.content, ..letter },
             Some(_) => letter.without_content("too_large", reader.clock.now_ms()),
             None => letter.without_content("deleted", reader.clock.now_ms()),
-        })
-    });
-    letters.collect()
+        });
+    }
+    Ok(letters)
 }
 
 /// Writes dead letters in order. Returns the sequence number that follows the last dead letter written.

@@ -164,6 +164,7 @@ impl QueueTask {
             share: self.node.queues().budget.share(self.identity(number), memory_bytes_max),
             reader: RecordReader {
                 hosted: Arc::clone(&open.hosted),
+                chunk: None,
                 clock: self.node.clock().clone(),
                 queue: self.queue.name.clone(),
                 policy: Arc::clone(&self.policy),

@@ -3,15 +3,16 @@
 use std::future::ready;
 use std::sync::Arc;
 
-use tidelog_log::{ReadError, ReadPlace};
+use tidelog_log::ReadPlace;
 use tidelog_proto::ids::{Offset, PartitionId};
 use tokio::time::sleep;
 
 use super::{Done, QueueTask, RETRY};
+use crate::cold::ReadFailure;
 use crate::queues::dispatcher::Now;
 use crate::queues::history::last_time_before;
 use crate::queues::partition::now;
-use crate::queues::reader::NewRecords;
+use crate::queues::reader::{NewRecords, RecordReader};
 
 /// Entries that seem this much older than the broker's start may have been written after it.
 const START_PRECISION_MS: i64 = 1000;
@@ -22,10 +23,10 @@ const COUNTED_RECORDS: usize = 8192;
 impl QueueTask {
     /// Starts to look up when a partition was last written before the broker's start. Its records are read afterwards.
     pub(super) fn read_last_stored(&mut self, number: PartitionId, now: Now) {
-        let Some(led) = self.led.get(&number) else { return };
-        let log = led.reader.hosted.log().reader().clone();
         let before_ms = now.ms_at(self.node.queues().started()).saturating_sub(START_PRECISION_MS);
-        self.read_in_pool(number, move || Ok(Done::LastStored(last_time_before(&log, before_ms))));
+        self.read_in_pool(number, move |reader| {
+            Ok(Done::LastStored(last_time_before(reader.hosted.log().reader(), before_ms)))
+        });
     }
 
     /// Starts to read the next records of a partition, or to wait for new ones.
@@ -39,8 +40,7 @@ impl QueueTask {
         }
         let unloaded = led.dispatcher.unloaded();
         if !unloaded.is_empty() {
-            let reader = led.reader.clone();
-            return self.read_in_pool(number, move || reader.read_each(&unloaded).map(Done::Reloaded));
+            return self.read_in_pool(number, move |reader| reader.read_each(&unloaded).map(Done::Reloaded));
         }
         let (position, end, wanted) =
             (led.dispatcher.position(), led.end(), led.dispatcher.wanted(!self.members.is_empty()));
@@ -55,8 +55,7 @@ impl QueueTask {
                 led.activity.is_reading = true;
                 return self.start(number, ready(Some(Done::Read(read))));
             }
-            let reader = led.reader.clone();
-            self.read_in_pool(number, move || reader.read_on(place, end, count).map(Done::Read));
+            self.read_in_pool(number, move |reader| reader.read_on(place.clone(), end, count).map(Done::Read));
         } else if wanted > 0 && !std::mem::replace(&mut led.activity.is_watching, true) {
             let mut last_stable_offset = led.last_stable_offset.clone();
             self.start(number, async move {
@@ -76,12 +75,11 @@ impl QueueTask {
         let Some(led) = self.led.get(&number).filter(|led| !led.activity.is_reading) else { return };
         let Some(from) = led.dispatcher.uncounted() else { return };
         let unmeasured = led.dispatcher.unmeasured();
-        let reader = led.reader.clone();
         let end = led.end();
         if !unmeasured.is_empty() {
-            self.read_in_pool(number, move || reader.read_each(&unmeasured).map(Done::Measured));
+            self.read_in_pool(number, move |reader| reader.read_each(&unmeasured).map(Done::Measured));
         } else if from < end {
-            self.read_in_pool(number, move || {
+            self.read_in_pool(number, move |reader| {
                 reader.read_on(ReadPlace::at(from), end, COUNTED_RECORDS).map(|read| Done::Counted(from, read))
             });
         } else {
@@ -114,7 +112,7 @@ impl QueueTask {
     }
 
     /// Logs a failed read of a partition, and schedules a retry.
-    pub(super) fn read_later(&mut self, number: PartitionId, error: &ReadError) {
+    pub(super) fn read_later(&mut self, number: PartitionId, error: &ReadFailure) {
         tracing::warn!(queue = %self.queue.name, partition = %number, %error, "queue failed to read records, will retry");
         self.members.end_drains(false, || 0);
         self.start(number, async {
@@ -123,11 +121,15 @@ impl QueueTask {
         });
     }
 
-    fn read_in_pool(&mut self, number: PartitionId, read: impl FnOnce() -> Result<Done, ReadError> + Send + 'static) {
-        if let Some(led) = self.led.get_mut(&number) {
-            led.activity.is_reading = true;
-        }
+    fn read_in_pool(
+        &mut self,
+        number: PartitionId,
+        read: impl Fn(&RecordReader) -> Result<Done, ReadFailure> + Send + 'static,
+    ) {
+        let Some(led) = self.led.get_mut(&number) else { return };
+        led.activity.is_reading = true;
+        let reader = led.reader.clone();
         let pool = self.node.plane.blocking.clone();
-        self.start(number, async move { pool.run(move || read().unwrap_or_else(Done::ReadFailed)).await });
+        self.start(number, async move { Some(reader.run(&pool, read).await.unwrap_or_else(Done::ReadFailed)) });
     }
 }

@@ -54,7 +54,8 @@ impl Leader<'_> {
                 return name.recovery == published.recovery && name.epoch <= self.epoch;
             }
             // The object may be the only copy of lost records, so it stays as long as they would have.
-            name.end_offset <= published.log_start || published.copied_ms.is_some() && name.end_offset < published.uploaded.offset
+            name.end_offset <= published.log_start
+                || published.copied_ms.is_some() && name.end_offset < published.uploaded.offset
         };
         let folder = home.objects(self.partition());
         let listed = self.bucket().list(&folder).await?.objects;
