@@ -16,7 +16,7 @@ const PANEL_HEIGHT: usize = 8;
 
 /// The rows of the dashboard: a title, and the name prefixes of the metrics in that row. The last row takes all
 /// remaining metrics.
-const ROWS: [(&str, &[&str]); 8] = [
+const ROWS: [(&str, &[&str]); 9] = [
     (
         "Is all well?",
         &["alerts_", "partitions", "replica_", "replicas_", "elections_", "metadata_", "group_lag", "disk_"],
@@ -27,7 +27,8 @@ const ROWS: [(&str, &[&str]); 8] = [
     ("Transactions", &["transaction"]),
     ("Replication", &["replication_"]),
     ("Disk", &["storage_", "log_", "cleaned_", "cleanups_", "damaged_", "deleted_", "removed"]),
-    ("The process and its connections", &[""]),
+    ("Tiered storage", &["tier_"]),
+("The process and its connections", &[""]),
 ];
 
 /// Suffixes of metric names, and their units in Grafana.

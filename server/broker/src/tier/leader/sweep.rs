@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tidelog_proto::ids::Offset;
+use tidelog_raft::ReplicatedLog as _;
 use tidelog_raft::metadata::Home;
 use tidelog_raft::tier::{ObjectName, TierEntry, TierState};
 use tokio::time::Instant;
