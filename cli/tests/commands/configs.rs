@@ -95,3 +95,12 @@ fn cluster_config_shows_what_it_would_delete_and_outlasts_a_restart() {
     broker.done("cluster config reset retention_ms");
     assert_eq!(retention(&broker), "604800000");
 }
+
+#[test]
+fn a_dead_letter_topic_follows_a_raised_batch_limit() {
+    let broker = Broker::start();
+    broker.done("topic create t");
+    broker.done("queue create q --topic t");
+    broker.done("topic alter t -c batch_bytes_max=12000000");
+    assert!(broker.done("topic describe q.dlq --output json").contains("17760256"));
+}

@@ -1,7 +1,12 @@
 //! `Admin.AlterTopicConfigs`.
 
-use tidelog_proto::api::v1;
-use tidelog_raft::metadata::{MetadataCommand, TopicConfigs, canonical_config};
+use tidelog_proto::api::{TopicSelector, v1};
+use tidelog_proto::ids::TopicId;
+use tidelog_proto::queue::DLQ_SUFFIX;
+use tidelog_proto::security::{Operation, Resource};
+use tidelog_raft::metadata::{
+    MetadataCommand, ORDINARY_BATCH_BYTES_MAX, TOPIC_BATCH_BYTES_MAX, TopicConfigs, canonical_config,
+};
 
 use crate::access::Access;
 use crate::access::permission::AlterTopicConfigs;
@@ -53,6 +58,35 @@ async fn alter(
             return Err(invalid(format!("{path}.changes"), message));
         }
     }
+    let is_large = |configs: &TopicConfigs| batch_limit(node, configs) > ORDINARY_BATCH_BYTES_MAX;
+    if !validate_only && !is_large(&found.configs) && found.configs.altered(&changes).is_ok_and(|it| is_large(&it)) {
+        // These go first, so that no dead letter loses its content.
+        enlarge_dead_letter_topics(node, access, found.id).await.inspect_err(|error| permit.conclude(Some(error)))?;
+    }
     change::apply(node, &permit, &MetadataCommand::AlterTopicConfigs { topic_id: found.id, changes }, validate_only)
         .await
+}
+
+/// Raises `batch_bytes_max` of the topics that the queues of `source` have created for their dead letters. Skips those
+/// that the caller may not alter.
+async fn enlarge_dead_letter_topics(node: &Node, access: &Access, source: TopicId) -> Result<(), v1::Error> {
+    let state = node.metadata.state().borrow().clone();
+    let queues: Vec<_> = state.queues().filter(|queue| queue.topic_id == source).collect();
+    for queue in queues {
+        let Some(letters) = queue.dead_letter_topic.and_then(|id| state.topic(id)) else { continue };
+        if letters.name.as_str() == format!("{}{DLQ_SUFFIX}", queue.name)
+            && batch_limit(node, &letters.configs) == ORDINARY_BATCH_BYTES_MAX
+            && access.may(Operation::AlterConfigs, Resource::Topic(letters.name.as_str()))
+        {
+            let permit = access.topic::<AlterTopicConfigs>(&TopicSelector::Name(letters.name.clone()), None)?;
+            let changes = vec![canonical_config("batch_bytes_max".to_owned(), Some(TOPIC_BATCH_BYTES_MAX.to_string()))];
+            let command = MetadataCommand::AlterTopicConfigs { topic_id: letters.id, changes };
+            change::apply(node, &permit, &command, false).await?;
+        }
+    }
+    Ok(())
+}
+
+fn batch_limit(node: &Node, configs: &TopicConfigs) -> u64 {
+    node.defaults().settings(configs).batch_bytes_max.into()
 }
