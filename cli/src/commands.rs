@@ -66,18 +66,20 @@ pub(crate) enum Command {
     Route(Box<route::Route>),
     Export(Box<definitions::Export>),
     Apply(Box<definitions::Apply>),
-    /// Back up a topic to a directory. Clients can keep using the topic.
+    /// Back up a topic or the whole cluster to a directory, while clients keep running.
     ///
     /// The backup ends at the current log end offsets. Each partition is written to a file in Kafka's log format; a
     /// partition above 2 GiB is split into several files. The backup includes the committed offsets of consumer groups,
-    /// and the queues of the topic with their state and dead letters. It lacks AMQP exchanges, bindings and queue
-    /// arguments.
+    /// and the queues of the topic with their state and dead letters. Only with --cluster does it have users, and AMQP
+    /// exchanges, bindings and queue arguments.
     ///
     /// Records of aborted transactions are left out, and a partition with an open transaction ends before it.
     #[command(after_help = "Example:
   tidelog backup orders /backups/orders-2026-12-18")]
+    #[command(override_usage = "tidelog backup [OPTIONS] <TOPIC> <DIR>
+       tidelog backup [OPTIONS] --cluster <DIR>")]
     Backup(backup::Backup),
-    /// Restore a topic from a backup, with the same partitions, records, timestamps and configs.
+    /// Restore a topic or a cluster from a backup, with the same partitions, records, timestamps and configs.
     ///
     /// The restored records are renumbered from offset 0, so offsets saved for the old topic do not apply to the new
     /// one. The output shows how far the offsets of each partition moved. With --groups, the committed offsets of
@@ -85,7 +87,9 @@ pub(crate) enum Command {
     #[command(after_help = "Examples:
   tidelog restore orders /backups/orders-2026-12-18
   tidelog restore orders /backups/orders-2026-12-18 --groups")]
-    Restore(backup::restore::Restore),
+    #[command(override_usage = "tidelog restore [OPTIONS] <TOPIC> <DIR>
+       tidelog restore [OPTIONS] --cluster <DIR>")]
+    Restore(backup::Restore),
     /// List, describe and delete consumer groups, and reset their offsets.
     #[command(subcommand)]
     Group(Box<group::GroupCommand>),

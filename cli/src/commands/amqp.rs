@@ -4,8 +4,8 @@
 
 mod binding;
 mod connection;
-mod definitions;
-mod management;
+pub(super) mod definitions;
+pub(super) mod management;
 mod policy;
 
 use clap::Subcommand;

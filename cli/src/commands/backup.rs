@@ -1,56 +1,43 @@
-//! `tidelog backup`: copies a topic into files.
+//! `tidelog backup` and `tidelog restore`.
 //!
-//! ```text
-//! DIR/0.log, 1.log, ...   the record batches of each partition, as stored: a plain Kafka log
-//! DIR/0/OFFSET.log        further files of a partition of 2 GiB or more, since Kafka's tools open only smaller files
-//! DIR/queues.json         the queues of the topic, with their configs, schedules and delivery state
-//! DIR/dead-letters/TOPIC  a backup of each dead-letter topic of these queues
-//! DIR/backup.json         written last: a backup without it is incomplete
-//! ```
+//! - `save`, `restore`: one topic; `cluster`: all topics, and what belongs to none
+//! - `manifest`, `partition_files`, `queues`: the files of a topic
+//! - `restoring`, `groups`: produce the records, and commit the offsets of groups
 
+mod cluster;
 mod groups;
 mod manifest;
 mod partition_files;
 mod queues;
-pub(crate) mod restore;
+mod restore;
 mod restoring;
+mod save;
 
-use std::collections::BTreeSet;
-use std::fs::{self, DirBuilder};
-use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 
 use clap::Args;
-use serde_json::json;
-use tidelog_client::{Client, IsolationLevel, Offset, OutOfRange, Position, TopicDescription};
 use tidelog_proto::text::parse_size;
 
-use self::manifest::{AMQP_NOTE, BackedUpPartition, GroupOffsets, Manifest};
-use self::partition_files::PartitionFiles;
-use self::queues::SavedQueues;
-use crate::error::{BackupError, CommandError, Interrupted};
+use self::cluster::{ClusterBackup, ClusterRestore};
+use self::restore::TopicRestore;
+use self::save::TopicBackup;
+use crate::error::CommandError;
 use crate::flags::values;
 use crate::options::{Options, Outcome};
-use crate::records::Totals;
-use crate::session::{Connection, Interrupt, running};
-use crate::terminal::{ByteCount, Counted, Output, Progress, note};
-use crate::topic_configs::{Cleanup, Configs, config, own_configs, unfinished_restore};
-use crate::views::groups::committed_in;
-use crate::views::offsets::Place;
-use crate::views::partitions::{chosen, offsets_at};
-use crate::views::transactions::{HeldBack, held_back};
-
-/// How many partitions are copied at a time. Each has an open file.
-const PARTITIONS_AT_ONCE: usize = 64;
+use crate::session::Connection;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Backup {
     /// Topic to back up.
-    topic: String,
+    #[arg(required_unless_present = "cluster")]
+    topic: Option<String>,
     /// Directory to create. It must not exist.
-    #[arg(value_parser = values::path())]
-    dir: PathBuf,
+    #[arg(value_parser = values::path(), required_unless_present = "cluster")]
+    dir: Option<PathBuf>,
+    /// Back up the whole cluster to this new directory: all topics, groups, queues, schedules, users, rules, quotas,
+    /// cluster configs and AMQP definitions.
+    #[arg(long, value_name = "DIR", value_parser = values::path(), conflicts_with_all = ["topic", "dir"])]
+    cluster: Option<PathBuf>,
     /// Maximum size of a backup file. A larger partition is split into several files. Kafka's tools open only files
     /// below 2 GiB.
     #[arg(long, value_name = "SIZE", default_value = "2147483647", value_parser = file_bytes)]
@@ -59,209 +46,56 @@ pub(crate) struct Backup {
     connection: Connection,
 }
 
-fn file_bytes(text: &str) -> Result<u64, String> {
-    parse_size(text).map_err(|error| error.to_string())
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Restore {
+    /// Topic to create. It must not exist.
+    #[arg(required_unless_present = "cluster")]
+    topic: Option<String>,
+    /// Directory of the backup.
+    #[arg(value_parser = values::path(), required_unless_present = "cluster")]
+    dir: Option<PathBuf>,
+    /// Restore all that `tidelog backup --cluster` has written to this directory. The cluster must have no topics. If
+    /// the restore is interrupted, the same command resumes it.
+    #[arg(long, value_name = "DIR", value_parser = values::path())]
+    #[arg(conflicts_with_all = ["topic", "dir", "groups", "queues", "only_groups"])]
+    cluster: Option<PathBuf>,
+    /// Restore the committed offsets of consumer groups too, so that they resume at the same records. The groups must
+    /// have no members.
+    #[arg(long)]
+    groups: bool,
+    /// Restore the queues too, with their configs, schedules, unsettled records and dead letters. Their names must be
+    /// free.
+    #[arg(long)]
+    queues: bool,
+    /// Restore only the committed offsets of these groups, in a topic that was restored from this backup before.
+    #[arg(long, value_name = "GROUP,...", value_delimiter = ',', conflicts_with_all = ["groups", "queues"])]
+    only_groups: Vec<String>,
+    #[command(flatten)]
+    connection: Connection,
 }
 
 impl Backup {
     pub(crate) fn run(self, options: Options) -> Result<Outcome, CommandError> {
-        running::run_in_order(move |interrupt| async move { self.back_up(options, interrupt).await })
-    }
-
-    async fn back_up(&self, options: Options, mut interrupt: Interrupt) -> Result<Outcome, CommandError> {
-        let interrupted = Interrupted::before("any record was copied");
-        let client = interrupt.cancels(interrupted.clone(), self.connection.connect()).await?;
-        let source = interrupt.cancels(interrupted, self.source(&client)).await?;
-        self.create_dir()?;
-        let mut copied = Copied { totals: Totals::default(), bytes: 0, progress: Progress::bytes(options.quiet) };
-        let written = tokio::select! {
-            written = self.write_with_dead_letters(&client, &source, &mut copied) => written,
-            () = interrupt.asked() => {
-                Err(Interrupted::after(Counted(copied.totals.records, "record", "records")).into())
-            }
-        };
-        let Copied { totals, bytes, progress } = copied;
-        drop(progress);
-        written.map_err(|error| BackupError::Unfinished { dir: self.dir.clone(), cause: error.to_string() })?;
-        let SavedQueues { saved, omitted } = &source.queues;
-        let names: Vec<&str> = saved.iter().map(|queue| queue.summary.queue.as_str()).collect();
-        let (records, size, dir) = (Counted(totals.records, "record", "records"), ByteCount(bytes), self.dir.display());
-        let mut output = Output::new(options.output);
-        output.line(format_args!("topic {}: {records} backed up to {dir} ({size})", self.topic), || {
-            json!({
-                "type": "backup",
-                "topic": self.topic,
-                "bytes": bytes,
-                "totals": totals,
-                "queues": names,
-                "omitted_queues": omitted,
-            })
-        })?;
-        for queue in saved {
-            output.heading(format_args!("{} is backed up with its state", queue.summary))?;
+        let Self { topic, dir, cluster, file_size, connection } = self;
+        let dir = dir.or(cluster).expect("the parser requires one of them");
+        match topic {
+            Some(topic) => TopicBackup { topic, dir, file_size, connection }.run(options),
+            None => ClusterBackup { dir, file_size, connection }.run(options),
         }
-        for queue in omitted.iter().flatten() {
-            output.heading(format_args!("{queue} is not backed up"))?;
-        }
-        output.finish()?;
-        if source.omits_amqp {
-            note(AMQP_NOTE);
-        }
-        Ok(Outcome::Done)
-    }
-
-    /// Backs up the dead-letter topics of the queues, then the topic itself.
-    async fn write_with_dead_letters(
-        &self,
-        client: &Client,
-        source: &Source,
-        copied: &mut Copied,
-    ) -> Result<(), CommandError> {
-        let topics = source.queues.saved.iter().filter_map(|queue| queue.summary.dead_letter_topic.as_ref());
-        for topic in topics.collect::<BTreeSet<_>>() {
-            let inner = Self { topic: topic.clone(), dir: queues::dead_letters_dir(&self.dir, topic), ..self.clone() };
-            match inner.source(client).await {
-                Ok(source) if source.queues.omitted == Some(Vec::new()) => {
-                    inner.create_dir()?;
-                    inner.write(client, &source, copied).await?;
-                    copied.totals = Totals::default();
-                }
-                Ok(_) => note(format_args!("the backup lacks the dead letters in topic {topic}")),
-                Err(error) => note(format_args!("the backup lacks the dead letters in topic {topic}: {error}")),
-            }
-        }
-        self.write(client, source, copied).await
-    }
-
-    /// Copies each partition up to its end offset (exclusive), and completes the backup.
-    async fn write(&self, client: &Client, source: &Source, copied: &mut Copied) -> Result<(), CommandError> {
-        let mut partitions = Vec::new();
-        let numbers: Vec<u32> = (0..).take(source.ends.len()).collect();
-        for (numbers, ends) in numbers.chunks(PARTITIONS_AT_ONCE).zip(source.ends.chunks(PARTITIONS_AT_ONCE)) {
-            partitions.extend(self.copy(client, numbers, ends, copied).await?);
-        }
-        let manifest = Manifest {
-            topic: self.topic.clone(),
-            partitions,
-            configs: saved_configs(source),
-            totals: copied.totals,
-            groups: source.groups.clone().unwrap_or_default(),
-            omits_groups: source.groups.is_none(),
-            queues_checksum: queues::write(&self.dir, &source.queues.saved)?,
-            omitted_queues: source.queues.omitted.clone(),
-            omits_amqp: source.omits_amqp,
-        };
-        manifest.write(&self.dir)
-    }
-
-    /// Looks up the topic, its queues, its log end offsets, and the offsets that groups have committed for it.
-    async fn source(&self, client: &Client) -> Result<Source, CommandError> {
-        let topic = client.admin().describe_topic(&self.topic).await?;
-        unfinished_restore(&topic).into_iter().for_each(note);
-        // Every topic has configs, and brokers hide all of them from a caller without the permission.
-        if topic.configs.is_empty() {
-            note(format_args!(
-                "the backup lacks the configs of the topic, so a restore would use the default retention and cleanup \
-                 policy; to save them, you need the permission describe-configs on topic:{}",
-                self.topic
-            ));
-        }
-        // Read the groups and queues before the log end offsets: consumers keep committing, and no committed offset in
-        // the backup may be beyond the copied records.
-        let groups = match committed_in(&client.admin(), &self.topic).await {
-            Ok(groups) => Some(groups),
-            Err(error) => {
-                note(format_args!("the backup lacks the committed offsets of consumer groups: {error}"));
-                None
-            }
-        };
-        let queues = SavedQueues::of(client, &topic).await;
-        let ends = self.offsets(client, &chosen(&topic, &[])?, Place::End).await?;
-        for HeldBack { offset, transaction } in held_back(&client.admin(), &topic).await {
-            note(format_args!(
-                "the backup of {}/{} ends at offset {offset} or earlier, where a transaction is open",
-                self.topic, transaction.partition
-            ));
-        }
-        let omits_amqp = queues.may_serve_amqp(client).await;
-        Ok(Source { topic, groups, queues, omits_amqp, ends })
-    }
-
-    async fn offsets(&self, client: &Client, partitions: &[u32], place: Place) -> Result<Vec<Offset>, CommandError> {
-        Ok(offsets_at(&client.admin(), &self.topic, partitions, place, IsolationLevel::ReadCommitted).await?)
-    }
-
-    /// Creates the directory of the backup, which only its owner can enter, and its parents. Fails if the directory exists.
-    fn create_dir(&self) -> Result<(), CommandError> {
-        let parent = self.dir.parent().filter(|parent| !parent.as_os_str().is_empty());
-        let made =
-            parent.map_or(Ok(()), fs::create_dir_all).and_then(|()| DirBuilder::new().mode(0o700).create(&self.dir));
-        made.map_err(|error| match error.kind() {
-            io::ErrorKind::AlreadyExists => BackupError::Exists { dir: self.dir.clone() }.into(),
-            _ => CommandError::at(&self.dir)(error),
-        })
-    }
-
-    /// Copies consecutive partitions up to their `ends` (exclusive) into their files, and makes these durable.
-    async fn copy(
-        &self,
-        client: &Client,
-        numbers: &[u32],
-        ends: &[Offset],
-        copied: &mut Copied,
-    ) -> Result<Vec<BackedUpPartition>, CommandError> {
-        let starts = self.offsets(client, numbers, Place::Start).await?;
-        let ranges: Vec<_> = starts.into_iter().zip(ends).map(|(start, end)| start.min(*end)..*end).collect();
-        let mut files = Vec::new();
-        // Retention may delete records during the backup. The backup then continues at the new log start offset.
-        let mut builder = client.consumer().out_of_range(OutOfRange::Earliest);
-        for (number, range) in numbers.iter().zip(&ranges) {
-            files.push(PartitionFiles::create(&self.dir, *number, self.file_size)?);
-            builder = builder.assign_until(&self.topic, *number, Position::Offset(range.start), range.end);
-        }
-        let mut consumer = builder.build().await?;
-        while let Some(batch) = consumer.next_batch().await.transpose()? {
-            copied.totals.add_batch(&batch)?;
-            let stored = batch.stored().bytes();
-            let place = (batch.partition().get() - numbers[0]) as usize;
-            files[place].write(batch.stored().header().base_offset(), stored)?;
-            copied.bytes += stored.len() as u64;
-            copied.progress.advance(stored.len() as u64);
-        }
-        drop(consumer.close().await);
-        let partitions = ranges.into_iter().zip(files).map(|(range, files)| {
-            Ok(BackedUpPartition { start: range.start.get(), end: range.end.get(), next_files: files.finish()? })
-        });
-        partitions.collect()
     }
 }
 
-/// The topic to back up, as it was when the backup started.
-struct Source {
-    topic: TopicDescription,
-    /// `None` if the groups could not be listed.
-    groups: Option<GroupOffsets>,
-    queues: SavedQueues,
-    omits_amqp: bool,
-    /// The last stable offset of each partition.
-    ends: Vec<Offset>,
-}
-
-/// Totals over all partitions that were copied.
-struct Copied {
-    totals: Totals,
-    bytes: u64,
-    progress: Progress,
-}
-
-/// Returns the topic's own configs, and the defaults that decide what it removes. Another cluster has other defaults.
-fn saved_configs(source: &Source) -> Configs {
-    let mut configs = own_configs(&source.topic);
-    configs.extend(Cleanup::of(&source.topic).map(Cleanup::configs).unwrap_or_default());
-    // Brokers before 0.3.0 do not know this config, and restore no queues either.
-    let key = "queue_hold_max_ms";
-    if let Some(hold) = config(&source.topic, key).filter(|_| !source.queues.saved.is_empty()) {
-        configs.insert(key.to_owned(), hold.to_owned());
+impl Restore {
+    pub(crate) fn run(self, options: Options) -> Result<Outcome, CommandError> {
+        let Self { topic, dir, cluster, groups, queues, only_groups, connection } = self;
+        let dir = dir.or(cluster).expect("the parser requires one of them");
+        match topic {
+            Some(topic) => TopicRestore { topic, dir, groups, queues, only_groups, connection }.run(options),
+            None => ClusterRestore { dir, connection }.run(options),
+        }
     }
-    configs
+}
+
+fn file_bytes(text: &str) -> Result<u64, String> {
+    parse_size(text).map_err(|error| error.to_string())
 }

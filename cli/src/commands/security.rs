@@ -7,5 +7,5 @@ mod password;
 pub(crate) mod quota;
 pub(crate) mod role;
 pub(crate) mod token;
-mod transfer;
+pub(super) mod transfer;
 pub(crate) mod user;

@@ -54,4 +54,36 @@ pub(crate) enum BackupError {
     UnknownGroup { group: String },
     #[error("{topic}/{partition} is no complete restore of this backup, so no offsets were set")]
     OtherTopic { topic: String, partition: u32 },
+    #[error("{dir} is the backup of a cluster; restore it with --cluster {dir}, or one topic from {dir}/topics/TOPIC")]
+    OfCluster { dir: PathBuf },
+    #[error("{dir} is the backup of one topic; to restore it, run: tidelog restore TOPIC {dir}")]
+    OfTopic { dir: PathBuf },
+    #[error("{dir} is no complete backup of a cluster: there is no cluster.json in it")]
+    NoCluster { dir: PathBuf },
+    #[error("user {user} may not see the whole cluster, because {reason}; nothing was copied")]
+    Hidden { user: String, reason: String },
+    #[error("the configs of topic {topic} are hidden; you need the permission describe-configs on topic:{topic}")]
+    HiddenConfigs { topic: String },
+    #[error("the restore of a cluster needs the role admin, so nothing was restored")]
+    NotAdmin,
+    #[error("topic {topic} was deleted and created again during the backup")]
+    Replaced { topic: String },
+    #[error(
+        "nothing was restored, because the cluster has {found}; restore into a new cluster, or one topic at a time"
+    )]
+    NotEmpty { found: String },
+    #[error("nothing was restored, because these groups have members: {groups}; stop their consumers")]
+    Consumers { groups: String },
+    #[error("the cluster has an unfinished restore; resume that, or give it up with: tidelog topic delete {journal}")]
+    Restoring { journal: String },
+    #[error("{cause}; the cluster is partly restored: keep its clients stopped, and run the same command again")]
+    PartlyRestored { cause: String },
+    #[error(
+        "topic {topic} has other records than the backup; stop its producers, and run: tidelog topic delete {topic}"
+    )]
+    ForeignRecords { topic: String },
+    #[error("the leaders of topic {topic} have not applied its configs in time")]
+    ConfigsPending { topic: String },
+    #[error("the AMQP definitions cannot be restored: {problem}")]
+    Definitions { problem: String },
 }

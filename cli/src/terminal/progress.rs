@@ -41,6 +41,11 @@ impl Progress {
         Self::always(is_quiet, Some(0), "{pos} of {len} partitions, {elapsed}")
     }
 
+    /// Creates a bar for one step of a longer command, which counts `total` things, such as "queues created".
+    pub(crate) fn step(things: &str, total: usize, is_quiet: bool) -> Self {
+        Self::always(is_quiet, Some(total as u64), &format!("{{human_pos}} of {{human_len}} {things}, {{eta}} left"))
+    }
+
     fn always(is_quiet: bool, total: Option<u64>, template: &str) -> Self {
         if is_quiet {
             return Self { bar: ProgressBar::hidden() };

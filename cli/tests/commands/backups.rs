@@ -1,5 +1,7 @@
 //! `backup` and `restore`: records and configs.
 
+mod cluster;
+
 use std::fs;
 
 use serde_json::json;

@@ -113,7 +113,7 @@ impl Export {
     }
 }
 
-async fn native_state(client: &Client, is_restored: bool) -> Result<NativeState, AdminError> {
+pub(crate) async fn native_state(client: &Client, is_restored: bool) -> Result<NativeState, AdminError> {
     let admin = client.admin();
     let topics: BTreeSet<_> = admin.list_topics(true).await?.iter().map(|topic| topic.name.to_string()).collect();
     let queues = client.queues().await.map_err(AdminError::Call)?.into_iter().map(|queue| queue.name).collect();

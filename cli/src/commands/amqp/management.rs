@@ -30,7 +30,7 @@ trait Stream: AsyncRead + AsyncWrite + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Unpin> Stream for S {}
 
 /// A connection that has logged in. The broker closes it if it is idle.
-pub(super) struct Management {
+pub(crate) struct Management {
     address: String,
     stream: Box<dyn Stream>,
     input: BytesMut,
@@ -38,7 +38,7 @@ pub(super) struct Management {
 
 impl Management {
     /// Connects to the first bootstrap broker that serves the API.
-    pub(super) async fn connect(connection: &Connection) -> Result<Self, CommandError> {
+    pub(crate) async fn connect(connection: &Connection) -> Result<Self, CommandError> {
         let cluster = connection.cluster()?;
         let trust = connection.trust(&cluster)?;
         // This reads a token file, and explains wrong addresses and credentials as all commands do.
@@ -64,7 +64,7 @@ impl Management {
         self.receive().await
     }
 
-    pub(super) async fn call(&mut self, request: Request) -> Result<(), AmqpError> {
+    pub(crate) async fn call(&mut self, request: Request) -> Result<(), AmqpError> {
         match self.ask(request).await? {
             Method::ManageOk { status: 200..300, .. } => Ok(()),
             Method::ManageOk { body, .. } => {

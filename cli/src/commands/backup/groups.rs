@@ -1,5 +1,6 @@
 //! Restores the committed offsets of consumer groups.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use serde_json::json;
@@ -37,11 +38,7 @@ pub(super) async fn commit(
 ) -> Result<Vec<String>, CommandError> {
     let mut failed = Vec::new();
     for (group, committed) in groups {
-        let commits = committed.iter().filter_map(|(partition, offset)| {
-            let offset = Offset::new(partitions.get(*partition as usize)?.new_offset(*offset));
-            Some(OffsetCommit { topic: topic.to_owned(), partition: *partition, offset, metadata: String::new() })
-        });
-        let commits: Vec<OffsetCommit> = commits.collect();
+        let commits = converted(topic, committed, partitions);
         if let Err(error) = admin.commit_group_offsets(group, &commits).await {
             note(format_args!("the offsets of group {group} are not restored: {}", CommandError::from(error)));
             failed.push(group.clone());
@@ -54,6 +51,15 @@ pub(super) async fn commit(
         )?;
     }
     Ok(failed)
+}
+
+/// Converts the committed offsets of a group to the numbering of the restored partitions.
+pub(super) fn converted(topic: &str, committed: &BTreeMap<u32, u64>, partitions: &[Renumbered]) -> Vec<OffsetCommit> {
+    let commits = committed.iter().filter_map(|(partition, offset)| {
+        let offset = Offset::new(partitions.get(*partition as usize)?.new_offset(*offset));
+        Some(OffsetCommit { topic: topic.to_owned(), partition: *partition, offset, metadata: String::new() })
+    });
+    commits.collect()
 }
 
 /// Computes the offsets that an earlier restore has given the records, and checks them against its topic.

@@ -16,6 +16,9 @@ use crate::views::queues::TopicQueue;
 
 pub(super) const FILE: &str = "backup.json";
 
+/// The description of the backup of a cluster.
+pub(super) const CLUSTER_FILE: &str = "cluster.json";
+
 /// What `backup` and `restore` say if [`Manifest::omits_amqp`] is set.
 pub(super) const AMQP_NOTE: &str = "the backup lacks AMQP exchanges, bindings and queue arguments; \
                                     `tidelog amqp export` and `tidelog amqp import --restored` copy those";
@@ -42,7 +45,7 @@ pub(crate) struct Manifest {
     /// The queues of the topic that the backup does not hold. `None` if they could not be listed, and in backups
     /// written by older versions.
     pub(crate) omitted_queues: Option<Vec<TopicQueue>>,
-    /// Whether the cluster had AMQP clients, whose declarations no backup holds.
+    /// Whether the cluster had AMQP clients, whose declarations the backup of a topic lacks.
     pub(crate) omits_amqp: bool,
 }
 
@@ -167,6 +170,9 @@ fn locate(path: &Path) -> Result<PathBuf, CommandError> {
     }
     if path.join(FILE).exists() {
         return Ok(path.to_owned());
+    }
+    if path.join(CLUSTER_FILE).exists() {
+        return Err(BackupError::OfCluster { dir: path.to_owned() }.into());
     }
     let mut within = Vec::new();
     for entry in fs::read_dir(path).map_err(&io_error)? {

@@ -5,7 +5,9 @@ use std::io::{BufWriter, IntoInnerError, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
+use serde::{Deserialize, Serialize};
 use tidelog_client::Offset;
+use tidelog_proto::batch::BATCH_HEADER_BYTES;
 
 use super::manifest::{first_file, next_file};
 use crate::error::CommandError;
@@ -55,6 +57,19 @@ impl PartitionFiles {
             File::open(&dir).and_then(|dir| dir.sync_all()).map_err(CommandError::at(&dir))?;
         }
         Ok(self.next_files)
+    }
+}
+
+/// A checksum of which batches each partition has at which offsets. The checksum of a batch covers only its records.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Layout(u32);
+
+impl Layout {
+    pub(super) fn add(&mut self, partition: u32, batch: &[u8]) {
+        let mut hasher = crc32fast::Hasher::new();
+        hasher.update(&partition.to_le_bytes());
+        hasher.update(&batch[..BATCH_HEADER_BYTES]);
+        self.0 = self.0.wrapping_add(hasher.finalize());
     }
 }
 

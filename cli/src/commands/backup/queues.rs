@@ -11,6 +11,7 @@ use tidelog_client::{Client, DeliveryState, Queue, QueueBuilder, QueueError, Rec
 use tidelog_proto::queue::DLQ_SUFFIX;
 use tidelog_proto::security::AMQP_TOPIC;
 
+use super::manifest::CLUSTER_FILE;
 use super::restoring::Renumbered;
 use crate::error::{BackupError, CommandError};
 use crate::session::state_file;
@@ -31,7 +32,7 @@ pub(super) struct SavedQueues {
 pub(super) struct SavedQueue {
     pub(super) summary: TopicQueue,
     /// The configs that differ from their defaults.
-    configs: BTreeMap<String, String>,
+    pub(super) configs: BTreeMap<String, String>,
     schedules: Vec<SavedSchedule>,
     /// The delivery state, by partition.
     partitions: Vec<DeliveryState>,
@@ -81,7 +82,7 @@ impl SavedQueues {
 }
 
 impl SavedQueue {
-    async fn of(client: &Client, summary: TopicQueue, topic: &TopicDescription) -> Result<Self, QueueError> {
+    pub(super) async fn of(client: &Client, summary: TopicQueue, topic: &TopicDescription) -> Result<Self, QueueError> {
         let (queue, mut partitions) = (client.queue(&summary.queue).open().await?, Vec::new());
         for partition in &topic.partitions {
             partitions.push(queue.export_state(partition.partition.get()).await?);
@@ -125,15 +126,20 @@ impl SavedQueue {
 
     /// Gives a queue its configs, state and schedules. It neither reads nor delivers meanwhile.
     async fn fill(&self, queue: QueueBuilder, partitions: &[Renumbered]) -> Result<(), QueueError> {
-        let configs = self.configs.iter().filter(|(key, _)| *key != "paused");
-        let queue = configs.fold(queue, |queue, (key, value)| queue.config(key, value));
-        let queue = queue.config("paused", "restoring").open().await?;
+        let queue = self.prepare(queue).await?;
         self.import(&queue, partitions).await?;
         self.resume(&queue).await
     }
 
+    /// Gives a queue its configs, and keeps it from reading and delivering.
+    pub(super) async fn prepare(&self, queue: QueueBuilder) -> Result<Queue, QueueError> {
+        let configs = self.configs.iter().filter(|(key, _)| *key != "paused");
+        let queue = configs.fold(queue, |queue, (key, value)| queue.config(key, value));
+        queue.config("paused", "restoring").open().await
+    }
+
     /// Gives a queue the saved delivery state.
-    async fn import(&self, queue: &Queue, partitions: &[Renumbered]) -> Result<(), QueueError> {
+    pub(super) async fn import(&self, queue: &Queue, partitions: &[Renumbered]) -> Result<(), QueueError> {
         for ((number, state), renumbered) in (0..).zip(&self.partitions).zip(partitions) {
             let mut state = state.clone();
             state.read_offset = renumbered.new_offset(state.read_offset);
@@ -149,7 +155,7 @@ impl SavedQueue {
     }
 
     /// Lets a restored queue deliver, unless it was paused, and starts its schedules.
-    async fn resume(&self, queue: &Queue) -> Result<(), QueueError> {
+    pub(super) async fn resume(&self, queue: &Queue) -> Result<(), QueueError> {
         let bytes = |saved: &Option<Base64>| saved.as_ref().map(|bytes| bytes.0.clone());
         for SavedSchedule { name, cron, time_zone, key, value, headers } in &self.schedules {
             let mut schedule = Schedule::new(name, cron, Record::to("")).time_zone(time_zone);
@@ -167,6 +173,12 @@ impl SavedQueue {
 /// Returns where a backup keeps the backup of a dead-letter topic.
 pub(super) fn dead_letters_dir(dir: &Path, topic: &str) -> PathBuf {
     dir.join("dead-letters").join(topic)
+}
+
+/// Like [`dead_letters_dir`], but also for a topic in the backup of a cluster, which has all topics side by side.
+pub(super) fn find_dead_letters(dir: &Path, topic: &str) -> PathBuf {
+    let is_in_cluster = dir.join("../..").join(CLUSTER_FILE).exists();
+    if is_in_cluster { dir.join("..").join(topic) } else { dead_letters_dir(dir, topic) }
 }
 
 /// Writes the queues, if there are any, and returns their checksum.

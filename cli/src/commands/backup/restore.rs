@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use clap::Args;
 use serde_json::json;
 use tidelog_client::{AdminError, Client, Compression, ConfigChange, ErrorCode, NewTopic, Partitioning, QueueError};
 use tidelog_proto::queue::DLQ_SUFFIX;
@@ -13,7 +12,6 @@ use super::manifest::{AMQP_NOTE, Manifest};
 use super::queues::{self, SavedQueue};
 use super::restoring::{Renumbered, Restoring};
 use crate::error::{BackupError, CommandError, Interrupted};
-use crate::flags::values;
 use crate::options::{Options, Outcome};
 use crate::records::Totals;
 use crate::session::{Connection, Interrupt, running};
@@ -21,50 +19,44 @@ use crate::terminal::{Counted, Output, Progress, Table, note, or_dash, printable
 use crate::topic_configs::{RESTORING, unfinished_restore};
 
 /// The largest batch that a topic can be configured to accept.
-const BATCH_BYTES_MAX: u32 = 17_760_256;
+pub(super) const BATCH_BYTES_MAX: u32 = 17_760_256;
 
 /// The same before cluster version 4.
 const ORDINARY_BATCH_BYTES_MAX: u32 = 8_323_072;
 
-#[derive(Clone, Debug, Args)]
-pub(crate) struct Restore {
-    /// Topic to create. It must not exist.
-    topic: String,
-    /// Directory of the backup.
-    #[arg(value_parser = values::path())]
-    dir: PathBuf,
-    /// Restore the committed offsets of consumer groups too, so that they resume at the same records. The groups must
-    /// have no members.
-    #[arg(long)]
-    groups: bool,
-    /// Restore the queues too, with their configs, schedules, unsettled records and dead letters. Their names must be
-    /// free.
-    #[arg(long)]
-    queues: bool,
-    /// Restore only the committed offsets of these groups, in a topic that was restored from this backup before.
-    #[arg(long, value_name = "GROUP,...", value_delimiter = ',', conflicts_with_all = ["groups", "queues"])]
-    only_groups: Vec<String>,
-    #[command(flatten)]
-    connection: Connection,
+#[derive(Clone, Debug)]
+pub(super) struct TopicRestore {
+    pub(super) topic: String,
+    pub(super) dir: PathBuf,
+    pub(super) groups: bool,
+    pub(super) queues: bool,
+    pub(super) only_groups: Vec<String>,
+    pub(super) connection: Connection,
 }
 
 /// A backup on disk.
-struct Saved {
-    dir: PathBuf,
-    manifest: Manifest,
-    queues: Vec<SavedQueue>,
+pub(super) struct Saved {
+    pub(super) dir: PathBuf,
+    pub(super) manifest: Manifest,
+    pub(super) queues: Vec<SavedQueue>,
 }
 
 impl Saved {
-    fn read(path: &Path) -> Result<Self, CommandError> {
+    pub(super) fn read(path: &Path) -> Result<Self, CommandError> {
         let (dir, manifest) = Manifest::read(path)?;
         let queues = manifest.queues_checksum.map_or(Ok(Vec::new()), |checksum| queues::read(&dir, checksum))?;
         Ok(Self { dir, manifest, queues })
     }
+
+    /// Returns an empty conversion for the offsets that groups and queues have in a partition.
+    pub(super) fn renumbering(&self, partition: u32) -> Renumbered {
+        let committed = self.manifest.groups.values().filter_map(|offsets| offsets.get(&partition).copied());
+        Renumbered::new(committed.chain(self.queues.iter().flat_map(|queue| queue.offsets(partition as usize))))
+    }
 }
 
-impl Restore {
-    pub(crate) fn run(self, options: Options) -> Result<Outcome, CommandError> {
+impl TopicRestore {
+    pub(super) fn run(self, options: Options) -> Result<Outcome, CommandError> {
         if !self.only_groups.is_empty() {
             return running::run(self.restore_only_groups(options));
         }
@@ -250,7 +242,7 @@ impl Restore {
         options: Options,
         interrupt: &mut Interrupt,
     ) -> Result<Option<(Saved, Vec<Renumbered>)>, CommandError> {
-        let dir = queues::dead_letters_dir(&saved.dir, topic);
+        let dir = queues::find_dead_letters(&saved.dir, topic);
         if client.admin().list_topics(false).await?.iter().any(|listed| listed.name.as_str() == topic) {
             note(format_args!("topic {topic} exists, so its dead letters stay as they are"));
             return Ok(None);
@@ -358,10 +350,11 @@ impl Restore {
     async fn fill(
         &self,
         client: &Client,
-        Saved { dir, manifest, queues }: &Saved,
+        saved: &Saved,
         totals: &mut Totals,
         options: Options,
     ) -> Result<Vec<Renumbered>, CommandError> {
+        let Saved { dir, manifest, .. } = saved;
         let described = client.admin().describe_topic(&self.topic).await?;
         let builder = client.producer().compression(Compression::Lz4).partitioning(Partitioning::Manual);
         let builder = builder.batch_bytes_max(BATCH_BYTES_MAX);
@@ -370,9 +363,7 @@ impl Restore {
         let mut restoring = Restoring::new(described.name, producer, totals, &progress);
         let mut partitions = Vec::new();
         for (number, partition) in (0..).zip(&manifest.partitions) {
-            let committed = manifest.groups.values().filter_map(|offsets| offsets.get(&number).copied());
-            let mut renumbered =
-                Renumbered::new(committed.chain(queues.iter().flat_map(|it| it.offsets(number as usize))));
+            let mut renumbered = saved.renumbering(number);
             for path in partition.files(dir, number) {
                 restoring.file(path, number, partition.start..partition.end, &mut renumbered).await?;
             }

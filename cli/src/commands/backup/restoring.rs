@@ -26,6 +26,8 @@ pub(super) struct Restoring<'a> {
     /// Totals of the records that were sent.
     totals: &'a mut Totals,
     progress: &'a dyn Progress,
+    /// How many of the next records the topic has already. They are added to the totals, but not sent.
+    pub(super) present: u64,
 }
 
 impl<'a> Restoring<'a> {
@@ -36,7 +38,7 @@ impl<'a> Restoring<'a> {
         totals: &'a mut Totals,
         progress: &'a dyn Progress,
     ) -> Self {
-        Self { topic: Arc::new(topic), producer, deliveries: Deliveries::new(), totals, progress }
+        Self { topic: Arc::new(topic), producer, deliveries: Deliveries::new(), totals, progress, present: 0 }
     }
 
     /// Reads one backup file, and produces the records whose offsets are in `range`. The file holds whole batches, so
@@ -86,6 +88,11 @@ impl<'a> Restoring<'a> {
     }
 
     async fn send(&mut self, record: &ConsumedRecord) -> Result<(), RunError> {
+        if self.present > 0 {
+            self.present -= 1;
+            tokio::task::consume_budget().await;
+            return Ok(());
+        }
         let delivery = self.producer.send(copy(record, self.topic.as_str(), true)).await?;
         self.deliveries.push((), delivery).await;
         self.failure()
@@ -117,22 +124,37 @@ pub(super) fn scan(
     renumbered: &mut Renumbered,
 ) -> Result<Option<Record>, RunError> {
     let mut last = None;
+    visit_batches(files, |batch| {
+        for record in batch.records(DecodeLimits::DEFAULT)? {
+            let record = record?;
+            if range.contains(&record.offset.get()) {
+                renumbered.add(record.offset.get());
+                last = Some(record);
+            }
+        }
+        Ok(())
+    })?;
+    Ok(last)
+}
+
+/// Verifies each batch in the files of a partition, and passes it to `visit`.
+///
+/// # Errors
+/// A file cannot be read or is damaged.
+pub(super) fn visit_batches(
+    files: &[PathBuf],
+    mut visit: impl FnMut(&RecordBatch) -> Result<(), BatchError>,
+) -> Result<(), RunError> {
     for path in files {
         let mut file = BufReader::new(File::open(path).map_err(RunError::at(path))?);
         let mut position = 0;
         let damaged = |position, error: ReadError| RunError::Damaged(path.clone(), position, error.to_string());
         while let Some(batch) = next_batch(&mut file).map_err(|error| damaged(position, error))? {
-            for record in batch.records(DecodeLimits::DEFAULT).map_err(|error| damaged(position, error.into()))? {
-                let record = record.map_err(|error| damaged(position, error.into()))?;
-                if range.contains(&record.offset.get()) {
-                    renumbered.add(record.offset.get());
-                    last = Some(record);
-                }
-            }
+            visit(&batch).map_err(|error| damaged(position, error.into()))?;
             position += batch.bytes().len() as u64;
         }
     }
-    Ok(last)
+    Ok(())
 }
 
 /// The reason why a backup file cannot be read.

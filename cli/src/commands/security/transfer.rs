@@ -16,7 +16,7 @@ use crate::terminal::{Counted, note};
 /// The content of an export.
 #[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-struct Export {
+pub(crate) struct Export {
     /// The field that every object of the JSON output has.
     #[serde(rename = "type")]
     kind: String,
@@ -58,7 +58,26 @@ enum Step {
     Disable(Name),
 }
 
+/// What an import has created.
+pub(crate) struct Imported {
+    new_users: Vec<String>,
+    new_roles: Vec<String>,
+}
+
+impl Export {
+    /// Keeps an import from disabling a user. Returns whether it would have.
+    pub(crate) fn keep_enabled(&mut self, user: &str) -> bool {
+        self.users.get_mut(user).is_some_and(|user| std::mem::take(&mut user.disabled))
+    }
+}
+
 pub(super) async fn export(admin: &Admin, options: Options) -> Result<Outcome, CommandError> {
+    let object = json!(read(admin).await?);
+    options.print_line(format!("{object:#}"), || object)
+}
+
+/// Reads the users, roles, rules and quotas of a cluster.
+pub(crate) async fn read(admin: &Admin) -> Result<Export, CommandError> {
     let texts = |rules: Vec<Rule>| rules.iter().map(Rule::to_string).collect();
     let rates = |Quota { produce_bytes, fetch_bytes, requests }| Rates { produce_bytes, fetch_bytes, requests };
     let (list, common_rules) = (admin.list_users().await?, texts(admin.list_common_rules().await?));
@@ -73,15 +92,27 @@ pub(super) async fn export(admin: &Admin, options: Options) -> Result<Outcome, C
             .users
             .insert(user.name, User { disabled, roles: user.roles, names: user.certificate_names, rules, quota });
     }
-    let object = json!(export);
-    options.print_line(format!("{object:#}"), || object)
+    Ok(export)
 }
 
 pub(super) async fn import(admin: &Admin, path: &Path, options: Options) -> Result<Outcome, CommandError> {
     let export = serde_json::from_str(&read_to_string(path)?);
+    let export =
+        export.map_err(|error| SecurityError::NotAnExport { path: path.to_owned(), reason: error.to_string() })?;
+    let Imported { new_users, new_roles } = apply(admin, export, path).await?;
+    let users = Counted(new_users.len() as u64, "new user", "new users");
+    let mut text = format!("imported, with {users} and {}", Counted(new_roles.len() as u64, "new role", "new roles"));
+    if !new_users.is_empty() {
+        text += &format!("; without a password or token: {}", new_users.join(", "));
+    }
+    options.print_line(text, || json!({ "type": "imported", "new_users": new_users, "new_roles": new_roles }))
+}
+
+/// Adds what a cluster lacks of an export, which is from the file `path`.
+pub(crate) async fn apply(admin: &Admin, export: Export, path: &Path) -> Result<Imported, CommandError> {
     let (users, roles) = (admin.list_users().await?.users, admin.list_roles().await?);
     let is_enabled = |name: &Name| users.iter().any(|user| user.name == name.as_str() && user.is_enabled);
-    let steps = export.map_err(|error| error.to_string()).and_then(|export| steps(export, is_enabled));
+    let steps = steps(export, is_enabled);
     let steps = steps.map_err(|reason| SecurityError::NotAnExport { path: path.to_owned(), reason })?;
     let (mut new_users, mut new_roles) = (Vec::new(), Vec::new());
     for step in steps {
@@ -105,12 +136,7 @@ pub(super) async fn import(admin: &Admin, path: &Path, options: Options) -> Resu
         };
         done.inspect_err(|_| note("the import is incomplete; it can be repeated"))?;
     }
-    let users = Counted(new_users.len() as u64, "new user", "new users");
-    let mut text = format!("imported, with {users} and {}", Counted(new_roles.len() as u64, "new role", "new roles"));
-    if !new_users.is_empty() {
-        text += &format!("; without a password or token: {}", new_users.join(", "));
-    }
-    options.print_line(text, || json!({ "type": "imported", "new_users": new_users, "new_roles": new_roles }))
+    Ok(Imported { new_users, new_roles })
 }
 
 /// Parses all of an export, so that a malformed one changes nothing. A user gets its roles and names after its rules,

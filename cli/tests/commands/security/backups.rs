@@ -1,11 +1,12 @@
-//! Backups and restores that a quota holds up, so that a signal reaches them before they end.
+//! Backups and restores with logins. A quota holds them up, so that a signal reaches them before they end.
 
 use std::fs;
 
 use rustix::process::Signal;
 use tidelog_testkit::poll;
 
-use super::secured;
+use super::{logged_in, secured, secured_in, token};
+use crate::broker::Broker;
 use crate::routes::random_text;
 
 #[test]
@@ -41,4 +42,64 @@ fn an_interrupted_backup_or_restore_reports_how_far_it_came() {
     drop(killed);
     assert!(admin.run("topic describe u").stderr.contains("unfinished restore"));
     admin.refuses(&format!("restore u {whole}"), "unfinished restore");
+}
+
+#[test]
+fn a_user_that_does_not_see_everything_gets_no_backup_of_the_cluster() {
+    let (broker, admin) = secured("");
+    admin.done("topic create t -p 1");
+    let dir = broker.path("backup");
+    let backup = format!("backup --cluster {dir}");
+    let ana = broker.shell(&format!("token={}", token(&admin, "ana")));
+    admin.done("acl allow ana describe security");
+    admin.done("acl allow ana read topic:__amqp");
+    ana.refuses(&backup, "describe on topic:*");
+
+    // A role also denies to a token that is restricted to other roles.
+    admin.done("role create blind");
+    admin.done("acl deny role:blind all group:secret");
+    admin.done("user create bob --role admin --role blind --no-password");
+    let bob = broker.shell(&format!("token={}", admin.run("token create bob --role admin").stdout.trim()));
+    bob.refuses(&backup, "deny all group:secret");
+    assert!(!fs::exists(&dir).unwrap());
+
+    admin.done("user alter ana --add-role reader --add-role monitor");
+    assert!(ana.done(&backup).contains("the tokens of these users: ana, bob"));
+    ana.refuses(&format!("restore --cluster {dir}"), "needs the role admin");
+}
+
+#[test]
+fn an_interrupted_restore_of_a_cluster_starts_nothing_and_can_be_resumed() {
+    let from = Broker::start();
+    from.done("topic create first -p 1 -c retention_ms=30d");
+    from.done(&format!("amqp import {}", from.file("amqp.json", r#"{"queues":[{"vhost":"/","name":"work"}]}"#)));
+    from.done("queue schedule create work leap '0 0 29 2 *' -v task");
+    // Each record is a batch, and costs ten minutes of the quota.
+    let text = random_text(600_000);
+    let records = (0..8).map(|number| format!("{number}{text}\n")).collect::<Vec<_>>().concat();
+    from.produce("work", &records);
+    let dir = from.path("backup");
+    from.done(&format!("backup --cluster {dir}"));
+
+    let (to, admin) = secured("");
+    admin.done("quota set admin --produce 1KiB");
+    let restore = format!("restore --cluster {dir}");
+    let mut first = admin.spawn(&restore);
+    poll("a record is restored", || (!admin.run("consume work -o start:end -n 1").stdout.is_empty()).then_some(()));
+    first.signal(Signal::INT);
+    assert!(first.errors().contains("run the same command again"));
+    assert_eq!(admin.json("queue list", "queue")[0]["state"], "restoring");
+    assert!(!admin.done("queue schedule list work").contains("leap"));
+    assert!(admin.run("topic describe first").stderr.contains("unfinished restore"));
+    admin.refuses(&format!("backup --cluster {dir}-2"), "unfinished restore");
+
+    // The restart discards the requests that the quota has held up.
+    let to = secured_in(to.end(Signal::KILL).1, "");
+    let admin = logged_in(to.shell(""));
+    admin.done("quota set admin --produce 1GiB");
+    let resumed = admin.run(&restore);
+    assert!(resumed.code == 0 && resumed.stderr.contains("resuming"), "{resumed:?}");
+    assert!(admin.done("consume work -o start:end") == records, "each record is restored once");
+    let export = "export --only topics,queues";
+    assert_eq!(admin.run(export).stdout, from.run(export).stdout);
 }

@@ -26,7 +26,7 @@ impl Renumbered {
     }
 
     /// Assigns the next new offset to the record that had `old_offset`. Call this in ascending order of old offsets.
-    pub(super) fn add(&mut self, old_offset: u64) {
+    pub(crate) fn add(&mut self, old_offset: u64) {
         self.old_start.get_or_insert(old_offset);
         while self.old_committed.get(self.new_committed.len()).is_some_and(|committed| *committed <= old_offset) {
             self.new_committed.push(self.records);
