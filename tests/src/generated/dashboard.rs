@@ -28,7 +28,7 @@ const ROWS: [(&str, &[&str]); 9] = [
     ("Replication", &["replication_"]),
     ("Disk", &["storage_", "log_", "cleaned_", "cleanups_", "damaged_", "deleted_", "removed"]),
     ("Tiered storage", &["tier_"]),
-("The process and its connections", &[""]),
+    ("The process and its connections", &[""]),
 ];
 
 /// Suffixes of metric names, and their units in Grafana.

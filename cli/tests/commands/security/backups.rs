@@ -74,10 +74,18 @@ fn an_interrupted_restore_of_a_cluster_starts_nothing_and_can_be_resumed() {
     from.done("topic create first -p 1 -c retention_ms=30d");
     from.done(&format!("amqp import {}", from.file("amqp.json", r#"{"queues":[{"vhost":"/","name":"work"}]}"#)));
     from.done("queue schedule create work leap '0 0 29 2 *' -v task");
-    // Each record is a batch, and costs ten minutes of the quota.
-    let text = random_text(600_000);
-    let records = (0..8).map(|number| format!("{number}{text}\n")).collect::<Vec<_>>().concat();
-    from.produce("work", &records);
+    // The first record costs ten minutes of the quota.
+    let large = format!("1700000000000:{}\n", random_text(600_000));
+    let records = format!("{large}1700000000001:small\n");
+    from.produce("work -f %T:%v", &records);
+    // The last rule would stop a restore that imported it early.
+    for line in [
+        "user create ana --role admin --no-password",
+        "queue alter work --owner ana",
+        "acl deny * alter-configs topic:first",
+    ] {
+        assert_eq!(from.run(line).code, 0, "{line}");
+    }
     let dir = from.path("backup");
     from.done(&format!("backup --cluster {dir}"));
 
@@ -85,7 +93,7 @@ fn an_interrupted_restore_of_a_cluster_starts_nothing_and_can_be_resumed() {
     admin.done("quota set admin --produce 1KiB");
     let restore = format!("restore --cluster {dir}");
     let mut first = admin.spawn(&restore);
-    poll("a record is restored", || (!admin.run("consume work -o start:end -n 1").stdout.is_empty()).then_some(()));
+    poll("the copy starts", || admin.run("topic describe work").stderr.find("unfinished restore"));
     first.signal(Signal::INT);
     assert!(first.errors().contains("run the same command again"));
     assert_eq!(admin.json("queue list", "queue")[0]["state"], "restoring");
@@ -97,9 +105,12 @@ fn an_interrupted_restore_of_a_cluster_starts_nothing_and_can_be_resumed() {
     let to = secured_in(to.end(Signal::KILL).1, "");
     let admin = logged_in(to.shell(""));
     admin.done("quota set admin --produce 1GiB");
+    // This stands for a record that the first run has stored.
+    admin.produce("work -f %T:%v", large);
     let resumed = admin.run(&restore);
     assert!(resumed.code == 0 && resumed.stderr.contains("resuming"), "{resumed:?}");
-    assert!(admin.done("consume work -o start:end") == records, "each record is restored once");
+    assert!(admin.done(r"consume work -o start:end -f %T:%v\n") == records, "each record is restored once");
+    assert!(admin.done("queue describe work").contains("ana"));
     let export = "export --only topics,queues";
     assert_eq!(admin.run(export).stdout, from.run(export).stdout);
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use tidelog_client::{Client, ErrorCode, Name, Queue};
+use tidelog_client::{Client, ErrorCode, Name, Queue, QueueError};
 use tidelog_proto::ids::TopicId;
 use tidelog_proto::queue::DLQ_SUFFIX;
 
@@ -13,7 +13,7 @@ use crate::commands::backup::groups;
 use crate::commands::backup::queues::SavedQueue;
 use crate::error::CommandError;
 use crate::options::Options;
-use crate::terminal::Progress;
+use crate::terminal::{Progress, listed};
 
 /// The cluster that is being restored.
 pub(super) struct Target<'a> {
@@ -73,12 +73,11 @@ impl Target<'_> {
         Ok(prepared)
     }
 
-    /// Gives all queues their owners and delivery state, and only then starts them and their schedules.
-    pub(super) async fn start_queues(&self, queues: &[Prepared<'_>], index: &mut Index) -> Result<(), CommandError> {
+    /// Gives all queues their delivery state, and only then starts them and their schedules.
+    pub(super) async fn start_queues(&self, queues: &[Prepared<'_>]) -> Result<(), CommandError> {
         let progress = Progress::step("queues restored", queues.len(), self.options.quiet);
         // A queue of dead letters has its state before its source can add to it.
         for Prepared { topic, saved, step, queue } in queues.iter().rev() {
-            set_owner(queue, index).await?;
             if !self.journal.has(*step) {
                 saved.import(queue, &topic.partitions).await?;
                 self.journal.add(*step).await?;
@@ -106,19 +105,33 @@ pub(super) fn pause_suspended(topics: &mut [Topic], index: &mut Index) {
     }
 }
 
-/// Sets the former owner. Brokers refuse one that is not a stored user, or that has no rules for the queue's topics.
-async fn set_owner(queue: &Queue, index: &mut Index) -> Result<(), CommandError> {
-    let Some(owner) = index.owners.get(queue.name()) else { return Ok(()) };
-    if let Ok(user) = Name::new(&owner.user) {
-        match queue.set_owner(&user).await {
-            Err(error) if matches!(error.code(), Some(ErrorCode::InvalidRequest | ErrorCode::ResourceNotFound)) => {}
-            result => return Ok(result?),
+/// Gives the queues their former owners, and adds those that the brokers refuse to the omissions.
+pub(super) async fn set_owners(client: &Client, index: &mut Index, options: Options) -> Result<(), QueueError> {
+    let queues = client.queues_with_owners().await?;
+    let progress = Progress::step("owners restored", queues.len(), options.quiet);
+    let mut refused = BTreeMap::<&str, Vec<String>>::new();
+    for (listing, current) in queues {
+        progress.advance(1);
+        let Some(owner) = index.owners.get(&listing.name) else { continue };
+        let queue = client.listed_queue(listing)?;
+        if current.is_none_or(|current| current.user != owner.user) && !set_owner(&queue, &owner.user).await? {
+            refused.entry(&owner.user).or_default().push(queue.name().to_owned());
         }
     }
-    index.omissions.push(format!(
-        "user {} as the owner of queue {}, which has your permissions",
-        owner.user,
-        queue.name()
-    ));
+    for (user, queues) in refused {
+        index.omissions.push(format!("user {user} as the owner of these queues, which are yours: {}", listed(queues)));
+    }
     Ok(())
+}
+
+/// Returns `false` if the user is not stored, or has no rules for the queue's topics, or if a rule protects the queue.
+async fn set_owner(queue: &Queue, user: &str) -> Result<bool, QueueError> {
+    let refusals = [ErrorCode::ResourceNotFound, ErrorCode::InvalidRequest, ErrorCode::GroupAuthorizationFailed];
+    let Ok(user) = Name::new(user) else { return Ok(false) };
+    match queue.set_owner(&user).await {
+        Err(error) if error.code().is_some_and(|code| refusals.contains(&code)) => Ok(false),
+        // An AMQP queue can expire meanwhile.
+        Err(error) if error.code() == Some(ErrorCode::GroupIdNotFound) => Ok(true),
+        result => result.map(|()| true),
+    }
 }

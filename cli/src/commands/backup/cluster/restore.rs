@@ -1,7 +1,7 @@
 //! `tidelog restore --cluster`.
 //!
-//! Queues stay paused and topics keep every record until all else is in place. Each step can be repeated, or is noted
-//! in the journal.
+//! Queues stay paused and topics keep every record until all records, offsets and bindings are in place. Each step
+//! can be repeated, or is noted in the journal.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use tidelog_client::{AccessMode, Admin, Client};
 
 use super::amqp::Definitions;
-use super::delivery::{Target, pause_suspended};
+use super::delivery::{Target, pause_suspended, set_owners};
 use super::index::{ACCESS_FILE, Index};
 use super::journal::{self, Journal};
 use super::verified::Verified;
@@ -66,9 +66,12 @@ impl ClusterRestore {
         target.prepare_queues(&backup.topics, |queue| adopted.contains(queue)).await?;
         amqp.import(client, &self.connection, options).await?;
         tokio::select! {
-            Err(error) = amqp.keep_alive(&self.connection) => Err(error),
-            completed = self.complete(&mut target, backup, amqp) => completed,
+            Err(error) = amqp.keep_alive(&self.connection) => return Err(error),
+            completed = self.complete(&mut target, backup, amqp) => completed?,
         }
+        // Users come last, so that they see no partial state, and no quota or rule hinders the restore.
+        transfer::apply(&client.admin(), mem::take(&mut backup.access), &self.dir.join(ACCESS_FILE)).await?;
+        Ok(set_owners(client, &mut backup.index, options).await?)
     }
 
     /// Takes the steps that follow the declaration of the AMQP queues.
@@ -89,15 +92,13 @@ impl ClusterRestore {
             .extend(names.iter().map(|(old, new)| format!("the native name {old}, which is now {new}")));
         fill(target, backup, true).await?;
 
-        let Verified { index, access, topics } = backup;
+        let Verified { index, topics, .. } = backup;
         for topic in &*topics {
             target.commit_offsets(topic).await?;
         }
         pause_suspended(topics, index);
         let queues = target.prepare_queues(topics, |_| true).await?;
-        // Quotas and rules would hinder the steps above, while the queues need their owners.
-        transfer::apply(&admin, mem::take(access), &self.dir.join(ACCESS_FILE)).await?;
-        target.start_queues(&queues, index).await?;
+        target.start_queues(&queues).await?;
 
         let progress = Progress::step("topics configured", topics.len(), target.options.quiet);
         for topic in &*topics {
