@@ -14,6 +14,7 @@ mod offsets;
 mod records;
 #[cfg(test)]
 mod tests;
+pub(crate) mod tier;
 mod topics;
 pub(crate) mod transactions;
 pub(crate) mod users;

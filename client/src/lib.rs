@@ -74,6 +74,8 @@ pub use admin::access::{AccessDescription, Caller, NewToken, TokenListing, Unaut
 pub use admin::holds::RetentionHold;
 pub use admin::moves::PartitionMove;
 pub use admin::offset_check::OffsetCheck;
+pub use admin::tier::restore::{RestoreReport, RestoredGroup, RestoredTopic, TierRestore};
+pub use admin::tier::{SavedCluster, SavedPartition, SavedTopic, TierFault, TierVerification};
 pub use admin::transactions::{OpenTransaction, TransactionDescription, TransactionState};
 pub use admin::users::{NewPassword, RoleListing, UserChange, UserList, UserListing};
 pub use admin::{

@@ -1,5 +1,7 @@
 //! `restore`: offsets of the new topic, and committed offsets of groups.
 
+mod tier;
+
 use std::fs;
 use std::io::Write as _;
 use std::process::Stdio;

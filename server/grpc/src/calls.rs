@@ -83,6 +83,11 @@ calls! {
         UpgradeCluster: Users, Request, "`alter` on `cluster`";
         RecoverPartition: Rescuers, Request, "`alter` on `cluster`, and `delete` on the topic";
         SetLinkCuts: Rescuers, Request, "`alter` on `cluster`";
+        ListTier: Users, Request, "`describe` on `cluster`; lists the topics with `describe`";
+        RestoreFromTier: Users, Request,
+            "`alter` on `cluster`, `read` and `create` on each topic, and `read` on each group; for queues or a whole \
+             cluster, `alter` on `security`; for its configs, `alter-configs` on `cluster`";
+        VerifyTier: Users, Request, "`describe` on `cluster`, and `read` on the topic";
     }
     "tidelog.v1.Groups" {
         Join: Users, Stream, "`read` on the group and on each topic; a pattern matches only topics with `read`";

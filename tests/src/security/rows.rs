@@ -213,6 +213,11 @@ fn cluster(names: &Names) -> Vec<Row> {
             -> AssignReplicasResponse, "alter cluster"),
         row!("Admin/SetReplicationFactor", SetReplicationFactorRequest { topic: topic(), replication_factor: 1 }
             -> SetReplicationFactorResponse, "alter cluster"),
+        row!("Admin/ListTier", ListTierRequest {} -> ListTierResponse, "describe cluster").fails("tier_url"),
+        row!("Admin/RestoreFromTier", RestoreFromTierRequest {}
+            -> RestoreFromTierResponse, "alter cluster", "alter security")
+        .fails("tier_url"),
+        row!("Admin/VerifyTier", VerifyTierRequest {} -> VerifyTierResponse, "describe cluster").fails("tier_url"),
         row!("Admin/SpreadReplicas", SpreadReplicasRequest {} -> SpreadReplicasResponse, "alter cluster"),
         row!("Admin/ReplaceBroker", ReplaceBrokerRequest { broker_id: 77 } -> ReplaceBrokerResponse, "alter cluster")
             .fails("77"),

@@ -25,7 +25,8 @@ impl ProducerIds {
     /// All allocated IDs are used, and the metadata group cannot allocate more.
     pub async fn next(&self, broker_id: BrokerId, metadata: &MetadataGroup) -> Result<ProducerId, ProposeError> {
         loop {
-            if let Some(id) = self.take() {
+            let floor = metadata.state().borrow().tier().producer_floor;
+            if let Some(id) = self.take(floor) {
                 return Ok(id);
             }
             let allocate = MetadataCommand::AllocateProducerIds { broker_id, count: BLOCK };
@@ -37,8 +38,10 @@ impl ProducerIds {
         }
     }
 
-    fn take(&self) -> Option<ProducerId> {
+    /// Takes an ID from `floor` on. Lower ones may belong to producers of a cluster that was restored into this one.
+    fn take(&self, floor: u64) -> Option<ProducerId> {
         let mut blocks = self.blocks.lock();
+        blocks.retain(|block| block.start >= floor);
         let block = blocks.front_mut()?;
         let id = block.next();
         if block.is_empty() {

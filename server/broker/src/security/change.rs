@@ -183,7 +183,7 @@ fn has_keyholder(config: &BrokerConfig, security: &Security) -> bool {
 
 /// Asks every other broker to confirm that it has this broker's metadata. Returns for each whether it has the same
 /// secret; `None` if it is offline.
-pub(super) async fn confirmations(node: &Node) -> Vec<(BrokerId, Option<bool>)> {
+pub(crate) async fn confirmations(node: &Node) -> Vec<(BrokerId, Option<bool>)> {
     let state = node.metadata.state().borrow().clone();
     let request = peer::ConfirmRequest { metadata_version: state.metadata_version().get() };
     let others = state.brokers().map(|(id, _)| id).filter(|id| *id != node.config.node_id);

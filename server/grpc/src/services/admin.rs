@@ -8,6 +8,7 @@ use tidelog_broker::cluster::create_topics;
 use tidelog_broker::limits::MESSAGE_BYTES_MAX;
 use tidelog_broker::replicas::Node;
 use tidelog_broker::reply_error::CallError;
+use tidelog_broker::restore;
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::admin_server::{Admin, AdminServer};
 use tonic::{Request, Response, Status};
@@ -80,6 +81,9 @@ admin_calls! {
     // recovered.
     recover_partition(RecoverPartitionRequest) -> RecoverPartitionResponse =
         serve_while_joining(replicas::recover_partition::recover_partition);
+    list_tier(ListTierRequest) -> ListTierResponse = serve(restore::list::list);
+    restore_from_tier(RestoreFromTierRequest) -> RestoreFromTierResponse = serve(restore::steps::restore);
+    verify_tier(VerifyTierRequest) -> VerifyTierResponse = serve(restore::verify::verify);
     upgrade_cluster(UpgradeClusterRequest) -> UpgradeClusterResponse =
         serve(brokers::upgrade_cluster::upgrade_cluster);
     // Served before the broker has joined its cluster, because an isolated broker must be able to restore its links.

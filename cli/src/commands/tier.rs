@@ -1,0 +1,49 @@
+//! `tidelog tier`: lists, restores and verifies what the object store has.
+
+mod list;
+mod restore;
+mod verify;
+
+use clap::Subcommand;
+
+use crate::error::CommandError;
+use crate::options::{Options, Outcome};
+use crate::session::running;
+
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum TierCommand {
+    /// List the clusters in the object store, or the topics of one. They include deleted topics that can be restored.
+    #[command(after_help = "Examples:
+  tidelog tier list
+  tidelog tier list --from 6f1c2a9e-53b7-4d08-9a41-c07e8b2d35f6")]
+    List(list::List),
+    /// Restore a lost cluster, one of its topics, or a deleted topic of this cluster. Records keep their offsets.
+    ///
+    /// Start new brokers with the former tier_url, and keep clients away until the command ends. A cluster comes back
+    /// with its groups, queues, schedules, users, configs and AMQP topology. Records that were not uploaded are lost.
+    /// Queues are paused, and the retention of tiered topics is off.
+    ///
+    /// The command looks for conflicts first, and only adds what is missing. If it is interrupted, run it again.
+    #[command(after_help = "Examples:
+  tidelog tier restore --own
+  tidelog tier restore orders
+  tidelog tier restore orders --as orders-old")]
+    Restore(restore::Restore),
+    /// Read this cluster's objects, and verify their checksums. Exit with code 1 if any is missing or damaged.
+    #[command(after_help = "Examples:
+  tidelog tier verify
+  tidelog tier verify orders")]
+    Verify(verify::Verify),
+}
+
+impl TierCommand {
+    pub(crate) fn run(&self, options: Options) -> Result<Outcome, CommandError> {
+        running::run(async {
+            match self {
+                Self::List(verb) => verb.run(options).await,
+                Self::Restore(verb) => verb.run(options).await,
+                Self::Verify(verb) => verb.run(options).await,
+            }
+        })
+    }
+}

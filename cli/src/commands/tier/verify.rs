@@ -1,0 +1,96 @@
+//! `tidelog tier verify`.
+
+use clap::Args;
+use serde_json::json;
+use tidelog_client::{Admin, TierVerification};
+
+use crate::error::CommandError;
+use crate::options::{Options, Outcome};
+use crate::session::Connection;
+use crate::terminal::{ByteCount, Counted, Output, Progress};
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Verify {
+    /// The topic. Default: all tiered topics, and the saved state of the cluster.
+    topic: Option<String>,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+#[derive(Default)]
+struct Totals {
+    object_count: u64,
+    bytes: u64,
+    fault_count: u64,
+}
+
+impl Verify {
+    pub(super) async fn run(&self, options: Options) -> Result<Outcome, CommandError> {
+        let admin = self.connection.admin().await?;
+        let mut output = Output::new(options.output);
+        let mut totals = Totals::default();
+        if self.topic.is_none() {
+            totals.add(None, &admin.verify_saved_state().await?, &mut output)?;
+        }
+        let progress = Progress::bytes(options.quiet);
+        for topic in self.topics(&admin).await? {
+            for described in admin.describe_topic(&topic).await?.partitions {
+                let partition = described.partition.get();
+                let verified = admin.verify_objects(&topic, partition, |bytes| progress.advance(bytes)).await?;
+                progress.aside(|| totals.add(Some((topic.as_str(), partition)), &verified, &mut output))?;
+            }
+        }
+        progress.finish();
+        let Totals { object_count, bytes, fault_count } = totals;
+        let intact = Counted(object_count, "object", "objects");
+        output.line(
+            format!("{intact} intact ({}), {fault_count} missing or damaged", ByteCount(bytes)),
+            || json!({ "type": "verified", "object_count": object_count, "bytes": bytes, "fault_count": fault_count }),
+        )?;
+        output.finish()?;
+        Ok(if fault_count == 0 { Outcome::Done } else { Outcome::Damaged })
+    }
+
+    async fn topics(&self, admin: &Admin) -> Result<Vec<String>, CommandError> {
+        if let Some(topic) = &self.topic {
+            return Ok(vec![topic.clone()]);
+        }
+        let saved = admin.list_saved_topics(&admin.describe_cluster().await?.cluster_id).await?;
+        Ok(saved.into_iter().filter(|topic| topic.is_tiered && !topic.is_deleted).map(|topic| topic.name).collect())
+    }
+}
+
+impl Totals {
+    /// Counts the objects of a partition, or of the cluster's state, and prints their faults.
+    fn add(
+        &mut self,
+        partition: Option<(&str, u32)>,
+        verified: &TierVerification,
+        output: &mut Output,
+    ) -> Result<(), CommandError> {
+        self.object_count += verified.object_count;
+        self.bytes += verified.bytes;
+        for fault in &verified.faults {
+            self.fault_count += 1;
+            let offsets = fault.offsets.as_ref();
+            let place = match (partition, offsets) {
+                (Some((topic, number)), Some(offsets)) => {
+                    format!("{topic}/{number}, from offset {} to before {}", offsets.start, offsets.end)
+                }
+                (Some((topic, number)), None) => format!("{topic}/{number}"),
+                (None, _) => "state of the cluster".to_owned(),
+            };
+            output.line(format!("{place}: {}", fault.message), || {
+                json!({
+                    "type": "fault",
+                    "topic": partition.map(|(topic, _)| topic),
+                    "partition": partition.map(|(_, number)| number),
+                    "start_offset": offsets.map(|offsets| offsets.start.get()),
+                    "end_offset": offsets.map(|offsets| offsets.end.get()),
+                    "message": fault.message,
+                })
+            })?;
+        }
+        Ok(())
+    }
+}

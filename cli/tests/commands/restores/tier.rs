@@ -1,0 +1,164 @@
+//! `tier restore`, `tier list` and `tier verify`.
+
+use std::fs;
+use std::path::PathBuf;
+
+use rustix::process::Signal;
+use serde_json::json;
+use tempfile::TempDir;
+use tidelog_testkit::poll;
+
+use crate::broker::Broker;
+
+const PASSWORD: &str = "sesame-of-the-user-ana";
+
+/// An object store in a directory.
+struct Store(TempDir);
+
+impl Store {
+    fn new() -> Self {
+        Self(tempfile::tempdir().unwrap())
+    }
+
+    /// Starts a new cluster, and waits until it can tier topics.
+    fn cluster(&self) -> Broker {
+        let broker = Broker::with(&format!("tier_url={} tier_save_interval_ms=100", self.0.path().display()));
+        poll("the broker has its store", || (broker.run("tier list").code == 0).then_some(()));
+        broker
+    }
+
+    /// Lists the objects below all folders with a name, in order.
+    fn objects(&self, folder: &str) -> Vec<PathBuf> {
+        let mut found = Vec::new();
+        let mut pending = vec![self.0.path().to_owned()];
+        while let Some(path) = pending.pop() {
+            if let Ok(entries) = fs::read_dir(&path) {
+                let complete = entries.flatten().filter(|entry| !entry.file_name().to_string_lossy().starts_with('.'));
+                pending.extend(complete.map(|entry| entry.path()));
+            } else if path.strip_prefix(self.0.path()).unwrap().iter().any(|part| part == folder) {
+                found.push(path);
+            }
+        }
+        found.sort();
+        found
+    }
+
+    fn wait_until_saved(&self, folder: &str, text: &str) {
+        let has_text =
+            |path: &PathBuf| fs::read(path).is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains(text));
+        poll(&format!("{text} is saved"), || self.objects(folder).into_iter().find(has_text));
+    }
+}
+
+fn create_orders(broker: &Broker) {
+    let create = "topic create orders -p 1 -c tiered=true -c segment_ms=1 -c retention_ms=3d";
+    poll("the topic is created", || (broker.run(create).code == 0).then_some(()));
+}
+
+fn wait_until_uploaded(broker: &Broker, end: u64) {
+    poll("the records are uploaded", || {
+        let topics = broker.json("tier list", "topic");
+        topics.into_iter().find(|topic| topic["topic"] == "orders" && topic["partitions"][0]["end_offset"] == end)
+    });
+}
+
+/// Leaves a cluster in the store, and deletes its data directory. Returns its AMQP definitions.
+fn lose_a_cluster(store: &Store) -> String {
+    let old = store.cluster();
+    create_orders(&old);
+    old.done("queue create jobs --topic orders");
+    old.done("queue schedule create jobs report @yearly -v report");
+    old.produce("orders", "a\nb\n");
+    assert_eq!(old.done("queue consume jobs -n 1 --exec cat"), "a");
+    old.produce("orders", "c\n");
+    old.done("group seek billing --topics orders --to 2");
+    old.done("topic create plain -p 1");
+    old.produce("plain", "lost\n");
+    old.done("group seek shipping --topics plain --to 1");
+    let definitions = json!({
+        "exchanges": [{ "name": "events", "type": "direct", "durable": true }],
+        "queues": [{ "name": "mails", "durable": true }],
+        "bindings": [
+            { "source": "events", "destination": "mails", "destination_type": "queue", "routing_key": "signed-up" },
+        ],
+    });
+    old.done(&format!("amqp import {} --vhost /", old.file("definitions.json", definitions.to_string())));
+    old.done("cluster config set offsets_retention_minutes=54321");
+    assert_eq!(old.run_with_input("user create ana --password-stdin", PASSWORD).code, 0);
+    assert_eq!(old.run("acl deny ana write topic:last-change").code, 0);
+
+    wait_until_uploaded(&old, 3);
+    store.wait_until_saved("cluster", "last-change");
+    store.wait_until_saved("offsets", "billing");
+    store.wait_until_saved("offsets", "shipping");
+    store.wait_until_saved("amqp", "signed-up");
+    let exported = old.done("amqp export");
+    old.end(Signal::KILL);
+    exported
+}
+
+#[test]
+fn one_command_restores_a_cluster_that_has_lost_its_disks() {
+    let store = Store::new();
+    let definitions = lose_a_cluster(&store);
+    let new = store.cluster();
+
+    // The conflict is in the last topic. The queue makes the restored ones get other numbers.
+    new.done("topic create plain");
+    new.done("queue create other --topic plain --dead-letter-topic none");
+    new.refuses("tier restore", "another topic has the name plain");
+    assert!(!new.done("topic list").contains("orders"));
+    assert_eq!(new.run("topic delete plain --yes").code, 0);
+
+    let text = new.done("tier restore");
+    assert!(text.contains("tidelog topic alter orders -c retention_ms=259200000"), "{text}");
+    assert!(text.contains("topic plain is restored without records"), "{text}");
+    assert!(text.contains("group shipping: 1 offset restored, 1 lowered"), "{text}");
+    assert!(text.contains("tidelog queue resume jobs") && text.contains("--own"), "{text}");
+    new.produce("orders", "d\n");
+    assert_eq!(new.done("consume orders -o :end -f %o%v"), "0a1b2c3d");
+    assert_eq!(new.done("consume orders -g billing --exit-at-end"), "c\nd\n");
+    new.done("queue resume jobs");
+    assert_eq!(new.done("queue consume jobs -n 1 --exec cat"), "b");
+    assert!(new.done("queue schedule list jobs").contains("report"));
+    assert!(new.done("cluster config list").contains("54321"));
+    assert_eq!(new.shell("").run_with_input("login --user ana --password-stdin", PASSWORD).code, 0);
+    assert!(new.run("acl list").stdout.contains("last-change"));
+
+    // A repetition takes the objects over, and undoes nothing.
+    let again = new.run("tier restore --own --output json");
+    assert_eq!(again.code, 0, "{again:?}");
+    assert_eq!(again.objects_of("partition")[0]["end_offset"], 3);
+    assert!(again.objects_of("topic").iter().all(|topic| topic["existed"] == true && topic["is_borrowed"] == false));
+    assert_eq!(new.done("consume orders -g billing --exit-at-end"), "");
+    assert_eq!(new.done("amqp export"), definitions);
+    new.refuses("tier restore orders --as copy --own", "belong to a topic of this cluster");
+}
+
+#[test]
+fn a_deleted_topic_returns_and_damage_to_its_objects_is_found() {
+    let store = Store::new();
+    let broker = store.cluster();
+    create_orders(&broker);
+    broker.produce("orders", "a\nb\n");
+    wait_until_uploaded(&broker, 2);
+    store.wait_until_saved("cluster", "orders");
+    broker.refuses("tier restore", "no other cluster");
+    broker.refuses("tier restore orders", "no deleted topic orders");
+    broker.refuses("tier list --from orders", "not a cluster ID");
+
+    assert_eq!(broker.run("topic delete orders --yes").code, 0);
+    assert_eq!(broker.json("tier list", "topic")[0]["is_deleted"], true);
+    assert_eq!(broker.json("tier restore orders --as again", "partition")[0]["end_offset"], 2);
+    assert_eq!(broker.json("tier restore orders --as again", "topic")[0]["existed"], true);
+    assert_eq!(broker.done("consume again -o :end -f %o%v"), "0a1b");
+    assert!(broker.done("tier verify").contains(", 0 missing or damaged"));
+
+    for path in store.objects("data") {
+        let Ok(mut bytes) = fs::read(&path) else { continue };
+        bytes[0] ^= 1;
+        fs::write(path, bytes).unwrap();
+    }
+    let verified = broker.run("tier verify again");
+    assert!(verified.code == 1 && verified.stdout.contains("again/0, from offset 0"), "{verified:?}");
+}

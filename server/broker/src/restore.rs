@@ -1,0 +1,30 @@
+//! Saves the state of the cluster in the object store, and restores topics and clusters from there.
+//!
+//! - `save`: the task that saves metadata, offsets and AMQP's topology
+//! - `saved`: the objects that hold them
+//! - `source`: a saved cluster and its topics
+//! - `steps`: `Admin.RestoreFromTier`, whose steps are in `topics`, `offsets`, `amqp` and `settings`
+//! - `list`, `verify`: `Admin.ListTier` and `Admin.VerifyTier`
+//!
+//! Every step of a restore adds only what is missing, so it can be repeated on any broker.
+
+mod amqp;
+mod error;
+pub mod list;
+mod manifests;
+mod offsets;
+pub mod save;
+mod saved;
+mod settings;
+mod source;
+pub mod steps;
+mod topics;
+pub mod verify;
+
+use std::time::Duration;
+
+/// A call starts no further work after this time, and returns a cursor instead.
+const STEP_TIME: Duration = Duration::from_secs(2);
+
+/// The same once its response has about this size.
+const STEP_BYTES: usize = 512 * 1024;

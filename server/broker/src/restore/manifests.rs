@@ -1,0 +1,103 @@
+//! Reads the newest manifests of a topic, and copies them to the folder of the topic that continues it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use tidelog_proto::api::v1;
+use tidelog_proto::ids::{LeaderEpoch, PartitionId, RaftIndex};
+use tidelog_raft::metadata::{Home, MetadataLimit};
+use tidelog_raft::queues::QueueNumber;
+use tidelog_raft::tier::{Manifest, ManifestName, TierEntry};
+
+use super::saved;
+use super::source::SourceTopic;
+use crate::cold::{Bucket, ColdError};
+
+/// How many manifests are in memory at a time.
+const AT_ONCE: usize = 32;
+
+/// The topic that gets copies of the manifests.
+pub(super) struct Destination {
+    pub(super) home: Home,
+    /// The new number of each restored queue, by its former one.
+    pub(super) queues: BTreeMap<QueueNumber, QueueNumber>,
+    /// The metadata from which those numbers follow. So the copies of a later attempt have greater names.
+    pub(super) metadata_version: RaftIndex,
+}
+
+/// What the manifests of a topic say.
+pub(super) struct Survey {
+    pub(super) topic: v1::SavedTopic,
+    /// The folders of the objects that they name.
+    pub(super) homes: BTreeSet<Home>,
+}
+
+/// Describes a topic without its partitions.
+pub(super) fn describe(topic: &SourceTopic) -> v1::SavedTopic {
+    v1::SavedTopic {
+        name: topic.name.to_string(),
+        topic_id: Bytes::copy_from_slice(topic.home.topic_id.as_bytes()),
+        partition_count: topic.partition_count,
+        is_tiered: topic.is_tiered,
+        is_deleted: topic.is_deleted,
+        purge_at_ms: topic.purge_at_ms,
+        partitions: Vec::new(),
+        fault: None,
+    }
+}
+
+/// Reads the manifest of each partition, and copies it if there is a destination.
+pub(super) async fn survey(
+    bucket: &Bucket,
+    topic: &SourceTopic,
+    destination: Option<&Destination>,
+) -> Result<Survey, ColdError> {
+    let mut survey = Survey { topic: describe(topic), homes: BTreeSet::new() };
+    if !topic.is_tiered {
+        return Ok(survey);
+    }
+    // The topic may have grown after the metadata were saved.
+    for partition in saved::partitions_in(bucket, &topic.home.to_string()).await? {
+        if u64::from(partition.get()) < MetadataLimit::PartitionsPerTopic.allowed() {
+            survey.topic.partition_count = survey.topic.partition_count.max(partition.get() + 1);
+        }
+    }
+    let partitions: Vec<_> = (0..survey.topic.partition_count).map(PartitionId::new).collect();
+    for chunk in partitions.chunks(AT_ONCE) {
+        let reads: Vec<_> = chunk.iter().map(|partition| read(bucket, topic.home, *partition, destination)).collect();
+        let manifests = try_join_all(reads).await?;
+        for (partition, manifest) in chunk.iter().zip(manifests) {
+            let mut described = v1::SavedPartition { partition: partition.get(), ..Default::default() };
+            if let Some(Manifest { state, high_watermark, .. }) = manifest {
+                described.start_offset = state.log_start.get();
+                described.end_offset = state.covered_end().get();
+                described.high_watermark = high_watermark.get();
+                described.bytes = state.stored_bytes();
+                described.last_append_ms = state.rows.last().map(|row| row.span.last_append_ms);
+                survey.homes.extend(state.rows.iter().map(|row| row.home));
+            }
+            survey.topic.partitions.push(described);
+        }
+    }
+    Ok(survey)
+}
+
+async fn read(
+    bucket: &Bucket,
+    home: Home,
+    partition: PartitionId,
+    destination: Option<&Destination>,
+) -> Result<Option<Manifest>, ColdError> {
+    let Some((name, mut manifest)) = bucket.newest_manifest(home, partition).await? else { return Ok(None) };
+    if let Some(destination) = destination {
+        let recovery = name.recovery.max(manifest.state.recovery).saturating_add(1);
+        manifest.state.apply(&TierEntry::Branch { recovery });
+        manifest.queues = manifest.queues.renumbered(|number| destination.queues.get(&number).copied());
+        manifest.queues.forget_dead_letter_writers();
+        // Every leader of the new partition has a higher epoch, so a late request hides none of its manifests.
+        let name = ManifestName { recovery, epoch: LeaderEpoch::new(0), sequence: destination.metadata_version.get() };
+        bucket.put_manifest(destination.home, partition, name, &manifest).await?;
+    }
+    Ok(Some(manifest))
+}

@@ -1,0 +1,152 @@
+//! Saves the parts of the cluster's state that this broker leads, while any topic may have objects.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tidelog_proto::api::v1;
+use tidelog_proto::ids::LeaderEpoch;
+use tidelog_raft::coordinator::CoordinatorState;
+use tidelog_raft::{Group, Leadership, ReplicatedLog as _, blocking};
+use tokio::time::{sleep, timeout};
+
+use super::saved::{self, Folder, Part};
+use super::{amqp, source};
+use crate::replicas::Node;
+use crate::replicas::append::unavailable;
+
+/// The pause between two rounds while topics become tiered.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// The longest pause after a failure.
+const RETRY: Duration = Duration::from_secs(5);
+
+/// How long a leader waits for a quorum to confirm it.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Why the last round has failed.
+#[derive(Default)]
+struct Fault(Mutex<Option<String>>);
+
+/// A part of the state, with the Raft group that has it.
+struct Duty<'a> {
+    node: &'a Node,
+    part: Part,
+    /// `None` for the metadata group.
+    group: Option<Arc<Group>>,
+}
+
+/// What this broker has saved last. In another epoch, another leader may have saved something since.
+#[derive(PartialEq, Eq)]
+struct Receipt {
+    epoch: LeaderEpoch,
+    checksum: Vec<u8>,
+}
+
+/// Saves what has changed, at every `tier_save_interval` and when the set of tiered topics changes.
+pub async fn run(node: Arc<Node>) {
+    let mut metadata = node.metadata.state();
+    let mut receipts = BTreeMap::new();
+    let interval = node.config.tier_save_interval;
+    if node.config.tier_url.is_none() {
+        return;
+    }
+    loop {
+        source::forget_cached(&node);
+        let tier = Arc::clone(metadata.borrow().tier());
+        let mut failure = None;
+        if tier.store_id.is_some() {
+            failure = save_all(&node, &mut receipts).await;
+        } else {
+            receipts.clear();
+        }
+        if failure.is_some() && fault(&node).is_none() {
+            tracing::warn!(error = failure.as_deref(), "failed to save the state of the cluster, will retry");
+        }
+        let wait = if failure.is_some() { interval.min(RETRY) } else { interval };
+        *node.plane.extensions.get_or_init(Fault::default).0.lock() = failure;
+        sleep(wait.min(PAUSE)).await;
+        drop(timeout(wait.saturating_sub(PAUSE), metadata.wait_for(|state| *state.tier() != tier)).await);
+    }
+}
+
+/// Returns why this broker cannot save its parts of the state.
+#[must_use]
+pub fn fault(node: &Node) -> Option<String> {
+    node.plane.extensions.get::<Fault>()?.0.lock().clone()
+}
+
+/// Tries every part, and returns the last failure.
+async fn save_all(node: &Node, receipts: &mut BTreeMap<Part, Receipt>) -> Option<String> {
+    let mut duties = vec![Duty { node, part: Part::Metadata, group: None }];
+    for open in node.led_coordinators() {
+        let part = Part::Offsets(open.group.identity().partition);
+        duties.push(Duty { node, part, group: Some(Arc::clone(&open.group)) });
+    }
+    if let Some(group) = amqp::replica(node) {
+        duties.push(Duty { node, part: Part::Amqp, group: Some(group) });
+    }
+    let mut failure = None;
+    for duty in duties {
+        // After a failure, the store may have either version.
+        let last = receipts.remove(&duty.part);
+        let leadership = duty.leadership();
+        if !leadership.is_serving {
+            continue;
+        }
+        match duty.save(leadership.epoch, last).await {
+            Ok(receipt) => drop(receipts.insert(duty.part, receipt)),
+            Err(_) if !duty.leadership().is_serving => {}
+            Err(error) => failure = Some(format!("the state of the cluster is not saved: {}", error.message)),
+        }
+    }
+    failure
+}
+
+impl Duty<'_> {
+    async fn save(&self, epoch: LeaderEpoch, last: Option<Receipt>) -> Result<Receipt, v1::Error> {
+        let object = self.object().await?;
+        let receipt = Receipt { epoch, checksum: saved::checksum(&object).to_vec() };
+        if last.as_ref() == Some(&receipt) {
+            return Ok(receipt);
+        }
+        let bucket = &self.node.plane.cold.bucket;
+        bucket.check().await?;
+        let folder = Folder::list(bucket, source::own_id(self.node)?, self.part).await?;
+        timeout(CONFIRM_TIMEOUT, self.confirm(epoch)).await.map_err(|_| unavailable("no quorum has answered"))??;
+        folder.add(epoch, self.node.clock().now_ms(), object).await?;
+        Ok(receipt)
+    }
+
+    async fn object(&self) -> Result<Bytes, v1::Error> {
+        let Some(group) = &self.group else {
+            let state = source::current(self.node);
+            return blocking(move || saved::seal(&state.encode())).await.map_err(unavailable);
+        };
+        if let Some(coordinator) = group.coordinator() {
+            let state = coordinator.look(CoordinatorState::clone);
+            return blocking(move || saved::seal(&state.encode())).await.map_err(unavailable);
+        }
+        let entries = amqp::read(Arc::clone(group)).await?;
+        blocking(move || saved::seal(&amqp::encode(&entries))).await.map_err(unavailable)
+    }
+
+    /// Checks that no other broker has led since `epoch` began.
+    async fn confirm(&self, epoch: LeaderEpoch) -> Result<(), v1::Error> {
+        let confirmed = match &self.group {
+            Some(group) => group.read_barrier().await.map(drop),
+            None => self.node.metadata.read_barrier().await,
+        };
+        confirmed.map_err(unavailable)?;
+        if self.leadership().epoch == epoch { Ok(()) } else { Err(unavailable("the leader has changed")) }
+    }
+
+    fn leadership(&self) -> Leadership {
+        match &self.group {
+            Some(group) => *group.leadership().borrow(),
+            None => *self.node.metadata.leadership().borrow(),
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! Restores the configs of a cluster, and its users, roles, rules, tokens and quotas. What this cluster has, stays.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use tidelog_proto::api::v1;
+use tidelog_proto::security::{AccessMode, Effect, Operation, Resource};
+use tidelog_raft::metadata::security::Security;
+use tidelog_raft::metadata::{ConfigChange, MetadataCommand};
+
+use super::error::refused;
+use super::source::{Source, current};
+use crate::access::Access;
+use crate::access::permission::{AlterClusterConfigs, AlterSecurity};
+use crate::cluster::change;
+use crate::replicas::Node;
+
+/// A command is full with this many users, roles, rules and tokens. Each has a few hundred bytes at most.
+const ITEMS_PER_COMMAND: usize = 500;
+
+/// Sets the configs that this cluster does not set.
+pub(super) async fn restore_configs(
+    node: &Node,
+    access: &Access,
+    source: &Source,
+    validate_only: bool,
+    response: &mut v1::RestoreFromTierResponse,
+) -> Result<(), v1::Error> {
+    let state = current(node);
+    let own = state.cluster_configs().as_changes();
+    let key = |change: &ConfigChange| change.key.trim_start_matches("minimum.").to_owned();
+    // New defaults could delete the records of topics that have nothing to do with the restore.
+    let restored: BTreeSet<_> =
+        source.state.topics().filter_map(|topic| source.restored(&state, topic.id)).map(|topic| topic.id).collect();
+    let has_other_topics = state.topics().any(|topic| !topic.internal && !restored.contains(&topic.id));
+    let mut changes = Vec::new();
+    for saved in source.state.cluster_configs().as_changes() {
+        if own.contains(&saved) {
+            response.config_count += 1;
+        } else if has_other_topics || own.iter().any(|change| key(change) == key(&saved)) {
+            let config = format!("{}={}", key(&saved), saved.value.as_deref().unwrap_or_default());
+            response.warnings.push(format!(
+                "this cluster keeps a config, as it has its own value or topics; to restore that too, run: tidelog \
+                 cluster config set {config}"
+            ));
+        } else {
+            response.config_count += 1;
+            changes.push(saved);
+        }
+    }
+    if changes.is_empty() {
+        return Ok(());
+    }
+    let permit = access.permit::<AlterClusterConfigs>(())?;
+    change::apply(node, &permit, &MetadataCommand::AlterClusterConfigs { changes }, validate_only).await
+}
+
+/// Adds the missing users. It takes one call, because the caller may need a login once there is an admin.
+pub(super) async fn restore_access(
+    node: &Node,
+    access: &Access,
+    source: &Source,
+    validate_only: bool,
+    response: &mut v1::RestoreFromTierResponse,
+) -> Result<(), v1::Error> {
+    let permit = access.permit::<AlterSecurity>(())?;
+    let saved = source.state.security();
+    let commands: Vec<_> = parts(saved).into_iter().map(|part| MetadataCommand::RestoreAccess { part }).collect();
+    let mut after = current(node);
+    for command in &commands {
+        command.encode().map_err(refused)?;
+        let applied = after.apply(after.metadata_version().next(), command);
+        applied.map_err(|error| refused(format!("the saved users and roles conflict with this cluster's: {error}")))?;
+    }
+    let merged = after.security();
+    if access.identity().effect(merged, Operation::Alter, Resource::Security) == Some(Effect::Deny) {
+        return Err(refused("the saved rules would deny you to alter security; restore the topics one by one"));
+    }
+    for (name, user) in &saved.users {
+        let is_as_saved = merged.users.get(name).is_some_and(|known| {
+            known.verifiers == user.verifiers && known.roles == user.roles && known.rules == user.rules
+        });
+        if is_as_saved {
+            response.user_count += 1;
+        } else {
+            response.warnings.push(format!("user {name} exists in this cluster, and keeps its password and rules"));
+        }
+    }
+    if saved.mode == AccessMode::Login && merged.mode != AccessMode::Login {
+        let warning = "the saved cluster required logins, but this one serves every client; log in as an admin, and \
+                       run: tidelog cluster require-login";
+        response.warnings.push(warning.to_owned());
+    }
+    if !validate_only {
+        for command in &commands {
+            change::propose(node, &permit, command).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Splits the settings into parts that fit a command. Users come last, so that none misses a rule that denies.
+fn parts(saved: &Security) -> Vec<Security> {
+    let mut parts = Parts::default();
+    for rule in &saved.common_rules {
+        parts.with_room(1).common_rules.insert(rule.clone());
+    }
+    for (name, role) in &saved.roles {
+        parts.with_room(1 + role.rules.len()).roles.insert(name.clone(), Arc::clone(role));
+    }
+    let mut tokens = BTreeMap::<_, Vec<_>>::new();
+    for (id, token) in &saved.tokens {
+        tokens.entry(token.user.clone()).or_default().push((*id, Arc::clone(token)));
+    }
+    for (name, user) in &saved.users {
+        let tokens = tokens.remove(name).unwrap_or_default();
+        let part =
+            parts.with_room(1 + user.rules.len() + user.roles.len() + user.certificate_names.len() + tokens.len());
+        part.version = saved.version;
+        part.users.insert(name.clone(), Arc::clone(user));
+        part.tokens.extend(tokens);
+    }
+    parts.last.default_quota = saved.default_quota;
+    parts.full.push(parts.last);
+    parts.full
+}
+
+#[derive(Default)]
+struct Parts {
+    full: Vec<Security>,
+    last: Security,
+    /// The number of items in `last`.
+    items: usize,
+}
+
+impl Parts {
+    fn with_room(&mut self, items: usize) -> &mut Security {
+        if self.items + items > ITEMS_PER_COMMAND {
+            self.full.push(std::mem::take(&mut self.last));
+            self.items = 0;
+        }
+        self.items += items;
+        &mut self.last
+    }
+}

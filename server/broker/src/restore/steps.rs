@@ -1,0 +1,259 @@
+//! `Admin.RestoreFromTier`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
+
+use futures_util::FutureExt as _;
+use prost::Message as _;
+use tidelog_proto::api::v1;
+use tidelog_proto::ids::{TopicId, TopicName};
+use tidelog_raft::metadata::{ClusterVersion, MetadataError};
+use tokio::time::Instant;
+
+use super::error::{cursor_text, invalid_cursor, refused};
+use super::offsets::{self, Place};
+use super::source::{self, Source, SourceTopic};
+use super::topics::TopicRestore;
+use super::{STEP_BYTES, STEP_TIME, amqp, settings};
+use crate::access::Access;
+use crate::access::permission::{AlterCluster, AlterSecurity};
+use crate::replicas::Node;
+use crate::replicas::append::unavailable;
+use crate::reply_error::CallError;
+use crate::security::change::{catch_up, confirmations};
+
+/// The steps in their order. Users come last, so that applications can log in only when all else is there.
+enum Step {
+    Configs,
+    /// From the topic with this sort key on.
+    Topics(String),
+    Offsets(Place),
+    Amqp,
+    Access,
+}
+
+/// A request with what it selects.
+struct Restore<'a> {
+    node: &'a Node,
+    access: &'a Access,
+    request: &'a v1::RestoreFromTierRequest,
+    source: Arc<Source>,
+    topics: BTreeMap<TopicId, SourceTopic>,
+    new_name: Option<TopicName>,
+}
+
+/// Takes one step of a restore.
+pub async fn restore(
+    node: &Node,
+    access: &Access,
+    request: v1::RestoreFromTierRequest,
+) -> Result<v1::RestoreFromTierResponse, CallError> {
+    access.permit::<AlterCluster>(())?;
+    if request.topic.is_empty() {
+        access.permit::<AlterSecurity>(())?;
+    }
+    // Another broker may have taken the previous step.
+    catch_up(node).await?;
+    let stepped = step(node, access, &request).boxed().await;
+    Ok(stepped.unwrap_or_else(|error| v1::RestoreFromTierResponse { error: Some(error), ..Default::default() }))
+}
+
+async fn step(
+    node: &Node,
+    access: &Access,
+    request: &v1::RestoreFromTierRequest,
+) -> Result<v1::RestoreFromTierResponse, v1::Error> {
+    let step = Step::parse(cursor_text(&request.cursor)?).ok_or_else(invalid_cursor)?;
+    let needs = ClusterVersion::FOURTH;
+    if let Some(current) = source::current(node).cluster_version().filter(|current| *current < needs) {
+        return Err(v1::Error::from(&MetadataError::NeedsClusterVersion { current, needs }));
+    }
+    let new_name = match request.new_name.as_str() {
+        "" => None,
+        _ if request.topic.is_empty() => return Err(refused("only a single topic can get another name")),
+        name => Some(TopicName::new(name).map_err(refused)?),
+    };
+    source::check_store(node).await?;
+    if !source::current(node).tier().stores.contains_key(&node.config.node_id) {
+        return Err(unavailable("this broker has not reported its object store yet"));
+    }
+    let source = choose_source(node, request, new_name.as_ref()).await?;
+    let topics = select(&source, &request.topic, new_name.as_ref())?;
+    // Queues and schedules act with the permissions of their owners.
+    if !request.topic.is_empty() && topics.values().any(|topic| !topic.queues.is_empty()) {
+        access.permit::<AlterSecurity>(())?;
+    }
+    let mut response = v1::RestoreFromTierResponse {
+        cluster_id: source.cluster_id.to_string(),
+        saved_ms: source.saved_ms,
+        topic_count: u32::try_from(topics.len()).unwrap_or(u32::MAX),
+        ..Default::default()
+    };
+    let restore = Restore { node, access, request, source, topics, new_name };
+    if let Some(next) = restore.take(step, &mut response).await? {
+        response.cursor = next.to_string().into();
+    }
+    if !request.validate_only {
+        // The coordinators must know the topics before they get offsets, and every broker must know the users.
+        confirmations(node).await;
+    }
+    Ok(response)
+}
+
+async fn choose_source(
+    node: &Node,
+    request: &v1::RestoreFromTierRequest,
+    new_name: Option<&TopicName>,
+) -> Result<Arc<Source>, v1::Error> {
+    if !request.cluster_id.is_empty() {
+        let cluster_id = source::parse_cluster_id(&request.cluster_id)?;
+        return Source::open(node, cluster_id, !request.cursor.is_empty()).await;
+    }
+    let own = Source::open(node, source::own_id(node)?, false).await?;
+    if own.find(&request.topic, new_name)?.is_some() {
+        return Ok(own);
+    }
+    let mut others = source::clusters(node).await?;
+    others.remove(&own.cluster_id);
+    match others.pop_first() {
+        Some(only) if others.is_empty() => Source::open(node, only, false).await,
+        Some(_) => Err(refused("the store has several clusters; choose one of \"tidelog tier list\" with --from")),
+        None if request.topic.is_empty() => Err(refused("the object store has no other cluster; check tier_url")),
+        None => Ok(own),
+    }
+}
+
+/// Returns all existing topics, or the wanted one with the topics for the dead letters of its queues.
+fn select(
+    source: &Source,
+    wanted: &str,
+    new_name: Option<&TopicName>,
+) -> Result<BTreeMap<TopicId, SourceTopic>, v1::Error> {
+    let mut existing = source.topics();
+    existing.retain(|_, topic| !topic.is_deleted);
+    if wanted.is_empty() {
+        return if source.is_own() { Err(refused("that is this cluster; name a deleted topic")) } else { Ok(existing) };
+    }
+    let Some(mut topic) = source.find(wanted, new_name)? else {
+        let kind = if source.is_own() { "deleted topic" } else { "topic" };
+        let remedy = format!("to see what it has, run: tidelog tier list --from {}", source.cluster_id);
+        return Err(refused(format!("the object store has no {kind} {wanted:.255}; {remedy}")));
+    };
+    if new_name.is_some() {
+        topic.queues.clear();
+    }
+    let mut selected = BTreeMap::new();
+    let mut pending = vec![topic];
+    while let Some(topic) = pending.pop() {
+        pending.extend(topic.queues.iter().filter_map(|queue| existing.remove(&queue.dead_letter_topic?)));
+        selected.insert(topic.home.topic_id, topic);
+    }
+    Ok(selected)
+}
+
+impl Restore<'_> {
+    /// Takes a step, and returns the next.
+    async fn take(&self, step: Step, response: &mut v1::RestoreFromTierResponse) -> Result<Option<Step>, v1::Error> {
+        let Self { node, access, request, .. } = *self;
+        let source = &*self.source;
+        let is_whole = request.topic.is_empty();
+        let has_groups = !source.is_own() && self.new_name.is_none();
+        match step {
+            Step::Configs => {
+                response.warnings.extend(source.fault.clone());
+                if is_whole {
+                    response.warnings.extend(unknown_folders(source));
+                    settings::restore_configs(node, access, source, request.validate_only, response).await?;
+                }
+                Ok(Some(Step::Topics(String::new())))
+            }
+            Step::Topics(from) => {
+                let next = self.restore_topics(&from, response).await?;
+                Ok(next.map(Step::Topics).or(has_groups.then_some(Step::Offsets(Place::default()))))
+            }
+            Step::Offsets(from) if has_groups => {
+                let next = offsets::page(node, access, source, &self.topics, &from, response).await?;
+                Ok(next.map(Step::Offsets).or(is_whole.then_some(Step::Amqp)))
+            }
+            Step::Amqp if is_whole => {
+                amqp::restore(node, source, request.validate_only, response).await?;
+                Ok(Some(Step::Access))
+            }
+            Step::Access if is_whole => {
+                settings::restore_access(node, access, source, request.validate_only, response).await?;
+                Ok(None)
+            }
+            Step::Offsets(_) | Step::Amqp | Step::Access => Err(invalid_cursor()),
+        }
+    }
+
+    /// Restores some topics, and returns the sort key of the next.
+    async fn restore_topics(
+        &self,
+        from: &str,
+        response: &mut v1::RestoreFromTierResponse,
+    ) -> Result<Option<String>, v1::Error> {
+        let began = Instant::now();
+        for (key, topic) in self.sorted_topics().split_off(from) {
+            if !response.topics.is_empty() && (began.elapsed() >= STEP_TIME || response.encoded_len() >= STEP_BYTES) {
+                return Ok(Some(key));
+            }
+            let name = self.new_name.as_ref().unwrap_or(&topic.name);
+            let restore = TopicRestore { node: self.node, request: self.request, source: &self.source, topic, name };
+            response.topics.push(restore.run(self.access).await?);
+            for queue in topic.queues.iter().filter(|queue| queue.configs.policy().is_paused) {
+                response.warnings.push(format!("queue {} was paused in the saved cluster too", queue.name));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Sorts by name, but the topics for dead letters come first: without its own, a queue drops them.
+    fn sorted_topics(&self) -> BTreeMap<String, &SourceTopic> {
+        let first: BTreeSet<_> = self.source.state.queues().filter_map(|queue| queue.dead_letter_topic).collect();
+        let topics = self.topics.iter();
+        topics.map(|(id, topic)| (format!("{}{}", u8::from(!first.contains(id)), topic.name), topic)).collect()
+    }
+}
+
+/// Returns a warning if the store has topics that were created after the metadata were saved.
+fn unknown_folders(source: &Source) -> Option<String> {
+    let state = &source.state;
+    let mut unknown = source.folders.clone();
+    unknown.retain(|id| state.topic(*id).is_none() && state.tier().topic(*id).is_none());
+    let example = format!("{}/{}", source.cluster_id, unknown.first()?);
+    Some(format!("folders that the saved metadata do not name ({}) are not restored, such as {example}", unknown.len()))
+}
+
+impl Step {
+    fn parse(cursor: &str) -> Option<Self> {
+        let words: Vec<_> = cursor.splitn(4, ' ').collect();
+        Some(match words[..] {
+            [""] => Self::Configs,
+            ["topics", from] => Self::Topics(from.to_owned()),
+            ["offsets", coordinator, skipped, group] => Self::Offsets(Place {
+                coordinator: coordinator.parse().ok()?,
+                skipped: skipped.parse().ok()?,
+                group: group.to_owned(),
+            }),
+            ["amqp"] => Self::Amqp,
+            ["access"] => Self::Access,
+            _ => return None,
+        })
+    }
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Configs => Ok(()),
+            Self::Topics(from) => write!(f, "topics {from}"),
+            Self::Offsets(Place { coordinator, skipped, group }) => {
+                write!(f, "offsets {coordinator} {skipped} {group}")
+            }
+            Self::Amqp => f.write_str("amqp"),
+            Self::Access => f.write_str("access"),
+        }
+    }
+}

@@ -1,0 +1,276 @@
+//! Restores one topic with its queues and schedules.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use tidelog_proto::api::{TopicSelector, v1};
+use tidelog_proto::ids::{Offset, TopicId, TopicName};
+use tidelog_proto::sorted_map::SortedMap;
+use tidelog_raft::metadata::{
+    ConfigChange, ConfigValue, CreateTopic, Home, MetadataCommand, MetadataState, Origin, Queue, QueueOwner,
+    RestoreTopic, Schedule, ScheduleCursor, TopicConfigKey,
+};
+use tidelog_raft::queues::QueueNumber;
+
+use super::error::{of_store, refused};
+use super::manifests::{self, Destination, Survey};
+use super::source::{self, Source, SourceTopic, current};
+use crate::access::permit::Permit;
+use crate::access::{Access, permission};
+use crate::cluster::{change, create_topics};
+use crate::replicas::Node;
+use crate::replicas::append::unavailable;
+
+/// More producer IDs than a cluster can have assigned since it saved its metadata.
+const SKIPPED_PRODUCER_IDS: u64 = 1 << 32;
+
+/// These would delete an old topic as soon as it is restored.
+const RETENTION: [TopicConfigKey; 2] = [TopicConfigKey::RetentionMs, TopicConfigKey::RetentionBytes];
+
+/// The restore of a topic.
+pub(super) struct TopicRestore<'a> {
+    pub(super) node: &'a Node,
+    pub(super) request: &'a v1::RestoreFromTierRequest,
+    pub(super) source: &'a Source,
+    pub(super) topic: &'a SourceTopic,
+    /// The name in this cluster.
+    pub(super) name: &'a TopicName,
+}
+
+impl TopicRestore<'_> {
+    pub(super) async fn run(&self, access: &Access) -> Result<v1::RestoredTopic, v1::Error> {
+        access.topic::<permission::ReadTopic>(&TopicSelector::Name(self.topic.name.clone()), None)?;
+        let permit = access.topic::<permission::CreateTopic>(&TopicSelector::Name(self.name.clone()), None)?;
+        let existing = current(self.node).topic_by_name(self.name).map(|topic| topic.id);
+        let survey = match existing {
+            Some(topic_id) => self.complete(&permit, topic_id).await?,
+            None => self.create(&permit).await?,
+        };
+        if !self.request.validate_only {
+            self.restore_schedules(&permit).await?;
+        }
+        let state = current(self.node);
+        let stored = state.topic_by_name(self.name).and_then(|topic| state.tier().topic(topic.id));
+        let mut owned = if self.request.own || self.source.is_own() { self.homes() } else { Vec::new() };
+        owned.extend(stored.iter().flat_map(|stored| &stored.owned));
+        let mut former_retention = Vec::new();
+        for key in RETENTION {
+            let value = self.source.former(self.topic, key);
+            if self.topic.is_tiered && value != ConfigValue::Unlimited {
+                former_retention.push(v1::NewConfig { key: key.to_string(), value: value.to_string() });
+            }
+        }
+        let schedule_count: usize = self.topic.queues.iter().map(|queue| queue.schedules.len()).sum();
+        Ok(v1::RestoredTopic {
+            name: self.name.to_string(),
+            existed: existing.is_some(),
+            is_borrowed: survey.homes.iter().any(|home| !owned.contains(home)),
+            saved: Some(survey.topic),
+            former_retention,
+            queues: self.topic.queues.iter().map(|queue| queue.name.to_string()).collect(),
+            schedule_count: u32::try_from(schedule_count).unwrap_or(u32::MAX),
+        })
+    }
+
+    /// Accepts a topic that an earlier request has restored, and lets it own its objects if that is wanted now.
+    async fn complete(&self, permit: &Permit<permission::CreateTopic>, topic_id: TopicId) -> Result<Survey, v1::Error> {
+        let state = current(self.node);
+        let origin = source::origin(&state, topic_id);
+        if !source::stems_from(&state, topic_id, self.topic.home) || origin.is_some() != self.topic.is_tiered {
+            let remedy = "delete it, or restore the saved topic alone with --as NAME";
+            return Err(refused(format!("another topic has the name {}; {remedy}", self.name)));
+        }
+        let homes = self.claimed_homes()?;
+        if !homes.is_empty() {
+            let command = MetadataCommand::OwnObjects { topic_id, homes };
+            change::apply(self.node, permit, &command, self.request.validate_only).await?;
+        }
+        let mut survey = manifests::survey(&self.node.plane.cold.bucket, self.topic, None).await.map_err(of_store)?;
+        if let Some(origin) = origin {
+            survey.topic.partitions.truncate(origin.ends.len());
+            for (partition, end) in survey.topic.partitions.iter_mut().zip(&origin.ends) {
+                partition.end_offset = end.get();
+            }
+        }
+        Ok(survey)
+    }
+
+    async fn create(&self, permit: &Permit<permission::CreateTopic>) -> Result<Survey, v1::Error> {
+        let bucket = &self.node.plane.cold.bucket;
+        self.check_queue_names().await?;
+        let home = Home { cluster_id: source::own_id(self.node)?, topic_id: self.new_id().await? };
+        let state = current(self.node);
+        let mut queues = BTreeMap::new();
+        for (count, queue) in (1_u32..).zip(&self.topic.queues) {
+            queues.insert(queue.number, QueueNumber::new(state.last_queue().get().saturating_add(count)));
+        }
+        let destination = Destination { home, queues, metadata_version: state.metadata_version() };
+        let draft = self.command(&state, &destination, &manifests::describe(self.topic))?;
+        draft.encode().map_err(refused)?;
+        state.validate(&draft).map_err(|error| v1::Error::from(&error))?;
+        if self.request.validate_only {
+            return manifests::survey(bucket, self.topic, None).await.map_err(of_store);
+        }
+
+        let survey = manifests::survey(bucket, self.topic, Some(&destination)).await.map_err(of_store)?;
+        let command = self.command(&state, &destination, &survey.topic)?;
+        if home.topic_id == self.topic.home.topic_id {
+            let key = format!("{}/used", self.mark_folder()?);
+            bucket.put(&key, Bytes::from(self.source.cluster_id.to_string())).await?;
+        }
+        let proposed = change::propose(self.node, permit, &command).await;
+        if proposed.is_err() && current(self.node).last_queue() != state.last_queue() {
+            // The client repeats the step, which chooses other numbers.
+            return Err(unavailable("other queues were created during the restore"));
+        }
+        proposed.map(|()| survey)
+    }
+
+    async fn check_queue_names(&self) -> Result<(), v1::Error> {
+        for queue in &self.topic.queues {
+            let name = &queue.name;
+            if current(self.node).queue(name).is_some() || self.node.has_group(name).await? {
+                let message = format!("a queue or a group has the name of the saved queue {name}; delete it first");
+                return Err(refused(message));
+            }
+        }
+        Ok(())
+    }
+
+    /// Keeps the former ID, which dead letters name, unless this cluster may have used it. Then keeps its first half.
+    async fn new_id(&self) -> Result<TopicId, v1::Error> {
+        let former = self.topic.home.topic_id;
+        let state = current(self.node);
+        let is_known = state.topic(former).is_some()
+            || state.tier().topic(former).is_some()
+            || state.deleted_topics().any(|(deleted, _)| deleted == former);
+        if !is_known && self.request.new_name.is_empty() {
+            let folder = self.mark_folder()?;
+            if self.node.plane.cold.bucket.list(&folder).await?.objects.is_empty() {
+                return Ok(former);
+            }
+        }
+        let mut bytes = former.get();
+        bytes[9..].copy_from_slice(&self.node.host.environment().random_u64().to_be_bytes()[1..]);
+        Ok(TopicId::new(bytes))
+    }
+
+    /// Returns the folder that remembers a use of the former ID. The metadata forget deleted topics.
+    fn mark_folder(&self) -> Result<String, v1::Error> {
+        Ok(format!("{}/restored/{}", source::own_id(self.node)?, self.topic.home.topic_id))
+    }
+
+    /// Returns the folders whose objects the former topic could delete.
+    fn homes(&self) -> Vec<Home> {
+        let stored = self.source.state.tier().topic(self.topic.home.topic_id);
+        let mut homes = stored.map(|stored| stored.owned.clone()).unwrap_or_default();
+        homes.push(self.topic.home);
+        homes
+    }
+
+    /// Returns the folders of other clusters that the request takes over.
+    fn claimed_homes(&self) -> Result<Vec<Home>, v1::Error> {
+        let own_id = source::own_id(self.node)?;
+        let mut homes = if self.request.own && self.topic.is_tiered { self.homes() } else { Vec::new() };
+        homes.retain(|home| home.cluster_id != own_id);
+        Ok(homes)
+    }
+
+    fn command(
+        &self,
+        state: &MetadataState,
+        destination: &Destination,
+        saved: &v1::SavedTopic,
+    ) -> Result<MetadataCommand, v1::Error> {
+        let wanted = self.topic.replication_factor;
+        let replicas = wanted.min(u32::try_from(state.brokers().len()).unwrap_or(u32::MAX));
+        let loads = state.broker_loads();
+        let topic = CreateTopic {
+            topic_id: destination.home.topic_id,
+            name: self.name.clone(),
+            internal: false,
+            assignments: create_topics::assignments(self.node, loads, &[], saved.partition_count, replicas)?,
+            configs: self.configs()?,
+            replicas_wanted: (replicas < wanted).then_some(wanted),
+        };
+        let ends: Vec<_> = saved.partitions.iter().map(|partition| Offset::new(partition.end_offset)).collect();
+        let pause = [ConfigChange { key: "paused".to_owned(), value: Some("true".to_owned()) }];
+        let mut queues = Vec::new();
+        for queue in &self.topic.queues {
+            let restored_id = |former| self.source.restored(state, former).map_or(former, |topic| topic.id);
+            queues.push(Queue {
+                number: destination.queues[&queue.number],
+                name: queue.name.clone(),
+                topic_id: topic.topic_id,
+                starts: queue.starts.iter().zip(&ends).map(|(start, end)| *start.min(end)).collect(),
+                dead_letter_topic: queue.dead_letter_topic.map(restored_id),
+                configs: queue.configs.altered(&pause).map_err(refused)?,
+                owner: self.owner(state, queue.owner.as_ref()),
+                schedules: SortedMap::new(),
+            });
+        }
+        let above_source = self.source.state.next_producer_id().get().saturating_add(SKIPPED_PRODUCER_IDS);
+        Ok(MetadataCommand::RestoreTopic(RestoreTopic {
+            topic,
+            origin: self.topic.is_tiered.then_some(Origin { home: self.topic.home, ends }),
+            owned: self.claimed_homes()?,
+            queues,
+            producer_floor: if self.source.is_own() { 0 } else { above_source },
+        }))
+    }
+
+    fn configs(&self) -> Result<Vec<ConfigChange>, v1::Error> {
+        let mut configs = self.topic.configs.clone();
+        if self.topic.is_tiered {
+            let mut set = |key: TopicConfigKey, value: ConfigValue| {
+                configs.set(key.as_str(), Some(&value.to_string())).map_err(refused)
+            };
+            for key in RETENTION {
+                set(key, ConfigValue::Unlimited)?;
+            }
+            set(TopicConfigKey::CleanupPolicy, self.source.former(self.topic, TopicConfigKey::CleanupPolicy))?;
+            // The topic became tiered after the metadata were saved.
+            if self.source.state.tier().topic(self.topic.home.topic_id).is_none() {
+                set(TopicConfigKey::Tiered, ConfigValue::Word("true"))?;
+            }
+        }
+        Ok(configs.as_changes())
+    }
+
+    /// A user that neither exists nor will be restored counts as deleted, so that no later namesake becomes the owner.
+    fn owner(&self, state: &MetadataState, former: Option<&QueueOwner>) -> Option<QueueOwner> {
+        let mut owner = former?.clone();
+        let is_stored = owner.jwt_subject.is_none() || owner.is_linked;
+        let will_exist = self.request.topic.is_empty() || state.security().users.contains_key(&owner.user);
+        owner.is_deleted |= is_stored && !will_exist;
+        Some(owner)
+    }
+
+    async fn restore_schedules(&self, permit: &Permit<permission::CreateTopic>) -> Result<(), v1::Error> {
+        let node = self.node;
+        let state = current(node);
+        let topic_id = state.topic_by_name(self.name).map(|topic| topic.id);
+        for former in &self.topic.queues {
+            let Some(queue) = state.queue(&former.name).filter(|queue| Some(queue.topic_id) == topic_id) else {
+                continue;
+            };
+            for (name, schedule) in &former.schedules {
+                if queue.schedules.contains_key(name) {
+                    continue;
+                }
+                // The restored partition does not know the former producer.
+                let producer = node.producer_ids.next(node.config.node_id, &node.metadata).await;
+                let producer = producer.map_err(|error| change::propose_error(&error))?;
+                let schedule = Schedule {
+                    cursor: ScheduleCursor { producer, sequence: 0, ..schedule.cursor },
+                    owner: self.owner(&state, schedule.owner.as_ref()),
+                    ..Schedule::clone(schedule)
+                };
+                let command =
+                    MetadataCommand::RestoreSchedule { queue: queue.name.clone(), name: name.clone(), schedule };
+                change::propose(node, permit, &command).await?;
+            }
+        }
+        Ok(())
+    }
+}
