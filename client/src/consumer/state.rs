@@ -7,7 +7,7 @@ use tidelog_proto::ids::TopicName;
 
 use super::fetch::partition::Phase;
 use super::shared::FetchingState;
-use crate::{AssignedPartition, Consumer};
+use crate::{AssignedPartition, BrokerError, Consumer};
 
 /// What a [`Consumer`] is doing. If several states apply, it has the first in this list.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,9 +57,25 @@ impl Consumer {
             ConsumerState::Reading
         }
     }
+
+    /// Returns why a broker cannot read the next records of a partition, as in an outage of the object store. The
+    /// consumer keeps trying at the same offset. The message names the partition; of several, the first.
+    #[must_use]
+    pub fn read_fault(&self) -> Option<BrokerError> {
+        self.fetching.state.lock().read_fault()
+    }
 }
 
 impl FetchingState {
+    /// See [`Consumer::read_fault`].
+    pub(crate) fn read_fault(&self) -> Option<BrokerError> {
+        self.fetcher.assignments().iter().filter(|it| it.is_wanted()).find_map(|it| {
+            let mut fault = it.read_fault.clone()?;
+            fault.message = format!("{}/{}: {}", it.topic, it.partition, fault.message);
+            Some(fault)
+        })
+    }
+
     /// Returns what the consumer cannot reach, if anything. Missing topics do not count.
     pub(crate) fn unavailable(&self) -> Option<ConsumerState> {
         if self.lacks_coordinator {

@@ -275,9 +275,7 @@ impl Fetcher {
                 assignment.progress.iter().for_each(|progress| progress.reset(Some(position)));
             }
         }
-        assignment.failures = 0;
-        assignment.is_at_fixed_start = false;
-        assignment.high_watermark = Some(high_watermark);
+        assignment.note_opened(high_watermark);
         if assignment.is_paused {
             self.stop(slot, Phase::Closed);
         }

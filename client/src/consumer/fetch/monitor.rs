@@ -54,8 +54,9 @@ impl Monitor {
                 self.check_partition_counts();
             }
             let unavailable = self.fetching.state.lock().unavailable();
-            match unavailable {
-                Some(state) => outage.note_failure("consumer", &state),
+            let fault = self.fetching.state.lock().read_fault();
+            match unavailable.map(|state| fault.map_or_else(|| state.to_string(), |fault| fault.message)) {
+                Some(cause) => outage.note_failure("consumer", &cause),
                 None => outage.end("consumer"),
             }
         }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tidelog_proto::api::Position;
 use tidelog_proto::batch::RecordBatch;
+use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{BrokerId, Offset, PartitionId, TopicId, TopicName};
 
 use super::credit::StreamId;
@@ -81,6 +82,8 @@ pub(crate) struct Assignment {
     pub(crate) ready: VecDeque<Ready>,
     /// The number of consecutive failures.
     pub(crate) failures: u32,
+    /// Why the broker could not read the records at `next`, until it delivers them.
+    pub(crate) read_fault: Option<BrokerError>,
     /// When the backoff ends and the partition is opened again. If the last try failed only because the leader was
     /// unknown, the backoff ends early, as soon as the leader is known.
     pub(crate) retry_at: Duration,
@@ -110,6 +113,7 @@ impl Assignment {
             is_paused: false,
             ready: VecDeque::new(),
             failures: 0,
+            read_fault: None,
             retry_at: Duration::ZERO,
             is_unrouted: false,
             broker: None,
@@ -162,9 +166,27 @@ impl Assignment {
         matches!(self.phase, Phase::Finished | Phase::Failed | Phase::Revoked) && self.ready.is_empty()
     }
 
+    /// Notes that a broker has opened the partition. That ends no failure to read its records, so the backoff grows.
+    pub(crate) fn note_opened(&mut self, high_watermark: Offset) {
+        if self.read_fault.is_none() || offset_of(self.next) >= Some(high_watermark) {
+            self.clear_failures();
+        }
+        self.is_at_fixed_start = false;
+        self.high_watermark = Some(high_watermark);
+    }
+
+    fn clear_failures(&mut self) {
+        self.failures = 0;
+        self.read_fault = None;
+    }
+
     /// Counts a failure, and schedules the next try to open the partition.
     pub(crate) fn retry_later(&mut self, error: Option<&BrokerError>, backoff: Backoff, moment: Moment) {
         self.failures = self.failures.saturating_add(1);
+        if let Some(error) = error {
+            let is_unreadable = matches!(error.code, Some(ErrorCode::StorageError | ErrorCode::CorruptLog));
+            self.read_fault = is_unreadable.then(|| error.clone());
+        }
         let requested = error.and_then(|error| error.requested_delay(self.failures));
         self.retry_at = backoff.next_try(requested, self.failures, moment);
     }
@@ -184,6 +206,7 @@ impl Assignment {
         if next <= from {
             return false;
         }
+        self.clear_failures();
         let is_after_end = self.end.is_some_and(|end| header.base_offset() >= end);
         let has_records = header.record_count() > 0 && !header.is_control();
         self.next = Position::Offset(next);
@@ -205,6 +228,7 @@ impl Assignment {
             return;
         }
         self.next = Position::Offset(next);
+        self.clear_failures();
         self.progress.iter().for_each(|progress| progress.pass(next));
         self.pass_gap();
     }
@@ -222,7 +246,7 @@ impl Assignment {
         if let Some(progress) = &self.progress {
             progress.reset(self.position);
         }
-        self.failures = 0;
+        self.clear_failures();
         self.retry_at = Duration::ZERO;
         self.generation = self.generation.wrapping_add(1);
         match &mut self.phase {
@@ -245,5 +269,26 @@ pub(crate) const fn offset_of(position: Position) -> Option<Offset> {
     match position {
         Position::Offset(offset) => Some(offset),
         Position::Earliest | Position::Latest | Position::Timestamp(_) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each retry opened the partition, which reset the backoff and hid the outage.
+    #[test]
+    fn a_failing_read_counts_until_the_position_moves() {
+        let topic = Arc::new(TopicName::new("t").unwrap());
+        let mut assignment = Assignment::new(topic, PartitionId::new(0), Position::Offset(Offset::ZERO), None);
+        let error = BrokerError::of_code(ErrorCode::StorageError, "the store is down");
+        for _ in 0..3 {
+            assignment.retry_later(Some(&error), Backoff::DEFAULT, Moment { now: Duration::ZERO, spread: 0.5 });
+            assignment.note_opened(Offset::new(9));
+        }
+        assert_eq!(assignment.failures, 3);
+        assert!(assignment.is_failing() && assignment.read_fault.is_some());
+        assignment.skip_to(Offset::new(1));
+        assert!(!assignment.is_failing() && assignment.read_fault.is_none());
     }
 }
