@@ -84,6 +84,13 @@ groups:
         annotations:
           summary: "a transaction has been open for {{ $value | humanizeDuration }}, and holds back committed readers"
           action: "tidelog transaction list names it; abort it if its producer is gone"
+      - alert: TidelogUploadsStalled
+        expr: tidelog_tier_waiting_bytes > 0 and changes(tidelog_tier_stored_bytes[5m]) == 0
+        for: 2h
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has uploaded nothing for two hours, although records of tiered topics wait"
+          action: "tidelog cluster health names the cause; with a segment_ms above an hour, raise the time of this rule"
       - alert: TidelogSlowDisk
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(tidelog_storage_sync_seconds_bucket[5m]))) > 0.5
         for: 5m

@@ -2,6 +2,7 @@
 //! contexts, holds the path of that directory.
 
 pub(crate) mod process;
+pub(crate) mod store;
 
 use std::fs::File;
 use std::io;

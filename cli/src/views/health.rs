@@ -36,7 +36,7 @@ pub(crate) struct Findings {
     pub problems: Vec<(String, Value)>,
     /// Advice, as a line of text and as a JSON object. A hint does not make the cluster unhealthy.
     pub hint: Option<(String, Value)>,
-    /// Warnings about security. They do not make the cluster unhealthy either.
+    /// Warnings, as about security. They do not make the cluster unhealthy either.
     pub warnings: BTreeSet<String>,
     /// Whether the caller lacks the permission for the check, so that the health is unknown.
     pub is_refused: bool,
@@ -105,6 +105,9 @@ impl Findings {
                 ),
             );
         }
+        for alert in status.alerts.iter().filter(|alert| alert.rule == "tier-limit") {
+            self.warnings.insert(format!("broker {id} reports {}: {}", alert.rule, alert.message));
+        }
         let more = status.troubled_partitions_left_out;
         if more > 0 {
             let more = Counted(more.into(), "more partition", "more partitions");
@@ -158,12 +161,10 @@ pub(crate) async fn survey(admin: &Admin, findings: &mut Findings) -> Option<Rep
     }
     let asked: Vec<_> = cluster.brokers.iter().map(|broker| admin.check_broker(broker.id)).collect();
     let (mut held, mut replication) = (BTreeMap::new(), Replication::new(&cluster));
-    let mut alerting = Vec::new();
     for (broker, status) in cluster.brokers.iter().zip(join_all(asked).await) {
         match status {
             Ok((status, disk)) => {
                 held.insert(broker.id, status.replica_count);
-                alerting.extend((!status.alerts.is_empty()).then_some(broker.id));
                 findings.broker(&status, &disk);
                 replication.add_broker(status, &disk);
             }
@@ -184,7 +185,8 @@ pub(crate) async fn survey(admin: &Admin, findings: &mut Findings) -> Option<Rep
             }
         }
     }
-    check_alerts(admin, &alerting, findings).await;
+    let answering: Vec<BrokerId> = held.keys().copied().collect();
+    check_alerts(admin, &answering, findings).await;
     // Brokers of the first release do not know this call.
     for (broker, access) in held.keys().zip(join_all(held.keys().map(|broker| admin.describe_access(*broker))).await) {
         access.into_iter().for_each(|access| findings.access(*broker, access));

@@ -3,6 +3,7 @@
 mod calls;
 mod definitions;
 mod losses;
+mod tiered;
 
 use serde_json::json;
 

@@ -106,7 +106,9 @@ impl AlertBook {
 
     /// Returns the firing alerts that make the cluster unhealthy, without those that only wait to resolve.
     pub(crate) fn problems(&self) -> impl Iterator<Item = Alert> {
-        let present = self.known.values().filter(|entry| entry.is_firing && entry.is_present);
+        // An unusable store counts before its alert fires, because the refusal of a tiered topic points to the check.
+        let due = self.known.values().filter(|entry| entry.is_firing || entry.alert.rule == AlertRule::TierStore);
+        let present = due.filter(|entry| entry.is_present);
         present.filter(|entry| entry.alert.rule.affects_health()).map(|entry| entry.alert.clone())
     }
 

@@ -15,7 +15,7 @@ use crate::console::{Fault, LocalBroker, LocalCluster, ProcessState};
 use crate::error::{CommandError, DevError};
 use crate::records::RunError;
 use crate::session::dev_cluster::process::{self, ServerProcess, log_path};
-use crate::session::dev_cluster::{DevNode, DevState};
+use crate::session::dev_cluster::{DevNode, DevState, store};
 use crate::session::state_file;
 
 /// How long brokers may take to start.
@@ -284,6 +284,7 @@ impl DevCluster {
             state_file::if_exists(fs::remove_dir_all(&dir)).map_err(CommandError::at(&dir))?;
             state_file::remove(&log_path(data_dir, node.id))?;
         }
+        store::purge(data_dir)?;
         DevState::FILES.iter().try_for_each(|name| state_file::remove(&data_dir.join(name)))?;
         // The directory stays if it holds other files.
         drop(fs::remove_dir(data_dir));

@@ -23,6 +23,9 @@ pub(crate) struct Create {
     /// Config to set. Can be repeated.
     #[arg(short, long, value_name = "KEY=VALUE", value_parser = key_value)]
     config: Vec<(String, String)>,
+    /// Move old records to the object store of the brokers. Short for --config tiered=true.
+    #[arg(long)]
+    tiered: bool,
     /// Succeed if the topic exists already, and leave it unchanged.
     #[arg(long)]
     if_not_exists: bool,
@@ -39,6 +42,9 @@ impl Create {
         }
         if let Some(replicas) = self.replication_factor {
             topic = topic.replication_factor(replicas);
+        }
+        if self.tiered {
+            topic = topic.config("tiered", "true");
         }
         for (key, value) in &self.config {
             topic = topic.config(key, value);

@@ -3,12 +3,13 @@
 use clap::Args;
 use serde_json::{Value, json};
 use tidelog_client::{
-    BrokerId, ConfigEntry, ConfigSource, PartitionDescription, PartitionMove, RetentionHold, TopicDescription,
+    BrokerId, ConfigEntry, ConfigSource, PartitionDescription, PartitionMove, RetentionHold, TierDescription,
+    TopicDescription,
 };
 use tidelog_proto::text::{annotated_bytes, annotated_ms};
 
 use crate::error::CommandError;
-use crate::session::Connection;
+use crate::session::{ANSWER_TIMEOUT, Connection};
 use crate::terminal::{ByteCount, Output, Table, listed, note, or_dash};
 use crate::topic_configs::unfinished_restore;
 use crate::views::text::age;
@@ -35,6 +36,11 @@ impl Describe {
             moves_table(admin.partition_moves(&self.topic).await?).write(output)?;
             output.heading("")?;
         }
+        let tiers = admin.describe_tier(&topic, ANSWER_TIMEOUT).await;
+        if !tiers.is_empty() {
+            tier_table(&self.topic, tiers).write(output)?;
+            output.heading("")?;
+        }
         let held = held_back(&admin, &topic).await;
         if !held.is_empty() {
             stable_table(held).write(output)?;
@@ -55,6 +61,33 @@ impl Describe {
         }
         Ok(())
     }
+}
+
+/// Lists what the partitions have in the object store.
+fn tier_table(topic: &str, tiers: Vec<TierDescription>) -> Table<6> {
+    let mut table = Table::new(&["PARTITION", "LOCAL START", "UPLOADED END", "STORED", "WAITING", "FAULT"]);
+    for tier in tiers {
+        let object = json!({
+            "type": "tier",
+            "topic": topic,
+            "partition": tier.partition.get(),
+            "local_start_offset": tier.local_start_offset.get(),
+            "uploaded_end_offset": tier.uploaded_end_offset.get(),
+            "stored_bytes": tier.stored_bytes,
+            "waiting_bytes": tier.waiting_bytes,
+            "fault": tier.fault,
+        });
+        let cells = [
+            tier.partition.to_string(),
+            tier.local_start_offset.to_string(),
+            tier.uploaded_end_offset.to_string(),
+            ByteCount(tier.stored_bytes).to_string(),
+            ByteCount(tier.waiting_bytes).to_string(),
+            or_dash(tier.fault),
+        ];
+        table.row(cells, object);
+    }
+    table
 }
 
 /// Lists the partitions whose actual replicas differ from the assigned ones.

@@ -123,8 +123,12 @@ impl<'a> Reader<'a> {
             found = Some(readable).filter(|readable| readable.record.offset == offset);
             false
         };
-        self.read(&Query::All, &ranges, Instant::now() + RECORD_TIMEOUT, take).await?;
-        Ok(found)
+        let mut pass = self.read(&Query::All, &ranges, Instant::now() + RECORD_TIMEOUT, take).await?;
+        match pass.problems.pop() {
+            Some(problem) => Err(FieldError::form(problem)),
+            None if pass.is_out_of_time => Err(FieldError::form("the record was not read in time; try again")),
+            None => Ok(found),
+        }
     }
 
     /// Passes the matches in each range to `take`. Stops early at the deadline, or if `take` returns false.
@@ -172,6 +176,7 @@ impl<'a> Reader<'a> {
                     break;
                 }
                 Err(_) => {
+                    pass.problems.extend(consumer.read_fault().map(|fault| fault.message));
                     pass.is_out_of_time = true;
                     break;
                 }

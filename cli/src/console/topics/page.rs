@@ -2,13 +2,15 @@
 
 use futures_util::{StreamExt, future, stream};
 use maud::{Markup, html};
-use tidelog_client::{Admin, ConfigEntry, ConfigSource, Operation, PartitionDescription, Resource, TopicDescription};
+use tidelog_client::{
+    Admin, ConfigEntry, ConfigSource, Operation, PartitionDescription, Resource, TierDescription, TopicDescription,
+};
 
 use super::replicas::{self, Replicas};
 use super::{changes, throughput};
-use crate::console::components::number::{known, size};
+use crate::console::components::number::{known, number, size};
 use crate::console::components::table::{numbers, table, text};
-use crate::console::view::{Shown, View};
+use crate::console::view::{ANSWER_TIMEOUT, Shown, View};
 use crate::console::{groups, queues, records, transactions};
 use crate::views::transactions::held_back;
 
@@ -32,9 +34,10 @@ pub(crate) async fn show(view: View<'_>, topic: &str) -> Shown {
             records::section(view, &described).await
         }
     };
-    let (throughput, replicas, held, groups, queues, records) = tokio::join!(
+    let (throughput, replicas, tiers, held, groups, queues, records) = tokio::join!(
         throughput::section(&admin, &described),
         Replicas::of_holders(&admin, &described),
+        admin.describe_tier(&described, ANSWER_TIMEOUT),
         held_back(&admin, &described),
         groups_of(&admin, &described),
         queues_of(view, &described),
@@ -60,6 +63,10 @@ pub(crate) async fn show(view: View<'_>, topic: &str) -> Shown {
         section data-live id="partitions" {
             h2 { "Partitions" }
             (partitions(&described, &replicas))
+            @if !tiers.is_empty() {
+                h3 { "Tiered storage" }
+                (tier_table(&tiers))
+            }
             @if !held.is_empty() { (transactions::held_back_table(&held)) }
         }
         @if may(Operation::Alter) { (changes::add_partitions_form(view, &described).await) }
@@ -109,6 +116,28 @@ fn partitions(topic: &TopicDescription, replicas: &Replicas) -> Markup {
         numbers("Epoch"),
     ];
     table("Partitions", &columns, topic.partitions.iter().map(row), "There are none.")
+}
+
+fn tier_table(tiers: &[TierDescription]) -> Markup {
+    let row = |tier: &TierDescription| {
+        vec![
+            html! { (tier.partition) },
+            number(tier.local_start_offset.get()),
+            number(tier.uploaded_end_offset.get()),
+            size(tier.stored_bytes),
+            size(tier.waiting_bytes),
+            html! { @if let Some(fault) = &tier.fault { span.problem { (fault) } } @else { "–" } },
+        ]
+    };
+    let columns = [
+        numbers("Partition"),
+        numbers("Local start"),
+        numbers("Uploaded end"),
+        numbers("Stored"),
+        numbers("Waiting"),
+        text("Fault"),
+    ];
+    table("Tiered storage", &columns, tiers.iter().map(row), "There are none.")
 }
 
 /// Lists the groups that read the topic: those with a committed offset for it, or with a member reading it.

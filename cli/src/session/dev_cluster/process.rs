@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
 
-use super::DevNode;
+use super::{DevNode, store};
 use crate::console::ProcessState;
 use crate::error::CommandError;
 use crate::records::RunError;
@@ -94,6 +94,7 @@ pub(crate) fn start(
     // Settings that are convenient for development, but not for production.
     let easy = ["TIDELOG_AUTO_CREATE_TOPICS", "TIDELOG_ALLOW_LINK_CUTS", "TIDELOG_CONSOLE_CHANGES"];
     command.envs(easy.map(|config| (config, "true")));
+    store::provide(data_dir, &mut command)?;
     command.stdin(Stdio::null()).stderr(log_file.try_clone().map_err(CommandError::at(&log))?).stdout(log_file);
     // Use a separate process group, so that Ctrl-C at the terminal does not stop the broker.
     command.process_group(0);

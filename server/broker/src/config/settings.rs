@@ -146,6 +146,12 @@ impl Settings {
         self.set(key, value.to_owned(), Source::Flag(flag))
     }
 
+    /// Checks whether any source sets `tier_url`.
+    #[must_use]
+    pub fn has_tier_url(&self) -> bool {
+        self.set.contains_key(&BrokerConfigKey::TierUrl)
+    }
+
     /// Returns the variables that look like configs but have no effect.
     #[must_use]
     pub fn ignored_variables(&self) -> &[IgnoredVariable] {

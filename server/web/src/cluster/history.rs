@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::key_index::Direction;
 use super::locate::Range;
+use super::reader::ReadKind;
 use super::search::Search;
 use super::{Cluster, Retries};
 use crate::cursor::{Cursor, Start};
@@ -47,18 +48,23 @@ impl Cluster {
     ) -> Result<History> {
         let retries = Retries::new();
         loop {
-            let range = self.range_before(permit, selection.partition, before).await?;
-            let turn = self.pages.turn(visitor.clone(), Direction::Backward).await?;
+            let mut range = self.range_before(permit, selection.partition, before).await?;
+            let log_start = Arc::clone(&range.cursor);
+            if before.is_none() {
+                range.cursor = first_search_start(&range);
+            }
+            let turn = self.pages.turn(visitor.clone(), ReadKind::Backward).await?;
             let deadline = Instant::now() + SEARCH_TIME_MAX;
-            let mut search = Search::new(self, &range, selection, Direction::Backward);
             let mut visit = |partition, record: &RecordView<'_>, _: &[u64]| take(&range.topic, partition, record);
+            let mut search = Search::new(self, &range, selection, Direction::Backward);
             let searched = search.run(&mut visit, |_| Instant::now() >= deadline).await;
+            let (offsets, skipped) = search.finish();
             drop(turn);
             match searched {
                 Ok(()) => {
-                    let unreadable = search.skipped.unreadable;
-                    let cursor = range.cursor.moved(search.offsets);
-                    let before = (!range.cursor.has_reached(&cursor)).then(|| Arc::clone(&cursor));
+                    let unreadable = skipped.unreadable;
+                    let cursor = range.cursor.moved(offsets);
+                    let before = (!log_start.has_reached(&cursor)).then(|| Arc::clone(&cursor));
                     return Ok(History { range: Range { cursor, ..range }, before, unreadable });
                 }
                 Err(failure) if !self.encoded.has_room() => return Err(failure),
@@ -94,4 +100,14 @@ impl Cluster {
         }
         Ok(range)
     }
+}
+
+/// Returns how far back a search without a cursor goes: [`LAST_MAX`] offsets into the object store. Otherwise each
+/// visit of an empty room would download more of the history.
+fn first_search_start(range: &Range) -> Arc<Cursor> {
+    let mut offsets = range.cursor.offsets.clone();
+    for (offset, local_start) in offsets.iter_mut().zip(&range.local_starts) {
+        *offset = local_start.saturating_sub(LAST_MAX.into()).max(*offset);
+    }
+    range.cursor.moved(offsets)
 }

@@ -11,6 +11,7 @@ use tidelog_proto::api::v1::{self, broker_client, list_offsets_result};
 use tidelog_raft::metadata::Topic;
 use tokio::time::timeout;
 
+use super::reader::ReadKind;
 use super::{CALL_TIMEOUT, Cluster, PATIENCE, Retries, check_partition, no_leader, partitions};
 use crate::cursor::{Cursor, Start};
 use crate::failure::{Failure, Result, ensure, failure, unavailable};
@@ -29,6 +30,8 @@ pub(crate) struct Range {
     pub(crate) end: Arc<Cursor>,
     /// Whether compaction may have removed the tombstones of records that the reader has seen.
     pub(crate) may_lack_tombstones: bool,
+    /// For each partition, the offset below which records are only in the object store. Empty if there are none.
+    pub(super) local_starts: Vec<u64>,
 }
 
 /// What the leader of a partition has answered.
@@ -38,6 +41,7 @@ struct Listed {
     end: u64,
     /// The offset for the time of the start, if a record has reached it.
     at_time: Option<u64>,
+    local_start: u64,
     tombstone_horizon: u64,
 }
 
@@ -51,6 +55,8 @@ struct Bounds {
     end: u64,
     /// The offset of the start's time, or the one from which the start counts back.
     anchor: u64,
+    /// The offset below which records are only in the object store; 0 if there are none.
+    local_start: u64,
     /// The offset below which tombstones have expired.
     tombstone_horizon: u64,
 }
@@ -58,6 +64,12 @@ struct Bounds {
 impl Range {
     pub(crate) fn is_empty(&self) -> bool {
         self.cursor.has_reached(&self.end)
+    }
+
+    /// Checks whether the next records of some partition are only in the object store.
+    pub(super) fn is_cold(&self) -> bool {
+        let unread = self.cursor.offsets.iter().zip(&self.end.offsets);
+        unread.zip(&self.local_starts).any(|((offset, end), local_start)| offset < end.min(local_start))
     }
 
     /// Moves the cursor forwards.
@@ -152,7 +164,8 @@ impl Cluster {
         only: Option<u32>,
     ) -> Result<Vec<Bounds>> {
         let listed = self.offsets(topic, start, v1::IsolationLevel::ReadCommitted).await?;
-        let of = |Listed { first, end, at_time, tombstone_horizon }| Bounds {
+        let of = |Listed { first, end, at_time, local_start, tombstone_horizon }| Bounds {
+            local_start,
             first,
             stable: end.max(first),
             end: end.max(first),
@@ -177,7 +190,9 @@ impl Cluster {
             let first: Vec<_> =
                 (0..).zip(&all).map(|(number, it)| if is_read(number) { it.first } else { it.stable }).collect();
             let ends: Vec<_> = all.iter().map(|bounds| bounds.stable).collect();
-            for (bounds, anchor) in all.iter_mut().zip(self.record_ends(permit, &first, &ends).await?) {
+            let ends_cold = all.iter().zip(&first).any(|(it, first)| *first < it.stable && it.stable <= it.local_start);
+            let kind = if ends_cold { ReadKind::Cold } else { ReadKind::Local };
+            for (bounds, anchor) in all.iter_mut().zip(self.record_ends(permit, &first, &ends, kind).await?) {
                 bounds.anchor = anchor;
             }
         }
@@ -218,6 +233,7 @@ impl Cluster {
                             Place::Named(name) if name == i32::from(v1::NamedOffset::Latest) => listed.end = offset,
                             Place::Named(_) => {
                                 listed.first = offset;
+                                listed.local_start = answer.local_start_offset.unwrap_or(0);
                                 listed.tombstone_horizon = answer.tombstone_horizon.unwrap_or(0);
                             }
                         }
@@ -285,5 +301,10 @@ fn resolve(
         ends.push(stable);
     }
     let cursor = Cursor::new(topic.id, positions);
-    Ok((Range { permit, cursor, end: Cursor::new(topic.id, ends), topic, may_lack_tombstones: false }, gap))
+    let has_cold = offsets.iter().any(|bounds| bounds.local_start > 0);
+    let local_starts = if has_cold { offsets.iter().map(|bounds| bounds.local_start).collect() } else { Vec::new() };
+    Ok((
+        Range { permit, cursor, end: Cursor::new(topic.id, ends), topic, may_lack_tombstones: false, local_starts },
+        gap,
+    ))
 }

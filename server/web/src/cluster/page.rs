@@ -7,13 +7,13 @@ use futures_util::future::OptionFuture;
 use tidelog_broker::access::permission::ReadTopic;
 use tidelog_broker::access::permit::Permit;
 use tidelog_client::RecordView;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+use tokio::time::{Instant, timeout};
 
 use super::encoded::no_room;
 use super::key_index::Direction;
 use super::locate::Range;
-use super::reader::{bytes_of, unreadable};
+use super::reader::{ReadKind, batch_before, bytes_of, unreadable};
 use super::search::Search;
 use super::{CALL_TIMEOUT, Cluster, PATIENCE};
 use crate::failure::{Result, failure, unavailable};
@@ -29,6 +29,9 @@ const READS_MAX: usize = 32;
 /// A search backwards may keep its turn for seconds, so such searches get only some of the turns.
 const BACKWARD_READS_MAX: usize = READS_MAX / 2;
 
+/// The same holds for pages from the object store, which may be slow or down.
+const COLD_READS_MAX: usize = READS_MAX / 2;
+
 const PAGE_BYTES: usize = 1024 * 1024;
 
 /// While this many pages wait for their clients, further ones are small. So stalled clients neither fill the memory,
@@ -40,6 +43,7 @@ const SMALL_PAGE_BYTES: usize = 32 * 1024;
 pub(crate) struct Pages {
     reads: Semaphore,
     backward_reads: Semaphore,
+    cold_reads: Semaphore,
     /// Each subject of a ticket reads one page at a time.
     subjects: Shares,
     full: Arc<Semaphore>,
@@ -55,15 +59,30 @@ pub(crate) type Take<'a> = &'a mut (dyn FnMut(u32, Bytes, &[u64]) -> bool + Send
 impl Pages {
     pub(super) fn new() -> Self {
         let (subjects, full) = (Shares::new(1), Arc::new(Semaphore::new(FULL_PAGES_MAX)));
-        Self { reads: Semaphore::new(READS_MAX), backward_reads: Semaphore::new(BACKWARD_READS_MAX), subjects, full }
+        Self {
+            reads: Semaphore::new(READS_MAX),
+            backward_reads: Semaphore::new(BACKWARD_READS_MAX),
+            cold_reads: Semaphore::new(COLD_READS_MAX),
+            subjects,
+            full,
+        }
     }
 
     /// Waits for a turn to read, which lasts until the result is dropped.
-    pub(super) async fn turn(&self, visitor: Option<String>, direction: Direction) -> Result<impl Send> {
+    pub(super) async fn turn(&self, visitor: Option<String>, kind: ReadKind) -> Result<impl Send> {
         let own = OptionFuture::from(visitor.map(|it| self.subjects.of(it).acquire_owned()));
-        let backward = OptionFuture::from((direction == Direction::Backward).then(|| self.backward_reads.acquire()));
-        let turn = timeout(PATIENCE, async { (own.await, backward.await, self.reads.acquire().await) }).await;
+        let share = OptionFuture::from(match kind {
+            ReadKind::Local => None,
+            ReadKind::Cold => Some(self.cold_reads.acquire()),
+            ReadKind::Backward => Some(self.backward_reads.acquire()),
+        });
+        let turn = timeout(PATIENCE, async { (own.await, share.await, self.reads.acquire().await) }).await;
         turn.map_err(|_| failure!(503, Overloaded, "too many callers read old records"))
+    }
+
+    /// Lets a search backwards continue in the object store. It has a turn already, so it must not wait.
+    pub(super) fn enter_store(&self) -> Result<SemaphorePermit<'_>> {
+        self.cold_reads.try_acquire().map_err(|_| failure!(503, Overloaded, "too many callers read the object store"))
     }
 
     /// Checks whether a page of this size may take another record.
@@ -85,7 +104,8 @@ impl Cluster {
         visitor: Option<String>,
         take: Take<'_>,
     ) -> Result<Skipped> {
-        let _turn = self.pages.turn(visitor, Direction::Forward).await?;
+        let kind = if range.is_cold() { ReadKind::Cold } else { ReadKind::Local };
+        let _turn = self.pages.turn(visitor, kind).await?;
         if selection.has_rooms() {
             return self.page_of_rooms(range, selection, take).await;
         }
@@ -110,7 +130,7 @@ impl Cluster {
             Ok(take(partition, json, offsets))
         };
         search.run(&mut visit, |skipped_bytes| skipped_bytes >= SKIPPED_BYTES_MAX).await?;
-        let Search { offsets, skipped, .. } = search;
+        let (offsets, skipped) = search.finish();
         range.advance(offsets);
         Ok(skipped)
     }
@@ -121,8 +141,9 @@ impl Cluster {
         permit: &Permit<ReadTopic>,
         first: &[u64],
         ends: &[u64],
+        kind: ReadKind,
     ) -> Result<Vec<u64>> {
-        let _turn = timeout(PATIENCE, self.pages.reads.acquire()).await?;
+        let _turn = self.pages.turn(None, kind).await?;
         let deadline = Instant::now() + CALL_TIMEOUT;
         let mut found = ends.to_vec();
         let mut unsearched = ends.to_vec();
@@ -132,7 +153,7 @@ impl Cluster {
                 unsearched.iter().zip(first).map(|(end, first)| end.saturating_sub(piece).max(*first)).collect();
             let mut reader = self.reader(permit, &from, Some(&unsearched)).await?;
             unsearched = from;
-            while let Some(batch) = timeout_at(deadline, reader.next_batch()).await?.transpose()? {
+            while let Some(batch) = batch_before(deadline, &mut reader).await? {
                 let partition = batch.partition().get() as usize;
                 found[partition] = batch.next_offset().get();
                 unsearched[partition] = 0;
@@ -154,7 +175,7 @@ impl Cluster {
     ) -> Result<bool> {
         let deadline = Instant::now() + CALL_TIMEOUT;
         let mut reader = self.reader(permit, offsets, Some(ends)).await?;
-        while let Some(batch) = timeout_at(deadline, reader.next_batch()).await?.transpose()? {
+        while let Some(batch) = batch_before(deadline, &mut reader).await? {
             // The reader finds its topic by name.
             self.metadata.borrow().topic(topic.id).ok_or_else(|| unavailable("the topic was deleted"))?;
             let partition = batch.partition().get();
@@ -191,4 +212,19 @@ fn rounds(range: &Range) -> Vec<Vec<u64>> {
     let Some(&partition) = fastrand::choice(&unread).filter(|_| unread.len() > 1) else { return vec![ends] };
     first[partition] = ends[partition];
     vec![first, ends]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn reads_of_the_object_store_leave_half_of_the_turns() {
+        let pages = Pages::new();
+        let mut waiting: Vec<_> = (0..READS_MAX).map(|_| Box::pin(pages.turn(None, ReadKind::Cold))).collect();
+        let turns: Vec<_> = waiting.iter_mut().filter_map(futures_util::FutureExt::now_or_never).collect();
+        assert_eq!(turns.len(), 16);
+        assert_eq!(pages.reads.available_permits(), 16);
+        assert_eq!(pages.enter_store().unwrap_err().status, 503);
+    }
 }

@@ -11,12 +11,13 @@ use bytes::Bytes;
 use tidelog_client::{ConsumedBatch, Consumer, PartitionId, RecordView};
 use tidelog_log::LogIdentity;
 use tidelog_proto::batch::Record;
+use tokio::sync::SemaphorePermit;
 use tokio::task::consume_budget;
-use tokio::time::timeout;
+use tokio::time::Instant;
 
 use super::key_index::{self, Direction, Span};
 use super::locate::Range;
-use super::reader::{bytes_of, unreadable};
+use super::reader::{batch_before, bytes_of, unreadable};
 use super::{CALL_TIMEOUT, Cluster};
 use crate::failure::{Result, unavailable};
 use crate::selection::{Selection, Skipped, Verdict};
@@ -43,8 +44,10 @@ pub(super) struct Search<'a> {
     /// The hashes of the selected keys; `None` with a prefix, for which the index is of no use.
     hashes: Option<Vec<u32>>,
     /// Invariant: exactly the selected records between the start of the search and these offsets were visited.
-    pub(super) offsets: Vec<u64>,
-    pub(super) skipped: Skipped,
+    offsets: Vec<u64>,
+    skipped: Skipped,
+    /// Present once a search backwards has reached the object store.
+    cold_turn: Option<SemaphorePermit<'a>>,
 }
 
 /// The search in one partition.
@@ -101,6 +104,7 @@ impl<'a> Search<'a> {
             hashes,
             offsets: start.offsets.clone(),
             skipped: Skipped::default(),
+            cold_turn: None,
         }
     }
 
@@ -125,6 +129,11 @@ impl<'a> Search<'a> {
             }
             consume_budget().await;
         }
+    }
+
+    /// Ends the search, and returns the offsets that it has reached and what it has left out.
+    pub(super) fn finish(self) -> (Vec<u64>, Skipped) {
+        (self.offsets, self.skipped)
     }
 
     /// Returns the lanes. Of two with the same rank, the first has its turn.
@@ -174,6 +183,9 @@ impl<'a> Search<'a> {
         if is_guess {
             span.offsets.start = span.offsets.start.max(span.offsets.end.saturating_sub(lane.piece_records));
         }
+        if self.direction == Direction::Backward {
+            self.mind_local_start(lane.partition, &mut span)?;
+        }
         let piece = self.read_piece(lane, &span, found_bytes_max).await?;
         lane.is_started = true;
         lane.piece_bytes = PIECE_BYTES_MAX.min(lane.piece_bytes * 4);
@@ -192,6 +204,17 @@ impl<'a> Search<'a> {
             lane.found = piece.found.into_iter().rev().collect();
         }
         lane.rank = piece.lowest_rank.unwrap_or(lane.rank);
+        Ok(())
+    }
+
+    /// Keeps a search backwards on the brokers while they have unread records, and then counts it as a cold read.
+    fn mind_local_start(&mut self, partition: u32, span: &mut Span) -> Result<()> {
+        let local_start = self.range.local_starts.get(partition as usize).copied().unwrap_or(0);
+        if span.offsets.end > local_start {
+            span.offsets.start = span.offsets.start.max(local_start);
+        } else if !span.offsets.is_empty() && self.cold_turn.is_none() {
+            self.cold_turn = Some(self.cluster.pages.enter_store()?);
+        }
         Ok(())
     }
 
@@ -273,7 +296,7 @@ impl<'a> Search<'a> {
     }
 
     async fn next_batch(&self, reader: &mut Consumer) -> Result<Option<ConsumedBatch>> {
-        let batch = timeout(CALL_TIMEOUT, reader.next_batch()).await?.transpose()?;
+        let batch = batch_before(Instant::now() + CALL_TIMEOUT, reader).await?;
         // The reader finds its topic by name.
         self.cluster
             .metadata
