@@ -19,7 +19,7 @@ HIGHEST = {
     "DescribeCluster": 1, "DescribeConfigs": 4, "DescribeGroups": 5, "DescribeLogDirs": 4, "DescribeProducers": 0,
     "DescribeTransactions": 0, "DescribeUserScramCredentials": 0, "ElectLeaders": 2, "EndTxn": 5, "Fetch": 17,
     "FindCoordinator": 4, "Heartbeat": 4, "IncrementalAlterConfigs": 1, "InitProducerId": 5, "JoinGroup": 9,
-    "LeaveGroup": 4, "ListGroups": 5, "ListOffsets": 7, "ListPartitionReassignments": 0, "ListTransactions": 1,
+    "LeaveGroup": 4, "ListGroups": 5, "ListOffsets": 9, "ListPartitionReassignments": 0, "ListTransactions": 1,
     "Metadata": 12, "OffsetCommit": 9, "OffsetDelete": 0, "OffsetFetch": 9, "OffsetForLeaderEpoch": 4, "Produce": 12,
     "SaslAuthenticate": 2, "SaslHandshake": 1, "SyncGroup": 5, "TxnOffsetCommit": 5,
 }

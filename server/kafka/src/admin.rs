@@ -9,6 +9,7 @@ mod items;
 mod principals;
 mod quotas;
 mod replicas;
+mod tiering;
 mod topic_configs;
 mod topics;
 mod transactions;

@@ -225,3 +225,38 @@ async fn configs_are_read_back_as_set_and_tools_copy_only_those_that_kafka_has()
     assert_eq!(described(&mut client, (4, "1"), &names).await, expected);
     broker.stop().await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_configs_of_tiered_storage_take_effect_only_with_a_store() {
+    let names = ["remote.storage.enable", "local.retention.ms", "local.retention.bytes"];
+    let (broker, dir) = start(&[]).await;
+    let mut client = Client::of(&broker).await;
+    client.call(create_with("t", &[(names[0], "true"), (names[1], "5")])).await;
+    assert_eq!(described(&mut client, (2, "t"), &names).await, ["true 1 1 false", "5 1 5 false", "-2 5 5 true"]);
+    assert_eq!(values(&mut client).await["segment.ms"], "604800000");
+    broker.stop().await.unwrap();
+
+    let store = tempfile::tempdir().unwrap();
+    let configs = [("data_dir", dir.path().to_str().unwrap()), ("tier_url", store.path().to_str().unwrap())];
+    let (broker, _unused) = start(&configs).await;
+    let mut client = Client::of(&broker).await;
+    let has_store = async { while values(&mut client).await[names[0]] != "false" {} };
+    tokio::time::timeout(std::time::Duration::from_secs(60), has_store).await.unwrap();
+    for value in ["-2", "-1", "7"] {
+        let changes = [(names[0], Some("TRUE")), (names[1], Some(value)), (names[2], Some(value))];
+        assert_eq!(errors(&client.call(alter("t", &changes)).await), [0; 0]);
+        let found = values(&mut client).await;
+        assert_eq!(names.map(|name| found[name].as_str()), ["true", value, value]);
+        assert_eq!(found["segment.ms"], "3600000", "the default of a tiered topic");
+    }
+
+    let all = values(&mut client).await.into_iter();
+    let all = Vec::from_iter(all.map(|(name, value)| alter_configs::AlterableConfig { name, value: Some(value) }));
+    for configs in [all, Vec::new()] {
+        let resources =
+            vec![alter_configs::AlterConfigsResource { resource_type: 2, resource_name: "t".into(), configs }];
+        assert_eq!(errors(&client.call(alter_configs::Request { resources, validate_only: false }).await), [0; 0]);
+        assert_eq!(values(&mut client).await[names[0]], "true");
+    }
+    broker.stop().await.unwrap();
+}

@@ -12,9 +12,9 @@ use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::security::{Operation, Resource};
 use tidelog_raft::metadata::{ClusterVersion, KafkaConfig, Topic, TopicConfigKey};
 
-use super::described_configs;
 use super::items::{distinct, serve_each};
 use super::topic_configs::{self, THROTTLED_REPLICAS, list};
+use super::{described_configs, tiering};
 use crate::call::{Call, selector, topic_ref};
 use crate::codec::describe_configs::{self, DescribeConfigsResourceResult, DescribeConfigsSynonym};
 use crate::codec::{alter_configs, create_topics, incremental_alter_configs};
@@ -138,6 +138,10 @@ fn replacement(call: &Call, asked: &alter_configs::AlterConfigsResource) -> Chan
     }
     let shared = described_configs::shared_keys().map(TopicConfigKey::as_str);
     for name in shared.chain(KafkaConfig::all().map(KafkaConfig::name)) {
+        // A tool that predates tiered storage must not stop the uploads.
+        if name == tiering::ENABLE && current(call, topic).is_some_and(|topic| topic.configs.is_tiered()) {
+            continue;
+        }
         let reset = change(call, topic, name, None)?;
         changes.extend(reset.filter(|reset| changes.iter().all(|change| change.key != reset.key)));
     }
@@ -196,10 +200,13 @@ fn topic_changes(
     if resource_type != TOPIC {
         return Err(Failure::new(ErrorCode::InvalidRequest, "only the configs of topics can change at run time"));
     }
-    let changes = changes?;
+    let mut changes = changes?;
     if changes.is_empty() {
         let state = call.node.metadata.state().borrow().clone();
         return Err(Failure::of(describe::topic::<AlterTopicConfigs>(&state, &call.access, &selector(name)?)));
+    }
+    if tiering::is_available(&call.node, current(call, name).as_deref()) {
+        tiering::translate(&mut changes);
     }
     Ok(v1::TopicConfigChanges { topic: Some(topic_ref(name)), changes })
 }

@@ -8,6 +8,7 @@ use tidelog_proto::security::AccessMode;
 use tidelog_raft::metadata::TopicConfigKey::{self, *};
 use tidelog_raft::metadata::{ConfigKind, KafkaConfig, Topic, TopicConfigs};
 
+use super::tiering;
 use super::topic_configs::THROTTLED_REPLICAS;
 use crate::codec::describe_configs::DescribeConfigsResourceResult as Described;
 
@@ -51,7 +52,10 @@ pub(super) fn shared_keys() -> impl Iterator<Item = TopicConfigKey> {
 /// refuses names that it does not know.
 pub(super) fn of_topic(node: &Node, topic: &Topic) -> Vec<Described> {
     let defaults = node.defaults();
-    let own = topic.configs.describe(&defaults.topic).map(|config| {
+    let can_tier = tiering::is_available(node, Some(topic));
+    // Old tools send back all that they have read, which the cluster must be able to store.
+    let is_listed = |key: TopicConfigKey| !tiering::has_kafka_name(key) && (can_tier || key != TierKeepDeletedMs);
+    let own = topic.configs.describe(&defaults.topic).filter(|config| is_listed(config.key)).map(|config| {
         let key = config.key;
         if let Some((_, name, _, config_type)) = SHARED.iter().find(|(shared, ..)| *shared == key) {
             return shared(key, config.into(), name, *config_type);
@@ -60,6 +64,9 @@ pub(super) fn of_topic(node: &Node, topic: &Topic) -> Vec<Described> {
         Described { read_only: true, ..converted(config.into(), config_type, key.description()) }
     });
     let of_kafka = KafkaConfig::all().map(|config| {
+        if can_tier && let Some((key, own)) = tiering::in_force(node, topic, config) {
+            return Described { name: config.name().to_owned(), ..converted(own, type_of(config), key.description()) };
+        }
         let default = fixed(config.name(), default_of(config, topic.replication_factor), type_of(config));
         match topic.configs.kafka(config) {
             Some(value) => {

@@ -10,8 +10,8 @@ use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::security::{Operation, Resource};
 use tidelog_raft::metadata::Assignment;
 
-use super::configs;
 use super::items::{distinct, serve_each};
+use super::{configs, tiering};
 use crate::call::{Call, broker_id, partition_id, selector, shortened, signed, topic_ref};
 use crate::codec::{create_partitions, create_topics, delete_records, delete_topics};
 use crate::failure::{Failure, POLICY_VIOLATION};
@@ -37,11 +37,18 @@ fn count(number: i32) -> Option<u32> {
 }
 
 fn new_topic(call: &Call, topic: &create_topics::CreatableTopic) -> Result<(v1::NewTopic, Vec<Assignment>), Failure> {
-    let (assigned, mut configs) = (assignments(topic), Vec::new());
+    let assigned = assignments(topic);
+    let mut changes = Vec::new();
     for config in &topic.configs {
-        let change = configs::change(call, &topic.name, &config.name, config.value.as_deref())?;
-        configs.extend(change.and_then(|change| Some(v1::NewConfig { key: change.key, value: change.value? })));
+        changes.extend(configs::change(call, &topic.name, &config.name, config.value.as_deref())?);
     }
+    if tiering::is_available(&call.node, None) {
+        tiering::translate(&mut changes);
+    }
+    let configs = changes
+        .into_iter()
+        .filter_map(|change| Some(v1::NewConfig { key: change.key, value: change.value? }))
+        .collect();
     let new = v1::NewTopic {
         name: topic.name.clone(),
         partition_count: count(topic.num_partitions).or_else(|| assigned.first().and(assigned.len().try_into().ok())),

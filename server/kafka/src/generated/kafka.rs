@@ -1120,36 +1120,36 @@ pub mod list_groups {
 
 pub mod list_offsets {
     use super::*;
-    api!("ListOffsets", key 2, versions 1..=7, flexible 6);
+    api!("ListOffsets", key 2, versions 1..=9, flexible 6);
     messages! {
         Request {
-            [1..=7] replica_id: i32;
-            [2..=7] isolation_level: i8;
-            [1..=7] topics: Vec<ListOffsetsTopic>;
+            [1..=9] replica_id: i32;
+            [2..=9] isolation_level: i8;
+            [1..=9] topics: Vec<ListOffsetsTopic>;
         }
         ListOffsetsTopic {
-            [1..=7] name: String;
-            [1..=7] partitions: Vec<ListOffsetsPartition>;
+            [1..=9] name: String;
+            [1..=9] partitions: Vec<ListOffsetsPartition>;
         }
         ListOffsetsPartition {
-            [1..=7] partition_index: i32;
-            [4..=7] current_leader_epoch: i32 = -1;
-            [1..=7] timestamp: i64;
+            [1..=9] partition_index: i32;
+            [4..=9] current_leader_epoch: i32 = -1;
+            [1..=9] timestamp: i64;
         }
         Response {
-            [2..=7] throttle_time_ms: i32;
-            [1..=7] topics: Vec<ListOffsetsTopicResponse>;
+            [2..=9] throttle_time_ms: i32;
+            [1..=9] topics: Vec<ListOffsetsTopicResponse>;
         }
         ListOffsetsTopicResponse {
-            [1..=7] name: String;
-            [1..=7] partitions: Vec<ListOffsetsPartitionResponse>;
+            [1..=9] name: String;
+            [1..=9] partitions: Vec<ListOffsetsPartitionResponse>;
         }
         ListOffsetsPartitionResponse {
-            [1..=7] partition_index: i32;
-            [1..=7] error_code: i16;
-            [1..=7] timestamp: i64 = -1;
-            [1..=7] offset: i64 = -1;
-            [4..=7] leader_epoch: i32 = -1;
+            [1..=9] partition_index: i32;
+            [1..=9] error_code: i16;
+            [1..=9] timestamp: i64 = -1;
+            [1..=9] offset: i64 = -1;
+            [4..=9] leader_epoch: i32 = -1;
         }
     }
 }
