@@ -14,6 +14,9 @@ use crate::session::{Connection, POLL_INTERVAL};
 use crate::terminal::Output;
 use crate::views::health::{Findings, look_at};
 
+/// A check describes every partition, so a large cluster gets a longer pause before the next.
+const PAUSE_PER_PARTITION: Duration = Duration::from_micros(500);
+
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Health {
     /// Repeat the check and print what changes. Runs until interrupted, unless --exit-when-healthy is set.
@@ -43,6 +46,7 @@ impl Health {
         loop {
             let findings = self.check().await?;
             let is_healthy = findings.problems.is_empty();
+            let pause = PAUSE_PER_PARTITION * u32::try_from(findings.partition_count).unwrap_or(u32::MAX);
             let is_over = deadline.is_some_and(|deadline| Instant::now() >= deadline);
             let mut continues = if self.exit_when_healthy { !is_healthy && !is_over } else { self.watch };
             if findings.is_refused {
@@ -55,7 +59,7 @@ impl Health {
             if !continues {
                 return Ok(if is_healthy { Outcome::Done } else { Outcome::NotHealthy });
             }
-            sleep(POLL_INTERVAL).await;
+            sleep(POLL_INTERVAL.max(pause)).await;
         }
     }
 

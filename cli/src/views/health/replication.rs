@@ -14,6 +14,9 @@ use crate::views::text::Counted;
 /// Partitions reported as offline are checked a second time, but at most this many of them.
 const DOUBTS_MAX: usize = 100;
 
+/// How many of them are checked at a time. Brokers close a connection on which over 32 waiting calls are cancelled.
+const PROBES_MAX: usize = 25;
+
 /// How long the check waits for partitions to open and to get a leader, and how often it asks.
 const OPENING_TIMEOUT: Duration = Duration::from_secs(1);
 const OPENING_INTERVAL: Duration = Duration::from_millis(100);
@@ -112,16 +115,26 @@ impl Replication {
     }
 
     /// Double-checks the partitions reported as offline by requesting their log end offsets. Only a leader with a
-    /// quorum answers that request. Partitions beyond [`DOUBTS_MAX`] stay doubtful.
+    /// quorum answers that request. Partitions beyond [`DOUBTS_MAX`] stay doubtful, and so do all after a round that
+    /// confirms an outage: a struggling cluster gets no further load.
     pub(super) async fn settle(&mut self, admin: &Admin) {
-        let checked: Vec<_> = std::iter::from_fn(|| self.doubtful.pop_first()).take(DOUBTS_MAX).collect();
+        for _ in 0..DOUBTS_MAX / PROBES_MAX {
+            self.probe(admin).await;
+            if !self.without_leader.is_empty() {
+                break;
+            }
+        }
+        self.is_cut_short |= !self.doubtful.is_empty();
+    }
+
+    async fn probe(&mut self, admin: &Admin) {
+        let checked: Vec<_> = std::iter::from_fn(|| self.doubtful.pop_first()).take(PROBES_MAX).collect();
         let is_led = join_all(checked.iter().map(|((topic, partition), _)| is_led(admin, topic, *partition))).await;
         for (((topic, partition), missing), _) in checked.into_iter().zip(is_led).filter(|(_, is_led)| !is_led) {
             let group = Group::Partition(topic, partition);
             self.lack(&group, missing);
             self.without_leader.insert(group);
         }
-        self.is_cut_short |= !self.doubtful.is_empty();
     }
 
     /// Drops the problems that are due to topics created or deleted during the check, which reads the brokers and the

@@ -3,10 +3,12 @@
 //! A reader of a topic may hold its records for a week. The topic's `queue_hold_max_ms` replaces that limit, and
 //! applies to existing queues too. Every hold ends, even if the queue cannot write its dead letters.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::error_code::ErrorCode;
+use tidelog_proto::ids::TopicId;
 use tidelog_proto::security::{Operation, Resource};
 use tidelog_proto::text::annotated_ms;
 use tidelog_raft::metadata::{MetadataState, PutQueue, Queue, QueueConfigs, Topic};
@@ -77,8 +79,22 @@ pub(super) fn authorize(
     }
 }
 
-/// Lists the holds on a topic. A caller that is in charge of its retention learns the names of all their queues.
-pub fn list(node: &Node, access: &Access, topic: &Topic) -> Vec<v1::RetentionHold> {
+/// Finds the queues of some topics in one pass. A pass for each topic would block a thread for seconds.
+pub(crate) fn queues_by_topic(
+    state: &MetadataState,
+    topics: impl Iterator<Item = TopicId>,
+) -> BTreeMap<TopicId, Vec<&Queue>> {
+    let mut by_topic: BTreeMap<TopicId, Vec<&Queue>> = topics.map(|id| (id, Vec::new())).collect();
+    for queue in state.queues() {
+        if let Some(queues) = by_topic.get_mut(&queue.topic_id) {
+            queues.push(queue);
+        }
+    }
+    by_topic
+}
+
+/// Lists the holds of a topic's queues. A caller that is in charge of its retention learns the names of all.
+pub fn list(node: &Node, access: &Access, topic: &Topic, queues: &[&Queue]) -> Vec<v1::RetentionHold> {
     let state = node.metadata.state().borrow().clone();
     let listed = |queue: &Queue| {
         let is_named = access.sees_group(queue.name.as_str())
@@ -92,8 +108,7 @@ pub fn list(node: &Node, access: &Access, topic: &Topic) -> Vec<v1::RetentionHol
             is_suspended: owner::suspension(node, &state, queue).is_some(),
         }
     };
-    let queues = state.queues().filter(|queue| queue.topic_id == topic.id);
-    queues.map(|queue| listed(queue)).filter(|hold| hold.hold_ms > 0).collect()
+    queues.iter().copied().map(listed).filter(|hold| hold.hold_ms > 0).collect()
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use tidelog_log::LogIdentity;
 use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::security::{Operation, Resource};
 use tidelog_raft::ReplicatedLog;
-use tidelog_raft::metadata::Topic;
+use tidelog_raft::metadata::{Queue, Topic};
 
 use crate::access::Access;
 use crate::access::permission::DescribeTopic;
@@ -41,17 +41,28 @@ pub async fn describe_topics(
     check_count("topics", request.topics.len())?;
     let named = request.topics.iter().filter_map(|topic| TopicSelector::from_field(Some(topic)).ok());
     describe::check_partitions(&node.metadata.state().borrow(), access, named)?;
-    let describe_one = |(place, topic): (usize, &v1::TopicRef)| {
-        let result = match find_topic::<DescribeTopic>(node, access, Some(topic), &format!("topics[{place}]")) {
-            Ok((topic, _)) => v1::describe_topics_result::Result::Topic(description(node, access, &topic)),
+    let mut found = Vec::new();
+    for (place, topic) in request.topics.iter().enumerate() {
+        found.push(find_topic::<DescribeTopic>(node, access, Some(topic), &format!("topics[{place}]")));
+    }
+    let state = node.metadata.state().borrow().clone();
+    let queues = holds::queues_by_topic(&state, found.iter().flatten().map(|(topic, _)| topic.id));
+    let mut results = Vec::new();
+    for topic in found {
+        let result = match topic {
+            Ok((topic, _)) => {
+                v1::describe_topics_result::Result::Topic(description(node, access, &topic, &queues[&topic.id]))
+            }
             Err(error) => v1::describe_topics_result::Result::Error(Box::new(error)),
         };
-        v1::DescribeTopicsResult { result: Some(result) }
-    };
-    Ok(v1::DescribeTopicsResponse { results: request.topics.iter().enumerate().map(describe_one).collect() })
+        results.push(v1::DescribeTopicsResult { result: Some(result) });
+        // Heartbeats share this thread.
+        tokio::task::consume_budget().await;
+    }
+    Ok(v1::DescribeTopicsResponse { results })
 }
 
-fn description(node: &Node, access: &Access, topic: &Topic) -> v1::TopicDescription {
+fn description(node: &Node, access: &Access, topic: &Topic, queues: &[&Queue]) -> v1::TopicDescription {
     let partitions = topic.partitions().map(|(identity, partition)| v1::PartitionDescription {
         metadata: Some(describe::partition(node, identity, partition)),
         replica: replica(node, identity),
@@ -72,7 +83,7 @@ fn description(node: &Node, access: &Access, topic: &Topic) -> v1::TopicDescript
             .map(v1::Config::from)
             .collect(),
         replicas_wanted: topic.replicas_wanted,
-        holds: holds::list(node, access, topic),
+        holds: holds::list(node, access, topic, queues),
     }
 }
 
