@@ -46,7 +46,12 @@ impl Admin {
     }
 
     /// Returns the partitions that `leader` leads; `None` if it does not answer.
-    async fn tier_at(&self, topic: &TopicDescription, leader: BrokerId, timeout: Duration) -> Option<Vec<TierDescription>> {
+    async fn tier_at(
+        &self,
+        topic: &TopicDescription,
+        leader: BrokerId,
+        timeout: Duration,
+    ) -> Option<Vec<TierDescription>> {
         let request = v1::DescribeTopicsRequest { topics: vec![topic_ref(&topic.name)] };
         let call = self.cluster.call_once(Target::Broker(leader), 0, admin_client::DESCRIBE_TOPICS, request);
         let mut answer = tokio::time::timeout(timeout, call).await.ok()?.ok()?;
