@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use fastrand::Rng;
@@ -12,10 +13,12 @@ use tidelog_log::environment::Environment as _;
 use tidelog_log::environment::simulated::{FaultTarget, SimulatedEnvironment};
 use tidelog_server::config::Settings;
 use tidelog_server::{Broker, Platform};
+use tidelog_tier::Store;
 use tokio::time::sleep;
 use turmoil::Sim;
 
 use crate::clock::Clock;
+use crate::tiering::Tiering;
 use crate::{disk, network};
 
 /// The data directory of a broker.
@@ -41,6 +44,8 @@ pub(crate) struct Cluster {
     machines: Vec<Rc<SimulatedMachine>>,
     /// Whether the disks record their operations.
     is_traced: bool,
+    /// The store of all brokers, if the topics are tiered.
+    pub(crate) tiering: Option<Rc<Tiering>>,
 }
 
 /// The simulated machine of one broker. It persists across restarts of the broker.
@@ -67,7 +72,13 @@ pub(crate) fn address(id: u32) -> String {
 
 impl Cluster {
     /// Starts `count` brokers with empty disks. A fourth broker, if any, stays down until `restart` starts it.
-    pub(crate) fn start(sim: &mut Sim<'_>, count: u32, epoch: Duration, is_traced: bool) -> Result<Self, AnyError> {
+    pub(crate) fn start(
+        sim: &mut Sim<'_>,
+        count: u32,
+        epoch: Duration,
+        is_traced: bool,
+        tiering: Option<Rc<Tiering>>,
+    ) -> Result<Self, AnyError> {
         tidelog_raft::block_in_place_on_this_thread();
         let mut machines = Vec::new();
         for id in 1..=count {
@@ -85,12 +96,13 @@ impl Cluster {
             });
             machines.push(Rc::clone(&machine));
             let settings = settings(id)?;
-            sim.host(host(id), move || serve(Rc::clone(&machine), settings.clone()));
+            let tiering = tiering.clone();
+            sim.host(host(id), move || serve(Rc::clone(&machine), settings.clone(), tiering.clone()));
             if id > FOUNDERS {
                 sim.crash(host(id));
             }
         }
-        Ok(Self { machines, is_traced })
+        Ok(Self { machines, is_traced, tiering })
     }
 
     pub(crate) fn brokers(&self) -> std::ops::RangeInclusive<u32> {
@@ -206,7 +218,15 @@ impl Cluster {
 }
 
 /// Runs a broker until its host stops.
-async fn serve(machine: Rc<SimulatedMachine>, mut settings: Settings) -> Result<(), AnyError> {
+async fn serve(
+    machine: Rc<SimulatedMachine>,
+    mut settings: Settings,
+    tiering: Option<Rc<Tiering>>,
+) -> Result<(), AnyError> {
+    for (key, value) in tiering.iter().flat_map(|tiering| tiering.configs()) {
+        settings.set_flag(key, value)?;
+    }
+    let store = tiering.as_ref().map(|tiering| tiering.store.clone() as Arc<dyn Store>);
     if machine.has_other_config.get() {
         settings.set_flag("topic.retention_ms", "300")?;
     }
@@ -214,9 +234,9 @@ async fn serve(machine: Rc<SimulatedMachine>, mut settings: Settings) -> Result<
     tokio::task::spawn_local(disk::work(environment.clone(), Rc::clone(&machine.slowness)));
     Rc::clone(&machine.clock).drive(environment.clone());
     let broker = loop {
-        let (disk, connector) = (std::sync::Arc::new(environment.clone()), network::connector());
+        let (disk, connector) = (Arc::new(environment.clone()), network::connector());
         let platform = Platform { environment: disk, listen: network::listen, connector };
-        match Broker::start_on(platform, &settings).await {
+        match Broker::start_with_store(platform, store.clone(), &settings).await {
             Ok(broker) => break broker,
             // A new broker cannot start on a full disk. Try again later, as a process supervisor would.
             Err(_) if environment.free_bytes(Path::new(DATA_DIR)).is_ok_and(|free| free <= LEFT_BYTES_MAX) => {
@@ -228,6 +248,9 @@ async fn serve(machine: Rc<SimulatedMachine>, mut settings: Settings) -> Result<
         }
     };
     machine.has_joined.set(true);
+    if let Some(tiering) = tiering {
+        return Err(tiering.watch(&broker).await.into());
+    }
     pending::<()>().await;
     drop(broker);
     Ok(())

@@ -109,6 +109,8 @@ pub(crate) struct Faults {
     random: Rng,
     /// Whether a wrong clock or config comes with each fault.
     are_paired: bool,
+    /// When the faults begin.
+    begin: Duration,
     next_at: Duration,
     left: u32,
     /// The factor by which faults and the pauses between them are shortened.
@@ -275,6 +277,7 @@ impl Faults {
         let late = cluster.brokers().filter(|id| *id > FOUNDERS);
         let acting = late.map(|id| (begin + Duration::from_millis(random.u64(DURATION_MS)) * 2, Fault::Missing(id)));
         Self {
+            begin,
             next_at: begin,
             left: FAULTS,
             speedup: 1,
@@ -307,6 +310,10 @@ impl Faults {
     /// Ends and starts faults that are due.
     pub(crate) fn act(&mut self, sim: &mut Sim<'_>, cluster: &Cluster, recorder: &Recorder) {
         let now = sim.elapsed();
+        let store = cluster.tiering.as_ref().map(|tiering| &tiering.store);
+        if let Some(store) = store {
+            store.act(now, now >= self.begin && self.left > 0, recorder);
+        }
         let replacements = &self.replacements;
         let may_end = |fault: &Fault| !matches!(fault, Fault::Replaced(id) if !replacements.is_done(*id));
         for (_, fault) in self.acting.extract_if(.., |(until, fault)| *until <= now && may_end(fault)) {
@@ -316,7 +323,7 @@ impl Faults {
             }
         }
         if self.left == 0 {
-            if self.acting.is_empty() {
+            if self.acting.is_empty() && store.is_none_or(|store| !store.is_failing()) {
                 self.over_since.get_or_insert(now);
             }
             return;

@@ -13,6 +13,8 @@
 //! | `queues` | a short run with members of queues |
 //! | `transactions` | a short run with transactions |
 //! | `accounts` | a run in which rules remove records, with wrong clocks and configs |
+//! | `store` | an object store with faults |
+//! | `tiering` | compares the state of tiered partitions with the store |
 //! | `replicas` | compares the replicas on all disks at the end |
 
 #![forbid(unsafe_code)]
@@ -25,6 +27,8 @@ mod faults;
 mod network;
 mod queues;
 mod replicas;
+mod store;
+mod tiering;
 mod transactions;
 
 use std::cell::Cell;
@@ -49,11 +53,12 @@ use tokio::time::sleep;
 
 use crate::cluster::{AnyError, Cluster, FOUNDERS, address};
 use crate::faults::{CLIENTS, Faults, Replacements};
+use crate::tiering::Tiering;
 
 /// Simulates a cluster under faults, and checks what its clients observed.
 ///
 /// Exit status: 0 if all guarantees hold, 1 if one is violated, 2 if the run had too little activity for a verdict.
-#[derive(Parser)]
+#[derive(Clone, Parser)]
 #[command(name = "simulate")]
 struct Arguments {
     /// Seed that determines the whole run.
@@ -70,6 +75,9 @@ struct Arguments {
     /// Checks that each confirmed record is readable, settled, or removed by a rule that was due.
     #[arg(long, conflicts_with_all = ["queues", "transactions"])]
     accounts: bool,
+    /// Tiers all topics, with little or no tail, on a store that fails.
+    #[arg(long)]
+    tiered: bool,
     /// Runs COUNT consecutive seeds, starting at SEED, in parallel on all cores. Prints the seeds that fail.
     #[arg(long, value_name = "COUNT", conflicts_with_all = ["history", "trace", "log"])]
     seeds: Option<u64>,
@@ -131,6 +139,7 @@ fn simulate_range(arguments: &Arguments) -> Result<Status, AnyError> {
         (arguments.queues, "--queues"),
         (arguments.transactions, "--transactions"),
         (arguments.accounts, "--accounts"),
+        (arguments.tiered, "--tiered"),
     ];
     let options: Vec<&str> = modes.into_iter().filter_map(|(is_chosen, option)| is_chosen.then_some(option)).collect();
     let seeds = arguments.seed..arguments.seed.saturating_add(count);
@@ -167,7 +176,8 @@ fn simulate(arguments: &Arguments, history: &Path) -> Result<Status, AnyError> {
     let brokers = if has_three { FOUNDERS } else { fastrand::u32(3..=4) };
     // The clients of queues compare the times of brokers with their own system time.
     let epoch = if arguments.queues { Duration::ZERO } else { clock::EPOCH };
-    let cluster = Cluster::start(&mut sim, brokers, epoch, arguments.trace.is_some())?;
+    let tiering = arguments.tiered.then(|| Rc::new(Tiering::new(arguments.seed)));
+    let cluster = Cluster::start(&mut sim, brokers, epoch, arguments.trace.is_some(), tiering.clone())?;
     let now = Arc::new(AtomicU64::new(0));
     let clock = Arc::clone(&now);
     let clock = move || turmoil::sim_elapsed().unwrap_or(Duration::from_micros(clock.load(Ordering::Relaxed)));
@@ -178,18 +188,11 @@ fn simulate(arguments: &Arguments, history: &Path) -> Result<Status, AnyError> {
     let replacements = Replacements::default();
     let clients = connect(of_clients, addresses.clone(), replacements.clone(), until);
     let victim = Rc::new(Cell::new(None));
+    let load = Load { addresses, brokers, hop: tick + latency, victim: Rc::clone(&victim), tiering };
+    sim.client(CLIENTS, load.run(arguments.clone(), clients));
     let (mut faults, calm) = if is_short || arguments.accounts {
-        let victim = Rc::clone(&victim);
-        if arguments.queues {
-            sim.client(CLIENTS, async move { queues::run(clients.await?, addresses, tick + latency, victim).await });
-        } else if arguments.accounts {
-            sim.client(CLIENTS, async move { accounts::run(clients.await?, brokers, victim).await });
-        } else {
-            sim.client(CLIENTS, async move { transactions::run(clients.await?, addresses, brokers, victim).await });
-        }
         (None, SHORT_CALM)
     } else {
-        sim.client(CLIENTS, async { use_cluster(clients.await?).await });
         (Some(Faults::new(CALM, &cluster, replacements.clone(), of_faults.fork())), CALM)
     };
 
@@ -215,7 +218,48 @@ fn simulate(arguments: &Arguments, history: &Path) -> Result<Status, AnyError> {
         }
     }
     recorder.finish()?;
-    judge(arguments, history, &cluster, sim.elapsed())
+    let status = judge(arguments, history, &cluster, sim.elapsed())?;
+    Ok(cluster.tiering.as_ref().map_or(status, |tiering| tiering.judge(status)))
+}
+
+/// What the clients know of a run.
+struct Load {
+    addresses: String,
+    brokers: u32,
+    /// The longest time that a message takes.
+    hop: Duration,
+    /// The leader with which the faults start, once the clients have named it.
+    victim: Rc<Cell<Option<u32>>>,
+    tiering: Option<Rc<Tiering>>,
+}
+
+impl Load {
+    /// Runs the clients that `arguments` select, and then the last checks of the store.
+    async fn run(
+        self,
+        arguments: Arguments,
+        connecting: impl Future<Output = Result<Clients, AnyError>>,
+    ) -> Result<(), AnyError> {
+        let Self { addresses, brokers, hop, victim, tiering } = self;
+        if let Some(tiering) = &tiering {
+            tiering.wait_for_brokers(FOUNDERS).await;
+        }
+        let clients = connecting.await?;
+        let client = clients.client.clone();
+        if arguments.queues {
+            queues::run(clients, addresses, hop, victim).await?;
+        } else if arguments.accounts {
+            accounts::run(clients, brokers, victim).await?;
+        } else if arguments.transactions {
+            transactions::run(clients, addresses, brokers, victim).await?;
+        } else {
+            use_cluster(clients).await?;
+        }
+        if let Some(tiering) = &tiering {
+            tiering.settle(&client).await?;
+        }
+        Ok(())
+    }
 }
 
 /// Compares the replicas, checks the history, and prints the verdict.

@@ -16,7 +16,7 @@ const SEEDS: u64 = 2;
 /// Number of seeds that run twice and must produce the same output.
 const REPEATED: u64 = 1;
 
-const MODES: [&[&str]; 4] = [&[], &["--queues"], &["--transactions"], &["--accounts"]];
+const MODES: [&[&str]; 4] = [&[], &["--queues"], &["--transactions"], &["--accounts", "--tiered"]];
 
 /// How many seeds in a row may hold too little to judge. Which ones do changes with the code.
 const IDLE_MAX: u64 = 4;
@@ -36,6 +36,14 @@ fn simulate(seed: u64, options: &[&str], dir: &Path, name: &str) -> bool {
     let said = [&output.stdout, &output.stderr].map(|said| String::from_utf8_lossy(said)).concat();
     assert!(matches!(output.status.code(), Some(0 | 2)), "seed {seed} {options:?}: {said}");
     output.status.success()
+}
+
+/// Checks that none of the first seeds violates a guarantee, and that at least one can be judged.
+fn simulate_first(count: u64, options: &[&str]) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_simulate"));
+    let output = command.args(["0", "--seeds"]).arg(count.to_string()).args(options).output().unwrap();
+    let said = [&output.stdout, &output.stderr].map(|said| String::from_utf8_lossy(said)).concat();
+    assert!(output.status.success(), "{said}reproduce each with simulate SEED {} --history FILE", options.join(" "));
 }
 
 fn number(variable: &str) -> Option<u64> {
@@ -65,10 +73,19 @@ fn simulated_clusters_keep_all_guarantees_under_faults() {
 #[test]
 #[ignore = "takes long; `just long` runs it"]
 fn simulated_queues_keep_all_guarantees_under_faults() {
-    let arguments = ["0", "--queues", "--seeds", "3"];
-    let output = Command::new(env!("CARGO_BIN_EXE_simulate")).args(arguments).output().unwrap();
-    let said = [&output.stdout, &output.stderr].map(|said| String::from_utf8_lossy(said)).concat();
-    assert!(output.status.success(), "reproduce each with simulate SEED --queues --history FILE: {said}");
+    simulate_first(3, &["--queues"]);
+}
+
+#[test]
+#[ignore = "takes long; `just long` runs it"]
+fn tiered_accounts_survive_a_failing_store() {
+    simulate_first(2, &["--accounts", "--tiered"]);
+}
+
+#[test]
+#[ignore = "takes long; `just long` runs it"]
+fn tiered_transactions_survive_a_failing_store() {
+    simulate_first(8, &["--transactions", "--tiered"]);
 }
 
 #[test]
