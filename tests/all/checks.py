@@ -91,11 +91,14 @@ CHECKS = [
     prove("transactions", "--transactions --faults 15"),
     prove("heal", "--heal 20", "strace"),
     prove("random-pairs", "--accounts --faults 15", ACCOUNTS),
+    prove("tiered-pairs", "--accounts --tiered --faults 10", ACCOUNTS),
     interop("faults/route", 30, "route_kills.py"),
     interop("faults/mirror", 30, "route_kills.py --mirror"),
 
     Check("simulation/groups", 45, '"$SIMULATE" "$SEED" --seeds 20'),
     *(Check(f"simulation/{load}", 45, f'"$SIMULATE" "$SEED" --seeds 20 --{load}')
+      for load in ("queues", "transactions", "accounts")),
+    *(Check(f"simulation/tiered-{load}", 45, f'"$SIMULATE" "$SEED" --seeds 10 --{load} --tiered')
       for load in ("queues", "transactions", "accounts")),
 
     Check("grpc/python", 10, '"$PYTHON" tests/interop/grpc_client.py --tidelog "$TIDELOG"'),

@@ -7,7 +7,9 @@ use tidelog_log::environment::simulated::SimulatedEnvironment;
 use tidelog_log::storage::Durability;
 use tidelog_log::{CleanupPolicy, LogConfig};
 use tidelog_proto::batch::{DecodeLimits, ProducerStamp};
-use tidelog_proto::ids::{Offset, ProducerEpoch, ProducerId, RaftIndex, Sequence};
+use tidelog_proto::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, RaftIndex, Sequence};
+use tidelog_state::metadata::{ClusterId, Home};
+use tidelog_state::tier::{ObjectBuilder, ObjectName, Row, TierEntry};
 
 use crate::partition::full_disk_tests::start;
 use crate::partition::group::Group;
@@ -246,4 +248,55 @@ async fn clean_up_with_nothing_to_do_waits_for_no_other_thread() {
     let (config, now_ms) = (hourly(), machine.machine.now_ms());
     let run = group.clean_up(&config, now_ms, DecodeLimits::DEFAULT, crate::Hold::default());
     assert!(matches!(futures_util::FutureExt::now_or_never(run), Some(Ok(()))));
+}
+
+/// Appends a record to an empty log, seals its segment, and returns the row of an object with the entries up to there.
+async fn first_object(group: &Group) -> Row {
+    append(group, batch(&["a"], None)).await.expect("the append succeeds");
+    group.seal_segment().await.expect("the replica is the leader");
+    let reader = group.reader();
+    let mut sealed = reader.segments().into_iter().filter_map(|segment| segment.summary);
+    let end = sealed.find(|summary| summary.end_offset > Offset::ZERO).expect("the record is in a sealed segment");
+    let mut builder = ObjectBuilder::new(0);
+    for frame in reader.read_entries(reader.raft_start(), end.end_index, u64::MAX).expect("the log is readable") {
+        assert!(builder.push(&frame, false));
+    }
+    let home = Home { cluster_id: ClusterId::new([1; 16]), topic_id: group.identity().topic_id };
+    let name = ObjectName { end_offset: end.end_offset, recovery: 0, epoch: epoch_of(group), random: 0 };
+    builder.finish().expect("the object has entries").row(home, name)
+}
+
+fn epoch_of(group: &Group) -> LeaderEpoch {
+    group.leadership().borrow().epoch
+}
+
+/// The sweep of a leader in between may have deleted the object.
+#[tokio::test]
+async fn an_object_of_an_earlier_epoch_is_not_added() {
+    let (_machine, _host, group) = start(SimulatedEnvironment::new(7)).await;
+    let add = TierEntry::Add { row: first_object(&group).await };
+    let epoch = epoch_of(&group);
+    let outcome = group.change_tier(&add, LeaderEpoch::new(epoch.get() - 1)).await;
+    assert!(outcome.is_err() && group.tier_state().rows.is_empty(), "the stale entry was applied");
+    assert_eq!(group.change_tier(&add, epoch).await, Ok(true));
+}
+
+/// Such a segment ends at the local start, but it may have changes of queues that no object has yet.
+#[tokio::test]
+async fn a_segment_without_records_stays_until_its_upload() {
+    let (_machine, _host, group) = start(SimulatedEnvironment::new(8)).await;
+    let row = first_object(&group).await;
+    let uploaded = row.span.end;
+    for entry in [TierEntry::Add { row }, TierEntry::LocalStart { offset: uploaded.offset }] {
+        assert_eq!(group.change_tier(&entry, row.name.epoch).await, Ok(true));
+    }
+    group.seal_segment().await.expect("the replica is the leader");
+    append(&group, batch(&["b"], None)).await.expect("the append succeeds");
+    let mut sealed = group.reader().segments().into_iter().filter_map(|segment| segment.summary);
+    assert!(sealed.any(|summary| summary.end_offset == uploaded.offset && summary.end_index > uploaded.index));
+
+    group.release_uploaded().await.expect("the release succeeds");
+    // The log handles requests in order, so the purge is done once a later append is.
+    append(&group, batch(&["c"], None)).await.expect("the append succeeds");
+    assert_eq!(group.reader().raft_start(), uploaded.index, "only uploaded entries are released");
 }

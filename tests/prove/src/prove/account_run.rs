@@ -7,6 +7,7 @@ mod cluster;
 mod drivers;
 mod faults;
 mod load;
+mod store;
 mod upgrade;
 
 use std::error::Error;
@@ -24,6 +25,7 @@ use tokio::time::{Instant, sleep};
 use self::cluster::Cluster;
 use self::faults::{Kind, Pair};
 use self::load::{Load, PARTITIONS};
+use self::store::{Store, StoreFault};
 use crate::HISTORY;
 use crate::process::Launch;
 
@@ -56,6 +58,11 @@ pub(crate) struct AccountRun {
     /// --tidelog, rolls back, and upgrades.
     #[arg(long, value_name = "PROGRAM", requires = "accounts", conflicts_with_all = ["pairs", "faults"])]
     upgrade_from: Option<PathBuf>,
+    /// With --accounts: tiers all topics without a tail, and adds a fault of the store to two of three pairs. With
+    /// GENERATION, tiers the accounts from that generation on; each lasts five pairs.
+    #[arg(long, value_name = "GENERATION", num_args = 0..=1, require_equals = true, default_missing_value = "0")]
+    #[arg(requires = "accounts", conflicts_with = "upgrade_from")]
+    tiered: Option<usize>,
     /// With --accounts: where to install the clients in Java and Python [default: `drivers` beside this program].
     #[arg(long, value_name = "FOLDER", requires = "accounts")]
     drivers: Option<PathBuf>,
@@ -86,7 +93,9 @@ impl AccountRun {
         let installed = self.drivers.clone().unwrap_or(std::env::current_exe()?.with_file_name("drivers"));
         let installed = drivers::install(&installed)?;
         let program = self.upgrade_from.as_ref().unwrap_or(&launch.program).clone();
-        let cluster = Cluster::start(&Launch { program, ..*launch }, brokers, dir, &installed).await?;
+        let store = self.tiered.map(|generation| Store::new(dir, generation)).transpose()?;
+        let variables = store.as_ref().map(Store::variables).unwrap_or_default();
+        let cluster = Cluster::start(&Launch { program, ..*launch }, brokers, dir, &installed, &variables).await?;
         let begun = Instant::now();
         let recorder = Arc::new(Recorder::create(&dir.join(HISTORY), move || begun.elapsed())?);
         let books = Books::new(Arc::clone(&recorder));
@@ -94,7 +103,7 @@ impl AccountRun {
         let mut run = Run { cluster, load, recorder: Arc::clone(&recorder), books, begun };
         let outcome = match &self.upgrade_from {
             Some(release) => run.upgrade(release, &launch.program).await,
-            None => run.campaign(&self.pairs, faults, fastrand::Rng::with_seed(seed)).await,
+            None => run.campaign(&self.pairs, faults, store.as_ref(), fastrand::Rng::with_seed(seed)).await,
         };
         drop(run);
         recorder.finish()?;
@@ -107,16 +116,27 @@ impl AccountRun {
 
 impl Run {
     /// Injects all pairs. Only they and their victims come from `random`, so a seed repeats them.
-    async fn campaign(&mut self, named: &[Pair], faults: u32, mut random: fastrand::Rng) -> Outcome {
+    async fn campaign(
+        &mut self,
+        named: &[Pair],
+        faults: u32,
+        store: Option<&Store>,
+        mut random: fastrand::Rng,
+    ) -> Outcome {
         let mut pairs = named.to_vec();
         pairs.extend(Pair::shuffled(&mut random).take(faults.div_ceil(2) as usize));
         for (generation, pairs) in pairs.chunks(ROUNDS_PER_GENERATION).enumerate() {
             let accounts = self.open(generation).await?;
-            for pair in pairs {
-                random.shuffle(&mut self.cluster.machines);
-                self.round(&accounts, *pair).await?;
+            let store = store.filter(|store| generation >= store.first_generation);
+            if store.is_some() {
+                store::tier(&self.cluster, &accounts).await?;
             }
-            self.close(accounts).await?;
+            for (round, pair) in (generation * ROUNDS_PER_GENERATION..).zip(pairs) {
+                random.shuffle(&mut self.cluster.machines);
+                let outage = store.zip(store::FAULTS[round % store::FAULTS.len()]);
+                self.round(&accounts, *pair, outage).await?;
+            }
+            self.close(accounts, store).await?;
         }
         let seconds = self.begun.elapsed().as_secs();
         println!(
@@ -129,14 +149,15 @@ impl Run {
     }
 
     /// Injects a pair under load. The first machine is the main victim, and leads a partition of each account.
-    async fn round(&mut self, accounts: &Accounts, pair: Pair) -> Outcome {
+    async fn round(&mut self, accounts: &Accounts, pair: Pair, outage: Option<(&Store, StoreFault)>) -> Outcome {
         let Self { cluster, load, recorder, begun, .. } = self;
         let ids = cluster.ids();
         accounts.lead(&ids).await;
         let producer = load.renew(accounts, &cluster.login).await?;
         load.delay(if pair.has(Kind::SlowDisks) { LARGE_BURST } else { BURST }).await?;
         let faults = pair.faults();
-        let named = faults.map(|fault| format!("{} at {}", fault.kind, ids[fault.victim]));
+        let mut named = Vec::from(faults.map(|fault| format!("{} at {}", fault.kind, ids[fault.victim])));
+        named.extend(outage.map(|(_, fault)| fault.name().to_owned()));
         println!("{:5} s: {}", begun.elapsed().as_secs(), named.join(" + "));
         accounts.send(&producer, SystemTime::now());
         for fault in faults {
@@ -146,6 +167,11 @@ impl Run {
                 load.renew(accounts, &cluster.login).await?;
             }
         }
+        // A move needs the store, so its outage begins last and ends first.
+        if let Some((store, fault)) = outage {
+            recorder.fault(fault.name(), "begun");
+            store.begin(fault)?;
+        }
         let healed = async {
             let end = Instant::now() + if pair.has(Kind::SlowDisks) { SLOW_FAULT_TIME } else { FAULT_TIME };
             while Instant::now() < end {
@@ -154,6 +180,10 @@ impl Run {
                     accounts.lead(&ids[..1]).await;
                 }
             }
+            if let Some((store, fault)) = outage {
+                store.heal(fault)?;
+                recorder.fault(fault.name(), "healed");
+            }
             for fault in faults {
                 fault.heal(cluster)?;
             }
@@ -161,7 +191,11 @@ impl Run {
                 fault.revert(cluster, accounts).await?;
                 recorder.fault(&fault.kind.to_string(), "healed");
             }
-            cluster.recover(accounts).await
+            cluster.recover(accounts).await?;
+            if outage.is_some() {
+                store::recover(cluster).await?;
+            }
+            Ok(())
         };
         load.during(accounts, &producer, healed).await
     }
@@ -171,10 +205,16 @@ impl Run {
         Accounts::open(&self.cluster.client, &self.books, generation, PARTITIONS).await
     }
 
-    async fn close(&mut self, mut accounts: Accounts) -> Outcome {
+    async fn close(&mut self, mut accounts: Accounts, store: Option<&Store>) -> Outcome {
         self.load.renew(&accounts, &self.cluster.login).await?;
+        if store.is_some() {
+            store::wait_until_cold(&self.cluster, &accounts).await?;
+        }
         accounts.close().await?;
         self.load.close();
+        if let Some(store) = store {
+            store.settle(&self.cluster, &accounts).await?;
+        }
         accounts.delete().await;
         Ok(self.recorder.finish()?)
     }

@@ -1,5 +1,6 @@
 //! Brokers that require logins, each with a clock, a disk speed and a config file of its own.
 
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
@@ -34,13 +35,20 @@ pub(super) struct Machine {
 }
 
 impl Cluster {
-    pub(super) async fn start(launch: &Launch, count: u32, dir: &Path, drivers: &Path) -> Outcome<Self> {
+    pub(super) async fn start(
+        launch: &Launch,
+        count: u32,
+        dir: &Path,
+        drivers: &Path,
+        variables: &[(&'static str, OsString)],
+    ) -> Outcome<Self> {
         let password = write_secret(&dir.join("admin.password"))?;
         write_secret(&dir.join("cluster.key"))?;
         let mut machines: Vec<Machine> = Vec::new();
         for id in 1..=count {
             let mut broker = launch.prepare(id, dir, dir.join(id.to_string()))?;
             broker.join = machines.first().map(|first| first.broker.address().to_owned());
+            broker.environment.extend(variables.iter().cloned());
             machines.push(Machine::start(broker, dir, drivers)?);
         }
         let bootstrap = machines.iter().map(|machine| machine.broker.address()).collect::<Vec<_>>().join(",");

@@ -19,7 +19,7 @@ impl Run {
         let first = self.open(0).await?;
         self.roll(&first, newest).await?;
         self.roll(&first, release).await?;
-        self.close(first).await?;
+        self.close(first, None).await?;
 
         let second = self.open(1).await?;
         self.roll(&second, newest).await?;
@@ -36,7 +36,7 @@ impl Run {
         };
         self.load.during(&second, &producer, upgraded).await?;
         self.roll(&second, newest).await?;
-        self.close(second).await
+        self.close(second, None).await
     }
 
     /// Restarts one broker after the other with a program, and makes it a leader. The second one is killed, so that the
