@@ -227,6 +227,7 @@ impl Dispatcher {
             dispatcher.keys.block(RecordOrder::from_bits(order), offset);
             dispatcher.unblock(RecordOrder::from_bits(order), now);
         }
+        dispatcher.weigh_blocked();
         dispatcher
     }
 
@@ -236,10 +237,17 @@ impl Dispatcher {
             // Discard the cached records, because their expiry and other `Terms` were computed from the old configs.
             self.loaded.clear();
         }
-        if policy.filter != self.policy.filter || !policy.limits_unread() {
+        if policy.filter != self.policy.filter
+            || policy.dedup_window != self.policy.dedup_window
+            || !policy.limits_unread()
+        {
             self.tally = Tally::default();
         }
+        let limited_bytes = self.policy.length_bytes_max.is_some();
         (self.policy, self.retention) = (policy, retention);
+        if self.policy.length_bytes_max.is_some() != limited_bytes {
+            self.weigh_blocked();
+        }
     }
 
     pub(crate) fn queue(&self) -> QueueNumber {
@@ -276,7 +284,8 @@ impl Dispatcher {
         let is_new = !self.is_parked(offset);
         let arrived = self.waits.arrived.filter(|_| is_new);
         self.length += usize::from(is_new);
-        self.records.entry(offset).insert_entry(Tracked { arrived, ..Tracked::new(state) }).into_mut()
+        let value_bytes = self.sizes.unpark(offset);
+        self.records.entry(offset).insert_entry(Tracked { arrived, value_bytes, ..Tracked::new(state) }).into_mut()
     }
 
     /// Creates an entry in `records` for a parked (delayed or blocked) record. Returns `false` if there is no such
@@ -392,7 +401,12 @@ impl Dispatcher {
             Decision::Delay(_) | Decision::Block => true,
         };
         record.set_waiting(waits, &mut self.length);
-        self.sizes.set(offset, record, matches!(&decision, Decision::Keep(state, _) if is_weighed(state)));
+        let has_weight = match &decision {
+            Decision::End(..) | Decision::Delay(_) => false,
+            Decision::Keep(state, _) => is_weighed(state),
+            Decision::Block => true,
+        };
+        self.sizes.set(offset, record, has_weight);
         let order = record.state.order;
         if matches!(decision, Decision::Block) {
             self.keys.block(order, offset);

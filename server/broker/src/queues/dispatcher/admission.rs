@@ -97,7 +97,7 @@ impl Dispatcher {
                 self.admit_one(record, now);
             }
         }
-        self.tally.forget(|offsets| offsets.end <= self.position);
+        self.tally.advance(self.position);
         blocking.into_iter().for_each(|offset| self.enter(offset, now));
         if self.position.get() - self.passed.max(self.committed.frontier).get() >= UNPASSED_MAX {
             self.pass(self.position, 0);

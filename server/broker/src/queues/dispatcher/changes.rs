@@ -98,7 +98,12 @@ impl Dispatcher {
                     record.state = UnsettledRecord { order: record.state.order, last_failure, ..state };
                 }
                 self.enter(offset, now);
-            } else if let Some(order) = self.records.remove(&offset).map(|record| record.state.order) {
+            } else if let Some(mut record) = self.records.remove(&offset) {
+                let order = record.state.order;
+                self.sizes.set(offset, &mut record, false);
+                if matches!(decision, Decision::Block) && self.policy.length_bytes_max.is_some() {
+                    self.sizes.park(offset, record.value_bytes);
+                }
                 match decision {
                     Decision::Block => self.keys.parked(order, offset),
                     _ => self.keys.deactivate(order),

@@ -2,11 +2,11 @@
 
 use tidelog_proto::api::v1;
 use tidelog_proto::ids::Offset;
-use tidelog_raft::queues::{FailureCause, RecordPhase};
+use tidelog_raft::queues::{FailureCause, MessageId, RecordPhase};
 
 use super::operations::EVICTING_MAX;
 use super::{Decision, Dispatcher, Now, Step};
-use crate::queues::record::QueuedRecord;
+use crate::queues::record::{QueuedRecord, millis};
 
 /// Checks whether a record in this phase counts towards the length.
 pub(super) const fn is_waiting(phase: RecordPhase) -> bool {
@@ -47,7 +47,7 @@ impl Dispatcher {
             self.waits.catch_up_until = None;
             return;
         }
-        // The tally includes duplicates and blocked records, which stop counting when they are read.
+        // A counted record may have expired or been settled since, which shows when it is read.
         if self.tally.records > 0 && self.may_grow && self.wanted(true) > 0 {
             return;
         }
@@ -68,23 +68,30 @@ impl Dispatcher {
         (self.policy.limits_unread() && !self.policy.is_restoring).then(|| self.tally_end())
     }
 
-    /// Counts the records that were read from `from` up to `next_offset`, except those that are not due.
+    /// Counts the records that were read from `from` up to `next_offset`, except duplicates and those not due.
     pub(crate) fn count(&mut self, from: Offset, records: &[QueuedRecord], next_offset: Offset, now: Now) {
         if self.uncounted() != Some(from) {
             return;
         }
         for QueuedRecord { content, terms, .. } in records {
             let offset = Offset::new(content.offset);
+            if offset < from || terms.is_excluded {
+                continue;
+            }
+            let is_duplicate = terms.message_id.is_some_and(|(hash, append_ms)| {
+                let id = MessageId { offset, append_ms, hash };
+                self.tally.is_duplicate(id, millis(self.policy.dedup_window), &self.message_ids)
+            });
             let has_state =
                 self.records.contains_key(&offset) || self.is_parked(offset) || self.committed.ending(offset).is_some();
-            if offset >= from && !has_state && !terms.is_excluded && terms.deliver_ms <= Some(now.ms) {
+            if !has_state && !is_duplicate && terms.deliver_ms <= Some(now.ms) {
                 self.tally.add(offset, terms.value_bytes);
             }
         }
         self.tally.end = from.max(next_offset);
     }
 
-    /// Returns tracked records whose sizes the queue needs.
+    /// Returns tracked or blocked records whose sizes the queue needs.
     pub(crate) fn unmeasured(&self) -> Vec<Offset> {
         if self.policy.length_bytes_max.is_some() { self.sizes.unknown().collect() } else { Vec::new() }
     }
@@ -92,8 +99,20 @@ impl Dispatcher {
     /// Notes the sizes of records. An entry is `None` if the log no longer has the record.
     pub(crate) fn measure(&mut self, records: Vec<(Offset, Option<QueuedRecord>)>) {
         for (offset, found) in records {
-            if let Some(record) = self.records.get_mut(&offset) {
-                self.sizes.learn(offset, record, found.map_or(0, |found| found.terms.value_bytes));
+            let value_bytes = found.map_or(0, |found| found.terms.value_bytes);
+            match self.records.get_mut(&offset) {
+                Some(record) => self.sizes.learn(offset, record, value_bytes),
+                None => self.sizes.learn_parked(offset, value_bytes),
+            }
+        }
+    }
+
+    /// Starts or stops to keep the sizes of blocked records. Only a limit of bytes needs that memory.
+    pub(super) fn weigh_blocked(&mut self) {
+        for (offset, _) in self.committed.blocked.iter() {
+            self.sizes.unpark(offset);
+            if self.policy.length_bytes_max.is_some() && !self.records.contains_key(&offset) {
+                self.sizes.park(offset, None);
             }
         }
     }
@@ -138,12 +157,17 @@ impl Dispatcher {
     fn oldest_bytes(&self, count: usize) -> Vec<Offset> {
         let mut bytes = self.waiting_bytes();
         let mut oldest = Vec::new();
-        for (offset, record) in self.records.iter().filter(|(_, record)| record.is_weighed).take(count) {
+        let tracked = self.records.iter().filter(|(_, record)| record.is_weighed).take(count);
+        let mut weighed: Vec<_> = tracked.map(|(offset, record)| (*offset, record.value_bytes)).collect();
+        weighed.extend(self.sizes.parked().take(count));
+        weighed.sort_unstable();
+        // A record of unknown size is not in the total either, so the later ones exceed the limit without it.
+        for (offset, value_bytes) in weighed.into_iter().take(count) {
             if Some(bytes) <= self.policy.length_bytes_max {
                 break;
             }
-            bytes -= u64::from(record.value_bytes.unwrap_or(0));
-            oldest.push(*offset);
+            bytes -= u64::from(value_bytes.unwrap_or(0));
+            oldest.push(offset);
         }
         oldest
     }

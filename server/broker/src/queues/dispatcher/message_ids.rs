@@ -10,7 +10,7 @@ use tidelog_raft::queues::MessageId;
 /// deduplication window ends.
 const IDS_MAX: usize = 100_000;
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct MessageIds {
     /// The message IDs of recent records, ordered by offset.
     recent: VecDeque<MessageId>,

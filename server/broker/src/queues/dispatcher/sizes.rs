@@ -1,8 +1,8 @@
-//! Adds up the values of the tracked records that count towards `length_bytes_max`.
+//! Adds up the values of the tracked and blocked records that count towards `length_bytes_max`.
 //!
 //! The replicated state has no sizes, so a dispatcher reads those of the records that it takes from there.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_proto::ids::Offset;
 use tidelog_raft::queues::{RecordPhase, UnsettledRecord};
@@ -17,6 +17,8 @@ pub(super) struct Sizes {
     pub(super) bytes: u64,
     /// The records that count, but whose size is missing from `bytes`.
     unknown: BTreeSet<Offset>,
+    /// The blocked records that are not tracked, with their sizes if known. Empty without a limit of bytes.
+    blocked: BTreeMap<Offset, Option<u32>>,
 }
 
 /// Checks whether a record in this state is ready or in backoff.
@@ -34,7 +36,35 @@ impl Sizes {
         if std::mem::replace(&mut record.is_weighed, is_weighed) == is_weighed {
             return;
         }
-        match (record.value_bytes, is_weighed) {
+        self.weigh(offset, record.value_bytes, is_weighed);
+    }
+
+    /// Adds a blocked record that is not tracked.
+    pub(super) fn park(&mut self, offset: Offset, value_bytes: Option<u32>) {
+        self.blocked.insert(offset, value_bytes);
+        self.weigh(offset, value_bytes, true);
+    }
+
+    /// Removes such a record, and returns its size if known.
+    pub(super) fn unpark(&mut self, offset: Offset) -> Option<u32> {
+        let value_bytes = self.blocked.remove(&offset)?;
+        self.weigh(offset, value_bytes, false);
+        value_bytes
+    }
+
+    pub(super) fn learn_parked(&mut self, offset: Offset, value_bytes: u32) {
+        if self.blocked.contains_key(&offset) {
+            self.unpark(offset);
+            self.park(offset, Some(value_bytes));
+        }
+    }
+
+    pub(super) fn parked(&self) -> impl ExactSizeIterator<Item = (Offset, Option<u32>)> {
+        self.blocked.iter().map(|(offset, value_bytes)| (*offset, *value_bytes))
+    }
+
+    fn weigh(&mut self, offset: Offset, value_bytes: Option<u32>, is_weighed: bool) {
+        match (value_bytes, is_weighed) {
             (Some(bytes), true) => self.bytes += u64::from(bytes),
             (Some(bytes), false) => self.bytes -= u64::from(bytes),
             (None, true) => drop(self.unknown.insert(offset)),

@@ -16,13 +16,17 @@ use crate::queues::record::Terms;
 const RECORD_BYTES: (usize, usize) = (64, 384);
 const MESSAGE_ID_BYTES: (usize, usize) = (40, 128);
 
+/// The memory for the size of a blocked record.
+const PARKED_SIZE_BYTES: usize = 64;
+
 impl Dispatcher {
     /// Returns upper bounds on the size of the queue's state, as (encoded bytes, bytes in memory). The encoded size
     /// includes the records that are not committed yet.
     pub(crate) fn bytes(&self) -> (usize, usize) {
         let (maps, records, ids) = (self.committed.bytes(), self.records.len(), self.message_ids.len());
         let encoded = maps + records * RECORD_BYTES.0 + ids * MESSAGE_ID_BYTES.0;
-        (encoded, maps + records * RECORD_BYTES.1 + ids * MESSAGE_ID_BYTES.1 + self.loaded.bytes())
+        let for_limits = self.tally.id_count() * MESSAGE_ID_BYTES.1 + self.sizes.parked().len() * PARKED_SIZE_BYTES;
+        (encoded, for_limits + maps + records * RECORD_BYTES.1 + ids * MESSAGE_ID_BYTES.1 + self.loaded.bytes())
     }
 
     /// Returns a record's status, and the index of the log entry that stores its last failure. `terms` is `None` if the

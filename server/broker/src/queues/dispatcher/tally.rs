@@ -6,9 +6,12 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use tidelog_proto::ids::Offset;
+use tidelog_raft::queues::MessageId;
+
+use super::message_ids::MessageIds;
 
 /// A span takes no further records at this number of offsets.
-const SPAN_OFFSETS: u64 = 1024;
+const SPAN_OFFSETS: u64 = 16 * 64;
 
 #[derive(Debug, Default)]
 pub(super) struct Tally {
@@ -17,6 +20,8 @@ pub(super) struct Tally {
     /// The first offset that is not counted yet.
     pub(super) end: Offset,
     spans: VecDeque<Span>,
+    /// The message IDs that the queue will know when it has read up to `end`. `None` until a counted record has one.
+    message_ids: Option<MessageIds>,
 }
 
 #[derive(Debug)]
@@ -24,34 +29,69 @@ struct Span {
     offsets: Range<Offset>,
     records: usize,
     bytes: u64,
+    /// A bit for each offset, which is set while its record counts.
+    counted: [u64; 16],
+}
+
+impl Span {
+    /// Sets the bit of an offset. Returns whether that has changed it.
+    fn mark(&mut self, offset: Offset, counts: bool) -> bool {
+        let distance = offset.get() - self.offsets.start.get();
+        let word = &mut self.counted[usize::try_from(distance / 64).expect("a span is short")];
+        let bit = 1 << (distance % 64);
+        let before = *word;
+        *word = if counts { before | bit } else { before & !bit };
+        *word != before
+    }
 }
 
 impl Tally {
-    /// Adds a record behind all others.
-    pub(super) fn add(&mut self, offset: Offset, value_bytes: u32) {
-        let bytes = u64::from(value_bytes);
-        match self.spans.back_mut().filter(|last| offset < last.offsets.start + SPAN_OFFSETS) {
-            Some(last) => {
-                last.offsets.end = offset.next();
-                last.records += 1;
-                last.bytes += bytes;
-            }
-            None => self.spans.push_back(Span { offsets: offset..offset.next(), records: 1, bytes }),
-        }
-        self.records += 1;
-        self.bytes += bytes;
+    /// Registers the ID of the next record, and checks whether the queue will drop that as a duplicate. `read` has the
+    /// IDs up to the read position.
+    pub(super) fn is_duplicate(&mut self, id: MessageId, window_ms: i64, read: &MessageIds) -> bool {
+        let ids = self.message_ids.get_or_insert_with(|| read.clone());
+        let original = ids.add(id, window_ms);
+        ids.remove_forgotten();
+        original.is_some()
     }
 
-    /// Subtracts a record. If that was never added, its span counts too little, which drops nothing.
+    pub(super) fn id_count(&self) -> usize {
+        self.message_ids.as_ref().map_or(0, MessageIds::len)
+    }
+
+    /// Adds a record behind all others.
+    pub(super) fn add(&mut self, offset: Offset, value_bytes: u32) {
+        if self.spans.back().is_none_or(|last| offset >= last.offsets.start + SPAN_OFFSETS) {
+            self.spans.push_back(Span { offsets: offset..offset, records: 0, bytes: 0, counted: [0; 16] });
+        }
+        let Some(span) = self.spans.back_mut() else { return };
+        span.offsets.end = offset.next();
+        span.mark(offset, true);
+        span.records += 1;
+        span.bytes += u64::from(value_bytes);
+        self.records += 1;
+        self.bytes += u64::from(value_bytes);
+    }
+
+    /// Subtracts a record, if it counts.
     pub(super) fn remove(&mut self, offset: Offset, value_bytes: u32) {
         let place = self.spans.partition_point(|span| span.offsets.end <= offset);
         let Some(span) = self.spans.get_mut(place).filter(|span| span.offsets.contains(&offset)) else { return };
-        let records = span.records.min(1);
-        let bytes = span.bytes.min(value_bytes.into());
-        span.records -= records;
-        span.bytes -= bytes;
-        self.records -= records;
-        self.bytes -= bytes;
+        if span.mark(offset, false) {
+            let bytes = span.bytes.min(value_bytes.into());
+            span.records -= 1;
+            span.bytes -= bytes;
+            self.records -= 1;
+            self.bytes -= bytes;
+        }
+    }
+
+    /// Forgets what lies before a new read position.
+    pub(super) fn advance(&mut self, position: Offset) {
+        self.forget(|offsets| offsets.end <= position);
+        if position > self.end {
+            self.message_ids = None;
+        }
     }
 
     /// Forgets the first spans, as long as their offsets are passed.

@@ -140,3 +140,39 @@ fn duplicates_that_are_counted_before_they_are_read_push_out_no_records() {
     assert_eq!(leader.copy_dead(), []);
     assert_eq!(leader.drain(), [0, 1]);
 }
+
+/// Duplicates counted until the queue had room to read them.
+#[test]
+fn duplicates_beyond_the_tracked_records_do_not_count() {
+    let mut leader = Leader::new("length_bytes_max=200 unsettled_max=10", &[]);
+    for id in (0..20).flat_map(|id| [id, id]).chain(0..20) {
+        leader.append(Record { value: Some(vec![0; 10].into()), ..record("", &[(MESSAGE_ID, id)]) });
+    }
+    assert_eq!(leader.copy_dead(), []);
+    leader.fail_over();
+    assert_eq!(leader.copy_dead(), []);
+    for oldest in [0, 2, 4] {
+        produce(&mut leader, "", 10);
+        assert_eq!(leader.copy_dead(), [(oldest, Overflow)]);
+    }
+}
+
+/// Only the first record of each key counted.
+#[test]
+fn blocked_records_count_towards_the_bytes_through_a_failover() {
+    let mut leader = Leader::new("length_bytes_max=100 order=key", &["a"]);
+    leader.deliver(1).unwrap();
+    (0..11).for_each(|_| produce(&mut leader, "a", 10));
+    assert_eq!(leader.copy_dead(), [(1, Overflow)]);
+    leader.fail_over();
+    assert_eq!(leader.copy_dead(), []);
+    produce(&mut leader, "b", 11);
+    assert_eq!(leader.copy_dead(), [(2, Overflow), (3, Overflow)]);
+
+    let mut leader = Leader::new("length_bytes_max=100 order=key on_overflow=refuse", &[]);
+    (0..10).for_each(|_| produce(&mut leader, "a", 10));
+    leader.run();
+    assert_eq!(leader.dispatcher.full_at(), Some(at(10)));
+    assert_eq!(leader.drain().len(), 10);
+    assert_eq!(leader.counts().length.map(|length| length.bytes), Some(0));
+}
