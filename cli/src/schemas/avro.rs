@@ -7,7 +7,7 @@ mod to_json;
 
 use std::error::Error as _;
 use std::io;
-use std::sync::Once;
+use std::sync::{Arc, Once};
 
 use apache_avro::error::Details;
 use apache_avro::reader::datum::GenericDatumReader;
@@ -19,7 +19,7 @@ use apache_avro::{AvroResult, Schema};
 use serde_json::value::RawValue;
 use tidelog_proto::text::Counted;
 
-use self::depth::{LEVELS_MAX, Stack};
+use self::depth::{LEVELS_MAX, LargeStack};
 use self::linker::{Load, invalid, link};
 use super::error::{EncodeError, SchemaFault, ValueFault};
 use super::limits::{VALUE_BYTES_MAX, VALUE_DEPTH_MAX};
@@ -30,10 +30,11 @@ const DIGITS_MAX: usize = 1000;
 /// The member that names the type of a record in a union of several records.
 const TYPE: &str = "@type";
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct AvroSchema {
-    schema: Schema,
-    stack: Stack,
+    schema: Arc<Schema>,
+    /// `None` if the values fit the stack of any thread.
+    stack: Option<&'static LargeStack>,
 }
 
 impl AvroSchema {
@@ -41,16 +42,29 @@ impl AvroSchema {
         configure_library();
         let schema = Schema::parse(link(text, load)?).map_err(invalid)?;
         ResolvedSchema::new(&schema).map_err(invalid)?;
-        Ok(Self { stack: Stack::of(&schema), schema })
+        let stack =
+            LargeStack::for_schema(&schema).map_err(|error| SchemaFault::NoThread { cause: error.to_string() })?;
+        Ok(Self { schema: Arc::new(schema), stack })
     }
 
     pub(super) fn decode(&self, bytes: &[u8]) -> Result<String, ValueFault> {
-        self.stack.run(|| self.read(bytes))
+        let Some(stack) = self.stack else { return self.read(bytes) };
+        let schema = self.clone();
+        let bytes = bytes.to_vec();
+        stack.run(move || schema.read(&bytes))
     }
 
     /// With `is_row`, the members of the JSON are cells of CSV.
     pub(super) fn encode(&self, json: &RawValue, is_row: bool, to: &mut Vec<u8>) -> Result<(), EncodeError> {
-        self.stack.run(|| self.write(json, is_row, to))
+        let Some(stack) = self.stack else { return self.write(json, is_row, to) };
+        let schema = self.clone();
+        let json = json.to_owned();
+        let written = stack.run(move || {
+            let mut bytes = Vec::new();
+            schema.write(&json, is_row, &mut bytes).map(|()| bytes)
+        })?;
+        to.extend(written);
+        Ok(())
     }
 
     fn read(&self, mut bytes: &[u8]) -> Result<String, ValueFault> {

@@ -45,6 +45,8 @@ pub(crate) enum SchemaFault {
         "the schema has more than {SCHEMA_BYTES_MAX} bytes, or more than {ALL_SCHEMA_BYTES_MAX} with its references"
     )]
     TooLarge,
+    #[error("cannot start the thread that a deep or recursive schema needs: {cause}")]
+    NoThread { cause: String },
     #[error("the schema has too many fields for the depth at which they are nested")]
     TooManyFields,
     #[error("the schema has more than {REFERENCES_MAX} references")]

@@ -1,7 +1,9 @@
 //! Finds enough stack for the values of a schema. Without optimisation, the library takes 33 KB for each level.
 
 use std::collections::HashMap;
-use std::{panic, thread};
+use std::panic::{self, AssertUnwindSafe};
+use std::sync::{OnceLock, mpsc};
+use std::{io, thread};
 
 use apache_avro::Schema;
 use apache_avro::schema::Name;
@@ -17,27 +19,35 @@ const USUAL_LEVELS_MAX: usize = 32;
 /// Room for [`LEVELS_MAX`] levels. Only the used part takes memory.
 const LARGE_STACK_BYTES: usize = 24 * 1024 * 1024;
 
-/// The stack on which values are converted.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Stack {
-    Current,
-    /// That of a new thread, for a deep or recursive schema.
-    Large,
-}
+type Conversion = Box<dyn FnOnce() + Send>;
 
-impl Stack {
-    pub(super) fn of(schema: &Schema) -> Self {
-        if levels(schema, &mut HashMap::new()) <= USUAL_LEVELS_MAX { Self::Current } else { Self::Large }
+/// The one thread that converts the values of deep or recursive schemas. It lasts as long as the process.
+#[derive(Debug)]
+pub(super) struct LargeStack(mpsc::SyncSender<Conversion>);
+
+impl LargeStack {
+    /// Returns the thread if a schema needs it, and starts it for the first such schema.
+    pub(super) fn for_schema(schema: &Schema) -> io::Result<Option<&'static Self>> {
+        static STARTED: OnceLock<LargeStack> = OnceLock::new();
+        if levels(schema, &mut HashMap::new()) <= USUAL_LEVELS_MAX {
+            return Ok(None);
+        }
+        if STARTED.get().is_none() {
+            let (sender, conversions) = mpsc::sync_channel::<Conversion>(1);
+            let builder = thread::Builder::new().name("avro".to_owned()).stack_size(LARGE_STACK_BYTES);
+            builder.spawn(move || conversions.into_iter().for_each(|convert| convert()))?;
+            // If another caller was faster, this thread ends with its sender.
+            STARTED.get_or_init(|| Self(sender));
+        }
+        Ok(STARTED.get())
     }
 
-    pub(super) fn run<T: Send>(self, convert: impl FnOnce() -> T + Send) -> T {
-        match self {
-            Self::Current => convert(),
-            Self::Large => thread::scope(|scope| {
-                let started = thread::Builder::new().stack_size(LARGE_STACK_BYTES).spawn_scoped(scope, convert);
-                started.expect("a thread can be started").join().unwrap_or_else(|cause| panic::resume_unwind(cause))
-            }),
-        }
+    /// Waits for a conversion. A panic in it continues in the caller.
+    pub(super) fn run<T: Send + 'static>(&self, convert: impl FnOnce() -> T + Send + 'static) -> T {
+        let (reply, result) = mpsc::sync_channel(1);
+        let conversion = move || drop(reply.send(panic::catch_unwind(AssertUnwindSafe(convert))));
+        self.0.send(Box::new(conversion)).expect("the thread never ends");
+        result.recv().expect("each conversion replies").unwrap_or_else(|cause| panic::resume_unwind(cause))
     }
 }
 
