@@ -19,6 +19,7 @@ pub(crate) mod replay;
 pub(crate) mod route;
 pub(crate) mod security;
 pub(crate) mod shell;
+pub(crate) mod tier;
 pub(crate) mod topic;
 pub(crate) mod transaction;
 
@@ -90,6 +91,9 @@ pub(crate) enum Command {
     #[command(override_usage = "tidelog restore [OPTIONS] <TOPIC> <DIR>
        tidelog restore [OPTIONS] --cluster <DIR>")]
     Restore(backup::Restore),
+    /// Restore topics or a whole cluster from the object store of tiered storage, and list and verify what it has.
+    #[command(subcommand)]
+    Tier(Box<tier::TierCommand>),
     /// List, describe and delete consumer groups, and reset their offsets.
     #[command(subcommand)]
     Group(Box<group::GroupCommand>),
@@ -182,6 +186,7 @@ impl Command {
             Self::Apply(command) => command.run(options),
             Self::Backup(command) => command.run(options),
             Self::Restore(command) => command.run(options),
+            Self::Tier(command) => command.run(options),
             Self::Group(command) => command.run(options),
             Self::Queue(command) => command.run(options),
             Self::Amqp(command) => command.run(options),

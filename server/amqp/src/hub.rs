@@ -86,6 +86,7 @@ pub(crate) struct Hub {
     connections: connections::Connections,
     dead: mpsc::UnboundedSender<Dead>,
     stuck: dead_letters::Stuck,
+    recent_rules: dead_letters::RecentRules,
     /// Wakes the sweep when a queue has ended.
     ended: Notify,
     started_ms: i64,
@@ -146,6 +147,7 @@ impl Hub {
             connections: connections::Connections::default(),
             dead,
             stuck: dead_letters::Stuck::default(),
+            recent_rules: dead_letters::RecentRules::default(),
             ended: Notify::new(),
             closings: Attempts::default(),
             channel_errors: Attempts::default(),
@@ -163,6 +165,9 @@ impl Hub {
         hub.home.spawn(Arc::clone(&hub).forward_exclusive(of_exclusive_queues));
         hub.home.spawn(Arc::clone(&hub).supervise_policies());
         hub.home.spawn(Arc::clone(&hub).supervise_connections());
+        hub.note_rules();
+        hub.home.spawn(Arc::clone(&hub).follow_rules());
+        hub.home.spawn(Arc::clone(&hub).supervise_writers());
         hub.offer_history();
         hub.home.watch_brokers();
         Ok(hub)

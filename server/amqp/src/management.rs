@@ -97,6 +97,7 @@ impl Call<'_> {
             ("GET", ["vhosts", host]) => self.show_virtual_host(host),
             ("PUT", ["vhosts", host]) => self.put_virtual_host(host).await,
             ("DELETE", ["vhosts", host]) => self.delete_virtual_host(host).await,
+            ("PUT" | "DELETE", ["imports", host]) => self.set_importing(host, method == "PUT").await,
             ("GET", ["queues"]) => self.list_queues(None).await,
             ("GET", ["queues", host]) => self.list_queues(Some(host)).await,
             ("GET", ["queues", host, name]) => self.show_queue(host, name).await,

@@ -1,8 +1,9 @@
 //! A message of AMQP.
 //!
 //! - `record`: its form in a topic; `json`: its headers, for other clients
-//! - `death`: what a dead letter says about its past
+//! - `death`: what a dead letter says about its past; `barred`: where its keys must not take it
 
+pub(crate) mod barred;
 pub(crate) mod death;
 pub(crate) mod json;
 pub(crate) mod readable;
@@ -10,6 +11,7 @@ pub(crate) mod record;
 
 use bytes::Bytes;
 
+use self::barred::BarredKeys;
 use crate::wire::properties::{Properties, Property};
 use crate::wire::table::Value;
 
@@ -42,6 +44,8 @@ pub(crate) struct Message {
     pub(crate) delay_ms: i64,
     /// How often it has been a dead letter since a client published it.
     pub(crate) deaths: u32,
+    /// `None` if no broker has checked the keys, as in a cluster without logins.
+    pub(crate) barred_keys: Option<BarredKeys>,
 }
 
 impl Message {
@@ -56,7 +60,7 @@ impl Message {
     /// Returns a copy that keeps no receive buffer alive.
     pub(crate) fn detached(&self) -> Self {
         let [key, properties, body] = [&self.key, &self.properties, &self.body].map(|it| Bytes::copy_from_slice(it));
-        Self { exchange: self.exchange.clone(), key, properties, body, ..*self }
+        Self { exchange: self.exchange.clone(), key, properties, body, barred_keys: self.barred_keys.clone(), ..*self }
     }
 
     /// Returns the routing key, and those in the headers `CC` and `BCC`.
@@ -66,6 +70,12 @@ impl Message {
             keys.extend(copies.items().filter_map(Value::string).filter(|key| key.len() <= 255));
         }
         keys
+    }
+
+    /// Returns the keys that can name another queue than this one.
+    pub(crate) fn keys_beyond<'a>(&'a self, queue: &'a str) -> impl Iterator<Item = &'a str> {
+        let names = self.keys().into_iter().filter_map(|key| str::from_utf8(key).ok());
+        names.filter(move |name| !name.is_empty() && *name != queue)
     }
 
     /// Returns the header `x-delay`, which may be any kind of number, or text.

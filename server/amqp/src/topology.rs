@@ -14,7 +14,9 @@ mod directory;
 pub(crate) mod entry;
 pub(crate) mod names;
 pub(crate) mod policy;
+mod route;
 pub(crate) mod routing;
+pub(crate) mod writer;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -127,6 +129,20 @@ impl Topology {
     /// Returns the entry of a virtual host that an operator has created.
     pub(crate) fn virtual_host(&self, name: &str) -> Option<&Arc<Declared>> {
         self.get(Kind::VirtualHost.named(name, "").named_id())
+    }
+
+    /// Returns the entry of an incomplete import into a virtual host.
+    pub(crate) fn import(&self, virtual_host: &str) -> Option<&Arc<Declared>> {
+        self.all(Kind::Import).find(|import| import.is_in(virtual_host))
+    }
+
+    /// Checks whether an incomplete import may have given an exchange or a queue a route whose end is still missing.
+    pub(crate) fn awaits_import(&self, entry: &Declared) -> bool {
+        self.import(&entry.virtual_host).is_some_and(|import| {
+            let options = entry.options();
+            let has_policy = options.policy.is_some() || options.operator_policy.is_some();
+            entry.offset > import.offset || has_policy && options.next_exchange.is_some()
+        })
     }
 
     /// Gives a new queue without a type the default of its virtual host.

@@ -24,6 +24,9 @@ use crate::users::{ALL, Users as _};
 /// How the entry of a connection starts in `__amqp`.
 const CONNECTION: [u8; 2] = [8, 14];
 
+/// The same for a former writer.
+pub(super) const FORMER_WRITER: [u8; 2] = [8, 17];
+
 pub(super) struct Cluster {
     pub(super) brokers: TestCluster,
     /// Tokens of the users `admin` and `ana`; empty in an open cluster.
@@ -132,11 +135,14 @@ impl Cluster {
         records.iter().map(key_text).collect()
     }
 
-    /// Counts the records of `__amqp`, except those of connections, which brokers write at any time.
+    /// Counts the records of `__amqp`, except those of connections and former writers, which brokers write at any time.
     pub(super) async fn topology_changes(&self) -> usize {
         let records = self.records("__amqp").await;
         let connections = self.connection_ids().await;
-        records.iter().filter(|record| !connections.contains(&key_text(record))).count()
+        let writers =
+            records.iter().filter(|it| it.value.as_ref().is_some_and(|value| value.starts_with(&FORMER_WRITER)));
+        let ignored: Vec<_> = writers.map(key_text).chain(connections).collect();
+        records.iter().filter(|record| !ignored.contains(&key_text(record))).count()
     }
 
     /// Returns the records of a topic on broker 1.

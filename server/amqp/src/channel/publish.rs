@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tidelog_broker::access::permission::WriteTopic;
 use tidelog_broker::access::permit::Permit;
 use tidelog_proto::ids::TopicName;
-use tidelog_proto::security::Operation;
+use tidelog_proto::security::{Operation, Resource};
 use tokio::time::sleep;
 
 use super::Channel;
@@ -15,11 +15,12 @@ use super::confirms::CHECK_INTERVAL;
 use super::stall::Stall;
 use crate::hub::log;
 use crate::hub::send::{Destination, Outcome, Sending, Targets, reply_queue};
+use crate::message::barred::BarredKeys;
 use crate::message::{Message, expiration_ms};
 use crate::session::meter::Charge;
 use crate::session::rights::on_topic;
 use crate::topology::arguments::Overflow;
-use crate::topology::entry::{Declared, Kind};
+use crate::topology::entry::{Declared, Kind, Route};
 use crate::topology::names::{self, REPLY_TO};
 use crate::wire::fault::{Code, Result, ensure, fault};
 use crate::wire::field::Short;
@@ -41,11 +42,17 @@ impl Channel {
         if is_confirmed && !self.hub.is_caught_up() {
             Box::pin(self.await_topology()).await?;
         }
+        // The import may end between the routing and its result.
+        let was_importing = self.hub.exchange_awaits_import(&self.session.virtual_host, &message.exchange);
         let rights = &self.session.rights;
         let may_claim =
             |queue: &Declared| on_topic::<WriteTopic>(&rights.access("basic.publish"), queue.topic()).map(drop);
         let targets = self.hub.route(&self.session.virtual_host, &mut message, &may_claim).await?;
         let destinations = self.authorize(&message, &targets)?;
+        message.barred_keys = self.hub.has_logins().then(|| self.barred_keys(&message, &targets));
+        let is_early = targets.is_empty()
+            && !is_mandatory
+            && (was_importing || self.hub.exchange_awaits_import(&self.session.virtual_host, &message.exchange));
         for queue in &targets {
             self.hub.check_size(queue, &message)?;
             if queue.own_options.has_two_priorities() && Message::is_urgent(&message.properties()) {
@@ -53,11 +60,15 @@ impl Channel {
             }
         }
         match &mut self.transaction {
+            Some(_) if is_early => Err(fault!(PreconditionFailed, "an import has not bound the exchange yet")),
             Some(_) if targets.is_empty() && !is_mandatory => Ok(()),
             Some(transaction) => transaction.add(&self.session, message, targets, is_mandatory),
             None => {
                 if targets.is_empty() && is_mandatory {
                     self.return_unroutable(&message);
+                }
+                if is_early {
+                    self.confirms.add_copy(Sending::Ended(Outcome::Refused));
                 }
                 self.send_copies(&message, &destinations, charge).await
             }
@@ -138,7 +149,7 @@ impl Channel {
 
     /// Checks that the user may write to the queues that the keys name, if a dead letter would go there.
     fn authorize_dead_letter(&mut self, message: &Message, targets: &Targets) -> Result<()> {
-        if !targets.iter().any(|queue| queue.options().has_open_route()) {
+        if !targets.iter().any(|queue| Route::of(&queue.options()).is_some_and(|route| route.is_open())) {
             return Ok(());
         }
         for key in message.keys() {
@@ -151,6 +162,19 @@ impl Channel {
             }
         }
         Ok(())
+    }
+
+    /// Returns the keys by which the user could not publish to the default exchange, whether their queues exist or not.
+    fn barred_keys(&self, message: &Message, targets: &Targets) -> BarredKeys {
+        let host = &self.session.virtual_host;
+        let rights = &self.session.rights;
+        let further = message.keys_beyond("").filter(|key| targets.iter().all(|target| target.name != *key));
+        BarredKeys::of(further.filter(|key| {
+            let queue = self.hub.topology.read().named(Kind::Queue, host, key).cloned();
+            let usual = queue.and_then(|queue| rights.deciding_topic(&queue, &queue.native, Operation::Write));
+            let topic = usual.unwrap_or_else(|| self.hub.topic_of_key(host, key));
+            !rights.access("basic.publish").in_virtual_host(host).may(Operation::Write, Resource::Topic(topic.as_str()))
+        }))
     }
 
     fn authorize_queue(&mut self, queue: &Arc<Declared>) -> Result<Destination> {

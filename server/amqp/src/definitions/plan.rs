@@ -4,6 +4,7 @@ mod declarations;
 mod hazards;
 mod order;
 mod policies;
+mod skipped;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,7 +45,7 @@ pub struct Plan {
     /// The calls that import all that is supported, in their order.
     pub steps: Vec<Step>,
     pub findings: Vec<Finding>,
-    /// Why the steps must not run: without the unsupported parts, they could lose messages.
+    /// Why the steps must not run: they could lose messages.
     pub obstacles: Vec<String>,
     /// The number of objects that the cluster has already.
     pub unchanged: u64,
@@ -108,7 +109,7 @@ impl Plan {
             place: String::new(),
             plan: Self::default(),
         };
-        let before = planner.queue_options();
+        let before = planner.options();
         if let Some(name) = planner.default_host.clone().filter(|_| file.original_vhost_name.is_some()) {
             planner.check(
                 "metadata".into(),
@@ -122,9 +123,7 @@ impl Plan {
         planner.check_all("bindings", &file.bindings, Planner::binding);
         planner.check_policies(file);
         planner.order_steps(&before);
-        planner.plan.steps.append(&mut planner.last_steps);
-        planner.check_gaps(file);
-        planner.check_dead_ends(file);
+        planner.check_skipped(file);
         planner.check_ties(file);
         planner.check_lengths(&before);
         planner.check_effects();

@@ -62,6 +62,10 @@ impl Request {
         Self::new("POST", &["policies", virtual_host], &json!({ "policies": objects.collect::<Json>() }))
     }
 
+    pub(super) fn set_importing(virtual_host: &str, is_importing: bool) -> Self {
+        Self::new(if is_importing { "PUT" } else { "DELETE" }, &["imports", virtual_host], &json!({}))
+    }
+
     pub(super) fn entrust(queue: &Entry) -> Self {
         Self::new("PUT", &["queues", &queue.virtual_host, &queue.name, "policies"], &json!({}))
     }

@@ -8,6 +8,7 @@
 
 mod routes;
 mod supervisor;
+mod writers;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::future::poll_fn;
@@ -29,14 +30,16 @@ use tidelog_proto::ids::{TopicId, TopicName};
 use tidelog_proto::queue::{DLQ_CAUSE, DLQ_INCOMPLETE, DLQ_TOPIC_ID};
 use tidelog_proto::security::AccessMode;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use self::routes::{Barred, Letter};
+use self::writers::Origin;
+pub(super) use self::writers::RecentRules;
 use super::Hub;
 use super::send::{Destination, Outcome, Sending};
 use crate::errors::{PATIENCE, unavailable};
 use crate::exclusive::Dead;
-use crate::message::record::{SEAL, header};
+use crate::message::record::header;
 use crate::message::{Message, death};
 use crate::session::rights::{on_queue, on_topic};
 use crate::topology::entry::{Declared, Id, Kind, Route};
@@ -57,6 +60,8 @@ const RETRY_MS: u32 = 5_000;
 
 /// The size that the properties of another producer's record may have.
 const FRAME_MAX: usize = 64 * 1024;
+
+const IMPORTING: &str = "they wait for the end of `tidelog amqp import`; if that was interrupted, repeat it";
 
 /// The copies of a letter on their way.
 #[derive(Default)]
@@ -107,11 +112,20 @@ impl Hub {
             return true;
         }
         // The letters' own routing keys can name any queue.
-        let Some(name) = &route.key else { return false };
+        let Some(name) = &route.key else { return self.outlasts_owner(queue) };
         // The declaration may have checked the usual name of the target, which belongs to another virtual host.
         let topology = self.topology.read();
         let target = topology.named(Kind::Queue, &queue.virtual_host, name);
         target.is_none_or(|target| target.is_successor || target.usual_name().is_none())
+    }
+
+    /// Checks whether an open route needs no owner: it comes from a policy, whose author may write to all queues, or its
+    /// owner was allowed the same and is deleted.
+    fn outlasts_owner(&self, queue: &Declared) -> bool {
+        let is_deleted =
+            self.native_of(queue).is_some_and(|it| it.owner.as_ref().is_some_and(|owner| owner.is_deleted));
+        let was_unrestricted = self.topology.read().mark(queue.id, Kind::Sealed).is_some_and(|it| it.is_unrestricted);
+        queue.own_options.next_exchange.is_none() || is_deleted && was_unrestricted
     }
 
     /// Makes the caller the owner of a queue.
@@ -195,13 +209,13 @@ impl Hub {
         let mut last_letter = Instant::now();
         while self.led_letters(queue).is_some() {
             if last_letter.elapsed() >= LINGER && !self.has_local_letters(queue) && !self.has_spread_letters(queue) {
-                return self.forget_writers(queue).await;
+                break;
             }
             let mut next = timeout(4 * INTERVAL, poll_fn(|context| member.poll_next(context))).await.ok();
             let mut sent: Vec<(Job, _, _)> = Vec::new();
             while let Some((job, record)) = next.transpose().map_err(unavailable)? {
                 let mut served = partly_served.remove(&place(&job)).unwrap_or_default();
-                let copies = self.forward_record(queue, record, &mut served).await;
+                let copies = self.forward_record(queue, job.record().partition.get(), record, &mut served).await;
                 sent.push((job, copies, served));
                 next = poll_fn(|context| member.poll_next(context)).now_or_never();
             }
@@ -227,6 +241,7 @@ impl Hub {
     async fn forward_record(
         self: &Arc<Self>,
         queue: &Declared,
+        partition: u32,
         record: v1::Record,
         served: &mut Served,
     ) -> Result<Copies> {
@@ -245,12 +260,25 @@ impl Hub {
         if !self.is_caught_up() {
             Box::pin(self.catch_up()).await?;
         }
+        self.await_import(queue).await;
         let routes = self.routes_of(queue, reason, record.timestamp_ms);
-        let seal = header(&record, SEAL).cloned();
+        let origin = Origin::of(&record, partition, is_inherited);
         let mut letter = Letter::new(Message::of_record(record, &queue.name, FRAME_MAX), reason, routes);
         letter.is_kept |= is_inherited;
-        letter.is_unchecked = seal.is_none_or(|seal| seal != letter.message.seal(queue.id));
+        letter.message.barred_keys = self.has_logins().then(|| self.barred_keys(queue, &letter.message, &origin));
         self.forward_for_owner(queue, letter, served).await
+    }
+
+    /// Holds the letters of a queue, in their order, while an import may not have completed their route.
+    async fn await_import(&self, queue: &Declared) {
+        let began = Instant::now();
+        let is_held = || self.topology.read().awaits_import(queue);
+        while is_held() && self.led_letters(queue).is_some() {
+            if began.elapsed() > LINGER {
+                self.report(queue, IMPORTING);
+            }
+            sleep(INTERVAL).await;
+        }
     }
 
     /// Makes a dead letter of a message that a full stored queue refuses. Tries once, as the publisher gets a nack.
@@ -291,6 +319,7 @@ impl Hub {
         if !self.is_caught_up() {
             Box::pin(self.catch_up()).await?;
         }
+        ensure!(!self.topology.read().awaits_import(queue), PreconditionFailed, "{IMPORTING}");
         let keeps = letter.is_kept;
         let (message, mut targets) = self.route_letter(queue, letter, barred).await?;
         ensure!(!(keeps && targets.is_empty()), NotFound, "no queue is bound for them");

@@ -300,14 +300,18 @@ impl Hub {
     }
 
     async fn log_end(&self) -> Result<u64> {
-        let topic_id = self.log_topic()?;
+        self.end_of(self.log_topic()?, 0).await
+    }
+
+    pub(super) async fn end_of(&self, topic_id: TopicId, partition: u32) -> Result<u64> {
         let query = v1::ListOffsetsQuery {
+            partition,
             topic: Some((&TopicSelector::Id(topic_id)).into()),
             place: Some(list_offsets_query::Place::Named(v1::NamedOffset::Latest.into())),
             ..Default::default()
         };
         let request = v1::ListOffsetsRequest { queries: vec![query], ..Default::default() };
-        let mut response = self.ask(topic_id, 0, broker_client::LIST_OFFSETS, request).await?;
+        let mut response = self.ask(topic_id, partition, broker_client::LIST_OFFSETS, request).await?;
         match response.results.pop().and_then(|it| it.result) {
             Some(list_offsets_result::Result::Listed(listed)) => Ok(listed.offset.unwrap_or(0)),
             Some(list_offsets_result::Result::Error(error)) => Err(unavailable(error.message)),

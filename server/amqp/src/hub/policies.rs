@@ -26,10 +26,17 @@ const LETTERS_WAIT: Duration = Duration::from_secs(3);
 const QUEUES_MAX: usize = 16;
 
 impl Hub {
+    pub(super) fn is_upgraded(&self) -> bool {
+        self.metadata.borrow().cluster_version() >= Some(ClusterVersion::FOURTH)
+    }
+
     /// Checks that all brokers of the cluster know a feature.
     pub(crate) fn check_upgraded(&self, feature: &str) -> Result<()> {
-        let is_upgraded = self.metadata().cluster_version() >= Some(ClusterVersion::FOURTH);
-        ensure!(is_upgraded, PreconditionFailed, "{feature} needs cluster version 4; run: tidelog cluster upgrade");
+        ensure!(
+            self.is_upgraded(),
+            PreconditionFailed,
+            "{feature} needs cluster version 4; run: tidelog cluster upgrade"
+        );
         Ok(())
     }
 
@@ -74,6 +81,27 @@ impl Hub {
     pub(crate) async fn put_virtual_host(&self, _: &MayManage, host: Entry) -> Result<()> {
         self.check_upgraded("creating a virtual host")?;
         self.add(host.named_id(), host, None).await
+    }
+
+    /// Begins or ends an import. One that continues an interrupted import keeps its entry, and so its beginning.
+    pub(crate) async fn set_importing(&self, _: &MayManage, virtual_host: &str, is_importing: bool) -> Result<()> {
+        let import = Kind::Import.named(virtual_host, "");
+        if self.topology.read().import(virtual_host).is_some() == is_importing {
+            return Ok(());
+        }
+        self.check_upgraded("an import")?;
+        if is_importing {
+            self.add(import.named_id(), import, None).await
+        } else {
+            self.remove(vec![import.named_id()]).await
+        }
+    }
+
+    /// Checks whether an import may be about to give an exchange a route.
+    pub(crate) fn exchange_awaits_import(&self, virtual_host: &str, name: &str) -> bool {
+        let topology = self.topology.read();
+        topology.count(Kind::Import) > 0
+            && topology.named(Kind::Exchange, virtual_host, name).is_some_and(|it| topology.awaits_import(it))
     }
 
     /// Removes the exchanges, the policies and the entry of a virtual host.

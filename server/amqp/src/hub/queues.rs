@@ -164,7 +164,10 @@ impl Hub {
         let retries = Retries::new();
         while matches!(self.phase(queue), Phase::Creating) {
             match timeout(PATIENCE, Box::pin(self.create_storage(access, queue))).await? {
-                Ok((number, topics)) => self.write(vec![created(queue.id, number, topics)]).await?,
+                Ok((number, topics)) => {
+                    let sealed = self.lacks_seal_mark(queue).then(|| self.seal_mark(queue, vec![0]));
+                    self.write(sealed.into_iter().chain([created(queue.id, number, topics)]).collect()).await?;
+                }
                 Err(fault) if fault.code == Code::Unavailable => retries.after(fault).await?,
                 Err(fault) => {
                     // Another declaration may have succeeded meanwhile, or may be about to.

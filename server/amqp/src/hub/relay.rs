@@ -20,12 +20,16 @@ use super::Hub;
 use super::send::Outcome;
 use super::storage::CALL_TIMEOUT;
 use crate::errors::PATIENCE;
+use crate::message::barred::BarredKeys;
 use crate::message::{Message, OVERHEAD_BYTES};
 use crate::topology::entry::{Declared, Id, new_id};
 use crate::wire::properties::Properties;
 
 /// A request takes no further message at this size, so that it has room for the largest one.
 const REQUEST_BYTES: usize = 200 * 1024;
+
+/// Set in the `deaths` of a relayed message that has a barred key. The receiver bars all its keys.
+const BARRED: u32 = 1 << 31;
 
 const RETRY: Duration = Duration::from_millis(10);
 
@@ -54,7 +58,10 @@ pub(crate) struct RelayService(pub(crate) Arc<OnceLock<Weak<Hub>>>);
 
 impl Hub {
     pub(super) fn relay(self: &Arc<Self>, queue: &Declared, message: &Message) -> oneshot::Receiver<Outcome> {
-        let (Message { exchange, key, properties, body, delay_ms, deaths }, to) = (message.clone(), queue.broker());
+        let Message { exchange, key, properties, body, delay_ms, deaths, barred_keys } = message.clone();
+        let to = queue.broker();
+        let is_barred = barred_keys.is_some_and(|keys| !keys.is_empty()) && self.is_upgraded();
+        let deaths = if is_barred { deaths | BARRED } else { deaths.min(BARRED - 1) };
         // The receiver reads a longer delay from the headers.
         let delay_ms = delay_ms.try_into().unwrap_or(u32::MAX);
         let message =
@@ -138,7 +145,18 @@ impl Hub {
                 let RelayedMessage { queue_id, exchange, routing_key: key, properties, body, delay_ms, deaths } =
                     message;
                 let is_valid = Properties::are_valid(&properties);
-                let mut message = Message { exchange, key, properties, body, delay_ms: delay_ms.into(), deaths };
+                let mut message = Message {
+                    exchange,
+                    key,
+                    properties,
+                    body,
+                    delay_ms: delay_ms.into(),
+                    deaths: deaths & !BARRED,
+                    barred_keys: None,
+                };
+                if deaths & BARRED != 0 {
+                    message.barred_keys = Some(BarredKeys::of(message.keys_beyond("")));
+                }
                 if delay_ms == u32::MAX {
                     message.delay_ms = message.wanted_delay_ms();
                 }

@@ -230,7 +230,8 @@ pub(super) fn record_headers<'a>(queue: &'a Declared, message: &'a Message, cloc
     let ttl_ms = queue.options().ttl_ms;
     let priority_max = queue.own_options.priority_max;
     let has_two_priorities = queue.creates_topic && queue.own_options.has_two_priorities();
-    let seal_id = queue.options().has_open_route().then_some(queue.id);
+    let needs_seal = message.barred_keys.is_some() && message.keys_beyond(&queue.name).next().is_some();
+    let seal_id = needs_seal.then_some(queue.id);
     message.record_headers(&Terms { seal_id, ttl_ms, priority_max, has_two_priorities, only_for, now_ms, doubt_ms })
 }
 

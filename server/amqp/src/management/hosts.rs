@@ -45,6 +45,7 @@ impl Call<'_> {
             self.access.permit::<AlterCluster>(())?;
         }
         self.hub.close_virtual_host(&permit, name).await?;
+        self.hub.set_importing(&permit, name, false).await?;
         for queue in self.hub.entries_in(name, Kind::Queue) {
             if !queue.exclusive && !queue.has_ended() {
                 let method =
@@ -53,6 +54,13 @@ impl Call<'_> {
             }
         }
         self.hub.remove_virtual_host(&permit, name).await?;
+        Ok(Reply::DONE)
+    }
+
+    pub(super) async fn set_importing(&self, virtual_host: &str, is_importing: bool) -> Result<Reply> {
+        let permit = self.may_manage(virtual_host)?;
+        self.open(virtual_host).await?;
+        self.hub.set_importing(&permit, virtual_host, is_importing).await?;
         Ok(Reply::DONE)
     }
 

@@ -13,13 +13,14 @@ use tidelog_proto::queue::{DELIVER_AT, EXPIRES_AT, ONLY_FOR_QUEUE, PRIORITY, PRI
 use tidelog_proto::security::crypto::sha256;
 
 use super::Message;
+use super::barred::BarredKeys;
 use super::json::json;
 use crate::wire::properties::{Properties, Property};
 use crate::wire::table::{Table, Value};
 
 const DEATHS: &str = "amqp-deaths";
 const EXCHANGE: &str = "amqp-exchange";
-const PROPERTIES: &str = "amqp-properties";
+pub(crate) const PROPERTIES: &str = "amqp-properties";
 pub(crate) const SEAL: &str = "amqp-seal";
 
 const READABLE: [(&str, Property); 5] = [
@@ -49,7 +50,7 @@ pub(crate) struct Terms<'a> {
     pub(crate) has_two_priorities: bool,
     /// The queue's name, if its topic has another one.
     pub(crate) only_for: Option<&'a str>,
-    /// The queue's ID, if its dead letters go where their publisher's keys say.
+    /// The queue's ID, if a key of the message can name another queue.
     pub(crate) seal_id: Option<u64>,
     /// The latest time that it can be.
     pub(crate) now_ms: i64,
@@ -80,7 +81,7 @@ impl Message {
         add(PROPERTIES, Some(Cow::Borrowed(&self.properties)));
         add(EXCHANGE, (!self.exchange.is_empty()).then(|| self.exchange.as_bytes().into()));
         add(DEATHS, (self.deaths > 0).then(|| number(self.deaths.into())));
-        add(SEAL, terms.seal_id.map(|id| self.seal(id).into()));
+        add(SEAL, terms.seal_id.zip(self.barred_keys.as_ref()).map(|(id, barred)| self.seal(id, barred).into()));
         add(ONLY_FOR_QUEUE, terms.only_for.map(|queue| queue.as_bytes().into()));
         // The later clock could hold a delayed message back for weeks, so the earlier one counts. The time to live
         // makes up for what that may take from the delay.
@@ -110,10 +111,11 @@ impl Message {
         Headers(headers)
     }
 
-    /// Returns the proof that a broker has written this message to a queue. Producers do not know the queue's random ID.
-    pub(crate) fn seal(&self, queue_id: u64) -> Vec<u8> {
-        let parts: [&[u8]; 4] = [&queue_id.to_be_bytes(), &self.key, &self.properties, &self.body];
-        sha256(parts.map(sha256).as_flattened()).to_vec()
+    /// Returns the barred keys, after a proof that a broker has found them. Producers do not know the queue's random ID.
+    pub(crate) fn seal(&self, queue_id: u64, barred: &BarredKeys) -> Vec<u8> {
+        let barred = barred.encode();
+        let parts: [&[u8]; 5] = [&queue_id.to_be_bytes(), &self.key, &self.properties, &self.body, &barred];
+        [&sha256(parts.map(sha256).as_flattened())[..], &barred].concat()
     }
 
     /// Returns the message for a record of `queue`. The properties of another producer's record fit `frame_max`.
@@ -133,6 +135,7 @@ impl Message {
             deaths: header(&record, DEATHS).and_then(|count| str::from_utf8(count).ok()?.parse().ok()).unwrap_or(0),
             body: record.value.unwrap_or_default(),
             delay_ms: 0,
+            barred_keys: None,
         }
     }
 }

@@ -160,8 +160,11 @@ fn a_plan_names_every_part_that_will_not_work() {
         "vhosts[1] exchanges[0] queues[1] queues[2] queues[3] bindings[1] bindings[2] policies[0] parameters[0] queue";
     assert_eq!(refused(&plan).join(" "), expected);
     let places: Vec<_> = plan.steps.iter().map(|step| step.place.as_str()).collect();
-    assert_eq!(places, ["vhosts[0]", "the policies of vhost '/'", "queues[0]", "bindings[0]"]);
-    let last: Json = serde_json::from_slice(&plan.steps[1].request.body).unwrap();
+    assert_eq!(
+        places,
+        ["vhosts[0]", "vhost '/'", "the policies of vhost '/'", "queues[0]", "bindings[0]", "vhost '/'"]
+    );
+    let last: Json = serde_json::from_slice(&plan.steps[2].request.body).unwrap();
     assert_eq!(last["policies"][0]["definition"], json!({ "expires": 9 }));
 }
 

@@ -121,11 +121,6 @@ impl Options {
         configs
     }
 
-    /// Checks whether the keys of a message choose the queues of its dead letter.
-    pub(crate) fn has_open_route(&self) -> bool {
-        self.next_exchange.as_deref() == Some("") && self.dead_letter_key.is_none()
-    }
-
     pub(crate) const fn limits_length(&self) -> bool {
         self.length_max.is_some() || self.length_bytes_max.is_some()
     }

@@ -14,6 +14,8 @@ use tokio::time::Instant;
 
 use super::arguments::Options;
 use super::names;
+pub(crate) use super::route::Route;
+use super::writer::Writer;
 use crate::metrics::Counted;
 use crate::wire::table::{Entries, Table, Value};
 
@@ -22,7 +24,7 @@ pub(crate) type Id = u64;
 /// Sets or removes an entry.
 pub(crate) type Change = (Id, Option<Entry>);
 
-/// The kinds from `Created` to `LetterTopic`, and `Route`, are *marks*: facts about their target, which is never
+/// The kinds from `Created` to `LetterTopic`, `Route` and `Sealed` are *marks*: facts about their target, which is never
 /// rewritten itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 pub(crate) enum Kind {
@@ -56,19 +58,12 @@ pub(crate) enum Kind {
     Connection = 14,
     /// A policy has changed the route of the queue's dead letters.
     Route = 15,
-}
-
-/// Where the dead letters of a queue go.
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-pub(crate) struct Route {
-    #[prost(string, tag = "1")]
-    pub(crate) exchange: String,
-    /// Replaces the keys of the publisher.
-    #[prost(string, optional, tag = "2")]
-    pub(crate) key: Option<String>,
-    /// Whether a letter waits for a queue, and for room in it.
-    #[prost(bool, tag = "3")]
-    pub(crate) keeps_letters: bool,
+    /// From its ends on, AMQP messages in the queue have a seal if they need one.
+    Sealed = 16,
+    /// Its writer may have written records before its ends, in a topic of the queue.
+    FormerWriter = 17,
+    /// An import into the virtual host has begun, and is not complete.
+    Import = 18,
 }
 
 /// The most entries of a kind in a cluster. Every broker keeps all of them in memory.
@@ -124,6 +119,7 @@ pub(crate) struct Entry {
     #[prost(uint32, tag = "17")]
     pub(crate) queue_number: u32,
     /// Of `Created` and `LetterTopic`: the IDs of the topics that are deleted with the queue, 16 bytes each.
+    /// Of `FormerWriter`: the topic.
     #[prost(bytes = "vec", tag = "18")]
     pub(crate) topic_ids: Vec<u8>,
     /// Of a queue: another protocol has created it, and no client has given it arguments.
@@ -173,9 +169,17 @@ pub(crate) struct Entry {
     pub(crate) route: Option<Box<Route>>,
     #[prost(message, optional, boxed, tag = "36")]
     pub(crate) former_route: Option<Box<Route>>,
-    /// Of the mark `Route`: the users and roles for which a letter waits.
-    #[prost(string, repeated, tag = "37")]
-    pub(crate) barred_writers: Vec<String>,
+    /// Of `FormerWriter`: the writer, unless it is unknown, and the last version of the rules that let it write.
+    #[prost(message, optional, boxed, tag = "38")]
+    pub(crate) writer: Option<Box<Writer>>,
+    #[prost(uint64, tag = "39")]
+    pub(crate) security_version: u64,
+    /// Of `Sealed` and `FormerWriter`: an offset for each partition. Empty until they are known.
+    #[prost(uint64, repeated, tag = "40")]
+    pub(crate) ends: Vec<u64>,
+    /// Of `Sealed`: the owner could write to all queues of the virtual host.
+    #[prost(bool, tag = "41")]
+    pub(crate) is_unrestricted: bool,
 }
 
 /// An entry of the log, with what is derived from it.
@@ -246,11 +250,6 @@ impl Route {
         let exchange = options.next_exchange.clone()?;
         Some(Self { exchange, key: options.dead_letter_key.clone(), keeps_letters: options.keeps_letters })
     }
-
-    /// Checks whether the keys of the publisher name the queues.
-    pub(crate) fn is_open(&self) -> bool {
-        self.exchange.is_empty() && self.key.is_none()
-    }
 }
 
 impl Storage {
@@ -274,7 +273,7 @@ impl Storage {
 }
 
 impl Kind {
-    pub(super) const COUNT: usize = Self::Route as usize + 1;
+    pub(super) const COUNT: usize = Self::Import as usize + 1;
 
     pub(crate) const fn limit(self) -> Limit {
         match self {
@@ -282,6 +281,7 @@ impl Kind {
             Self::Queue => Limit { count: 100_000, plural: "queues" },
             Self::Binding => Limit { count: 100_000, plural: "bindings" },
             Self::Policy => Limit { count: 2_000, plural: "policies" },
+            Self::Import => Limit { count: 10_000, plural: "imports" },
             Self::VirtualHost => Limit { count: 10_000, plural: "virtual hosts" },
             Self::Connection => Limit { count: 100_000, plural: "connections" },
             _ => Limit { count: 100_000, plural: "consumers" },

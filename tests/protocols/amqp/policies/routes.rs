@@ -7,11 +7,12 @@ use tidelog_amqp::wire::table::Value;
 use tidelog_proto::api::v1::broker_client::BrokerClient;
 use tidelog_proto::api::v1::queues_client::QueuesClient;
 use tidelog_proto::api::v1::{self, DescribeQueueRequest};
+use tidelog_raft::metadata::security::SecurityCommand;
 
 use super::{POLICY, listener, reject, set};
 use crate::amqp::client::*;
-use crate::amqp::cluster::{Cluster, named, signed};
-use crate::users::{Users as _, until};
+use crate::amqp::cluster::{Cluster, FORMER_WRITER, named, signed};
+use crate::users::{Users as _, ana, until};
 
 fn is_stuck(cluster: &Cluster, queue: &str) -> bool {
     tidelog_amqp::findings(cluster.broker(1).node()).iter().any(|it| it.group.as_deref() == Some(queue))
@@ -163,18 +164,6 @@ async fn a_record_of_another_protocol_reaches_only_queues_that_all_its_possible_
     }
     until("one letter arrives", async || admin.count("allowed").await == Ok(1)).await;
     until("the other is barred", async || is_stuck(&cluster, "delay")).await;
-    // The end of the writer's rights released its letter.
-    cluster.brokers.allow("").await;
-    let mut queues = QueuesClient::new(cluster.channel(1).await);
-    let mut first_due_ms = None;
-    until("the letter has failed again", async || {
-        assert_eq!(admin.count("denied").await, Ok(0));
-        let request = v1::ListRecordsRequest { queue: "delay.dlq".into(), records_max: 9, ..Default::default() };
-        let records = queues.list_records(signed(&cluster.admin, request)).await.unwrap().into_inner().records;
-        let due_ms = records.into_iter().find_map(|it| it.status?.due_ms);
-        due_ms.is_some_and(|due_ms| due_ms > *first_due_ms.get_or_insert(due_ms))
-    })
-    .await;
     cluster.brokers.allow("write topic:denied").await;
     until("the permission releases it", async || admin.count("denied").await == Ok(1)).await;
 }
@@ -211,5 +200,89 @@ async fn a_missing_exchange_does_not_displace_the_former_route() {
     assert_eq!(set(&cluster, "^w", json!({ "dead-letter-exchange": "mistyped" })).await, 204);
     assert_eq!(cluster.manage(&cluster.admin, "DELETE", POLICY, json!({})).await.0, 204);
     holder.close().await;
+    await_total(&cluster, &["dead"], 1).await;
+}
+
+async fn produce(cluster: &Cluster, token: &str, topic: &str, key: &'static str, value: &'static str) {
+    let record = v1::NewRecord { key: Some(key.into()), value: Some(value.into()), ..Default::default() };
+    let request = v1::ProduceRecordsRequest { topic: named(topic), records: vec![record], ..Default::default() };
+    BrokerClient::new(cluster.channel(1).await).produce_records(signed(token, request)).await.unwrap();
+}
+
+/// Only the writers at a record's death counted, and they held back all messages from before the policy.
+#[tokio::test]
+async fn a_former_writer_counts_only_for_the_records_that_it_can_have_written() {
+    let mut cluster = Cluster::secured(1).await;
+    let mut admin = cluster.client(1).await;
+    admin.run(&[queue("w", "", &[]), bind("w", "amq.fanout", "")]).await;
+    cluster.brokers.allow("write topic:w").await;
+    produce(&cluster, &cluster.ana, "w", "denied", "barred").await;
+    admin.publish("amq.fanout", "denied", "sealed").await;
+    await_total(&cluster, &["w"], 2).await;
+    cluster.brokers.allow("").await;
+    until("the former writer and its end are recorded", async || {
+        let values = cluster.records("__amqp").await.into_iter().filter_map(|record| record.value);
+        values.filter(|value| value.starts_with(&FORMER_WRITER)).count() >= 2
+    })
+    .await;
+    produce(&cluster, &cluster.admin, "w", "denied", "later").await;
+    admin.close().await;
+    cluster.brokers.restart(1).await.unwrap();
+    let mut admin = cluster.client(1).await;
+    admin.run(&[queue("denied", "", &[]), consume("denied", "no-ack")]).await;
+    assert_eq!(set(&cluster, "^w", json!({ "dead-letter-exchange": "", "max-length": 0 })).await, 201);
+    assert_eq!(admin.next().await.body, "sealed");
+    assert_eq!(admin.next().await.body, "later");
+}
+
+/// The second queue took the letter of the first for a checked message.
+#[tokio::test]
+async fn a_key_stays_barred_through_a_chain_of_queues() {
+    let cluster = Cluster::secured(1).await;
+    let mut admin = cluster.client(1).await;
+    let to = |exchange| [("x-dead-letter-exchange", Value::of_text(exchange)), ("x-max-length", Value(b'b', &[0]))];
+    admin.run(&[queue("first", "", &to("amq.fanout")), bind("first", "amq.topic", "#")]).await;
+    admin.run(&[queue("second", "", &to("")), bind("second", "amq.fanout", "")]).await;
+    admin.run(&[queue("denied", "", &[]), consume("denied", "no-ack")]).await;
+    cluster.brokers.allow("write topic:first, write topic:amq.topic").await;
+    produce(&cluster, &cluster.ana, "first", "denied", "record").await;
+    let mut client = cluster.as_ana().await;
+    client.run(&[Method::ConfirmSelect { no_wait: false }]).await;
+    client.publish("amq.topic", "denied", "message").await;
+    assert!(matches!(client.answer().await, Ok(Method::Ack { .. })));
+    admin.publish("amq.topic", "denied", "allowed").await;
+    assert_eq!(admin.next().await.body, "allowed");
+}
+
+/// The deletion of the user of an import stalled its delay queues.
+#[tokio::test]
+async fn a_delay_queue_outlasts_an_owner_that_could_write_to_all_queues() {
+    let cluster = Cluster::secured(1).await;
+    let arguments = [("x-dead-letter-exchange", Value::of_text("")), ("x-max-length", Value(b'b', &[0]))];
+    let mut owner = cluster.as_ana().await;
+    owner.run(&[queue("delay", "", &arguments), bind("delay", "amq.fanout", ""), queue("work", "", &[])]).await;
+    cluster.brokers.change(SecurityCommand::DeleteUser { name: ana() }).await;
+    let mut admin = cluster.client(1).await;
+    admin.publish("amq.fanout", "work", "m").await;
+    await_total(&cluster, &["work"], 1).await;
+}
+
+#[tokio::test]
+async fn an_incomplete_import_holds_letters_and_confirms_no_message_without_a_route() {
+    let cluster = Cluster::secured(1).await;
+    let mut client = cluster.client(1).await;
+    cluster.brokers.allow("all vhost:/, deny write topic:other").await;
+    assert_eq!(cluster.manage(&cluster.ana, "PUT", "imports/%2F", json!({})).await.0, 401);
+    assert_eq!(cluster.manage(&cluster.admin, "PUT", "imports/%2F", json!({})).await.0, 204);
+    client
+        .run(&[exchange("x", "fanout", &[]), queue("w", "", &[("x-dead-letter-exchange", Value::of_text("x"))])])
+        .await;
+    reject(&mut client, "w", "held").await;
+    until("the letter waits", async || is_stuck(&cluster, "w")).await;
+    client.run(&[Method::ConfirmSelect { no_wait: false }]).await;
+    client.publish("x", "", "early").await;
+    assert!(matches!(client.answer().await, Ok(Method::Nack { .. })));
+    client.run(&[queue("dead", "", &[]), bind("dead", "x", "")]).await;
+    assert_eq!(cluster.manage(&cluster.admin, "DELETE", "imports/%2F", json!({})).await.0, 204);
     await_total(&cluster, &["dead"], 1).await;
 }

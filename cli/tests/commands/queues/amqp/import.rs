@@ -119,35 +119,6 @@ fn a_binding_with_binary_parts_survives_an_export() {
     assert!(broker.run(&import(&broker, &json!({ "bindings": [binding] }), "")).stdout.contains("after an edit"));
 }
 
-/// A new queue took messages, and let them expire, before its policy and its route existed.
-#[test]
-fn a_new_queue_comes_after_its_policy_and_after_the_queues_for_its_dead_letters() {
-    let broker = with_backlog();
-    let ttl = json!({ "x-message-ttl": 200 });
-    let route = |from: &str, to: &str| {
-        let definition = json!({ "dead-letter-exchange": "", "dead-letter-routing-key": to, "max-length": 5 });
-        json!({ "name": from, "pattern": format!("^{from}$"), "definition": definition })
-    };
-    let definitions = json!({
-        "queues": [
-            { "name": "first", "arguments": ttl }, { "name": "second", "arguments": ttl },
-            { "name": "work" }, { "name": "spill" },
-        ],
-        "bindings": [{ "source": "amq.direct", "destination": "work", "destination_type": "queue", "routing_key": "bound" }],
-        "policies": [route("first", "second"), route("second", "work"), route("q", "spill")],
-    });
-    broker.done(&import(&broker, &definitions, ""));
-    poll("the oldest are dead letters", || (length(&broker, "spill") == 15).then_some(()));
-    // An entry starts with its kind, its virtual host and its name.
-    let output = broker.command("consume __amqp -o :end -f '%v'").output().unwrap();
-    let log = String::from_utf8_lossy(&output.stdout);
-    let queue =
-        |name: &str| log.find(&format!("\x08\x02\x12\x01/\x1a{}{name}", char::from(u8::try_from(name.len()).unwrap())));
-    let order =
-        [queue("spill"), log.find("^first$"), queue("work"), log.find("bound"), queue("second"), queue("first")];
-    assert!(order[0].is_some() && order.is_sorted(), "{order:?}");
-}
-
 #[test]
 fn an_imported_expiry_spares_a_queue_with_a_native_consumer() {
     let broker = with_backlog();
@@ -185,22 +156,40 @@ fn an_import_skips_no_route_of_a_queue_with_limits() {
     assert_eq!(length(&broker, "q"), 20);
 }
 
-/// The retry queue of an existing queue came before its own policy, and dropped what expired meanwhile.
+/// Only the routes of present queues with a limit were checked.
 #[test]
-fn a_new_retry_queue_comes_after_its_policy_or_is_named() {
+fn an_import_skips_no_route_of_later_queues_or_rejected_messages() {
+    let broker = with_backlog();
+    for (pattern, target, code) in
+        [("^later", "stream", 1), ("^q", "stream", 1), ("^later(?!x)", "q", 1), ("^later", "q", 0)]
+    {
+        let definition = json!({ "dead-letter-exchange": "", "dead-letter-routing-key": target });
+        let definitions = json!({
+            "queues": [{ "name": "stream", "type": "stream" }],
+            "policies": [{ "name": "p", "pattern": pattern, "definition": definition }],
+        });
+        let run = broker.run(&import(&broker, &definitions, "--skip-unsupported"));
+        assert!(run.code == code && run.stderr.contains("cannot be skipped") == (code == 1), "{run:?}");
+    }
+}
+
+/// The retry queue of a queue with a limit came before its own policy, and dropped what expired meanwhile.
+#[test]
+fn new_queues_come_after_their_policies_and_still_get_all_letters() {
     let broker = with_backlog();
     let route = |from: &str, to: &str| {
-        let definition = json!({ "dead-letter-exchange": "", "dead-letter-routing-key": to });
+        let definition = json!({ "dead-letter-exchange": to, "max-length": 5 });
         json!({ "name": from, "pattern": format!("^{from}$"), "definition": definition })
     };
+    let binding =
+        |from, to| json!({ "source": from, "destination": to, "destination_type": "queue", "routing_key": "#" });
     let definitions = json!({
-        "queues": [{ "name": "retry", "arguments": { "x-message-ttl": 200 } }],
-        "policies": [route("q", "retry"), route("retry", "q")],
+        "queues": [{ "name": "retry", "arguments": { "x-message-ttl": 200 } }, { "name": "copy" }, { "name": "last" }],
+        "bindings": [binding("amq.fanout", "retry"), binding("amq.fanout", "copy"), binding("amq.topic", "last")],
+        "policies": [route("q", "amq.fanout"), route("retry", "amq.topic")],
     });
-    let mut limited = definitions.clone();
-    limited["policies"][0]["definition"]["max-length"] = json!(5);
-    assert!(broker.done(&import(&broker, &limited, "--dry-run")).contains("stop its publishers"));
     broker.done(&import(&broker, &definitions, ""));
+    poll("all letters arrive", || (["copy", "last"].map(|name| length(&broker, name)) == [15; 2]).then_some(()));
     let output = broker.command("consume __amqp -o :end -f '%v'").output().unwrap();
     let log = String::from_utf8_lossy(&output.stdout);
     assert!(log.find("^retry$").unwrap() < log.find("x-message-ttl").unwrap());

@@ -9,7 +9,7 @@ use crate::definitions::fields::Fields;
 use crate::definitions::objects::{Binding, read_declaration, read_selector};
 use crate::definitions::request::Request;
 use crate::topology::arguments::Options;
-use crate::topology::entry::{Declared, Entry, Kind, Route, new_id};
+use crate::topology::entry::{Declared, Entry, Kind, new_id};
 use crate::topology::names;
 use crate::topology::routing::check_binding;
 use crate::wire::fault::{Result, ensure, fault};
@@ -50,10 +50,6 @@ impl Planner<'_> {
             self.check_upgraded(feature)?;
         }
         self.choose_storage(&mut queue, &options)?;
-        if Route::of(&options).is_some_and(|route| route.is_open()) {
-            let remedy = format!("tidelog queue alter {} --owner USER", queue.native());
-            self.note(format!("with logins, the dead letters of {queue} need your user; to change that: {remedy}"));
-        }
         self.topology.choose_type(&mut queue);
         let id = new_id();
         self.add(id, &queue, Request::put(&queue))?;

@@ -1,107 +1,104 @@
 //! Orders the steps so that an import can run, or stop, while programs publish.
 //!
-//! A queue takes messages as soon as it exists. So it comes after the policies, and after the queues that get its dead
-//! letters. Only the queues that existing ones need under their new policies come before those.
+//! A queue takes messages as soon as it exists, so it comes after the policies. Routes can form circles, so no order
+//! completes each before its first letter. Instead, brokers hold the letters from the first step to the last.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
-use super::Planner;
-use crate::topology::Topology;
+use super::{Planner, Step};
+use crate::definitions::request::Request;
 use crate::topology::arguments::Options;
-use crate::topology::entry::{Declared, Id, Kind, Route};
+use crate::topology::entry::{Id, Kind};
+use crate::topology::names;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
-    /// Virtual hosts, exchanges, and bindings to them or to existing queues.
-    Routes,
-    NeededQueues,
+    VirtualHosts,
+    Hold,
+    Exchanges,
     Policies,
-    OtherQueues,
-}
-
-/// How soon a new queue makes dead letters. This decides in a circle, such as that of a queue and its retries.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Letters {
-    Never,
-    InUse,
-    ByTime,
+    Queues,
+    QueueBindings,
+    ExchangeBindings,
 }
 
 impl Planner<'_> {
-    /// Sorts the steps. `before` has the options of the existing queues.
+    /// Sorts the steps, and adds those that hold letters. `before` has the options of what exists.
     pub(super) fn order_steps(&mut self, before: &HashMap<Id, Arc<Options>>) {
-        let topology = &self.topology;
-        let flows = flows(topology);
-        // A queue without limits loses nothing new while its first route is incomplete.
-        let is_changed = |queue: &&Arc<Declared>| {
-            let after = queue.options();
-            before.get(&queue.id).is_some_and(|it| *it != *after && (it.next_exchange.is_some() || has_limits(&after)))
-        };
-        let changed: Vec<_> = topology.all(Kind::Queue).filter(is_changed).collect();
-        let needs_any = changed.iter().any(|it| Route::of(&it.options()).is_some_and(|route| route.is_open()));
-        let needed = targets_first(&flows, changed.iter().map(|queue| queue.id).collect());
-        let positions = targets_first(&flows, topology.all(Kind::Queue).map(|queue| queue.id).collect());
-        let mut exposed = BTreeSet::new();
-        self.plan.steps.sort_by_cached_key(|step| {
-            let subject = step.subject.and_then(|id| topology.get(id));
-            let Some(queue) = subject.filter(|it| it.kind() == Kind::Queue && !before.contains_key(&it.id)) else {
-                let stage = if step.kind == Kind::Policy.limit().plural { Stage::Policies } else { Stage::Routes };
-                return (stage, Letters::Never, None);
-            };
-            let options = queue.options();
-            let letters = match (&options.next_exchange, options.ttl_ms) {
-                (None, _) => Letters::Never,
-                (Some(_), None) => Letters::InUse,
-                (Some(_), Some(_)) => Letters::ByTime,
-            };
-            let is_needed = needed.contains_key(&queue.id) || needs_any && letters != Letters::ByTime;
-            if is_needed && has_limits(&queue.own_options) && Route::of(&queue.own_options) != Route::of(&options) {
-                exposed.insert(queue.to_string());
-            }
-            let stage = if is_needed { Stage::NeededQueues } else { Stage::OtherQueues };
-            (stage, letters, positions.get(&queue.id))
+        self.check_alternates(before);
+        for host in self.hosts_to_hold(before) {
+            self.place = format!("vhost '{host}'");
+            self.plan.steps.push(self.step(Kind::Import, 0, Request::set_importing(&host, true)));
+            self.last_steps.push(self.step(Kind::Import, 0, Request::set_importing(&host, false)));
+        }
+        let mut steps = std::mem::take(&mut self.plan.steps);
+        // A binding takes messages from an alternate exchange, so those further down come first.
+        let mut depths = HashMap::new();
+        steps.sort_by_cached_key(|step| {
+            let stage = self.stage(step);
+            let target = step.subject.filter(|_| stage == Stage::ExchangeBindings);
+            let depth = target.map(|id| *depths.entry(id).or_insert_with(|| self.topology.leading_to(id).len()));
+            (stage, std::cmp::Reverse(depth))
         });
-        self.place = "queues".into();
-        for queue in exposed {
-            self.note(format!("{queue} can drop messages until the policies are imported; stop its publishers first"));
+        steps.append(&mut self.last_steps);
+        self.plan.steps = steps;
+    }
+
+    fn stage(&self, step: &Step) -> Stage {
+        let subject = step.subject.and_then(|id| self.topology.get(id));
+        match subject.map(|it| it.kind()) {
+            None if step.is_for(Kind::Import) => Stage::Hold,
+            None => Stage::Policies,
+            Some(Kind::Queue) if step.is_for(Kind::Binding) => Stage::QueueBindings,
+            Some(Kind::Queue) => Stage::Queues,
+            Some(Kind::Exchange) if step.is_for(Kind::Binding) => Stage::ExchangeBindings,
+            Some(Kind::Exchange) => Stage::Exchanges,
+            Some(_) => Stage::VirtualHosts,
+        }
+    }
+
+    /// Returns the virtual hosts in which a route can be incomplete between two steps, or after an earlier import.
+    fn hosts_to_hold(&mut self, before: &HashMap<Id, Arc<Options>>) -> Vec<String> {
+        let subjects: Vec<_> = self.plan.steps.iter().filter_map(|step| self.topology.get(step.subject?)).collect();
+        let growing: HashSet<_> = subjects.iter().map(|it| names::host(&it.virtual_host)).collect();
+        let all = self.topology.all(Kind::Exchange).chain(self.topology.all(Kind::Queue));
+        let rerouted =
+            all.filter(|it| it.options().next_exchange.is_some() && before.get(&it.id) != Some(&*it.options()));
+        let mut hosts: BTreeSet<_> = rerouted.map(|it| names::host(&it.virtual_host)).collect();
+        if let Err(fault) = self.check_upgraded("importing a dead-letter or alternate exchange") {
+            self.plan.obstacles.extend(hosts.first().map(|_| fault.reason().to_owned()));
+            return Vec::new();
+        }
+        // Programs can publish to a new exchange, and declare queues under a new policy.
+        let exchanges = subjects.into_iter().filter(|it| it.kind() == Kind::Exchange && !before.contains_key(&it.id));
+        let policies = self.policies.iter().filter_map(|id| self.topology.get(*id));
+        hosts.extend(exchanges.chain(policies).map(|it| names::host(&it.virtual_host)));
+        hosts.retain(|host| growing.contains(host));
+        hosts.extend(self.topology.all(Kind::Import).map(|it| names::host(&it.virtual_host)));
+        hosts.into_iter().filter_map(|host| self.spellings.get(host).cloned()).collect()
+    }
+
+    /// Stops the import if an exchange would lose its alternate exchange before the new route is bound. An exchange
+    /// cannot hold messages.
+    fn check_alternates(&mut self, before: &HashMap<Id, Arc<Options>>) {
+        let bindings = self.plan.steps.iter().filter(|step| step.is_for(Kind::Binding));
+        let bound = bindings.filter_map(|step| self.topology.get(step.subject?));
+        let hosts: HashSet<_> = bound.map(|it| names::host(&it.virtual_host)).collect();
+        for exchange in self.topology.all(Kind::Exchange).filter(|it| hosts.contains(names::host(&it.virtual_host))) {
+            let former = before.get(&exchange.id).and_then(|options| options.next_exchange.as_ref());
+            if former.is_some() && former != exchange.options().next_exchange.as_ref() {
+                self.plan.obstacles.push(format!(
+                    "{exchange} would lose its alternate exchange before the new bindings exist; first import the \
+                     file without that change of its policy"
+                ));
+            }
         }
     }
 }
 
-/// Checks whether a queue can remove messages that no consumer has rejected.
-pub(super) fn has_limits(options: &Options) -> bool {
-    let length = options.length_max.or(options.length_bytes_max).filter(|_| !options.overflow.rejects());
-    length.or(options.ttl_ms).or(options.delivery_limit).is_some()
-}
-
-/// Returns where each exchange and queue can pass messages, whatever the keys of the bindings.
-pub(super) fn flows(topology: &Topology) -> HashMap<Id, Vec<Id>> {
-    let mut flows = HashMap::<Id, Vec<Id>>::new();
-    for binding in topology.all(Kind::Binding) {
-        flows.entry(binding.source).or_default().push(binding.target);
+impl Step {
+    fn is_for(&self, kind: Kind) -> bool {
+        self.kind == kind.limit().plural
     }
-    for entry in topology.all(Kind::Exchange).chain(topology.all(Kind::Queue)) {
-        let key = Route::of(&entry.options()).filter(|route| route.exchange.is_empty()).and_then(|route| route.key);
-        let queue = key.and_then(|name| topology.named(Kind::Queue, &entry.virtual_host, &name));
-        flows.entry(entry.id).or_default().extend(queue.or(topology.next_exchange(entry)).map(|next| next.id));
-    }
-    flows
-}
-
-/// Numbers all that the roots reach, each after its targets unless they form a circle.
-pub(super) fn targets_first(flows: &HashMap<Id, Vec<Id>>, roots: Vec<Id>) -> HashMap<Id, usize> {
-    let mut positions = HashMap::new();
-    let mut seen = HashSet::new();
-    let mut stack: Vec<Id> = roots.into_iter().rev().collect();
-    while let Some(id) = stack.pop() {
-        if seen.insert(id) {
-            stack.push(id);
-            stack.extend(flows.get(&id).into_iter().flatten().filter(|target| !seen.contains(*target)));
-        } else {
-            let next = positions.len();
-            positions.entry(id).or_insert(next);
-        }
-    }
-    positions
 }

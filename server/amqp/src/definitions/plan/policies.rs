@@ -146,5 +146,5 @@ impl Planner<'_> {
 
 /// Checks whether the limits of a policy can drop more without a key. `delivery-limit` keeps it off classic queues.
 fn is_guard(key: &str) -> bool {
-    key.starts_with("dead") || matches!(key, "overflow" | "delivery-limit")
+    key.starts_with("dead") || matches!(key, "alternate-exchange" | "overflow" | "delivery-limit")
 }

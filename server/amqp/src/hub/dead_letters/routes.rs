@@ -3,14 +3,11 @@
 //! A policy changes the route at once, but its limits last longer: a native queue gets its configs later, and a message
 //! keeps its time to live. So a message from before the change takes the former route if the present one has no queue.
 
-use std::sync::Arc;
-
 use tidelog_proto::ids::TopicName;
-use tidelog_proto::security::{AccessMode, Effect, Name, Operation, Resource, virtual_host_group};
-use tidelog_raft::metadata::security::Roles;
 
 use crate::hub::Hub;
 use crate::hub::send::Targets;
+use crate::message::barred::BarredKeys;
 use crate::message::{Message, death};
 use crate::topology::arguments::Options;
 use crate::topology::entry::{Declared, Entry, Kind, Route};
@@ -19,12 +16,6 @@ use crate::wire::fault::{Code, Result, fault};
 
 /// How long after a change a broker that lags behind may still apply the former limits.
 const LAG_MS: i64 = 60_000;
-
-/// How many barred writers a queue remembers.
-const BARRED_WRITERS_MAX: usize = 1000;
-
-/// Tells a role from a user among them.
-const ROLE_PREFIX: &str = "role:";
 
 /// Returns why the user of a queue may not write to a topic by a route, if that is so. Also takes the virtual host that
 /// the topic belongs to, if any.
@@ -37,14 +28,12 @@ pub(super) struct Letter {
     pub(super) routes: Vec<Route>,
     /// Whether it waits for a queue, and for room in it. Otherwise it is dropped.
     pub(super) is_kept: bool,
-    /// Whether it may come from another protocol, where the broker does not authorize its keys.
-    pub(super) is_unchecked: bool,
 }
 
 impl Letter {
     pub(super) fn new(message: Message, reason: &'static str, routes: impl IntoIterator<Item = Route>) -> Self {
         let routes: Vec<_> = routes.into_iter().collect();
-        Self { message, reason, is_kept: routes.iter().any(|route| route.keeps_letters), is_unchecked: false, routes }
+        Self { message, reason, is_kept: routes.iter().any(|route| route.keeps_letters), routes }
     }
 }
 
@@ -68,8 +57,7 @@ impl Hub {
                 && self.topology.read().named(Kind::Exchange, &queue.virtual_host, &it.exchange).is_none()
         });
         let former_route = last.former_route.filter(|_| is_dead_end).or(last.route);
-        let mark =
-            Entry { target: queue.id, route, former_route, barred_writers: last.barred_writers, ..Kind::Route.entry() };
+        let mark = Entry { target: queue.id, route, former_route, ..Kind::Route.entry() };
         self.write(vec![(Kind::Route.mark_of(queue.id), Some(mark))]).await
     }
 
@@ -95,18 +83,33 @@ impl Hub {
         let mut dead = letter.message;
         dead.record_death(&queue.name, letter.reason, self.now_ms());
         dead.delay_ms = 0;
+        // Only a record of another protocol can still have this header.
+        dead.set_header("BCC", None);
         for route in &letter.routes {
             let mut message = Message { exchange: route.exchange.clone(), ..dead.clone() };
             if let Some(key) = &route.key {
                 message.key = key.clone().into();
                 message.set_header("CC", None);
+                // Behind a named exchange, another queue may follow this key, which the owner has chosen.
+                let host = queue.virtual_host.as_str();
+                let is_barred = barred(&Route::default(), &self.topic_of_key(host, key), Some(host)).is_some();
+                message.barred_keys = Some(BarredKeys::of(is_barred.then_some(key.as_str())));
             }
+            let mut barred_keys = message.barred_keys.take().unwrap_or_default();
+            // A message may return to a queue that it has been in.
+            barred_keys.remove(&queue.name);
             let targets = self.authorized_targets(queue, route, &mut message, barred).await?;
-            if letter.is_unchecked && route.is_open() {
-                for target in &targets {
-                    self.check_writers(queue, target).await?;
-                }
+            if route.is_open()
+                && let Some(target) = targets.iter().find(|target| barred_keys.contains(&target.name))
+            {
+                return Err(fault!(
+                    AccessRefused,
+                    "a letter may come from a user that may not write topic:{}; see: tidelog queue dlq {}",
+                    target.topic(),
+                    queue.native
+                ));
             }
+            message.barred_keys = self.has_logins().then_some(barred_keys);
             if !targets.is_empty() {
                 return Ok((message, targets));
             }
@@ -122,10 +125,9 @@ impl Hub {
         barred: Barred<'_>,
     ) -> Result<Targets> {
         // Neither the author of a policy nor a publisher may borrow the rights of the owner.
-        let has_logins = self.metadata.borrow().security().mode == AccessMode::Login;
         let own = &queue.own_options;
         let is_declared = own.next_exchange.as_ref() == Some(&route.exchange) && own.dead_letter_key == route.key;
-        let is_confined = has_logins && (!is_declared || route.is_open());
+        let is_confined = self.has_logins() && (!is_declared || route.is_open());
         let check = |topic: &TopicName, virtual_host: Option<&str>| {
             let refusal = match virtual_host {
                 None if is_confined => Some(format!(
@@ -152,66 +154,6 @@ impl Hub {
             check(target.topic(), (is_own || target.belongs_to_host()).then_some(host))?;
         }
         Ok(targets)
-    }
-
-    /// Checks that all who may write to the topic of a queue may also write to the target of one of its letters.
-    /// Remembers those who may not, so that the end of their rights releases no letter.
-    async fn check_writers(&self, queue: &Declared, target: &Declared) -> Result<()> {
-        let mut mark = self.route_mark(queue);
-        let barred = self.barred_writers(queue, target, &mark.barred_writers);
-        let Some(first) = barred.first().cloned() else { return Ok(()) };
-        let known = mark.barred_writers.len();
-        for name in barred {
-            if !mark.barred_writers.contains(&name) && mark.barred_writers.len() < BARRED_WRITERS_MAX {
-                mark.barred_writers.push(name);
-            }
-        }
-        if mark.barred_writers.len() > known {
-            self.write(vec![(Kind::Route.mark_of(queue.id), Some(Entry { target: queue.id, ..mark }))]).await?;
-        }
-        Err(fault!(
-            AccessRefused,
-            "a letter may come from {first}, who may not write topic:{}; allow that, or see: tidelog queue dlq {}",
-            target.topic(),
-            queue.native
-        ))
-    }
-
-    /// Forgets the barred writers of a queue. Call it when no letter is left.
-    pub(super) async fn forget_writers(&self, queue: &Declared) -> Result<()> {
-        let mark = self.route_mark(queue);
-        if mark.barred_writers.is_empty() {
-            return Ok(());
-        }
-        self.write(vec![(Kind::Route.mark_of(queue.id), Some(Entry { barred_writers: Vec::new(), ..mark }))]).await
-    }
-
-    /// Lists the present and `earlier` writers of a queue's topic that may not write to a target.
-    fn barred_writers(&self, queue: &Declared, target: &Declared, earlier: &[String]) -> Vec<String> {
-        let security = Arc::clone(self.metadata.borrow().security());
-        if security.mode != AccessMode::Login || target.is_for_replies() {
-            return Vec::new();
-        }
-        let may_write = |writer: &str, resources: &[Resource<'_>]| {
-            let role = writer.strip_prefix(ROLE_PREFIX);
-            let Ok(name) = Name::new(role.unwrap_or(writer)) else { return false };
-            let roles = if role.is_some() { Roles::Further([name.clone()].into()) } else { Roles::Own };
-            let decisions = resources.iter().filter_map(|it| security.decide(&name, &roles, Operation::Write, *it));
-            // A rule that denies sorts first.
-            decisions.map(|decision| decision.rule.effect).min() == Some(Effect::Allow)
-        };
-        let mut writers: Vec<String> = security.users.keys().map(ToString::to_string).collect();
-        // The subject of a JWT can have any role.
-        if self.node().config.jwt_issuer.is_some() || !self.node().config.jwt_issuers.is_empty() {
-            writers.extend(security.roles.keys().map(|role| format!("{ROLE_PREFIX}{role}")));
-        }
-        let source = self.topic_of(queue.native.clone());
-        writers.retain(|writer| may_write(writer, &[Resource::Topic(source.as_str())]));
-        writers.extend_from_slice(earlier);
-        let host = virtual_host_group(&queue.virtual_host);
-        writers
-            .retain(|writer| !may_write(writer, &[Resource::Topic(target.topic().as_str()), Resource::Group(&host)]));
-        writers
     }
 
     /// Returns the mark `Route` of a queue, or else one with the route of its declaration.
