@@ -1,6 +1,7 @@
 //! The routes of dead letters while policies change, and the keys that publishers choose.
 
 use serde_json::json;
+use tidelog_amqp::wire::field::Short;
 use tidelog_amqp::wire::method::Method;
 use tidelog_amqp::wire::properties::{Properties, Property};
 use tidelog_amqp::wire::table::Value;
@@ -280,7 +281,8 @@ async fn an_incomplete_import_holds_letters_and_confirms_no_message_without_a_ro
     reject(&mut client, "w", "held").await;
     until("the letter waits", async || is_stuck(&cluster, "w")).await;
     client.run(&[Method::ConfirmSelect { no_wait: false }]).await;
-    client.publish("x", "", "early").await;
+    let early = Method::Publish { exchange: "x".into(), key: Short("".into()), mandatory: false, immediate: false };
+    client.write(&message(&early, &Properties::default(), "early")).await;
     assert!(matches!(client.answer().await, Ok(Method::Nack { .. })));
     client.run(&[queue("dead", "", &[]), bind("dead", "x", "")]).await;
     assert_eq!(cluster.manage(&cluster.admin, "DELETE", "imports/%2F", json!({})).await.0, 204);
