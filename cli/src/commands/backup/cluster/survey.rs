@@ -1,7 +1,7 @@
 //! Reads all that a backup holds beside the records.
 //!
 //! The state of every group and queue is read before the end of any partition. So a record that moves to another topic
-//! meanwhile, as a dead letter does, can be in the backup twice, but cannot be missing.
+//! meanwhile, as a dead letter does, can be in the backup more than once, but cannot be missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
