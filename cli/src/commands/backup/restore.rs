@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
-use tidelog_client::{AdminError, Client, Compression, ConfigChange, ErrorCode, NewTopic, Partitioning, QueueError};
+use tidelog_client::{
+    AdminError, Client, ClusterConfig, Compression, ConfigChange, ErrorCode, NewTopic, Partitioning, QueueError,
+};
 use tidelog_proto::queue::DLQ_SUFFIX;
 
 use super::groups;
@@ -16,7 +18,7 @@ use crate::options::{Options, Outcome};
 use crate::records::Totals;
 use crate::session::{Connection, Interrupt, running};
 use crate::terminal::{Counted, Output, Progress, Table, note, or_dash, printable};
-use crate::topic_configs::{RESTORING, unfinished_restore};
+use crate::topic_configs::{Configs, RESTORING, unfinished_restore};
 
 /// The largest batch that a topic can be configured to accept.
 pub(super) const BATCH_BYTES_MAX: u32 = 17_760_256;
@@ -151,7 +153,12 @@ impl TopicRestore {
         let (admin, manifest) = (client.admin(), &saved.manifest);
         let partition_count = u32::try_from(manifest.partitions.len()).unwrap_or(u32::MAX);
         let topic = NewTopic::new(&self.topic).partitions(partition_count);
-        let own = manifest.configs.iter().map(|(key, value)| (key.as_str(), value.as_str()));
+        let mut own = manifest.configs.clone();
+        if compacts(&own) {
+            // Brokers of 0.3.0 do not list their defaults, and the user may lack the permission.
+            keep_local(&mut own, &admin.describe_cluster_configs().await.unwrap_or_default());
+        }
+        let own = own.iter().map(|(key, value)| (key.as_str(), value.as_str()));
         let others = own.filter(|(key, _)| RESTORING.iter().all(|(open, _)| open != key));
         // Setting this config needs cluster version 3, which only a restore of queues may assume.
         let has_queues = self.queues && !saved.queues.is_empty();
@@ -375,5 +382,18 @@ impl TopicRestore {
             return Err(BackupError::OtherRecords { dir: dir.to_owned() }.into());
         }
         Ok(partitions)
+    }
+}
+
+pub(super) fn compacts(configs: &Configs) -> bool {
+    configs.get("cleanup_policy").is_some_and(|policy| policy.contains("compact"))
+}
+
+/// Turns tiering off if the topic would have it. A restore turns compaction on last, which a tiered topic refuses.
+pub(super) fn keep_local(configs: &mut Configs, defaults: &[ClusterConfig]) {
+    let key = "tiered";
+    let default = defaults.iter().find(|config| config.key == key).map(|config| &config.value);
+    if configs.get(key).or(default).is_some_and(|value| value == "true") {
+        configs.insert(key.to_owned(), "false".to_owned());
     }
 }

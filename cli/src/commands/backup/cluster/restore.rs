@@ -15,6 +15,7 @@ use super::index::{ACCESS_FILE, Index};
 use super::journal::{self, Journal};
 use super::verified::Verified;
 use super::{records, report, sight};
+use crate::commands::backup::restore::{compacts, keep_local};
 use crate::commands::security::transfer;
 use crate::error::{BackupError, CommandError, Interrupted};
 use crate::options::{Options, Outcome};
@@ -185,6 +186,9 @@ async fn fit_topics(admin: &Admin, backup: &mut Verified) -> Result<(), CommandE
     } else {
         admin.validate_cluster_configs(records::settings(backup.index.configs.clone())).await?
     };
+    for topic in backup.topics.iter_mut().filter(|topic| compacts(&topic.saved.manifest.configs)) {
+        keep_local(&mut topic.saved.manifest.configs, &defaults);
+    }
     let defaults: Configs = defaults.into_iter().map(|config| (config.key, config.value)).collect();
     let brokers = admin.describe_cluster().await?.brokers.len();
     for topic in &mut backup.topics {
