@@ -3,8 +3,8 @@
 mod access;
 mod bad_input;
 mod brokers;
-mod client;
-mod cluster;
+pub(crate) mod client;
+pub(crate) mod cluster;
 mod disk;
 mod endings;
 mod letters;

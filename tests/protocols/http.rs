@@ -3,7 +3,7 @@
 mod access;
 mod bad_input;
 mod brokers;
-mod client;
+pub(crate) mod client;
 mod cluster;
 mod filters;
 mod history;

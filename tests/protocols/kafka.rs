@@ -2,7 +2,7 @@
 
 mod access;
 mod admin;
-mod client;
+pub(crate) mod client;
 mod configs;
 mod fetch_sessions;
 mod group_heartbeats;

@@ -6,4 +6,5 @@
 mod amqp;
 mod http;
 mod kafka;
+mod tier;
 mod users;

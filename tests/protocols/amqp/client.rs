@@ -15,44 +15,44 @@ use tokio::time::timeout;
 
 use crate::users::PATIENCE;
 
-pub(super) const FRAME_MAX: usize = 128 * 1024;
+pub(crate) const FRAME_MAX: usize = 128 * 1024;
 
 /// A method that needs no permission. Its answer shows that the earlier methods have run.
-pub(super) const PROBE: Method = Method::Flow { active: true };
+pub(crate) const PROBE: Method = Method::Flow { active: true };
 
 /// The error is the code with which the broker has closed the channel or the connection.
-pub(super) type Answer<T = Method> = Result<T, u16>;
+pub(crate) type Answer<T = Method> = Result<T, u16>;
 
 type Arguments<'a> = &'a [(&'a str, Value<'a>)];
 
 /// A connection that uses channel 1.
-pub(super) struct Client {
-    pub(super) stream: TcpStream,
+pub(crate) struct Client {
+    pub(crate) stream: TcpStream,
     /// The messages and cancellations that have arrived before an answer.
-    pub(super) inbox: VecDeque<Received>,
+    pub(crate) inbox: VecDeque<Received>,
     buffer: BytesMut,
 }
 
 #[derive(Debug)]
-pub(super) struct Received {
-    pub(super) method: Method,
-    pub(super) properties: Bytes,
-    pub(super) body: String,
+pub(crate) struct Received {
+    pub(crate) method: Method,
+    pub(crate) properties: Bytes,
+    pub(crate) body: String,
 }
 
 impl Client {
-    pub(super) async fn greet(broker: &Broker, header: &[u8]) -> Self {
+    pub(crate) async fn greet(broker: &Broker, header: &[u8]) -> Self {
         let mut stream = TcpStream::connect(broker.address()).await.unwrap();
         stream.set_nodelay(true).unwrap();
         stream.write_all(header).await.unwrap();
         Self { stream, inbox: VecDeque::new(), buffer: BytesMut::new() }
     }
 
-    pub(super) async fn log_in(broker: &Broker, password: &str) -> Answer<Self> {
+    pub(crate) async fn log_in(broker: &Broker, password: &str) -> Answer<Self> {
         Self::open(broker, password, "/").await
     }
 
-    pub(super) async fn open(broker: &Broker, password: &str, virtual_host: &str) -> Answer<Self> {
+    pub(crate) async fn open(broker: &Broker, password: &str, virtual_host: &str) -> Answer<Self> {
         let mut client = Self::tuned(broker, password).await?;
         let open = Method::Open { virtual_host: virtual_host.into(), capabilities: short(""), insist: false };
         client.write(&framed(0, &open)).await;
@@ -61,7 +61,7 @@ impl Client {
     }
 
     /// Returns a connection that has not opened a virtual host yet.
-    pub(super) async fn tuned(broker: &Broker, password: &str) -> Answer<Self> {
+    pub(crate) async fn tuned(broker: &Broker, password: &str) -> Answer<Self> {
         let mut client = Self::greet(broker, &PROTOCOL_HEADER).await;
         client.answer().await?;
         let properties = table(&[("capabilities", table(&[("consumer_cancel_notify", Value::TRUE)]).value())]);
@@ -72,28 +72,28 @@ impl Client {
         Ok(client)
     }
 
-    pub(super) async fn write(&mut self, bytes: &[u8]) {
+    pub(crate) async fn write(&mut self, bytes: &[u8]) {
         timeout(PATIENCE, self.stream.write_all(bytes)).await.expect("the broker reads").unwrap();
     }
 
-    pub(super) async fn send(&mut self, method: Method) {
+    pub(crate) async fn send(&mut self, method: Method) {
         self.write(&framed(1, &method)).await;
     }
 
-    pub(super) async fn call(&mut self, method: Method) -> Answer {
+    pub(crate) async fn call(&mut self, method: Method) -> Answer {
         self.send(method).await;
         self.answer().await
     }
 
     /// Calls methods that must succeed.
-    pub(super) async fn run(&mut self, methods: &[Method]) {
+    pub(crate) async fn run(&mut self, methods: &[Method]) {
         for method in methods {
             assert_eq!(self.call(method.clone()).await.err(), None, "{method:?}");
         }
     }
 
     /// Returns the next answer or confirm. Opens the channel again if the broker closes it.
-    pub(super) async fn answer(&mut self) -> Answer {
+    pub(crate) async fn answer(&mut self) -> Answer {
         loop {
             let received = self.receive().await;
             match received.method.clone() {
@@ -115,27 +115,27 @@ impl Client {
     }
 
     /// Waits for a message or a cancellation.
-    pub(super) async fn next(&mut self) -> Received {
+    pub(crate) async fn next(&mut self) -> Received {
         if let Some(received) = self.inbox.pop_front() { received } else { self.receive().await }
     }
 
-    pub(super) async fn publish(&mut self, exchange: &str, key: &str, body: &str) {
+    pub(crate) async fn publish(&mut self, exchange: &str, key: &str, body: &str) {
         self.write(&message(&publish(exchange, key), &Properties::default(), body)).await;
     }
 
     /// Returns the number of ready messages, after the earlier publishes of this channel.
-    pub(super) async fn count(&mut self, name: &str) -> Answer<u32> {
+    pub(crate) async fn count(&mut self, name: &str) -> Answer<u32> {
         let answer = self.call(queue(name, "passive", &[])).await?;
         if let Method::QueueDeclareOk { messages, .. } = answer { Ok(messages) } else { panic!("{answer:?}") }
     }
 
     /// Takes and acknowledges all ready messages.
-    pub(super) async fn drain(&mut self, name: &str) -> Vec<String> {
+    pub(crate) async fn drain(&mut self, name: &str) -> Vec<String> {
         while self.call(Method::Get { queue: name.into(), no_ack: true }).await.unwrap() != Method::GetEmpty {}
         self.inbox.drain(..).map(|received| received.body).collect()
     }
 
-    pub(super) async fn close(mut self) {
+    pub(crate) async fn close(mut self) {
         self.write(&framed(0, &Method::Close { code: 200, text: short(""), class: 0, method: 0 })).await;
         assert_eq!(self.answer().await, Ok(Method::CloseOk));
     }
@@ -169,67 +169,67 @@ impl Client {
 }
 
 impl Received {
-    pub(super) fn properties(&self) -> Properties<'_> {
+    pub(crate) fn properties(&self) -> Properties<'_> {
         Properties::read(&self.properties).unwrap()
     }
 }
 
-pub(super) fn framed(channel: u16, method: &Method) -> Vec<u8> {
+pub(crate) fn framed(channel: u16, method: &Method) -> Vec<u8> {
     let mut bytes = Vec::new();
     frame::write_method(&mut bytes, channel, method);
     bytes
 }
 
 /// Returns a frame with any payload.
-pub(super) fn raw(kind: u8, channel: u8, payload: &[u8]) -> Vec<u8> {
+pub(crate) fn raw(kind: u8, channel: u8, payload: &[u8]) -> Vec<u8> {
     [&[kind, 0, channel], &u32::try_from(payload.len()).unwrap().to_be_bytes()[..], payload, &[0xCE]].concat()
 }
 
-pub(super) fn message(publish: &Method, properties: &Properties<'_>, body: &str) -> Vec<u8> {
+pub(crate) fn message(publish: &Method, properties: &Properties<'_>, body: &str) -> Vec<u8> {
     let mut bytes = framed(1, publish);
     frame::write_content(&mut bytes, 1, &properties.encode(), body.as_bytes(), FRAME_MAX);
     bytes
 }
 
-pub(super) fn short(text: &str) -> Short {
+pub(crate) fn short(text: &str) -> Short {
     Short(text.to_owned().into())
 }
 
-pub(super) fn table(arguments: Arguments<'_>) -> Table {
+pub(crate) fn table(arguments: Arguments<'_>) -> Table {
     arguments.iter().fold(Table::default(), |table, (key, value)| table.with(key, *value))
 }
 
-pub(super) fn queue(name: &str, flag: &str, arguments: Arguments<'_>) -> Method {
+pub(crate) fn queue(name: &str, flag: &str, arguments: Arguments<'_>) -> Method {
     let [passive, exclusive, auto_delete] = ["passive", "exclusive", "auto-delete"].map(|it| it == flag);
     let (name, arguments) = (name.into(), table(arguments));
     Method::QueueDeclare { name, passive, durable: true, exclusive, auto_delete, no_wait: false, arguments }
 }
 
 /// Declares an exchange; passively, if `kind` is empty.
-pub(super) fn exchange(name: &str, kind: &str, arguments: Arguments<'_>) -> Method {
+pub(crate) fn exchange(name: &str, kind: &str, arguments: Arguments<'_>) -> Method {
     let (name, kind, passive, arguments) = (name.into(), kind.into(), kind.is_empty(), table(arguments));
     let (auto_delete, internal, no_wait) = Default::default();
     Method::ExchangeDeclare { name, kind, passive, durable: true, auto_delete, internal, no_wait, arguments }
 }
 
-pub(super) fn bind(queue: &str, exchange: &str, key: &str) -> Method {
+pub(crate) fn bind(queue: &str, exchange: &str, key: &str) -> Method {
     let (target, source) = (queue.into(), exchange.into());
     Method::QueueBind { target, source, key: short(key), no_wait: false, arguments: table(&[]) }
 }
 
-pub(super) fn delete(queue: &str) -> Method {
+pub(crate) fn delete(queue: &str) -> Method {
     Method::QueueDelete { name: queue.into(), if_unused: false, if_empty: false, no_wait: false }
 }
 
-pub(super) fn consume(queue: &str, flag: &str) -> Method {
+pub(crate) fn consume(queue: &str, flag: &str) -> Method {
     let (queue, consumer, no_ack, exclusive) = (queue.into(), queue.into(), flag == "no-ack", flag == "exclusive");
     Method::Consume { queue, consumer, no_local: false, no_ack, exclusive, no_wait: false, arguments: table(&[]) }
 }
 
-pub(super) fn get(queue: &str) -> Method {
+pub(crate) fn get(queue: &str) -> Method {
     Method::Get { queue: queue.into(), no_ack: false }
 }
 
-pub(super) fn publish(exchange: &str, key: &str) -> Method {
+pub(crate) fn publish(exchange: &str, key: &str) -> Method {
     Method::Publish { exchange: exchange.into(), key: short(key), mandatory: true, immediate: false }
 }

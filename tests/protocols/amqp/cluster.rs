@@ -1,5 +1,6 @@
 //! A cluster with its users, and the native calls that the tests need.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use serde_json::Value as Json;
@@ -48,15 +49,7 @@ impl Cluster {
     /// Starts one broker of a cluster that is not upgraded yet.
     pub(super) async fn of_version(cluster_version: ClusterVersion) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let environment = Arc::new(RealEnvironment::new());
-        let host =
-            Host::open(environment, &dir.path().join("broker-1"), BrokerId::new(1), HostConfig::default()).unwrap();
-        let metadata = host.open_metadata().await.unwrap();
-        let cluster_id = host.me().identity.cluster_id;
-        metadata.propose(&MetadataCommand::FormatCluster { cluster_id, cluster_version }).await.unwrap();
-        metadata.close().await.unwrap();
-        drop(metadata);
-        tokio::task::spawn_blocking(move || host.shutdown()).await.unwrap().unwrap();
+        format_cluster(dir.path(), cluster_version).await;
         Self::start_in(dir, 1, &[]).await
     }
 
@@ -175,4 +168,16 @@ pub(super) fn signed<T>(token: &str, request: T) -> tonic::Request<T> {
 
 fn key_text(record: &v1::Record) -> String {
     String::from_utf8_lossy(record.key.as_deref().unwrap_or_default()).into_owned()
+}
+
+/// Prepares the data directory of broker 1 below `dir`, as an earlier release would leave it.
+pub(crate) async fn format_cluster(dir: &Path, cluster_version: ClusterVersion) {
+    let environment = Arc::new(RealEnvironment::new());
+    let host = Host::open(environment, &dir.join("broker-1"), BrokerId::new(1), HostConfig::default()).unwrap();
+    let metadata = host.open_metadata().await.unwrap();
+    let cluster_id = host.me().identity.cluster_id;
+    metadata.propose(&MetadataCommand::FormatCluster { cluster_id, cluster_version }).await.unwrap();
+    metadata.close().await.unwrap();
+    drop(metadata);
+    tokio::task::spawn_blocking(move || host.shutdown()).await.unwrap().unwrap();
 }

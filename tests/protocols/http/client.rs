@@ -20,48 +20,48 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 
-pub(super) const LINES: &str = "content-type: application/x-ndjson";
+pub(crate) const LINES: &str = "content-type: application/x-ndjson";
 
 /// With the example key of RFC 6455.
-pub(super) const UPGRADE: &str =
+pub(crate) const UPGRADE: &str =
     "connection: upgrade\nupgrade: websocket\nsec-websocket-version: 13\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==";
 
 #[derive(Clone)]
-pub(super) struct Caller {
-    pub(super) address: SocketAddr,
-    pub(super) headers: Vec<String>,
-    pub(super) is_http2: bool,
+pub(crate) struct Caller {
+    pub(crate) address: SocketAddr,
+    pub(crate) headers: Vec<String>,
+    pub(crate) is_http2: bool,
 }
 
 #[derive(Debug)]
-pub(super) struct Reply {
-    pub(super) status: u16,
-    pub(super) headers: HeaderMap,
-    pub(super) text: String,
+pub(crate) struct Reply {
+    pub(crate) status: u16,
+    pub(crate) headers: HeaderMap,
+    pub(crate) text: String,
 }
 
 /// Server-sent events get the form of those of a WebSocket.
-pub(super) enum Events {
+pub(crate) enum Events {
     Sent(Incoming, VecDeque<Value>),
     Socket(Box<WebSocketStream<TokioIo<Upgraded>>>),
 }
 
 impl Caller {
     /// Adds or replaces headers, one in each line.
-    pub(super) fn with(&self, lines: &str) -> Self {
+    pub(crate) fn with(&self, lines: &str) -> Self {
         Self { headers: self.headers.iter().cloned().chain(lines.lines().map(String::from)).collect(), ..*self }
     }
 
-    pub(super) fn bearing(&self, token: &str) -> Self {
+    pub(crate) fn bearing(&self, token: &str) -> Self {
         self.with(&format!("authorization: Bearer {token}"))
     }
 
-    pub(super) fn http2(&self) -> Self {
+    pub(crate) fn http2(&self) -> Self {
         Self { is_http2: true, ..self.clone() }
     }
 
     /// Sends `METHOD PATH BODY`, where the path lacks `/v1/`. Leaves out the body of a stream.
-    pub(super) fn call(&self, request: &str) -> BoxFuture<'_, Reply> {
+    pub(crate) fn call(&self, request: &str) -> BoxFuture<'_, Reply> {
         let request = request.to_owned();
         Box::pin(async move {
             let (head, body) = self.send(&request).await.into_parts();
@@ -72,36 +72,36 @@ impl Caller {
     }
 
     /// Sends a request, and checks its status and a part of its body.
-    pub(super) async fn expect(&self, request: &str, status: u16, part: &str) -> Reply {
+    pub(crate) async fn expect(&self, request: &str, status: u16, part: &str) -> Reply {
         let reply = self.call(request).await;
         assert!(reply.status == status && reply.text.contains(part), "{request:.200}: not {status} {part}: {reply:?}");
         reply
     }
 
     /// Checks rows of `REQUEST => STATUS PART`.
-    pub(super) async fn check(&self, rows: &str) {
+    pub(crate) async fn check(&self, rows: &str) {
         for (request, expected) in rows.lines().map(|row| row.trim().split_once(" => ").unwrap()) {
             self.expect(request, expected[..3].parse().unwrap(), expected[3..].trim()).await;
         }
     }
 
     /// Writes a record to `t` for each word, which is its value. The first letter is its key.
-    pub(super) async fn write(&self, words: &str) {
+    pub(crate) async fn write(&self, words: &str) {
         let lines: String = words.split(' ').map(|it| json!({ "key": it[..1], "value": it }).to_string()).collect();
         self.with(LINES).expect(&format!("POST topics/t/records {lines}"), 200, "").await;
     }
 
-    pub(super) async fn read(&self, query: &str) -> Reply {
+    pub(crate) async fn read(&self, query: &str) -> Reply {
         self.expect(&format!("GET topics/t/records?{query}"), 200, "").await
     }
 
     /// Returns the receipt of the next job of `q`, which must contain `part`.
-    pub(super) async fn receive(&self, part: &str) -> String {
+    pub(crate) async fn receive(&self, part: &str) -> String {
         self.expect("POST queues/q/receive?wait=30s", 200, part).await.all("receipt")
     }
 
     /// Returns a ticket for all uses of the keys of `t` that start with `a`, and for reading `b`.
-    pub(super) async fn ticket(&self, subject: &str, lifetime: &str) -> String {
+    pub(crate) async fn ticket(&self, subject: &str, lifetime: &str) -> String {
         let rooms = json!({ "topic": "t", "prefix": "a", "read": true, "write": true, "presence": true });
         let grants = [rooms, json!({ "topic": "t", "keys": ["b"], "read": true })];
         let body = json!({ "subject": subject, "lifetime": lifetime, "grants": grants });
@@ -109,7 +109,7 @@ impl Caller {
     }
 
     /// Follows `t`, and checks the first events.
-    pub(super) async fn follow(&self, query: &str, first: &str) -> Events {
+    pub(crate) async fn follow(&self, query: &str, first: &str) -> Events {
         let (head, body) = self.send(&format!("GET topics/t/events?{query}")).await.into_parts();
         assert_eq!(head.status, 200, "{:?}", body.collect().await);
         let mut events = Events::Sent(body, VecDeque::new());
@@ -118,7 +118,7 @@ impl Caller {
     }
 
     /// Opens a WebSocket whose subscription `s` follows the key `a` of `t`.
-    pub(super) async fn socket(&self) -> Events {
+    pub(crate) async fn socket(&self) -> Events {
         let response = self.with(UPGRADE).send("GET socket").await;
         assert_eq!(response.headers()["sec-websocket-accept"], "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
         let stream = TokioIo::new(hyper::upgrade::on(response).await.unwrap());
@@ -130,7 +130,7 @@ impl Caller {
     }
 
     /// Sends bytes, closes its side of the connection, and returns the whole answer.
-    pub(super) async fn raw(&self, request: &[u8]) -> String {
+    pub(crate) async fn raw(&self, request: &[u8]) -> String {
         let mut stream = TcpStream::connect(self.address).await.unwrap();
         stream.write_all(request).await.unwrap();
         // The broker may have reset the connection already.
@@ -164,19 +164,19 @@ impl Caller {
 
 impl Reply {
     /// Returns a field of each line, with spaces between them.
-    pub(super) fn all(&self, field: &str) -> String {
+    pub(crate) fn all(&self, field: &str) -> String {
         self.text.lines().map(|line| plain(&line.parse::<Value>().unwrap()[field])).collect::<Vec<_>>().join(" ")
     }
 
     /// Returns the query that continues a read.
-    pub(super) fn onward(&self) -> String {
+    pub(crate) fn onward(&self) -> String {
         format!("from={}", self.headers["tidelog-cursor"].to_str().unwrap())
     }
 }
 
 impl Events {
     /// Returns the next event but those that depend on time, and an event `end` at a clean end.
-    pub(super) fn next(&mut self) -> BoxFuture<'_, Value> {
+    pub(crate) fn next(&mut self) -> BoxFuture<'_, Value> {
         Box::pin(soon("an event", async {
             loop {
                 let event = self.any().await.unwrap_or_else(|| json!({ "event": "end" }));
@@ -188,7 +188,7 @@ impl Events {
     }
 
     /// Checks the next events, and returns the last. Each is a word: `ID:EVENT:DETAIL`, or `ID:VALUE` for a record.
-    pub(super) async fn expect(&mut self, words: &str) -> Value {
+    pub(crate) async fn expect(&mut self, words: &str) -> Value {
         let mut event = Value::Null;
         for word in words.split_whitespace() {
             event = self.next().await;
@@ -201,13 +201,13 @@ impl Events {
     }
 
     /// Sends a command, and checks the next events.
-    pub(super) async fn run(&mut self, command: &str, words: &str) -> Value {
+    pub(crate) async fn run(&mut self, command: &str, words: &str) -> Value {
         let Self::Socket(socket) = self else { panic!("only a WebSocket takes commands") };
         socket.send(Message::text(command)).await.unwrap();
         self.expect(words).await
     }
 
-    pub(super) async fn any(&mut self) -> Option<Value> {
+    pub(crate) async fn any(&mut self) -> Option<Value> {
         let (body, ready) = match self {
             Self::Sent(body, ready) => (body, ready),
             Self::Socket(socket) => {
@@ -234,11 +234,11 @@ impl Events {
     }
 }
 
-pub(super) fn plain(value: &Value) -> String {
+pub(crate) fn plain(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), String::from)
 }
 
-pub(super) async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
+pub(crate) async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
     let result = tokio::time::timeout(Duration::from_secs(40), future).await;
     result.unwrap_or_else(|_| panic!("timed out waiting for {what}"))
 }

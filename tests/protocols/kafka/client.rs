@@ -12,9 +12,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
-pub(super) async fn start(configs: &[(&str, &str)]) -> (Broker, TempDir) {
+pub(crate) async fn start(configs: &[(&str, &str)]) -> (Broker, TempDir) {
     let (dir, mut settings) = (tempfile::tempdir().unwrap(), Settings::default());
     let own = [
         ("listen", "127.0.0.1:0"),
@@ -29,10 +29,10 @@ pub(super) async fn start(configs: &[(&str, &str)]) -> (Broker, TempDir) {
     (Broker::start(&settings).await.unwrap(), dir)
 }
 
-pub(super) struct Client(pub(super) TcpStream);
+pub(crate) struct Client(pub(super) TcpStream);
 
 /// Encodes a request with its header, but without its length.
-pub(super) fn encoded<R: Api>(version: i16, request: &R) -> Vec<u8> {
+pub(crate) fn encoded<R: Api>(version: i16, request: &R) -> Vec<u8> {
     let mut to = Writer::new(version, false);
     [R::KEY, version, 0, 7].iter().for_each(|number| number.write(&mut to));
     "test".to_owned().write(&mut to);
@@ -47,30 +47,30 @@ fn usual_version<R: Api>() -> i16 {
     if R::KEY == fetch::Request::KEY { 12 } else { *R::VERSIONS.end() }
 }
 
-pub(super) fn framed(bytes: &[u8]) -> Vec<u8> {
+pub(crate) fn framed(bytes: &[u8]) -> Vec<u8> {
     [&u32::try_from(bytes.len()).unwrap().to_be_bytes(), bytes].concat()
 }
 
-pub(super) fn batch(value: &str, timestamp: i64) -> Bytes {
+pub(crate) fn batch(value: &str, timestamp: i64) -> Bytes {
     let mut builder = BatchBuilder::new(Compression::None);
     builder.push(&NewRecord { timestamp, value: Some(value.as_bytes()), ..NewRecord::default() }).unwrap();
     builder.finish().unwrap().into_bytes()
 }
 
-pub(super) fn produce(topic: &str, index: i32, batch: Bytes) -> produce::Request {
+pub(crate) fn produce(topic: &str, index: i32, batch: Bytes) -> produce::Request {
     let partition_data = vec![produce::PartitionProduceData { index, records: Records(vec![batch]) }];
     let topic_data = vec![produce::TopicProduceData { name: topic.to_owned(), partition_data }];
     produce::Request { acks: -1, timeout_ms: 30_000, topic_data, transactional_id: None }
 }
 
-pub(super) fn fetch(topic: &str, partition: i32, fetch_offset: i64) -> fetch::Request {
+pub(crate) fn fetch(topic: &str, partition: i32, fetch_offset: i64) -> fetch::Request {
     let partitions =
         vec![fetch::FetchPartition { partition, fetch_offset, partition_max_bytes: 1 << 20, ..Default::default() }];
     let topic = fetch::FetchTopic { topic: topic.to_owned(), partitions, ..Default::default() };
     fetch::Request { topics: vec![topic], ..Default::default() }
 }
 
-pub(super) fn create(topic: &str, num_partitions: i32) -> create_topics::Request {
+pub(crate) fn create(topic: &str, num_partitions: i32) -> create_topics::Request {
     let topic = create_topics::CreatableTopic {
         name: topic.to_owned(),
         num_partitions,
@@ -81,18 +81,18 @@ pub(super) fn create(topic: &str, num_partitions: i32) -> create_topics::Request
 }
 
 impl Client {
-    pub(super) async fn of(broker: &Broker) -> Self {
+    pub(crate) async fn of(broker: &Broker) -> Self {
         let stream = TcpStream::connect(broker.address()).await.unwrap();
         stream.set_nodelay(true).unwrap();
         Self(stream)
     }
 
-    pub(super) async fn send<R: Api>(&mut self, request: &R) {
+    pub(crate) async fn send<R: Api>(&mut self, request: &R) {
         self.0.write_all(&framed(&encoded(usual_version::<R>(), request))).await.unwrap();
     }
 
     /// Returns the next response without its correlation ID; `None` if the broker closes the connection.
-    pub(super) async fn frame(&mut self) -> Option<Bytes> {
+    pub(crate) async fn frame(&mut self) -> Option<Bytes> {
         let length = timeout(PATIENCE, self.0.read_u32()).await.expect("the broker answers or disconnects").ok()?;
         let mut bytes = vec![0; length as usize];
         self.0.read_exact(&mut bytes).await.unwrap();
@@ -101,7 +101,7 @@ impl Client {
         Some(bytes)
     }
 
-    pub(super) async fn receive_in<R: Api>(&mut self, version: i16) -> Option<R::Response> {
+    pub(crate) async fn receive_in<R: Api>(&mut self, version: i16) -> Option<R::Response> {
         let mut from = Reader::new(self.frame().await?, version, version >= R::FLEXIBLE);
         if R::NAME != "ApiVersions" {
             from.end_struct().unwrap();
@@ -111,23 +111,23 @@ impl Client {
         Some(response)
     }
 
-    pub(super) async fn receive<R: Api>(&mut self) -> R::Response {
+    pub(crate) async fn receive<R: Api>(&mut self) -> R::Response {
         self.receive_in::<R>(usual_version::<R>()).await.expect("the connection stays open")
     }
 
-    pub(super) async fn call<R: Api>(&mut self, request: R) -> R::Response {
+    pub(crate) async fn call<R: Api>(&mut self, request: R) -> R::Response {
         self.send(&request).await;
         self.receive::<R>().await
     }
 
-    pub(super) async fn call_in<R: Api>(&mut self, version: i16, request: R) -> R::Response {
+    pub(crate) async fn call_in<R: Api>(&mut self, version: i16, request: R) -> R::Response {
         self.0.write_all(&framed(&encoded(version, &request))).await.unwrap();
         self.receive_in::<R>(version).await.expect("the connection stays open")
     }
 }
 
 /// Returns the error codes in a response that are not 0.
-pub(super) fn errors(response: &impl std::fmt::Debug) -> Vec<i16> {
+pub(crate) fn errors(response: &impl std::fmt::Debug) -> Vec<i16> {
     let text = format!("{response:?}");
     let codes = text.split("error_code: ").skip(1).map(|rest| rest.split([',', ' ']).next().unwrap().parse().unwrap());
     codes.filter(|code| *code != 0).collect()

@@ -1,0 +1,9 @@
+//! Tiered storage on real brokers, with a directory as the store. `tests/interop/s3` checks it at full size.
+
+mod brokers;
+mod cluster;
+mod deletion;
+mod faults;
+mod queues;
+mod readers;
+mod reading;

@@ -1,0 +1,110 @@
+//! Queues whose backlog and history have left the brokers.
+
+use std::time::Duration;
+
+use tidelog_amqp::wire::method::Method;
+use tidelog_client::{Job, Queue, QueueConsumer, QueueStart, RecordAction, RecordSelection, RecordState};
+
+use super::cluster::{Cluster, number, record, value};
+use super::readers::by_amqp;
+use crate::amqp::client as amqp;
+use crate::http::client::soon;
+use crate::users::{PATIENCE, until};
+
+async fn open(cluster: &Cluster, name: &str, key: &str, value: &str) -> Queue {
+    cluster.native.queue(name).topic("t").start(QueueStart::Earliest).config(key, value).open().await.unwrap()
+}
+
+async fn next(consumer: &mut QueueConsumer) -> Job {
+    soon("a job", consumer.next()).await.unwrap().unwrap()
+}
+
+async fn accept(consumer: &mut QueueConsumer, expected: u32) {
+    let job = next(consumer).await;
+    assert_eq!(number(job.value()), expected);
+    job.accept().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_backlog_behind_a_failed_job_keeps_reasons_results_and_message_ids() {
+    let mut cluster = Cluster::start(1).await;
+    let queue = open(&cluster, "q", "reconnect_timeout_ms", "0").await;
+    let failed = queue.submit(record(0)).await.unwrap();
+    let done = queue.submit(record(1).message_id("once")).await.unwrap();
+    let mut consumer = queue.consumer().build();
+    next(&mut consumer).await.retry_after(Duration::from_secs(3600), "no paper").await.unwrap();
+    next(&mut consumer).await.accept_with("result").await.unwrap();
+    consumer.close().await;
+    cluster.write(2..12).await;
+    cluster.wait_until_cold().await;
+    cluster.brokers.restart(1).await.unwrap();
+
+    let status = failed.status().await.unwrap().status;
+    assert_eq!((status.state, status.reason.as_deref()), (RecordState::Backoff, Some("no paper")));
+    assert_eq!(done.result(PATIENCE).await, Ok(Some("result".into())));
+    let duplicate = queue.submit(record(99).message_id("once")).await.unwrap();
+    cluster.write(12..13).await;
+    let mut consumer = queue.consumer().build();
+    for expected in 2..13 {
+        accept(&mut consumer, expected).await;
+    }
+    assert_eq!(duplicate.result(PATIENCE).await, Ok(Some("result".into())));
+
+    queue.change_records(0, &[0], RecordAction::DeadLetter).await.unwrap();
+    let dead = queue.dead_letters().await.unwrap();
+    let letters = async || dead.list(RecordSelection::default(), 1).await.unwrap();
+    until("the job is a dead letter", async || !letters().await.is_empty()).await;
+    let letter = letters().await.remove(0);
+    assert_eq!(letter.history[0].reason, "no paper");
+    assert_eq!(number(&letter.record.value.unwrap()), 0);
+}
+
+/// If a cold record counted as appended when it is read, it would never be too old, and each ID would be a duplicate.
+#[tokio::test]
+async fn ttl_and_the_window_of_message_ids_count_from_the_append() {
+    let cluster = Cluster::start(1).await;
+    let has_expired =
+        async |queue: &Queue| queue.describe().await.unwrap().partitions.iter().any(|it| it.dead_letters > 0);
+    let witness = open(&cluster, "witness", "ttl_ms", "1s").await;
+    witness.submit(record(0).message_id("id")).await.unwrap();
+    until("the record is a second old", async || has_expired(&witness).await).await;
+    cluster.wait_until_cold().await;
+
+    let late = open(&cluster, "late", "ttl_ms", "1s").await;
+    let mut consumer = late.consumer().build();
+    tokio::select! {
+        _ = next(&mut consumer) => panic!("an expired job was delivered"),
+        () = until("the cold record expires", async || has_expired(&late).await) => {}
+    }
+
+    witness.submit(record(1).message_id("id")).await.unwrap();
+    cluster.write(2..3).await;
+    cluster.wait_until_cold().await;
+    for (window, second) in [("900ms", 1), ("1h", 2)] {
+        let queue = open(&cluster, window, "dedup_window_ms", window).await;
+        let mut consumer = queue.consumer().build();
+        accept(&mut consumer, 0).await;
+        accept(&mut consumer, second).await;
+    }
+}
+
+#[tokio::test]
+async fn a_requeued_amqp_message_keeps_no_backlog_on_the_disk() {
+    let mut cluster = Cluster::start_in(tempfile::tempdir().unwrap(), 1, &[]).await;
+    cluster.wait_for_stores(1).await;
+    let mut client = amqp::Client::log_in(cluster.broker(1), "").await.unwrap();
+    client.run(&[amqp::queue("t", "", &[])]).await;
+    cluster.start_tiering().await.unwrap();
+    client.publish("", "t", &value(0)).await;
+    client.run(&[amqp::get("t")]).await;
+    client.send(Method::Reject { tag: 1, requeue: true }).await;
+    until("the message is back", async || client.count("t").await == Ok(1)).await;
+    for number in 1..10 {
+        client.publish("", "t", &value(number)).await;
+    }
+    assert_eq!(client.count("t").await, Ok(10));
+    client.close().await;
+    cluster.wait_until_cold().await;
+    cluster.brokers.restart(1).await.unwrap();
+    assert_eq!(by_amqp(cluster.broker(1), "t", 10).await, Vec::from_iter(0..10));
+}
