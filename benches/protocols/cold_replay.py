@@ -1,0 +1,192 @@
+"""Measures a replay from the object store beside plain parallel GETs, and what the replay costs a producer.
+
+One broker, MinIO and the loads share the machine. The topic has one partition with records of 1 KiB, and none of them
+is on the broker. curl downloads the same objects in ranges: of the broker's size, and in larger ones. The ratio is to
+the faster of the two. The producer writes 1,000 records a second to a topic that is not tiered.
+
+The second column has a proxy that delays each GET. Cells are the median and the range of the rounds.
+"""
+
+import argparse
+import os
+import random
+import socket
+import socketserver
+import statistics
+import sys
+import threading
+import time
+from contextlib import suppress
+from pathlib import Path
+from xml.etree import ElementTree
+
+sys.path.extend(str(Path(__file__).resolve().parents[2] / "tests/interop" / name) for name in ("kafka", "s3"))
+from cluster import run, until
+from tiered import BUCKET, MIB, PASSWORD, USER, TieredBrokers, install_minio
+
+DELAY_MS = 30
+# As many as a broker downloads ahead of one reader.
+PARALLEL_GETS = 24
+RANGES_MIB = (1, 8)
+SIGNED = f"""aws-sigv4 = "aws:amz:us-east-1:s3"
+user = "{USER}:{PASSWORD}"
+header = "x-amz-content-sha256: UNSIGNED-PAYLOAD"
+noproxy = "*"
+fail
+"""
+
+
+class DelayingProxy(socketserver.ThreadingTCPServer):
+    daemon_threads = True
+    request_queue_size = 128
+
+    def __init__(self, store_port):
+        super().__init__(("127.0.0.1", 0), socketserver.BaseRequestHandler)
+        self.store_port = store_port
+        threading.Thread(target=self.serve_forever, daemon=True).start()
+
+    def finish_request(self, client, _address):
+        with socket.create_connection(("127.0.0.1", self.store_port)) as store:
+            for side in client, store:
+                side.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            responses = threading.Thread(target=forward, args=(store, client), daemon=True)
+            responses.start()
+            with suppress(OSError):
+                while received := client.recv(65536):
+                    # Neither client sends a request before it has the last response.
+                    if received.startswith(b"GET "):
+                        time.sleep(DELAY_MS / 1000)
+                    store.sendall(received)
+            with suppress(OSError):
+                store.shutdown(socket.SHUT_RDWR)
+            responses.join()
+
+
+def forward(source, target):
+    buffer = memoryview(bytearray(MIB))
+    with suppress(OSError):
+        while length := source.recv_into(buffer):
+            target.sendall(buffer[:length])
+    with suppress(OSError):
+        target.shutdown(socket.SHUT_RDWR)
+
+
+def curl(requests):
+    flags = ["--disable", "--no-progress-meter", "--parallel", "--parallel-immediate", "--parallel-max", PARALLEL_GETS]
+    return run("curl", *flags, "--config", "-", input="next\n".join(SIGNED + request for request in requests))
+
+
+def fill(cluster, size_mib):
+    """Writes the topic `cold`, and returns the size of each of its objects."""
+    cluster.create("cold", 1, local_retention_bytes=0)
+    file = cluster.home / "records"
+    file.write_text("".join(random.randbytes(512).hex() + "\n" for _ in range(1024)))
+    cluster.tidelog("produce", "cold", *[file] * size_mib)
+    cluster.upload_all("cold", 1024 * size_mib)
+    until("the broker has no record", lambda: cluster.total("cold", "local_start_offset") == 1024 * size_mib)
+    os.sync()
+    listing = ElementTree.fromstring(curl([f"url = http://127.0.0.1:{cluster.store_port}/{BUCKET}\n"]))
+    assert listing.findtext("{*}IsTruncated") == "false"
+    sizes = {it.findtext("{*}Key", ""): int(it.findtext("{*}Size", "")) for it in listing.findall("{*}Contents")}
+    return {key: size for key, size in sizes.items() if "/data/" in key}
+
+
+def plain_speed(port, objects, range_bytes):
+    requests = [
+        f"url = http://127.0.0.1:{port}/{BUCKET}/{key}\nrange = {start}-{start + range_bytes - 1}\n"
+        'output = /dev/null\nwrite-out = "%{size_download} "\n'
+        for key, size in objects.items()
+        for start in range(0, size, range_bytes)
+    ]
+    begun = time.monotonic()
+    received = sum(map(int, curl(requests).split()))
+    assert received == sum(objects.values())
+    return received / (time.monotonic() - begun) / 1e6
+
+
+def downloaded(cluster):
+    return cluster.metric(1, "tier_downloaded_bytes_total")
+
+
+def replay_speed(cluster, size_mib):
+    """Times one pass from the start of its process, as for curl. It decodes each record."""
+    before = downloaded(cluster)
+    begun = time.monotonic()
+    marks = cluster.tidelog("consume", "cold", "--offsets", "0:end", "--format", "%p")
+    seconds = time.monotonic() - begun
+    assert len(marks) == 1024 * size_mib
+    assert downloaded(cluster) - before >= size_mib * MIB, "a part of the replay came from the cache"
+    return size_mib * MIB / seconds / 1e6
+
+
+def producer_p50(cluster, seconds):
+    load = f"--topic live --partitions 1 --keep --rate 1000 --warm-up 1 --duration {seconds}"
+    [result] = cluster.objects("bench", "bench", "produce", *load.split())
+    assert result["failed"] == 0
+    return result["latency_ms"]["p50"]
+
+
+def p50_during_replay(cluster, seconds):
+    before = downloaded(cluster)
+    load = f"bench consume --topic cold --duration 1h --bootstrap {cluster.bootstrap}"
+    replay = cluster.start("replay", "env", "-i", f"HOME={cluster.home}", cluster.program, *load.split())
+    until("the replay downloads", lambda: downloaded(cluster) > before + MIB)
+    p50 = producer_p50(cluster, seconds)
+    assert replay.poll() is None, "the replay has ended early"
+    replay.kill()
+    replay.wait()
+    return p50
+
+
+def turn(cluster, port, objects, options):
+    cluster.use_endpoint(port)
+    # The restart also empties the cache.
+    cluster.restart(1)
+    plain = {f"GETs of {size} MiB, MB/s": plain_speed(port, objects, size * MIB) for size in RANGES_MIB}
+    replay = replay_speed(cluster, options.mib)
+    alone = producer_p50(cluster, options.seconds)
+    meanwhile = p50_during_replay(cluster, options.seconds)
+    return {
+        **plain,
+        "replay, MB/s": replay,
+        "replay / GETs (aim: at least 0.8)": replay / max(plain.values()),
+        "producer's p50 alone, ms": alone,
+        "producer's p50 during a replay, ms": meanwhile,
+        "during / alone (aim: at most 1.2)": meanwhile / alone,
+    }
+
+
+def spread(values):
+    digits = 0 if min(values) >= 20 else 2
+    return f"{statistics.median(values):.{digits}f} ({min(values):.{digits}f} to {max(values):.{digits}f})"
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("tidelog", help="the program, a release build")
+    parser.add_argument("--rounds", type=int, default=5, help="default: 5")
+    parser.add_argument("--mib", type=int, default=2048, help="size of the topic, from 256 to 8192 (default: 2048)")
+    parser.add_argument("--seconds", type=int, default=4, help="length of a producer's turn (default: 4)")
+    options = parser.parse_args()
+    if not 256 <= options.mib <= 8192 or min(options.rounds, options.seconds) < 1:
+        parser.error("--mib must be from 256 to 8192, and --rounds and --seconds at least 1")
+    rows: dict[str, dict[str, list[float]]] = {}
+    with TieredBrokers(options.tidelog, 1, install_minio()) as cluster:
+        objects = fill(cluster, options.mib)
+        proxy = DelayingProxy(cluster.store_port)
+        ports = {"MinIO": cluster.store_port, f"{DELAY_MS} ms for each request": proxy.server_address[1]}
+        # An uncounted pass warms up the store.
+        plain_speed(cluster.store_port, objects, MIB)
+        for _ in range(options.rounds):
+            for column, port in ports.items():
+                figures = turn(cluster, port, objects, options)
+                print(f"{column}:", figures, file=sys.stderr)
+                for row, figure in figures.items():
+                    rows.setdefault(row, {}).setdefault(column, []).append(figure)
+    print(f"| | {' | '.join(ports)} |\n|---|---|---|")
+    for row, columns in rows.items():
+        print(f"| {row} | {' | '.join(map(spread, columns.values()))} |")
+
+
+if __name__ == "__main__":
+    main()
