@@ -17,6 +17,7 @@ mod tests;
 pub(crate) mod tier;
 mod topics;
 pub(crate) mod transactions;
+pub(crate) mod uploads;
 pub(crate) mod users;
 
 use std::sync::Arc;

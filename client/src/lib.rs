@@ -77,6 +77,7 @@ pub use admin::offset_check::OffsetCheck;
 pub use admin::tier::restore::{RestoreReport, RestoredGroup, RestoredTopic, TierRestore};
 pub use admin::tier::{SavedCluster, SavedPartition, SavedTopic, TierFault, TierVerification};
 pub use admin::transactions::{OpenTransaction, TransactionDescription, TransactionState};
+pub use admin::uploads::TierDescription;
 pub use admin::users::{NewPassword, RoleListing, UserChange, UserList, UserListing};
 pub use admin::{
     Admin, AdminError, Alert, BrokerDescription, BrokerRemoval, BrokerStatus, CheckedOffset, ClusterConfig,

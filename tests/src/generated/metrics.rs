@@ -18,7 +18,7 @@ use super::{cell, check, dashboard};
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Metrics that this test does not change reliably. They have their own tests.
-const BY_CHANCE: [&str; 21] = [
+const BY_CHANCE: [&str; 24] = [
     "tidelog_access_refused",
     "tidelog_alerts_delivered",
     "tidelog_alerts_left_out",
@@ -30,6 +30,8 @@ const BY_CHANCE: [&str; 21] = [
     "tidelog_damaged_segments",
     "tidelog_groups_lag_age_seconds",
     "tidelog_groups_lag_unknown",
+    "tidelog_heal_blocked",
+    "tidelog_heal_moves",
     "tidelog_produce_in_flight_bytes",
     "tidelog_producer_states_evicted",
     "tidelog_replicas_offline",
@@ -39,6 +41,7 @@ const BY_CHANCE: [&str; 21] = [
     "tidelog_spans_exported",
     "tidelog_tail_cache_bytes",
     "tidelog_throttled_seconds",
+    "tidelog_tier_requests_failed",
     "tidelog_transactions_orphaned",
 ];
 
@@ -164,6 +167,25 @@ async fn begin(producer: &mut TransactionalProducer) -> Transaction<'_> {
     transaction
 }
 
+/// Reads a record that is only in the object store, and leaves another one waiting for its upload.
+async fn read_from_the_store(client: &Client, producer: &Producer) {
+    let topic = NewTopic::new("history").partitions(1).config("tiered", "true").config("segment_bytes", "4096");
+    client.admin().create_topic(topic.config("local_retention_bytes", "0")).await.expect("the topic is created");
+    for _ in 0..2 {
+        let value: Vec<u8> = std::iter::repeat_with(|| fastrand::u8(..)).take(2500).collect();
+        let delivery = producer.send(Record::to("history").value(value)).await.expect("the buffer has room");
+        delivery.await.expect("the record is stored");
+    }
+    let topic = client.admin().describe_topic("history").await.expect("it exists");
+    let deadline = Instant::now() + PATIENCE;
+    while client.admin().describe_tier(&topic, PATIENCE).await.iter().all(|it| it.local_start_offset.get() == 0) {
+        assert!(Instant::now() < deadline, "the record has not left the disks");
+        sleep(Duration::from_millis(50)).await;
+    }
+    let mut reader = client.consumer().assign([("history", 0, Position::Start)]).build().await.expect("a consumer");
+    timeout(PATIENCE, reader.next()).await.expect("no timeout").expect("there is no end").expect("it can be read");
+}
+
 /// Uses every feature that has metrics. Returns a producer that is still open.
 async fn use_everything(client: &Client) -> Producer {
     let topic = NewTopic::new("orders").partitions(3).config("segment_bytes", "4096").config("retention_bytes", "8192");
@@ -206,6 +228,7 @@ async fn every_documented_metric_is_exported_and_changes() {
     begin(&mut importer).await.abort().await.expect("it is aborted");
     let _open = begin(&mut importer).await;
     let producer = use_everything(&client).await;
+    read_from_the_store(&client, &producer).await;
 
     let (mut moved, mut has_killed) = (BTreeSet::new(), false);
     let mut known = BTreeMap::<String, Described>::new();

@@ -29,7 +29,7 @@ const LAYERS: [(&str, &str, &str); 24] = [
     // The checker depends on no crate of the product, so that it does not share their bugs.
     ("tests/checker", "tidelog-checker", ""),
     ("tests/log", "tidelog-log-tests", "proto log"),
-    ("tests/prove", "tidelog-prove", "checker client proto testkit tokio tonic"),
+    ("tests/prove", "tidelog-prove", "checker client proto state testkit tokio tonic"),
     ("tests/simulation", "tidelog-simulation", EVERYTHING),
     ("tests/testkit", "tidelog-testkit", ""),
     ("tests/tidy", "tidelog-tidy", ""),

@@ -127,11 +127,10 @@ impl TopicConfigs {
         if sizes.any(|size| matches!(size, ConfigValue::Number(bytes) if bytes > ORDINARY_BATCH_BYTES_MAX)) {
             return ClusterVersion::FOURTH;
         }
-        if changes.iter().any(|change| KafkaConfig::from_key(&change.key).is_some()) {
-            return ClusterVersion::THIRD;
-        }
+        let of_kafka =
+            changes.iter().find_map(|change| KafkaConfig::from_key(&change.key)).map(|_| ClusterVersion::THIRD);
         let keys = changes.iter().filter_map(|change| TopicConfigKey::from_key(&change.key));
-        keys.map(TopicConfigKey::cluster_version).max().unwrap_or(ClusterVersion::FIRST)
+        keys.map(TopicConfigKey::cluster_version).chain(of_kafka).max().unwrap_or(ClusterVersion::FIRST)
     }
 
     /// Returns the value set for this topic, if any.

@@ -86,7 +86,8 @@ impl Bucket {
                 return Err(ColdError::Damaged { key: key.to_owned() });
             }
         }
-        Ok(())
+        // A share may have been unmounted meanwhile, and the object written to the bare mount point.
+        self.check().await.map(drop)
     }
 
     /// Reads a range of an object, cut at its end. An object counts as missing only in the right store.

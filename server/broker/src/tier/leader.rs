@@ -40,7 +40,8 @@ pub(super) struct Leader<'a> {
     uplink: &'a Uplink,
     pub(super) open: Arc<OpenPartition>,
     pub(super) epoch: LeaderEpoch,
-    /// The sequence of the last manifest that it has tried to write.
+    /// The sequence of the last manifest that it has tried to write. It starts above those of this process's earlier
+    /// leaders, because a replica can serve twice in one epoch.
     sequence: u64,
     /// The newest manifest, which has a committed state; `None` before the comparison.
     published: Option<Published>,
@@ -79,7 +80,16 @@ impl<'a> Leader<'a> {
         let pause = node.config.tier_save_interval;
         let percent = u32::try_from(node.host.environment().random_u64() % 100).unwrap_or(0);
         let sweep_at = Instant::now() + pause + pause * percent / 100;
-        Self { node, uplink, open, epoch, sequence: 0, published: None, sweep_at, retry_at: None }
+        Self {
+            node,
+            uplink,
+            open,
+            epoch,
+            sequence: uplink.count_leader() << 32,
+            published: None,
+            sweep_at,
+            retry_at: None,
+        }
     }
 
     /// Checks whether a round would make a request.
@@ -88,7 +98,8 @@ impl<'a> Leader<'a> {
             return retry_at <= Instant::now();
         }
         let state = self.state();
-        self.plan().is_some() || state.is_used() && (self.is_manifest_due(&state) || self.sweep_at <= Instant::now())
+        let is_sweep_due = (state.is_used() || self.published.is_some()) && self.sweep_at <= Instant::now();
+        self.plan().is_some() || state.is_used() && self.is_manifest_due(&state) || is_sweep_due
     }
 
     pub(super) async fn round(&mut self) -> Result<(), RoundError> {

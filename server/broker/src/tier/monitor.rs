@@ -9,6 +9,7 @@ use tidelog_log::LogIdentity;
 use tidelog_proto::api::v1;
 use tidelog_raft::ReplicatedLog as _;
 use tidelog_raft::tier::TierState;
+use tidelog_raft::transactions::Ledger;
 use tokio::time::sleep;
 
 use crate::cold::ColdError;
@@ -149,7 +150,7 @@ fn upload_fault(node: &Node, open: &OpenPartition) -> Option<String> {
     let oldest = sealed.find(|it| it.end_offset > covered_end).filter(|_| open.hosted.settings().is_tiered);
     let Some(oldest) = oldest else { return failure };
     let waited_ms = node.plane.now_ms().saturating_sub(oldest.last_append_time_ms).max(0).unsigned_abs();
-    let unstable = open.group.look_at_ledger(|ledger| ledger.first_unstable_offset());
+    let unstable = open.group.look_at_ledger(Ledger::first_unstable_offset);
     let is_late = Duration::from_millis(waited_ms) >= node.config.alert_after;
     let blocking = unstable.filter(|offset| is_late && *offset < oldest.end_offset);
     let blocking =

@@ -47,7 +47,7 @@ impl Leader<'_> {
         };
         // A deposed leader must not take the manifest of its successor for a loss.
         in_time(self.open.group.read_barrier()).await?;
-        self.sequence = self.sequence.max(name.sequence);
+
         let own = self.state();
         let is_ahead = |it: &Manifest| it.state.version > own.version || it.state.log_start > own.log_start;
         if name > self.manifest_name() || name.recovery == own.recovery && manifest.as_ref().is_none_or(is_ahead) {

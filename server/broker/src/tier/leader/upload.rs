@@ -1,5 +1,6 @@
 //! Uploads objects and lists, and commits their rows.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -30,11 +31,22 @@ pub(in crate::tier) struct Uplink {
     rate_bytes: Option<u64>,
     /// When the rate allows the next upload.
     free_at: Mutex<Instant>,
+    leader_count: AtomicU64,
 }
 
 impl Uplink {
     pub(in crate::tier) fn new(rate_bytes: Option<u64>) -> Self {
-        Self { turns: Semaphore::new(UPLOADS_MAX), rate_bytes, free_at: Mutex::new(Instant::now()) }
+        Self {
+            turns: Semaphore::new(UPLOADS_MAX),
+            rate_bytes,
+            free_at: Mutex::new(Instant::now()),
+            leader_count: AtomicU64::new(0),
+        }
+    }
+
+    /// Returns how many leaders have used the uplink before.
+    pub(super) fn count_leader(&self) -> u64 {
+        self.leader_count.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Returns when an upload of this size may start.
