@@ -51,6 +51,8 @@ pub(crate) struct GroupState {
     begun_term: Option<RaftTerm>,
     files: StateFiles,
     chosen_snapshot: ChosenSnapshot,
+    /// Whether an entry was left out, because the log stopped before writing it. No snapshot may cover that entry.
+    has_skipped: bool,
     /// The task that writes a snapshot. While it runs, no other snapshot is started.
     writing: Option<JoinHandle<io::Result<()>>>,
     /// The first segment boundary after the last applied entry. Cached until that index is reached.
@@ -92,6 +94,7 @@ impl GroupState {
             begun_term: None,
             files,
             chosen_snapshot,
+            has_skipped: false,
             writing: None,
             next_segment: None,
             metadata,
@@ -151,6 +154,7 @@ impl GroupState {
                 // Wait until this entry is in the local log, because a majority may have committed it before this
                 // replica wrote it. The log deletes only records that it knows to be committed.
                 if !self.log.written(index).await {
+                    self.has_skipped = true;
                     return Ok(Outcome::None);
                 }
                 self.log.advance_committed(index).await?;
@@ -218,7 +222,7 @@ impl GroupState {
     }
 
     fn write_in_background(&mut self) {
-        if self.writing.as_ref().is_some_and(|writing| !writing.is_finished()) {
+        if self.has_skipped || self.writing.as_ref().is_some_and(|writing| !writing.is_finished()) {
             return;
         }
         let Some(applied) = self.applied else { return };

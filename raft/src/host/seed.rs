@@ -1,7 +1,7 @@
 //! Creates the first replica of a partition from a manifest, as if it had installed a snapshot.
 //!
 //! The log continues above the offsets, indexes and terms of the manifest. So the objects need no change, and the state
-//! of queues stays valid. The purge mark is written last: until then, the replica is still blank.
+//! of queues stays valid. The purge mark is written last: until then, the replica has its old log.
 
 use std::io;
 use std::sync::Arc;
@@ -9,9 +9,11 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, TryStreamExt};
+use tidelog_log::environment::OpenMode;
 use tidelog_log::{Log, LogConfig, LogIdentity, LogPart, SegmentImport, SegmentName};
 use tidelog_proto::frame::{Frame, FrameStamp, FrameType};
-use tidelog_proto::ids::RaftTerm;
+use tidelog_proto::ids::{RaftIndex, RaftTerm};
+use tidelog_state::ReplicaId;
 use tidelog_state::tier::Manifest;
 use tokio::sync::oneshot;
 
@@ -19,7 +21,7 @@ use super::Host;
 use crate::consensus::term_starts::TermStarts;
 use crate::consensus::type_config::{CommittedLeaderId, LogId, StoredMembership};
 use crate::journal::hard_state::PurgeMark;
-use crate::snapshot::files::StateFiles;
+use crate::snapshot::files::{StateFiles, state_dir};
 use crate::snapshot::format::{DataContent, StateContent, StoredState};
 use crate::tasks::blocking;
 
@@ -28,15 +30,36 @@ use crate::tasks::blocking;
 const SKIPPED_TERMS: u64 = 1000;
 
 impl Host {
-    /// Checks whether this broker has never taken part in a partition's group.
-    #[must_use]
-    pub fn is_blank(&self, identity: LogIdentity) -> bool {
-        let state = self.hard_states.get(identity);
-        state.vote.is_none() && state.purged.is_none()
+    /// Checks whether [`Host::note_founded`] was called for this replica.
+    ///
+    /// # Errors
+    /// The replica's directory cannot be read.
+    pub async fn is_founded(&self, identity: LogIdentity, replica: ReplicaId) -> io::Result<bool> {
+        let environment = Arc::clone(&self.environment);
+        let dir = state_dir(&identity.dir(self.dir.path()));
+        match blocking(move || environment.list_files(&dir)).await? {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+            names => Ok(names?.contains(&marker(replica))),
+        }
     }
 
-    /// Prepares a blank replica, which must then be opened as the only voter. For the copy of a compacted log, `parts`
-    /// are its committed batches, in compacted parts and with this partition's checksums.
+    /// Durably notes that a founder was compared with its manifest. It is never seeded after that, as it may have followers.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub async fn note_founded(&self, identity: LogIdentity, replica: ReplicaId) -> io::Result<()> {
+        let environment = Arc::clone(&self.environment);
+        let dir = state_dir(&identity.dir(self.dir.path()));
+        let write = move || {
+            environment.open_file(&dir.join(marker(replica)), OpenMode::CreateEmpty)?.sync_data()?;
+            environment.sync_dir(&dir)
+        };
+        blocking(write).await?
+    }
+
+    /// Replaces the log of a closed founder by the manifest, if that has more records, and returns whether it did. The
+    /// replica must then be opened as the only voter. For the copy of a compacted log, `parts` are its committed batches,
+    /// in compacted parts and with this partition's checksums.
     ///
     /// # Errors
     /// A part or a write has failed. The call can be repeated.
@@ -46,13 +69,23 @@ impl Host {
         config: LogConfig,
         manifest: Manifest,
         parts: BoxStream<'a, io::Result<LogPart>>,
-    ) -> BoxFuture<'a, io::Result<()>> {
+    ) -> BoxFuture<'a, io::Result<bool>> {
         async move {
             let term = RaftTerm::new(u64::from(manifest.epoch.get()) + SKIPPED_TERMS);
-            let mark = PurgeMark { term, index: manifest.end_index };
+
             let journal = self.append_journal().clone();
             let log = blocking(move || Log::open_journaled(&journal, identity, config)).await?;
             let mut writer = log.map_err(io::Error::other)?.writer;
+            let gains = if writer.end_index() == RaftIndex::ZERO {
+                // A replica that has lost its files is reported when it opens.
+                self.hard_states.get(identity).committed.is_none_or(|committed| committed == RaftIndex::ZERO)
+            } else {
+                manifest.state.rows.last().is_some_and(|last| last.span.end.offset > writer.end_offset())
+            };
+            if !gains {
+                return blocking(move || writer.close()).await?.map(|()| false).map_err(io::Error::other);
+            }
+            let mark = PurgeMark { term, index: manifest.end_index.max(writer.end_index()) };
             let log_start = manifest.state.log_start;
             let begin = move || {
                 let import = writer.begin_import(log_start).map_err(io::Error::other)?;
@@ -72,10 +105,14 @@ impl Host {
             self.journal.handle().save_purged(identity, mark, completion).map_err(io::Error::other)?;
             saved.await.map_err(io::Error::other)?.map_err(io::Error::other)?;
             self.hard_states.change(identity, |state| state.purged = Some(mark));
-            Ok(())
+            Ok(true)
         }
         .boxed()
     }
+}
+
+fn marker(replica: ReplicaId) -> String {
+    format!("founded-{}", replica.incarnation())
 }
 
 /// Writes the segments of a compacted log. They end with an empty entry at `mark`.

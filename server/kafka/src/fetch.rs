@@ -143,7 +143,7 @@ impl Fetching {
             let available = full().fold(filling.added, |bytes, reading| bytes.saturating_add(reading.room));
             is_complete |= filling.added > 0 && (filling.room() == 0 || full().count() == partition_count);
             if is_complete || available >= goal.min_bytes || Instant::now() >= goal.deadline {
-                slots.iter_mut().for_each(|slot| slot.check_permit(call));
+                slots.iter_mut().for_each(|slot| slot.check_result(call));
                 return slots;
             }
             for number in unread.drain(..) {
@@ -231,9 +231,9 @@ impl Fetching {
 }
 
 impl Slot {
-    fn check_permit(&mut self, call: &Call) {
+    fn check_result(&mut self, call: &Call) {
         if let Ok(reading) = &mut self.reading
-            && let Err(refusal) = reading.check_permit(call)
+            && let Err(refusal) = reading.check_result(call)
         {
             self.reading = Err(refusal);
         }

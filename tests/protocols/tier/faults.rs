@@ -49,7 +49,7 @@ async fn read_error(cluster: &Cluster, offset: u32) -> v1::Error {
     let mut responses = client.fetch_records(request).await.unwrap().into_inner();
     loop {
         match soon("a response", responses.message()).await.unwrap().unwrap().result.unwrap() {
-            fetch_records_response::Result::Error(error) => return error,
+            fetch_records_response::Result::Error(error) => return *error,
             fetch_records_response::Result::Fetched(found) => assert_eq!(found.next_offset, u64::from(offset)),
         }
     }
@@ -85,7 +85,7 @@ async fn an_outage_names_its_cause_and_passes_by_itself() {
     let error = read_error(&cluster, 0).await;
     assert!(error.code() == v1::ErrorCode::StorageError && error.message.contains(cause), "{error:?}");
     // After either code, a client asks for the same offset again.
-    assert!(matches!(kafka_errors(&cluster, 0).await[..], [6 | 56]));
+    assert_eq!(kafka_errors(&cluster, 0).await, [56]);
     caller(cluster.broker(1)).expect("GET topics/t/records", 503, cause).await;
     until("an alert names the upload", async || alerts(&cluster).contains("for their upload")).await;
     assert!(alerts(&cluster).contains(cause));

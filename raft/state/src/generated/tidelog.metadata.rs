@@ -821,7 +821,7 @@ pub struct StoredTopic {
     /// other folders whose objects it may delete
     #[prost(message, repeated, tag = "2")]
     pub owned: ::prost::alloc::vec::Vec<Home>,
-    /// partitions whose founder starts from the newest manifest, if it has no log
+    /// partitions whose founder starts from the newest manifest, if that has more
     #[prost(uint32, repeated, tag = "3")]
     pub refounded: ::prost::alloc::vec::Vec<u32>,
     /// present once the topic is deleted

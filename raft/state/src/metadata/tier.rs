@@ -29,7 +29,7 @@ pub struct Tier {
 pub struct StoredTopic {
     /// The folders of the topics that it was restored from, if it may delete their objects.
     pub owned: Vec<Home>,
-    /// The partitions that have been founded again. If their founder has no log, it starts from the newest manifest.
+    /// The partitions that have been founded again. Their founder starts from the newest manifest, if that has more.
     pub refounded: BTreeSet<PartitionId>,
     /// Present once the topic is deleted.
     pub remains: Option<Remains>,

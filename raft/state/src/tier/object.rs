@@ -173,6 +173,12 @@ impl NewObject {
         Self::new(Vec::new(), span, &Footer { chunks: Vec::new(), rows: rows.to_vec() })
     }
 
+    /// Creates an object without chunks. It stands for entries that were damaged on every replica before their upload.
+    #[must_use]
+    pub fn lost(span: Span) -> Option<Self> {
+        Self::new(Vec::new(), Span { bytes: 0, max_timestamp: None, ..span }, &Footer::default())
+    }
+
     /// Returns the row of the object under a name.
     #[must_use]
     pub fn row(&self, home: Home, name: ObjectName) -> Row {
@@ -181,7 +187,7 @@ impl NewObject {
     }
 
     fn new(mut body: Vec<u8>, span: Span, footer: &Footer) -> Option<Self> {
-        let is_list = body.is_empty();
+        let is_list = !footer.rows.is_empty();
         let footer = footer.stored().encode_to_vec();
         let footer_bytes = u32::try_from(footer.len()).ok()?;
         body.extend_from_slice(&footer);

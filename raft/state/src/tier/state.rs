@@ -56,7 +56,7 @@ pub enum TierEntry {
     },
     /// Replaces all objects of a compacted log.
     Replace {
-        /// The objects of one view of the log.
+        /// The objects of one view of the log; none to give up the copy.
         rows: Vec<Row>,
         /// When the view was taken.
         copied_ms: i64,
@@ -181,7 +181,7 @@ impl TierState {
     }
 
     fn replace(&mut self, rows: &[Row], copied_ms: i64) -> bool {
-        let Some(end) = rows.last().map(|last| last.span.end) else { return false };
+        let end = rows.last().map_or(self.uploaded, |last| last.span.end);
         // The objects of a log that is not compacted may be the only place of its records.
         if end.offset < self.uploaded.offset || !(self.is_copy || self.rows.is_empty()) {
             return false;
@@ -190,7 +190,7 @@ impl TierState {
         self.rows = rows.to_vec();
         self.unfolded = None;
         self.is_copy = true;
-        self.copied_ms = Some(copied_ms);
+        self.copied_ms = rows.first().map(|_| copied_ms);
         true
     }
 }

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use tidelog_log::ReadError;
 use tidelog_proto::api::v1;
-use tidelog_proto::error_code::ErrorCode;
+use tidelog_proto::error_code::{ErrorCode, ExtendedErrorCode};
 use tidelog_proto::ids::Offset;
 use tidelog_raft::metadata::StoreId;
 use tidelog_tier::StoreError;
@@ -26,6 +26,11 @@ pub enum ColdError {
     Damaged { key: String },
     #[error("offsets {} to {} cannot be read: {cause}", .offsets.start, .offsets.end.get().saturating_sub(1))]
     Unreadable { offsets: Range<Offset>, cause: Box<Self> },
+    #[error(
+        "offsets {} to {} are damaged, and no replica has a copy; continue at offset {}",
+        .offsets.start, .offsets.end.get() - 1, .offsets.end
+    )]
+    Lost { offsets: Range<Offset> },
     /// A follower has yet to learn of the object.
     #[error("offset {offset} is neither on this broker nor in an object that it knows")]
     Unlisted { offset: Offset },
@@ -42,6 +47,9 @@ impl ColdError {
 
 impl From<ColdError> for v1::Error {
     fn from(error: ColdError) -> Self {
+        if matches!(error, ColdError::Lost { .. }) {
+            return Self::extended(ExtendedErrorCode::RecordsDamaged, error.to_string());
+        }
         Self::new(if error.is_damage() { ErrorCode::CorruptLog } else { ErrorCode::StorageError }, error.to_string())
     }
 }

@@ -101,6 +101,9 @@ impl Objects {
                 if row.is_list { self.footer(*row).await?.content.footer.rows.clone() } else { vec![*row] };
             objects.retain(|object| is_wanted(&object.span));
             for object in objects {
+                if object.span.bytes == 0 && object.span.start.offset < object.span.end.offset {
+                    return Err(ColdError::Lost { offsets: object.span.start.offset..object.span.end.offset });
+                }
                 let footer = self.footer(object).await?;
                 if let Some(chunk) = footer.content.footer.chunks.iter().find(|chunk| is_wanted(&chunk.span)) {
                     return Ok(Some((object, chunk.clone())));

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use parking_lot::Mutex;
+use tidelog_proto::ids::RaftIndex;
 use tidelog_raft::Group;
 use tidelog_raft::ReplicatedLog as _;
 
@@ -19,6 +21,8 @@ pub struct OpenPartition {
     /// Whether the partition had other replicas when its configs were last applied. The log must be reconfigured when
     /// this changes, because a replicated partition must sync every commit.
     pub(crate) has_others: AtomicBool,
+    /// The uploaded end in the newest manifest that this replica has seen as the leader.
+    pub(crate) published_end: Mutex<RaftIndex>,
 }
 
 impl OpenPartition {

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use futures_util::future::ready;
 use futures_util::{FutureExt, StreamExt, stream};
+use parking_lot::Mutex;
 use tidelog_log::storage::Durability;
 use tidelog_log::{LogConfig, LogIdentity};
 use tidelog_proto::group::COORDINATOR_TOPIC;
@@ -68,7 +69,7 @@ struct WantedReplica {
     may_be_recovered: bool,
     /// Whether the topic may have objects in tiered storage.
     has_objects: bool,
-    /// Whether the replica founds the partition again, from its objects if it has no log.
+    /// Whether the replica founds the partition again, from its objects if they have more than its log.
     is_refounder: bool,
     kind: GroupKind,
     topic: TopicName,
@@ -313,7 +314,7 @@ async fn open_one(node: Arc<Node>, identity: LogIdentity, wanted: WantedReplica)
     let durability = durability_of(&settings, has_others);
     let config = settings.log_config(&LogConfig::default());
     if wanted.is_refounder
-        && let Err(error) = seed::seed(&node, identity, config.clone()).boxed().await
+        && let Err(error) = seed::seed(&node, identity, replica, config.clone()).boxed().await
     {
         tracing::error!(partition = %identity, %error, "failed to restore partition from its objects, will retry");
         node.offline.lock().insert(identity);
@@ -324,7 +325,7 @@ async fn open_one(node: Arc<Node>, identity: LogIdentity, wanted: WantedReplica)
             if wanted.has_objects {
                 group.expect_objects();
             }
-            if may_be_recovered && let Err(error) = recover(&node, &group).await {
+            if may_be_recovered && let Err(error) = recover(&node, &group, wanted.is_refounder).await {
                 tracing::error!(partition = %identity, %error, "failed to open partition, will retry");
                 node.offline.lock().insert(identity);
                 if let Err(error) = group.close().await {
@@ -336,7 +337,13 @@ async fn open_one(node: Arc<Node>, identity: LogIdentity, wanted: WantedReplica)
             let hosted = HostedPartition::new(Arc::clone(&group) as _, settings, node.plane.metrics.topic(&topic));
             let hosted = Arc::new(hosted.with_objects(Arc::clone(&node.plane.cold)));
             let attachments = node.features.iter().filter_map(|feature| feature.attach(&node, &group)).collect();
-            let partition = OpenPartition { group, hosted, attachments, has_others: AtomicBool::new(has_others) };
+            let partition = OpenPartition {
+                group,
+                hosted,
+                attachments,
+                has_others: AtomicBool::new(has_others),
+                published_end: Mutex::default(),
+            };
             node.partitions().insert(identity, Arc::new(partition));
             node.routing.note(identity);
             node.statuses.note(identity);
@@ -363,7 +370,10 @@ async fn open_one(node: Arc<Node>, identity: LogIdentity, wanted: WantedReplica)
 }
 
 /// Prepares all features for a partition that a forced recovery may have shortened.
-async fn recover(node: &Node, group: &Group) -> io::Result<()> {
+async fn recover(node: &Node, group: &Group, is_refounder: bool) -> io::Result<()> {
+    if is_refounder && !node.host.is_founded(group.identity(), group.replica()).await? {
+        node.host.note_founded(group.identity(), group.replica()).await?;
+    }
     for feature in node.features {
         if let Some(work) = feature.recover(node, group) {
             work.await?;

@@ -1,24 +1,32 @@
-//! Starts a partition from its objects, if it is founded again and no replica has its log.
+//! Starts a partition from its objects, if it is founded again and they have more than its founder.
 
 use std::io;
+use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use tidelog_log::{LogConfig, LogIdentity, LogPart};
 use tidelog_proto::frame::{Frame, FrameSeed, FrameType};
+use tidelog_raft::ReplicaId;
 use tidelog_raft::metadata::Home;
 use tidelog_raft::tier::Row;
+use tokio::time::timeout;
 
 use super::Node;
 use crate::cold::{Bucket, ColdError};
 
-/// Prepares the files of a partition's only initial voter, unless it has some. Without a manifest, it starts empty.
-pub(super) async fn seed(node: &Node, identity: LogIdentity, config: LogConfig) -> io::Result<()> {
-    if !node.host.is_blank(identity) {
+/// How long the store may take to answer. Other replicas wait meanwhile.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Prepares the files of a partition's only initial voter, before its first start. Without the store it must wait, or
+/// it could issue the offsets of uploaded records again.
+pub(super) async fn seed(node: &Node, identity: LogIdentity, replica: ReplicaId, config: LogConfig) -> io::Result<()> {
+    if node.host.is_founded(identity, replica).await? {
         return Ok(());
     }
     let bucket = &node.plane.cold.bucket;
     let home = Home { cluster_id: node.host.me().identity.cluster_id, topic_id: identity.topic_id };
-    bucket.check().await.map_err(io::Error::other)?;
+    let checked = timeout(CHECK_TIMEOUT, bucket.check()).await;
+    checked.map_err(|_| io::Error::other("the object store does not answer"))?.map_err(io::Error::other)?;
     let newest = bucket.newest_manifest(home, identity.partition).await.map_err(io::Error::other)?;
     let Some((_, manifest)) = newest else { return Ok(()) };
     let copied = if manifest.state.is_copy { &manifest.state.rows[..] } else { &[] };
@@ -26,8 +34,9 @@ pub(super) async fn seed(node: &Node, identity: LogIdentity, config: LogConfig) 
     let parts =
         stream::iter(copied).then(|row| async move { segment(bucket, identity, row).await.map_err(io::Error::other) });
     let end_offset = manifest.state.covered_end();
-    node.host.seed_group(identity, config, manifest, parts.boxed()).await?;
-    tracing::warn!(partition = %identity, %end_offset, "partition restored from its objects; later records are lost");
+    if node.host.seed_group(identity, config, manifest, parts.boxed()).await? {
+        tracing::warn!(partition = %identity, %end_offset, "partition restored from its objects; later records are lost");
+    }
     Ok(())
 }
 

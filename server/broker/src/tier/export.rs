@@ -1,11 +1,13 @@
 //! Cuts the entries of one view of a log into objects.
 
 use std::collections::VecDeque;
+use std::iter;
+use std::ops::Range;
 
-use tidelog_log::{LogSource, ReadError};
+use tidelog_log::{LogReader, LogSource, ReadError};
 use tidelog_proto::frame::Frame;
-use tidelog_proto::ids::Offset;
-use tidelog_raft::tier::{NewObject, ObjectBuilder};
+use tidelog_proto::ids::{Offset, RaftIndex};
+use tidelog_raft::tier::{NewObject, ObjectBuilder, Point, Span};
 use tidelog_raft::transactions::AbortedRanges;
 use tidelog_raft::{Group, ReplicatedLog as _};
 
@@ -16,8 +18,13 @@ const READ_BYTES: u64 = 1024 * 1024;
 /// The entries that a plan has yet to upload. Reading verifies their checksums.
 #[derive(Debug)]
 pub(super) struct Export {
+    reader: LogReader,
     source: LogSource,
+    /// The entries that are not read yet.
+    unread: Range<RaftIndex>,
     aborted: AbortedRanges,
+    /// The records that are deleted, or damaged on every replica.
+    gone: Vec<Range<Offset>>,
     bytes: u64,
     /// Entries that are read, and in no object yet.
     frames: VecDeque<Frame>,
@@ -32,34 +39,97 @@ impl Export {
     pub(super) fn new(group: &Group, plan: &Plan, offset: Offset) -> Self {
         // The ranges are taken first: a replica drops one only after the batches that it covers.
         let aborted = group.look_at_ledger(|ledger| ledger.aborted.clone());
-        let source = group.reader().source(plan.entries.clone());
-        Self { source, aborted, bytes: plan.bytes, frames: VecDeque::new(), ends_segment: false, offset }
+        let lost = group.damaged_records().into_iter().filter(|it| it.is_final).map(|it| it.offsets);
+        Self {
+            reader: group.reader().clone(),
+            source: group.reader().source(plan.entries.clone()),
+            unread: plan.entries.clone(),
+            aborted,
+            gone: lost.chain(iter::once(Offset::ZERO..group.log_start_offset())).collect(),
+            bytes: plan.bytes,
+            frames: VecDeque::new(),
+            ends_segment: false,
+            offset,
+        }
     }
 
-    /// Builds the next object. It ends with its segment, so that retention keeps its precision. Blocks on the disk.
+    /// Builds the next object. Blocks on the disk.
     pub(super) fn next_object(&mut self) -> Result<Option<NewObject>, ReadError> {
         let mut builder = ObjectBuilder::new(self.bytes);
-        let mut has_records = false;
-        loop {
-            if let Some(frame) = self.frames.front() {
-                let batch = frame.view().batch();
-                if !builder.push(frame, batch.is_some_and(|batch| self.aborted.has_batch(&batch))) {
-                    break;
-                }
-                has_records |= batch.is_some();
-                self.frames.pop_front();
-            } else if self.ends_segment && has_records {
-                break;
-            } else {
-                let Some(part) = self.source.next_part(READ_BYTES)? else { break };
-                self.frames = part.frames.into();
-                self.ends_segment = part.ends_segment;
+        let object = match self.fill(&mut builder) {
+            Err(ReadError::Damaged(damage)) if builder.bytes() == 0 => {
+                Some(self.pass_damage(damage.offset).ok_or(ReadError::Damaged(damage))?)
             }
-        }
-        let Some(mut object) = builder.finish() else { return Ok(None) };
+            Ok(()) | Err(ReadError::Damaged(_)) => builder.finish(),
+            Err(error) => return Err(error),
+        };
+        let Some(mut object) = object else { return Ok(None) };
         // The object also stands for any records before it that compaction has removed.
         object.span.start.offset = object.span.start.offset.min(self.offset);
         self.offset = object.span.end.offset;
         Ok(Some(object))
+    }
+
+    /// An object ends with its segment, so that retention keeps its precision.
+    fn fill(&mut self, builder: &mut ObjectBuilder) -> Result<(), ReadError> {
+        let mut has_records = false;
+        loop {
+            while let Some(frame) = self.frames.front() {
+                let batch = frame.view().batch();
+                if !builder.push(frame, batch.is_some_and(|batch| self.aborted.has_batch(&batch))) {
+                    return Ok(());
+                }
+                has_records |= batch.is_some();
+                self.frames.pop_front();
+            }
+            if self.ends_segment && has_records || !self.read()? {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Reads the next entries. Returns `false` at the end.
+    fn read(&mut self) -> Result<bool, ReadError> {
+        let part = self.source.next_part(READ_BYTES);
+        let is_damaged = part.is_err();
+        self.ends_segment = matches!(&part, Ok(Some(part)) if part.ends_segment);
+        self.frames = match part {
+            // Unlike the source, this read returns the entries before the damage.
+            Err(ReadError::Damaged(_)) if self.unread.start >= self.reader.raft_start() => {
+                self.reader.read_entries(self.unread.start, self.unread.end, READ_BYTES)?.into()
+            }
+            part => part?.map(|part| part.frames.into()).unwrap_or_default(),
+        };
+        let Some(last) = self.frames.back() else { return Ok(false) };
+        self.unread.start = last.stamp().index.next();
+        if is_damaged {
+            self.source = self.reader.source(self.unread.clone());
+        }
+        Ok(true)
+    }
+
+    /// Returns an object in place of damaged entries that no repair can bring back, so that they do not stop all later
+    /// uploads. Readers get an error there.
+    fn pass_damage(&mut self, damaged: Offset) -> Option<NewObject> {
+        let gone = self
+            .gone
+            .iter()
+            .find(|gone| gone.start <= damaged.min(self.offset) && damaged <= gone.end && gone.end > Offset::ZERO)?;
+        let entry = |index: RaftIndex| self.reader.read_entries(index, index.next(), 1).ok()?.pop();
+        let later = self.unread.start.get() + 1..=self.unread.end.get();
+        let next = later.map(RaftIndex::new).find_map(entry).filter(|next| next.base_offset() <= gone.end)?;
+        let start = Point { offset: self.offset.min(next.base_offset()), index: self.unread.start };
+        let end = Point { offset: next.base_offset(), index: next.stamp().index };
+        self.unread.start = end.index;
+        self.source = self.reader.source(self.unread.clone());
+        let time_ms = next.stamp().append_time_ms;
+        NewObject::lost(Span {
+            start,
+            end,
+            first_append_ms: time_ms,
+            last_append_ms: time_ms,
+            max_timestamp: None,
+            bytes: 0,
+        })
     }
 }

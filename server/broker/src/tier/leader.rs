@@ -99,7 +99,10 @@ impl<'a> Leader<'a> {
         }
         let state = self.state();
         let is_sweep_due = (state.is_used() || self.published.is_some()) && self.sweep_at <= Instant::now();
-        self.plan().is_some() || state.is_used() && self.is_manifest_due(&state) || is_sweep_due
+        self.plan().is_some()
+            || self.has_stale_copy()
+            || state.is_used() && self.is_manifest_due(&state)
+            || is_sweep_due
     }
 
     pub(super) async fn round(&mut self) -> Result<(), RoundError> {
@@ -127,6 +130,12 @@ impl<'a> Leader<'a> {
             self.sweep().await?;
         }
         uploaded.and(listed)
+    }
+
+    /// Checks whether a compacted topic is no longer tiered. Its copy would keep, and bring back, what is deleted later.
+    fn has_stale_copy(&self) -> bool {
+        let state = self.state();
+        state.is_copy && !state.rows.is_empty() && !self.open.hosted.settings().is_tiered
     }
 
     fn plan(&self) -> Option<Plan> {

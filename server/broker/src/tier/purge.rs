@@ -23,15 +23,21 @@ pub(super) async fn run(node: &Node) {
 /// Takes each deleted topic one step further, if that is due.
 async fn advance_all(node: &Node) -> Result<(), ColdError> {
     let metadata = node.metadata.state().borrow().clone();
+    let mut outcome = Ok(());
     for (topic_id, topic) in metadata.tier().topics() {
         let Some(remains) = &topic.remains else { continue };
         let mut homes = topic.owned.clone();
         homes.push(Home { cluster_id: node.host.me().identity.cluster_id, topic_id });
-        if let Some(command) = next_step(node, &metadata, topic_id, remains, &homes).await? {
-            node.propose_or_log(&command).await;
+        match next_step(node, &metadata, topic_id, remains, &homes).await {
+            Ok(Some(command)) => _ = node.propose_or_log(&command).await,
+            Ok(None) => {}
+            Err(error) => outcome = Err(error),
+        }
+        if outcome.is_err() && faults(node).store.lock().is_some() {
+            break;
         }
     }
-    Ok(())
+    outcome
 }
 
 async fn next_step(

@@ -71,11 +71,13 @@ async fn shorten(node: &Node, open: &OpenPartition) -> Result<(), ProduceError> 
     let lacks_room = settings.offloads() && disks::is_low_for_any(node, group.identity());
     let retention_bytes = if lacks_room { Some(0) } else { settings.local_retention_bytes };
     let tail = LogConfig { retention_bytes, retention_ms: settings.local_retention_ms, ..LogConfig::default() };
+    // Records leave the brokers only once a manifest names them, so that a recovery finds them.
+    let published_end = *open.published_end.lock();
     // If the store has lost its objects, the tail has the last copy of some.
     let may_be_lost = matches!(*faults(node).store.lock(), Some(ColdError::NoId | ColdError::OtherStore { .. }));
     if settings.offloads()
         && !may_be_lost
-        && let Some(start) = new_start(&group.reader().segments_at(now_ms), &tail, now_ms, state.uploaded.index)
+        && let Some(start) = new_start(&group.reader().segments_at(now_ms), &tail, now_ms, published_end)
         && state.allowed_local_start(start.log_start_offset) > open.hosted.local_start_offset()
     {
         group.change_tier(&TierEntry::LocalStart { offset: start.log_start_offset }, leadership.epoch).await?;

@@ -15,6 +15,7 @@ use tidelog_broker::partitions::hosted::HostedPartition;
 use tidelog_log::{LogIdentity, ReadPlace};
 use tidelog_proto::api::{IsolationLevel, Position, TopicSelector, v1};
 use tidelog_proto::batch::{BatchBuilder, BatchHeader, Compression, NewRecord, ProducerStamp};
+use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{Offset, ProducerEpoch, ProducerId, TopicId};
 use tidelog_raft::{Leadership, ProduceError};
 use tokio::sync::watch;
@@ -114,10 +115,13 @@ impl Reading {
         self.place.offset() < self.readable_end()
     }
 
-    /// Checks that the caller may still have the records that were read earlier in a wait.
-    pub(super) fn check_permit(&mut self, call: &Call) -> Result<(), Refusal> {
+    /// Checks that the caller may still have the records that were read earlier in a wait, or that their absence hides
+    /// no failure.
+    pub(super) fn check_result(&mut self, call: &Call) -> Result<(), Refusal> {
         if !self.batches.is_empty() {
             call.access.renew(&mut self.permit)?;
+        } else if self.download.is_some() && self.partition.has_failed_download(self.place.offset()) {
+            return Err(Refusal::of_store());
         }
         Ok(())
     }
@@ -154,7 +158,7 @@ impl Reading {
             let (mut found, place) = match read.try_now(plane, &self.partition, &mut place) {
                 Some(found) => (found, place),
                 None if self.awaits_download() => break,
-                None => Box::pin(read.run(plane, &self.partition, place)).await?,
+                None => Box::pin(read.run(plane, &self.partition, place)).await.map_err(|error| self.refusal(error))?,
             };
             let mut bytes = found.batches.iter().map(Bytes::len).sum();
             filling.read += bytes;
@@ -176,6 +180,12 @@ impl Reading {
             }
         }
         Ok(())
+    }
+
+    /// Reports a failure of the object store as one of storage. The client would otherwise look for another leader.
+    fn refusal(&self, error: Box<v1::Error>) -> Refusal {
+        let is_cold = self.place.offset() < self.partition.local_start_offset();
+        if is_cold && error.known_code() == Some(ErrorCode::StorageError) { Refusal::of_store() } else { error.into() }
     }
 
     /// Starts the download that the next read needs, and checks whether it is still in progress.

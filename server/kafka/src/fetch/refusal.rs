@@ -22,6 +22,11 @@ pub(super) struct Refusal {
 }
 
 impl Refusal {
+    /// Returns `KAFKA_STORAGE_ERROR`, which is also the code of a damaged log.
+    pub(super) fn of_store() -> Self {
+        Self { code: code(ErrorCode::CorruptLog), leader: fetch::LeaderIdAndEpoch::default() }
+    }
+
     pub(super) fn into_response(self) -> fetch::PartitionData {
         let Self { code: error_code, leader: current_leader } = self;
         fetch::PartitionData { error_code, current_leader, high_watermark: -1, ..Default::default() }

@@ -102,6 +102,12 @@ impl HostedPartition {
         Some(download.map(drop).boxed())
     }
 
+    /// Checks whether the download for `offset` has just failed.
+    pub fn has_failed_download(&self, offset: Offset) -> bool {
+        self.objects()
+            .is_some_and(|objects| matches!(unconstrained(objects.load_offset(offset)).now_or_never(), Some(Err(_))))
+    }
+
     /// Returns the entry at `index`; `None` if it is deleted.
     pub(crate) async fn entry(&self, pool: &BlockingPool, index: RaftIndex) -> Result<Option<Frame>, ReadFailure> {
         let reader = self.log.reader().clone();
@@ -113,6 +119,9 @@ impl HostedPartition {
         let damage = Arc::clone(&self.damage);
         in_task(async move {
             let chunk = objects.load(|span| (span.start.index..span.end.index).contains(&index)).await;
+            if matches!(chunk, Err(ColdError::Lost { .. })) {
+                return Ok(None);
+            }
             Ok(chunk.inspect_err(|error| note_damage(&damage, error))?.and_then(|chunk| chunk.entry(index)))
         })
         .await

@@ -56,11 +56,13 @@ impl Leader<'_> {
         }
         match manifest {
             Some(manifest) if name.recovery == self.state().recovery && manifest.state.recovery == name.recovery => {
-                self.published = Some(Published::new(manifest.state, &manifest.queues));
+                self.note_published(manifest);
                 return Ok(());
             }
             Some(manifest) if !manifest.state.is_copy => self.catch_up(&manifest.state).await?,
-            _ => {}
+            // The lost leader may have deleted the objects of this replica's copy.
+            Some(_) => self.upload().await?,
+            None => {}
         }
         self.publish().await
     }
@@ -68,13 +70,15 @@ impl Leader<'_> {
     /// Takes over what a lost leader has done with the records that this replica lacks.
     async fn catch_up(&self, lost: &TierState) -> Result<(), RoundError> {
         let local_start = self.open.hosted.local_start_offset();
+        let high_watermark = *self.open.group.high_watermark().borrow();
         let deleted_end = lost.log_start.min(local_start.max(self.state().uploaded.offset));
         if deleted_end > self.state().log_start {
             in_time(self.open.group.delete_records(deleted_end)).await?;
         }
         if self.state().covered_end() < local_start {
             for row in self.bucket().objects(&lost.rows, self.partition()).await? {
-                if self.state().covered_end() < row.span.end.offset && row.span.end.offset <= local_start {
+                let covered_end = self.state().covered_end();
+                if covered_end < local_start.min(row.span.end.offset) && row.span.end.offset <= high_watermark {
                     self.commit(TierEntry::Add { row }).await?;
                 }
             }
@@ -89,11 +93,16 @@ impl Leader<'_> {
         self.bucket().put_manifest(self.home(), self.partition(), name, &manifest).await?;
         let before = self.published.take();
         let mut keys = before.map(|before| self.dropped(&before.state, &manifest.state)).unwrap_or_default();
-        self.published = Some(Published::new(manifest.state, &manifest.queues));
+        self.note_published(manifest);
         if let Some(sequence) = name.sequence.checked_sub(2) {
             keys.push(Bucket::manifest_key(self.home(), self.partition(), ManifestName { sequence, ..name }));
         }
         Ok(self.bucket().delete_all(keys).await?)
+    }
+
+    fn note_published(&mut self, manifest: Manifest) {
+        *self.open.published_end.lock() = manifest.state.uploaded.index;
+        self.published = Some(Published::new(manifest.state, &manifest.queues));
     }
 
     /// Returns the name of this leader's latest manifest.

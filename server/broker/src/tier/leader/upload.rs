@@ -66,6 +66,9 @@ struct Built<'a> {
 
 impl<'a> Leader<'a> {
     pub(super) async fn upload(&self) -> Result<(), RoundError> {
+        if self.has_stale_copy() {
+            return self.commit(TierEntry::Replace { rows: Vec::new(), copied_ms: self.node.plane.now_ms() }).await;
+        }
         let Some(plan) = self.plan() else { return Ok(()) };
         let local_start = self.open.hosted.local_start_offset();
         let state = self.state();
