@@ -92,6 +92,8 @@ CHECKS = [
     prove("heal", "--heal 20", "strace"),
     prove("random-pairs", "--accounts --faults 15", ACCOUNTS),
     prove("tiered-pairs", "--accounts --tiered --faults 10", ACCOUNTS),
+    *(Check(f"faults/tiered-{part}", 45, f'python3 tests/interop/s3/full_size.py {part} "$TIDELOG"',
+            f"venv minio {NAMESPACES} {JAVA}") for part in ("read", "backlog", "replace", "restore")),
     interop("faults/route", 30, "route_kills.py"),
     interop("faults/mirror", 30, "route_kills.py --mirror"),
 

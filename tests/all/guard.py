@@ -24,6 +24,7 @@ OTHER_SCRIPTS = {
     "tests/compat/freeze_*": "record the API of a release",
     "tests/compat/make": "records the data of a release",
     "tests/interop/s3/install": "installs MinIO for the tests in Rust",
+    "tests/interop/s3/tiered.py": "a module of full_size.py",
 }
 # Scripts that a check starts, by the file that starts them. Imported modules need no entry.
 STARTED_BY = {
