@@ -40,6 +40,10 @@ pub(crate) struct Import {
     /// Let policies also apply to the file's queues that `tidelog restore` has created.
     #[arg(long)]
     restored: bool,
+    /// Complete an interrupted import with this file instead of its own. Held dead letters that then have no route are
+    /// dropped.
+    #[arg(long)]
+    replace_incomplete: bool,
     /// Virtual host for the objects that name none, as in the export of a single virtual host.
     #[arg(long, value_name = "NAME")]
     vhost: Option<String>,
@@ -65,7 +69,9 @@ impl Import {
         }
         let client = self.connection.connect().await?;
         let listing = listing(&client).await?;
-        let plan = listing.plan(&file, self.vhost.as_deref(), &native_state(&client, self.restored).await?);
+        let mut native = native_state(&client, self.restored).await?;
+        native.replaces_incomplete = self.replace_incomplete;
+        let plan = listing.plan(&file, self.vhost.as_deref(), &native);
         options.print(|output| plan.findings.iter().try_for_each(|finding| write_finding(output, finding)))?;
         if !plan.obstacles.is_empty() {
             return Err(refused(printable(&plan.obstacles.join("; "))).into());
@@ -126,6 +132,7 @@ pub(crate) async fn native_state(client: &Client, is_restored: bool) -> Result<N
     let compacted = described.filter(|topic| topic.configs.iter().any(compacts));
     Ok(NativeState {
         is_restored,
+        replaces_incomplete: false,
         cluster_version: admin.describe_cluster().await?.cluster_version,
         compacted_topics: compacted.map(|topic| topic.name.to_string()).collect(),
         topics,

@@ -2,7 +2,9 @@
 
 use serde::Deserialize;
 use serde::de::Error as _;
-use serde_json::{Map, Value as Json};
+use serde_json::{Map, Value as Json, json};
+
+use crate::topology::entry::digest;
 
 /// A file of definitions, of a cluster or of one virtual host. Its objects are not checked yet.
 #[derive(Debug, Default, Deserialize)]
@@ -40,5 +42,11 @@ impl File {
     pub fn names_virtual_hosts(&self) -> bool {
         let lists = [&self.policies, &self.exchanges, &self.queues, &self.bindings];
         !self.vhosts.is_empty() || lists.into_iter().flatten().any(|object| object.get("vhost").is_some())
+    }
+
+    /// Returns a hash of the lists that make up routes, which identifies the repeat of an import.
+    pub(crate) fn fingerprint(&self) -> String {
+        let lists = json!([self.policies, self.exchanges, self.queues, self.bindings]);
+        format!("{:016x}", digest(lists.to_string().as_bytes()))
     }
 }

@@ -37,6 +37,8 @@ pub struct NativeState {
     pub groups: BTreeSet<String>,
     /// Whether the native queues that the file names are restored ones, which its policies are meant for.
     pub is_restored: bool,
+    /// Whether the file takes the place of another one whose import is incomplete.
+    pub replaces_incomplete: bool,
 }
 
 /// What an import does.
@@ -122,7 +124,7 @@ impl Plan {
         planner.check_all("queues", &file.queues, Planner::queue);
         planner.check_all("bindings", &file.bindings, Planner::binding);
         planner.check_policies(file);
-        planner.order_steps(&before);
+        planner.order_steps(&before, &file.fingerprint());
         planner.check_skipped(file);
         planner.check_ties(file);
         planner.check_lengths(&before);

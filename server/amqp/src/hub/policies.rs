@@ -83,9 +83,17 @@ impl Hub {
         self.add(host.named_id(), host, None).await
     }
 
-    /// Begins or ends an import. One that continues an interrupted import keeps its entry, and so its beginning.
-    pub(crate) async fn set_importing(&self, _: &MayManage, virtual_host: &str, is_importing: bool) -> Result<()> {
-        let import = Kind::Import.named(virtual_host, "");
+    /// Begins the import of the file with a fingerprint, or ends the import if that is `None`. One that continues an
+    /// interrupted import keeps its entry, and so its beginning.
+    pub(crate) async fn set_importing(
+        &self,
+        _: &MayManage,
+        virtual_host: &str,
+        fingerprint: Option<String>,
+    ) -> Result<()> {
+        let is_importing = fingerprint.is_some();
+        let key = fingerprint.unwrap_or_default().into_bytes();
+        let import = Entry { key, ..Kind::Import.named(virtual_host, "") };
         if self.topology.read().import(virtual_host).is_some() == is_importing {
             return Ok(());
         }

@@ -45,7 +45,7 @@ impl Call<'_> {
             self.access.permit::<AlterCluster>(())?;
         }
         self.hub.close_virtual_host(&permit, name).await?;
-        self.hub.set_importing(&permit, name, false).await?;
+        self.hub.set_importing(&permit, name, None).await?;
         for queue in self.hub.entries_in(name, Kind::Queue) {
             if !queue.exclusive && !queue.has_ended() {
                 let method =
@@ -60,7 +60,8 @@ impl Call<'_> {
     pub(super) async fn set_importing(&self, virtual_host: &str, is_importing: bool) -> Result<Reply> {
         let permit = self.may_manage(virtual_host)?;
         self.open(virtual_host).await?;
-        self.hub.set_importing(&permit, virtual_host, is_importing).await?;
+        let fingerprint = self.fields()?.name("fingerprint")?.unwrap_or_default();
+        self.hub.set_importing(&permit, virtual_host, is_importing.then_some(fingerprint)).await?;
         Ok(Reply::DONE)
     }
 

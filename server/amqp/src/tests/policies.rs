@@ -213,3 +213,19 @@ fn a_plan_skips_no_alternate_exchange_or_keyed_queue_that_letters_may_need() {
     file["policies"] = json!([{ "name": "p", "pattern": "x(?!y)", "apply-to": "exchanges", "definition": alternate }]);
     assert_eq!(plan(&file).obstacles.len(), 1);
 }
+
+/// Any import ended the hold of an interrupted one, so the held letters were dropped without a route.
+#[test]
+fn only_the_same_file_completes_an_interrupted_import() {
+    let file = |name: &str| File::parse(&json!({ "queues": [{ "name": name }] }).to_string()).unwrap();
+    let hold = Entry { key: file("first").fingerprint().into_bytes(), ..Kind::Import.named("/", "") };
+    for (name, host, replaces_incomplete, obstacles) in
+        [("first", "/", false, 0), ("other", "/", false, 1), ("other", "/", true, 0), ("other", "shop", false, 0)]
+    {
+        let mut topology = Topology::default();
+        topology.apply(1, Some(key_of(hold.named_id()).as_bytes()), Some(&hold.encode_to_vec()));
+        let native = NativeState { cluster_version: 4, replaces_incomplete, ..NativeState::default() };
+        let plan = Plan::of(&file(name), Some(host), topology, &native);
+        assert_eq!(plan.obstacles.len(), obstacles, "{plan:?}");
+    }
+}

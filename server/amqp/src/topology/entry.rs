@@ -100,7 +100,7 @@ pub(crate) struct Entry {
     /// The queue or the exchange that a binding, a consumer or a mark belongs to.
     #[prost(fixed64, tag = "11")]
     pub(crate) target: Id,
-    /// The routing key of a binding.
+    /// The routing key of a binding, or the fingerprint of an import's file.
     #[prost(bytes = "vec", tag = "12")]
     pub(crate) key: Vec<u8>,
     /// The writer. It serves the connection of a consumer or of an exclusive queue.

@@ -25,12 +25,13 @@ enum Stage {
 
 impl Planner<'_> {
     /// Sorts the steps, and adds those that hold letters. `before` has the options of what exists.
-    pub(super) fn order_steps(&mut self, before: &HashMap<Id, Arc<Options>>) {
+    pub(super) fn order_steps(&mut self, before: &HashMap<Id, Arc<Options>>, fingerprint: &str) {
         self.check_alternates(before);
         for host in self.hosts_to_hold(before) {
+            self.check_incomplete(&host, fingerprint);
             self.place = format!("vhost '{host}'");
-            self.plan.steps.push(self.step(Kind::Import, 0, Request::set_importing(&host, true)));
-            self.last_steps.push(self.step(Kind::Import, 0, Request::set_importing(&host, false)));
+            self.plan.steps.push(self.step(Kind::Import, 0, Request::begin_import(&host, fingerprint)));
+            self.last_steps.push(self.step(Kind::Import, 0, Request::end_import(&host)));
         }
         let mut steps = std::mem::take(&mut self.plan.steps);
         // A binding takes messages from an alternate exchange, so those further down come first.
@@ -77,6 +78,17 @@ impl Planner<'_> {
         hosts.retain(|host| growing.contains(host));
         hosts.extend(self.topology.all(Kind::Import).map(|it| names::host(&it.virtual_host)));
         hosts.into_iter().filter_map(|host| self.spellings.get(host).cloned()).collect()
+    }
+
+    /// Stops the import if its end would release letters that wait for the routes of another file.
+    fn check_incomplete(&mut self, host: &str, fingerprint: &str) {
+        let is_other = self.topology.import(host).is_some_and(|import| import.key != fingerprint.as_bytes());
+        if is_other && !self.native.replaces_incomplete {
+            self.plan.obstacles.push(format!(
+                "the import of another file into vhost '{host}' is incomplete, and dead letters may wait for its \
+                 routes; repeat it first, or import a corrected file with --replace-incomplete"
+            ));
+        }
     }
 
     /// Stops the import if an exchange would lose its alternate exchange before the new route is bound. An exchange
