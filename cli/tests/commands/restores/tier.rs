@@ -128,7 +128,7 @@ fn one_command_restores_a_cluster_that_has_lost_its_disks() {
     // A repetition takes the objects over, and undoes nothing.
     let again = new.run("tier restore --own --output json");
     assert_eq!(again.code, 0, "{again:?}");
-    assert_eq!(again.objects_of("partition")[0]["end_offset"], 3);
+    assert!(again.objects_of("partition").iter().any(|it| it["topic"] == "orders" && it["end_offset"] == 3));
     assert!(again.objects_of("topic").iter().all(|topic| topic["existed"] == true && topic["is_borrowed"] == false));
     assert_eq!(new.done("consume orders -g billing --exit-at-end"), "");
     assert_eq!(new.done("amqp export"), definitions);
