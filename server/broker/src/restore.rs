@@ -3,6 +3,7 @@
 //! - `save`: the task that saves metadata, offsets and AMQP's topology
 //! - `saved`: the objects that hold them
 //! - `source`: a saved cluster and its topics
+//! - `owners`: the clusters that have taken those topics over
 //! - `steps`: `Admin.RestoreFromTier`, whose steps are in `topics`, `offsets`, `amqp` and `settings`
 //! - `list`, `verify`: `Admin.ListTier` and `Admin.VerifyTier`
 //!
@@ -13,6 +14,7 @@ mod error;
 pub mod list;
 mod manifests;
 mod offsets;
+mod owners;
 pub mod save;
 mod saved;
 mod settings;

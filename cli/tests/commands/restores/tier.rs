@@ -162,3 +162,22 @@ fn a_deleted_topic_returns_and_damage_to_its_objects_is_found() {
     let verified = broker.run("tier verify again");
     assert!(verified.code == 1 && verified.stdout.contains("again/0, from offset 0"), "{verified:?}");
 }
+
+/// Regression: the owner had deleted manifests of the lost cluster, whose next restore then had empty partitions.
+#[test]
+fn a_cluster_that_was_taken_over_names_its_owner() {
+    let store = Store::new();
+    lose_a_cluster(&store);
+    let owner = store.cluster();
+    let restored = owner.json("tier restore --own", "restored").remove(0);
+    let lost = restored["cluster_id"].as_str().unwrap();
+    owner.done("tier restore --own");
+    owner.end(Signal::KILL);
+
+    let third = store.cluster();
+    let restore = format!("tier restore --from {lost}");
+    third.refuses(&restore, "this copy may lack records");
+    assert!(!third.done("topic list").contains("jobs.dlq"));
+    fs::remove_dir_all(store.0.path().join(lost).join("owners")).unwrap();
+    third.done(&restore);
+}

@@ -12,6 +12,7 @@ use tidelog_raft::metadata::{
 };
 
 use super::error::{of_store, refused};
+use super::owners;
 use super::saved::{self, Part};
 use crate::replicas::Node;
 use crate::replicas::append::unavailable;
@@ -26,6 +27,8 @@ pub(super) struct Source {
     pub(super) fault: Option<String>,
     /// The topics that have a folder. They may have become tiered after the metadata were saved.
     pub(super) folders: BTreeSet<TopicId>,
+    /// The topics that a third cluster has taken over, each with that cluster.
+    pub(super) owners: BTreeMap<TopicId, ClusterId>,
 }
 
 /// A topic of a [`Source`].
@@ -51,7 +54,14 @@ impl Source {
     pub(super) async fn open(node: &Node, cluster_id: ClusterId, is_continued: bool) -> Result<Arc<Self>, v1::Error> {
         if cluster_id == own_id(node)? {
             let state = current(node);
-            return Ok(Arc::new(Self { cluster_id, state, saved_ms: None, fault: None, folders: BTreeSet::new() }));
+            return Ok(Arc::new(Self {
+                cluster_id,
+                state,
+                saved_ms: None,
+                fault: None,
+                folders: BTreeSet::new(),
+                owners: BTreeMap::new(),
+            }));
         }
         let cache = node.plane.extensions.get_or_init(Cached::default);
         let cached = cache.0.lock().clone();
@@ -74,7 +84,8 @@ impl Source {
         let state = decoded.map_err(|error| refused(format!("cluster {cluster_id} cannot be read: {error}")))?;
         let listing = bucket.list(&cluster_id.to_string()).await?;
         let folders = listing.folders.iter().filter_map(|name| name.parse().ok()).collect();
-        Ok(Self { cluster_id, state, saved_ms: Some(saved.saved_ms), fault: saved.fault, folders })
+        let owners = owners::list(node, cluster_id).await?;
+        Ok(Self { cluster_id, state, saved_ms: Some(saved.saved_ms), fault: saved.fault, folders, owners })
     }
 
     pub(super) const fn is_own(&self) -> bool {

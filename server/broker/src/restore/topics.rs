@@ -14,6 +14,7 @@ use tidelog_raft::queues::QueueNumber;
 
 use super::error::{of_store, refused};
 use super::manifests::{self, Destination, Survey};
+use super::owners;
 use super::source::{self, Source, SourceTopic, current};
 use crate::access::permit::Permit;
 use crate::access::{Access, permission};
@@ -41,6 +42,7 @@ impl TopicRestore<'_> {
     pub(super) async fn run(&self, access: &Access) -> Result<v1::RestoredTopic, v1::Error> {
         access.topic::<permission::ReadTopic>(&TopicSelector::Name(self.topic.name.clone()), None)?;
         let permit = access.topic::<permission::CreateTopic>(&TopicSelector::Name(self.name.clone()), None)?;
+        owners::check(self.source, self.topic)?;
         let existing = current(self.node).topic_by_name(self.name).map(|topic| topic.id);
         let survey = match existing {
             Some(topic_id) => self.complete(&permit, topic_id).await?,
@@ -82,6 +84,7 @@ impl TopicRestore<'_> {
         }
         let homes = self.claimed_homes()?;
         if !homes.is_empty() {
+            self.note_owner().await?;
             let command = MetadataCommand::OwnObjects { topic_id, homes };
             change::apply(self.node, permit, &command, self.request.validate_only).await?;
         }
@@ -118,12 +121,21 @@ impl TopicRestore<'_> {
             let key = format!("{}/used", self.mark_folder()?);
             bucket.put(&key, Bytes::from(self.source.cluster_id.to_string())).await?;
         }
+        self.note_owner().await?;
         let proposed = change::propose(self.node, permit, &command).await;
         if proposed.is_err() && current(self.node).last_queue() != state.last_queue() {
             // The client repeats the step, which chooses other numbers.
             return Err(unavailable("other queues were created during the restore"));
         }
         proposed.map(|()| survey)
+    }
+
+    async fn note_owner(&self) -> Result<(), v1::Error> {
+        let takes_over = self.request.own && self.topic.is_tiered && !self.source.is_own();
+        if takes_over && !self.request.validate_only {
+            owners::add(self.node, self.topic).await?;
+        }
+        Ok(())
     }
 
     async fn check_queue_names(&self) -> Result<(), v1::Error> {

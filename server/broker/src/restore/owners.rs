@@ -1,0 +1,49 @@
+//! Notes in the folder of a lost cluster which other cluster has taken its topics over.
+//!
+//! An owner deletes the objects and manifests that it no longer needs, so the lost cluster is incomplete from then on.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use tidelog_proto::api::v1;
+use tidelog_proto::ids::TopicId;
+use tidelog_raft::metadata::ClusterId;
+
+use super::error::refused;
+use super::source::{Source, SourceTopic, own_id, parse_cluster_id};
+use crate::replicas::Node;
+
+/// Returns the topics of a cluster that have another owner than this cluster.
+pub(super) async fn list(node: &Node, cluster_id: ClusterId) -> Result<BTreeMap<TopicId, ClusterId>, v1::Error> {
+    let this_cluster = own_id(node)?;
+    let listing = node.plane.cold.bucket.list(&folder(cluster_id)).await?;
+    let owners = listing.objects.iter().filter_map(|object| parse(&object.name));
+    Ok(owners.filter(|(_, owner)| *owner != this_cluster).collect())
+}
+
+/// Refuses a topic that another cluster has taken over.
+pub(super) fn check(source: &Source, topic: &SourceTopic) -> Result<(), v1::Error> {
+    let Some(owner) = source.owners.get(&topic.home.topic_id) else { return Ok(()) };
+    Err(refused(format!(
+        "cluster {owner} has taken topic {} over, so this copy may lack records; restore with \
+         --from {owner}, or accept that loss by moving the folder {} out of the store",
+        topic.name,
+        folder(source.cluster_id)
+    )))
+}
+
+/// Notes that this cluster takes a topic over. This must precede the change of the metadata.
+pub(super) async fn add(node: &Node, topic: &SourceTopic) -> Result<(), v1::Error> {
+    let key = format!("{}/{}.{}", folder(topic.home.cluster_id), topic.home.topic_id, own_id(node)?);
+    node.plane.cold.bucket.put(&key, Bytes::from(topic.name.to_string())).await?;
+    Ok(())
+}
+
+fn folder(cluster_id: ClusterId) -> String {
+    format!("{cluster_id}/owners")
+}
+
+fn parse(name: &str) -> Option<(TopicId, ClusterId)> {
+    let (topic_id, owner) = name.split_once('.')?;
+    Some((topic_id.parse().ok()?, parse_cluster_id(owner).ok()?))
+}
