@@ -181,3 +181,17 @@ fn a_cluster_that_was_taken_over_names_its_owner() {
     fs::remove_dir_all(store.0.path().join(lost).join("owners")).unwrap();
     third.done(&restore);
 }
+
+/// Regression: the later run with `--own` brought deleted users back, with their passwords and tokens.
+#[test]
+fn a_repeated_restore_leaves_a_deleted_user_out() {
+    let store = Store::new();
+    lose_a_cluster(&store);
+    let new = store.cluster();
+    new.done("tier restore");
+    assert_eq!(new.run("user delete ana").code, 0);
+
+    let text = new.done("tier restore --own");
+    assert!(text.contains("user ana is left out"), "{text}");
+    assert_ne!(new.shell("").run_with_input("login --user ana --password-stdin", PASSWORD).code, 0);
+}

@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use tidelog_proto::api::v1;
 use tidelog_proto::security::{AccessMode, Effect, Operation, Resource};
 use tidelog_raft::metadata::security::Security;
 use tidelog_raft::metadata::{ConfigChange, MetadataCommand};
 
 use super::error::refused;
-use super::source::{Source, current};
+use super::source::{Source, current, own_id};
 use crate::access::Access;
 use crate::access::permission::{AlterClusterConfigs, AlterSecurity};
 use crate::cluster::change;
@@ -55,7 +56,7 @@ pub(super) async fn restore_configs(
     change::apply(node, &permit, &MetadataCommand::AlterClusterConfigs { changes }, validate_only).await
 }
 
-/// Adds the missing users. It takes one call, because the caller may need a login once there is an admin.
+/// Adds the missing users, once. It takes one call, because the caller may need a login once there is an admin.
 pub(super) async fn restore_access(
     node: &Node,
     access: &Access,
@@ -65,7 +66,12 @@ pub(super) async fn restore_access(
 ) -> Result<(), v1::Error> {
     let permit = access.permit::<AlterSecurity>(())?;
     let saved = source.state.security();
-    let commands: Vec<_> = parts(saved).into_iter().map(|part| MetadataCommand::RestoreAccess { part }).collect();
+    let bucket = &node.plane.cold.bucket;
+    let mark_folder = format!("{}/restored/{}", own_id(node)?, source.cluster_id);
+    // After a complete restore, a missing user, token or rule was revoked, and must not return.
+    let is_complete = !bucket.list(&mark_folder).await?.objects.is_empty();
+    let missing = if is_complete { Vec::new() } else { parts(saved) };
+    let commands: Vec<_> = missing.into_iter().map(|part| MetadataCommand::RestoreAccess { part }).collect();
     let mut after = current(node);
     for command in &commands {
         command.encode().map_err(refused)?;
@@ -82,8 +88,10 @@ pub(super) async fn restore_access(
         });
         if is_as_saved {
             response.user_count += 1;
-        } else {
+        } else if merged.users.contains_key(name) {
             response.warnings.push(format!("user {name} exists in this cluster, and keeps its password and rules"));
+        } else {
+            response.warnings.push(format!("user {name} is left out, as the users were restored before"));
         }
     }
     if saved.mode == AccessMode::Login && merged.mode != AccessMode::Login {
@@ -95,6 +103,7 @@ pub(super) async fn restore_access(
         for command in &commands {
             change::propose(node, &permit, command).await?;
         }
+        bucket.put(&format!("{mark_folder}/access"), Bytes::from(source.cluster_id.to_string())).await?;
     }
     Ok(())
 }
