@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::json;
 use tidelog_client::{
-    AdminError, Client, ClusterConfig, Compression, ConfigChange, ErrorCode, NewTopic, Partitioning, QueueError,
+    Admin, AdminError, Client, ClusterConfig, Compression, ConfigChange, ErrorCode, NewTopic, Partitioning, QueueError,
 };
 use tidelog_proto::queue::DLQ_SUFFIX;
 
@@ -153,6 +153,7 @@ impl TopicRestore {
         let (admin, manifest) = (client.admin(), &saved.manifest);
         let partition_count = u32::try_from(manifest.partitions.len()).unwrap_or(u32::MAX);
         let topic = NewTopic::new(&self.topic).partitions(partition_count);
+        check_tiering(&admin, &self.topic, &manifest.configs).await?;
         let mut own = manifest.configs.clone();
         if compacts(&own) {
             // Brokers of 0.3.0 do not list their defaults, and the user may lack the permission.
@@ -236,6 +237,10 @@ impl TopicRestore {
             Some(value) => ConfigChange::Set { key: key.to_owned(), value: value.clone() },
             None => ConfigChange::Reset { key: key.to_owned() },
         });
+        let mut changes = Vec::from(changes);
+        if is_tiered_last(&manifest.configs) {
+            changes.push(ConfigChange::Set { key: "tiered".to_owned(), value: "true".to_owned() });
+        }
         client.admin().alter_topic_configs(&self.topic, changes).await?;
         Ok(())
     }
@@ -396,4 +401,17 @@ pub(super) fn keep_local(configs: &mut Configs, defaults: &[ClusterConfig]) {
     if configs.get(key).or(default).is_some_and(|value| value == "true") {
         configs.insert(key.to_owned(), "false".to_owned());
     }
+}
+
+/// Checks whether a topic becomes tiered only at the end of its restore, together with its compaction.
+pub(super) fn is_tiered_last(configs: &Configs) -> bool {
+    compacts(configs) && configs.get("tiered").is_some_and(|value| value == "true")
+}
+
+/// Checks that the cluster can make such a topic tiered, before any record is copied.
+pub(super) async fn check_tiering(admin: &Admin, topic: &str, configs: &Configs) -> Result<(), AdminError> {
+    if is_tiered_last(configs) {
+        admin.check_topic(NewTopic::new(topic).config("tiered", "true")).await?;
+    }
+    Ok(())
 }

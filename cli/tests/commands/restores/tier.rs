@@ -195,3 +195,24 @@ fn a_repeated_restore_leaves_a_deleted_user_out() {
     assert!(text.contains("user ana is left out"), "{text}");
     assert_ne!(new.shell("").run_with_input("login --user ana --password-stdin", PASSWORD).code, 0);
 }
+
+/// Regression: the topic came back with `tiered=false`, so a later restore from the store had none of its records.
+#[test]
+fn a_compacted_topic_is_tiered_again_after_the_restore_of_a_backup() {
+    let store = Store::new();
+    let old = store.cluster();
+    let create = "topic create prices -p 1 --tiered -c cleanup_policy=compact";
+    poll("the topic is created", || (old.run(create).code == 0).then_some(()));
+    old.produce("prices -k tea", "3\n");
+    let dir = old.path("backup");
+    assert_eq!(old.run(&format!("backup --cluster {dir}")).code, 0);
+
+    let new = store.cluster();
+    poll("the cluster is restored", || (new.run(&format!("restore --cluster {dir}")).code == 0).then_some(()));
+    assert_eq!(new.run(&format!("restore copy {dir}/topics/prices")).code, 0);
+    for topic in ["prices", "copy"] {
+        let described = new.done(&format!("topic describe {topic}"));
+        let words = described.split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(words.contains("tiered true") && words.contains("cleanup_policy compact"), "{described}");
+    }
+}

@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use super::journal::{Journal, Step};
 use super::verified::Topic;
-use crate::commands::backup::restore::{BATCH_BYTES_MAX, Saved};
+use crate::commands::backup::restore::{BATCH_BYTES_MAX, Saved, is_tiered_last};
 use crate::commands::backup::restoring::{Renumbered, Restoring};
 use crate::error::{BackupError, CommandError};
 use crate::records::Totals;
@@ -156,6 +156,9 @@ async fn ends(admin: &Admin, topic: &TopicDescription) -> Result<Vec<Offset>, Co
 
 fn restoring_configs(topic: &Topic) -> Configs {
     let mut configs = topic.saved.manifest.configs.clone();
+    if is_tiered_last(&configs) {
+        configs.insert("tiered".to_owned(), "false".to_owned());
+    }
     configs.extend(RESTORING.map(|(key, value)| (key.to_owned(), value.to_owned())));
     configs.insert("batch_bytes_max".to_owned(), BATCH_BYTES_MAX.to_string());
     // A queue keeps its hold when the limit is lowered later.

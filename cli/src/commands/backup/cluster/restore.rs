@@ -15,7 +15,7 @@ use super::index::{ACCESS_FILE, Index};
 use super::journal::{self, Journal};
 use super::verified::Verified;
 use super::{records, report, sight};
-use crate::commands::backup::restore::{compacts, keep_local};
+use crate::commands::backup::restore::{check_tiering, compacts, is_tiered_last, keep_local};
 use crate::commands::security::transfer;
 use crate::error::{BackupError, CommandError, Interrupted};
 use crate::options::{Options, Outcome};
@@ -149,6 +149,7 @@ async fn check(client: &Client, backup: &mut Verified, amqp: &Definitions) -> Re
     if !is_resumed {
         for topic in &backup.topics {
             admin.check_topic(records::new_topic(topic)).await?;
+            check_tiering(&admin, &topic.name, &topic.saved.manifest.configs).await?;
         }
         amqp.check(client).await?;
     }
@@ -186,8 +187,11 @@ async fn fit_topics(admin: &Admin, backup: &mut Verified) -> Result<(), CommandE
     } else {
         admin.validate_cluster_configs(records::settings(backup.index.configs.clone())).await?
     };
-    for topic in backup.topics.iter_mut().filter(|topic| compacts(&topic.saved.manifest.configs)) {
-        keep_local(&mut topic.saved.manifest.configs, &defaults);
+    for topic in &mut backup.topics {
+        let configs = &mut topic.saved.manifest.configs;
+        if compacts(configs) && !is_tiered_last(configs) {
+            keep_local(configs, &defaults);
+        }
     }
     let defaults: Configs = defaults.into_iter().map(|config| (config.key, config.value)).collect();
     let brokers = admin.describe_cluster().await?.brokers.len();
