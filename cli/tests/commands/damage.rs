@@ -199,3 +199,27 @@ fn a_cluster_without_a_majority_recovers_when_data_loss_is_accepted() {
     fill(&cluster, RECORDS);
     check(&cluster, 2 * RECORDS);
 }
+
+/// Regression: the command reported the end of the survivor, and moved groups back to it.
+#[test]
+fn a_recovery_reports_the_uploaded_end_if_the_store_has_more() {
+    let cluster = DevCluster::up(3);
+    eventually(&cluster, "topic create t -p 1 --tiered -c segment_ms=1");
+    cluster.done("produce t --value=a");
+    cluster.wait_until_healthy();
+    cluster.done("dev kill 1");
+    cluster.done("produce t --value=b --value=c");
+    poll("the records are uploaded", || {
+        let topics = cluster.run("tier list --output json").objects_of("topic");
+        topics.into_iter().find(|topic| topic["partitions"][0]["end_offset"] == 3)
+    });
+    cluster.done("dev kill 2");
+    cluster.done("dev kill 3");
+    let dir = cluster.data_dir().join("broker-1");
+    cluster.done(&format!("cluster recover --data-dir {} --accept-loss", dir.display()));
+    cluster.done("dev restart 1");
+
+    let recovered = cluster.recover("t/0");
+    assert!(recovered.contains("up to offset 3"), "{recovered}");
+    assert_eq!(cluster.done("consume t -o :end"), "a\nb\nc\n");
+}

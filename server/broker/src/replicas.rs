@@ -48,7 +48,7 @@ mod rebuild;
 pub(crate) mod reconcile;
 pub(crate) mod routing;
 pub(crate) mod scrub;
-mod seed;
+pub(crate) mod seed;
 pub(crate) mod standstills;
 pub mod status;
 

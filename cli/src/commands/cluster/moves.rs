@@ -131,7 +131,8 @@ impl Broker {
         if !alone.is_empty() {
             note(format_args!(
                 "broker {broker} has the only replica of {}; with an empty directory, these partitions lose their \
-                 records and start again at offset 0, so reset their groups with tidelog group seek",
+                 records and start again at offset 0, or at their uploaded end if they are tiered, so reset their \
+                 groups with tidelog group seek",
                 some_of(&alone)
             ));
         }

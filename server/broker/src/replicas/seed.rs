@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::{StreamExt as _, stream};
 use tidelog_log::{LogConfig, LogIdentity, LogPart};
 use tidelog_proto::frame::{Frame, FrameSeed, FrameType};
+use tidelog_proto::ids::Offset;
 use tidelog_raft::ReplicaId;
 use tidelog_raft::metadata::Home;
 use tidelog_raft::tier::Row;
@@ -38,6 +39,18 @@ pub(super) async fn seed(node: &Node, identity: LogIdentity, replica: ReplicaId,
         tracing::warn!(partition = %identity, %end_offset, "partition restored from its objects; later records are lost");
     }
     Ok(())
+}
+
+/// Returns the offset up to which a founder gets records from the store. `None` if that has none, or does not answer.
+pub(crate) async fn uploaded_end(node: &Node, identity: LogIdentity) -> Option<Offset> {
+    let has_objects = node.metadata.state().borrow().tier().topic(identity.topic_id).is_some();
+    if !has_objects {
+        return None;
+    }
+    let home = Home { cluster_id: node.host.me().identity.cluster_id, topic_id: identity.topic_id };
+    let newest = timeout(CHECK_TIMEOUT, node.plane.cold.bucket.newest_manifest(home, identity.partition)).await;
+    let Ok(Ok(Some((_, manifest)))) = newest else { return None };
+    manifest.state.rows.last().map(|row| row.span.end.offset)
 }
 
 /// Downloads the committed batches of an object of a compacted log, as one segment.

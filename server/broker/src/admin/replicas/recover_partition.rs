@@ -12,7 +12,7 @@ use crate::access::permission::{AlterCluster, DeleteTopic};
 use crate::access::permit::Permit;
 use crate::cluster::change;
 use crate::cluster::checks::find_topic;
-use crate::replicas::Node;
+use crate::replicas::{Node, seed};
 use crate::reply_error::CallError;
 
 pub async fn recover_partition(
@@ -38,8 +38,12 @@ async fn recover(
         let message = format!("broker {} has no open replica of partition {partition}", node.config.node_id);
         v1::Error::new(ErrorCode::UnknownTopicOrPartition, message)
     })?;
-    let log_end_offset = open.group.reader().log_end_offset().get();
+    let mut log_end_offset = open.group.reader().log_end_offset().get();
     if request.accept_loss {
+        // The caller moves groups back to this end.
+        if let Some(uploaded) = seed::uploaded_end(node, LogIdentity { topic_id, partition }).await {
+            log_end_offset = log_end_offset.max(uploaded.get());
+        }
         let command = MetadataCommand::RecoverPartition { topic_id, partition, broker_id: node.config.node_id };
         change::propose(node, permit, &command).await?;
         tracing::warn!(%partition, topic = %topic_id, log_end_offset, "partition recovered from this broker's \
