@@ -171,6 +171,9 @@ fn print_topic(topic: &RestoredTopic, output: &mut Output) -> Result<(), Command
             "former_retention": topic.former_retention,
         })
     })?;
+    if topic.saved.is_deleted {
+        output.heading("records that were not uploaded before the deletion are lost; their number is unknown")?;
+    }
     for queue in &topic.queues {
         // A client has chosen the name, and an admin will paste the command into a shell.
         let is_plain = queue.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));

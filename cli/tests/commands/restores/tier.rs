@@ -151,6 +151,8 @@ fn a_deleted_topic_returns_and_damage_to_its_objects_is_found() {
     assert_eq!(broker.json("tier list", "topic")[0]["is_deleted"], true);
     assert_eq!(broker.json("tier restore orders --as again", "partition")[0]["end_offset"], 2);
     assert_eq!(broker.json("tier restore orders --as again", "topic")[0]["existed"], true);
+    assert_eq!(broker.run("topic delete again --yes").code, 0);
+    assert!(broker.done("tier restore again").contains("not uploaded before the deletion are lost"));
     assert_eq!(broker.done("consume again -o :end -f %o%v"), "0a1b");
     assert!(broker.done("tier verify").contains(", 0 missing or damaged"));
 

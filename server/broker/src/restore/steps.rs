@@ -222,6 +222,10 @@ fn unknown_folders(source: &Source) -> Option<String> {
     let state = &source.state;
     let mut unknown = source.folders.clone();
     unknown.retain(|id| state.topic(*id).is_none() && state.tier().topic(*id).is_none());
+    // A topic that was deleted and restored has a new ID, and owns the folder of its former one.
+    for home in state.tier().topics().flat_map(|(_, stored)| &stored.owned) {
+        unknown.remove(&home.topic_id);
+    }
     let example = format!("{}/{}", source.cluster_id, unknown.first()?);
     Some(format!("folders that the saved metadata do not name ({}) are not restored, such as {example}", unknown.len()))
 }
