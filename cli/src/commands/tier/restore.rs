@@ -109,6 +109,7 @@ async fn wait_until_served(admin: &Admin, report: &RestoreReport, options: Optio
             if let Err(error) = admin.offset_range(&topic.name, partition).await {
                 progress.finish();
                 note("all is created, but not every partition has started yet; see: tidelog cluster health");
+                note("a compacted partition needs all its objects to start; to check them, run: tidelog tier verify");
                 return Err(error.into());
             }
             progress.advance(1);
