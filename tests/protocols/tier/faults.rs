@@ -1,16 +1,17 @@
 //! A store that is down, or has lost an object. No reader skips a record, writes go on, and nothing needs a restart.
 
 use std::fs;
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use tidelog_broker::tier::monitor::findings;
-use tidelog_client::{Consumer, Offset, Position, QueueStart};
+use tidelog_client::{Consumer, NewTopic, Offset, Position, QueueStart};
 use tidelog_kafka::call::topic_ref;
 use tidelog_proto::api::v1::{self, broker_client::BrokerClient, fetch_records_request, fetch_records_response};
 use tonic::transport::Endpoint;
 
-use super::cluster::{Cluster, end_offset, local_start};
-use super::readers::{by_amqp, by_http, by_kafka, caller, kafka_fetch, rest};
+use super::cluster::{Cluster, end_offset, files, local_start, value};
+use super::readers::{by_amqp, by_grpc, by_http, by_kafka, caller, kafka_fetch, rest};
 use crate::http::client::soon;
 use crate::kafka::client as kafka;
 use crate::users::until;
@@ -133,4 +134,66 @@ async fn lose_an_object(complaint: &str, spoil: impl FnOnce(&Path)) {
 
     fs::rename(&copy, object).unwrap();
     check_recovery(&cluster, consumer).await;
+}
+
+#[tokio::test]
+async fn the_alert_has_the_id_that_replaces_a_deleted_one() {
+    let cluster = start().await;
+    let object = cluster.store.join("store");
+    let id = fs::read_to_string(&object).unwrap();
+    fs::remove_file(&object).unwrap();
+    until("the alert has the ID", async || alerts(&cluster).contains(id.trim())).await;
+    fs::write(&object, id.trim()).unwrap();
+    until("the alert ends", async || alerts(&cluster).is_empty()).await;
+}
+
+/// Once the damaged segment had left the disk, queues stopped at its records without any alert.
+#[tokio::test]
+async fn records_that_were_damaged_before_their_upload_raise_an_alert() {
+    let cluster = start_with_tail().await;
+    damage_on_disk(&cluster, 5);
+    cluster.start_tiering().await.unwrap();
+    cluster.wait_until_cold().await;
+
+    let cause = "offsets 5 to 5 are damaged";
+    let error = read_error(&cluster, 5).await;
+    assert!(error.message.contains(cause), "{error:?}");
+    assert!(alerts(&cluster).contains(cause));
+    assert_eq!(by_kafka(cluster.broker(1), 6).await, Vec::from_iter(6..ALL_RECORDS));
+}
+
+/// Readers were told to skip records of which the store had an intact copy.
+#[tokio::test]
+async fn records_that_were_damaged_after_their_upload_come_from_the_store() {
+    let cluster = start_with_tail().await;
+    cluster.alter(&[("tiered", "true"), ("local_retention_bytes", "1000000")]).await.unwrap();
+    let manifests = cluster.folder().join("0/manifest");
+    until("the sealed segments are uploaded", async || !files(&manifests).is_empty()).await;
+    damage_on_disk(&cluster, 5);
+
+    assert_eq!(by_grpc(&cluster.native, Position::Start).await, Vec::from_iter(0..ALL_RECORDS));
+    until("the damaged segment is deleted", async || local_start(cluster.broker(1)) == Some(6)).await;
+}
+
+/// Starts a broker whose topic is not tiered yet, and has three records in each sealed segment.
+async fn start_with_tail() -> Cluster {
+    let cluster = Cluster::start_in(tempfile::tempdir().unwrap(), 1, &[]).await;
+    cluster.wait_for_stores(1).await;
+    let topic = NewTopic::new("t").partitions(1).config("segment_bytes", "4096");
+    cluster.native.admin().create_topic(topic).await.unwrap();
+    cluster.write(0..ALL_RECORDS).await;
+    cluster
+}
+
+/// Changes a byte of a record in place, as its segment may be mapped.
+fn damage_on_disk(cluster: &Cluster, number: u32) {
+    let wanted = value(number).into_bytes();
+    for path in files(cluster.dir.path()).into_iter().filter(|path| path.extension().is_some_and(|it| it == "log")) {
+        if let Some(position) = fs::read(&path).unwrap().windows(wanted.len()).position(|bytes| bytes == wanted) {
+            let segment = fs::File::options().write(true).open(path).unwrap();
+            segment.write_all_at(b"1", position as u64).unwrap();
+            return;
+        }
+    }
+    panic!("no segment has record {number}");
 }

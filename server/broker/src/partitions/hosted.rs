@@ -15,7 +15,8 @@ use tidelog_raft::ReplicatedLog;
 use tidelog_raft::metadata::TopicSettings;
 use tokio::sync::watch;
 
-use crate::cold::{ColdError, ColdReader};
+use self::reading::Damage;
+use crate::cold::ColdReader;
 use crate::metrics::TopicTraffic;
 use crate::partitions::write_ids::WriteIds;
 
@@ -32,7 +33,7 @@ pub struct HostedPartition {
     /// Reads the records that are only in the object store.
     cold: Option<Arc<ColdReader>>,
     /// The damage that a reader has last met there. Downloads share it.
-    damage: Arc<Mutex<Option<Box<ColdError>>>>,
+    damage: Arc<Mutex<Option<Box<Damage>>>>,
     end_limits: Mutex<Vec<Weak<EndLimit>>>,
     /// `None` without recent idempotent writes. Each such write holds the lock from its check until it is queued.
     pub(crate) write_ids: tokio::sync::Mutex<Option<Box<WriteIds>>>,

@@ -67,6 +67,8 @@ pub(super) enum RoundError {
     Outdated,
     #[error("the partition lists as many objects as it can; lower its retention")]
     TooManyRows,
+    #[error("the compacted log is damaged at offset {offset}, so its copy is not replaced")]
+    DamagedLog { offset: Offset },
     #[error(
         "offsets {from} to {to} (exclusive) are neither on this broker nor in a known object; to give up all records \
          before {to}, run tidelog topic delete-records"

@@ -105,7 +105,7 @@ pub(crate) fn describe(node: &Node, open: &OpenPartition) -> Option<v1::TierDesc
 
 /// Returns at most one finding for each rule. `name` names a partition as `TOPIC/PARTITION`.
 pub fn findings(node: &Node, name: &dyn Fn(LogIdentity) -> String) -> Vec<Finding> {
-    let store = faults(node).store.lock().as_ref().map(ColdError::to_string);
+    let store = store_fault(node);
     let purge = faults(node).purge.lock().as_ref().map(|error| format!("objects of deleted topics stay: {error}"));
     let mut stalled = Vec::new();
     let mut damaged = Vec::new();
@@ -114,6 +114,9 @@ pub fn findings(node: &Node, name: &dyn Fn(LogIdentity) -> String) -> Vec<Findin
         let identity = open.group.identity();
         stalled.extend(upload_fault(node, &open).map(|fault| format!("{}: {fault}", name(identity))));
         damaged.extend(open.hosted.damage().map(|(offsets, error)| {
+            if matches!(error, ColdError::Lost { .. }) {
+                return format!("{}: {error} with tidelog group seek or queue seek", name(identity));
+            }
             format!(
                 "{}: {error}; put a copy of the object back, move the readers to offset {end}, or give up all records \
                  before it with tidelog topic delete-records",
@@ -137,6 +140,16 @@ pub fn findings(node: &Node, name: &dyn Fn(LogIdentity) -> String) -> Vec<Findin
         summary(AlertRule::TierLimit, large),
     ];
     findings.into_iter().flatten().collect()
+}
+
+/// Says why the store is unusable. No command shows the ID that an operator needs to replace a lost one.
+fn store_fault(node: &Node) -> Option<String> {
+    let error = faults(node).store.lock().clone()?;
+    let store_id = node.metadata.state().borrow().tier().store_id;
+    Some(match store_id.filter(|_| error == ColdError::NoId) {
+        Some(id) => format!("{error}; if that object was deleted, write {id} to it, and run tidelog tier verify"),
+        None => error.to_string(),
+    })
 }
 
 /// Says why a led partition is stalled, and for how long its oldest sealed segment has waited.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use tidelog_log::LogConfig;
 use tidelog_log::retention::new_start;
-use tidelog_proto::ids::Offset;
+use tidelog_proto::ids::{Offset, RaftIndex};
 use tidelog_raft::tier::TierEntry;
 use tidelog_raft::{CleanUpError, Group, ProduceError, ReplicatedLog as _};
 use tokio::time::timeout;
@@ -82,6 +82,13 @@ async fn shorten(node: &Node, open: &OpenPartition) -> Result<(), ProduceError> 
     {
         group.change_tier(&TierEntry::LocalStart { offset: start.log_start_offset }, leadership.epoch).await?;
     }
+    let has_store = faults(node).store.lock().is_none();
+    if settings.offloads()
+        && has_store
+        && let Some(offset) = end_of_replaceable_damage(group, published_end)
+    {
+        group.change_tier(&TierEntry::LocalStart { offset }, leadership.epoch).await?;
+    }
     let active = group.reader().active_segment(now_ms);
     let is_old = active.first_append_time_ms.is_none_or(|ms| ms.saturating_add_unsigned(settings.segment_ms) <= now_ms);
     let is_next = active.base_offset <= state.covered_end() && state.log_start < active.end_offset;
@@ -90,4 +97,15 @@ async fn shorten(node: &Node, open: &OpenPartition) -> Result<(), ProduceError> 
         group.seal_segment().await?;
     }
     Ok(())
+}
+
+/// Returns the end of the first segment that no replica can repair, if it was uploaded before the damage.
+fn end_of_replaceable_damage(group: &Group, published_end: RaftIndex) -> Option<Offset> {
+    let damaged = group.damaged_records().into_iter().find(|it| it.is_final)?.offsets;
+    let mut sealed = group.reader().segments().into_iter().filter_map(|segment| segment.summary);
+    let segment = sealed.find(|it| it.end_offset >= damaged.end)?;
+    let local_start = group.reader().log_start_offset();
+    // If the store lacks records too, their segment and its alert stay as long as the tail does.
+    let has_loss = group.tier_state().rows.iter().any(|row| row.span.bytes == 0 && row.span.end.offset > local_start);
+    (segment.end_index <= published_end && !has_loss).then_some(segment.end_offset)
 }

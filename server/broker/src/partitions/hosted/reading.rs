@@ -1,7 +1,7 @@
 //! Reads a partition, wherever its records are.
 //!
-//! A read is synchronous. Below the local start it needs a chunk, and fails with [`ReadFailure::NotLoaded`] without it.
-//! [`HostedPartition::read_in`] then downloads the chunk, and reads again.
+//! A read is synchronous. Below the local start, or at local damage that the store can replace, it needs a chunk, and
+//! fails with [`ReadFailure::NotLoaded`] without it. [`HostedPartition::read_in`] then downloads it, and reads again.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use tidelog_proto::ids::{Offset, RaftIndex};
 use tidelog_raft::tier::Span;
 use tokio::task::JoinSet;
 use tokio::task::coop::unconstrained;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::HostedPartition;
 use crate::blocking_pool::BlockingPool;
@@ -24,6 +24,17 @@ use crate::cold::{ColdChunk, ColdError, Objects, ReadFailure};
 
 /// A fetch reports a failed download after this time, because clients ask again at once.
 const FAILURE_DELAY: Duration = Duration::from_millis(250);
+
+/// Lost records never come back, so their alert ends once no reader has met them for this long.
+const LOSS_REPORTED: Duration = Duration::from_secs(5 * 60);
+
+/// Records that a reader could not get from a working store.
+#[derive(Debug)]
+pub(super) struct Damage {
+    offsets: Range<Offset>,
+    error: ColdError,
+    met_at: Instant,
+}
 
 impl HostedPartition {
     /// Returns the first offset on this broker's disk.
@@ -41,6 +52,7 @@ impl HostedPartition {
         limit: Offset,
         max_bytes: u64,
     ) -> Result<(ReadBatches, bool), ReadFailure> {
+        let from = place.offset();
         let local = match isolation {
             IsolationLevel::ReadCommitted => self.log.read_committed(place, limit, max_bytes),
             IsolationLevel::ReadUncommitted => {
@@ -48,15 +60,24 @@ impl HostedPartition {
                 self.log.reader().read_on(place, readable_end, max_bytes).map(|read| (read, false))
             }
         };
-        let Err(ReadError::OffsetOutOfRange { offset, log_start_offset: local_start, log_end_offset }) = local else {
-            return Ok(local?);
+        let Range { start: offset, end } = match local {
+            Err(ReadError::OffsetOutOfRange { offset, log_start_offset: local_start, log_end_offset }) => {
+                let log_start_offset = self.log.log_start_offset();
+                if !(log_start_offset..local_start).contains(&offset) {
+                    return Err(ReadError::OffsetOutOfRange { offset, log_start_offset, log_end_offset }.into());
+                }
+                offset..local_start
+            }
+            // Asking for a second chunk could make `read_in` alternate between two forever.
+            Err(ReadError::Damaged(_))
+                if self.is_uploaded(from) && chunk.is_none_or(|it| it.offsets().contains(&from)) =>
+            {
+                from..from.next()
+            }
+            local => return Ok(local?),
         };
-        let log_start_offset = self.log.log_start_offset();
-        if !(log_start_offset..local_start).contains(&offset) {
-            return Err(ReadError::OffsetOutOfRange { offset, log_start_offset, log_end_offset }.into());
-        }
         let chunk = chunk.filter(|chunk| chunk.offsets().contains(&offset));
-        let chunk = chunk.ok_or(ReadFailure::NotLoaded(offset..limit.min(local_start)))?;
+        let chunk = chunk.ok_or(ReadFailure::NotLoaded(offset..limit.min(end)))?;
         let (found, has_skipped) = chunk.read(isolation, offset..limit, max_bytes)?;
         *place = ReadPlace::at(found.next_offset);
         Ok((found, has_skipped))
@@ -142,7 +163,7 @@ impl HostedPartition {
         let local_start = self.local_start_offset();
         let Some(objects) = self.objects() else { return Ok(local) };
         let pool = pool.clone();
-        in_task(async move {
+        let found = in_task(async move {
             let mut from = objects.state.log_start;
             let may_have = |span: &Span, from: Offset| {
                 from.max(span.start.offset) < span.end.offset.min(local_start) && span.max_timestamp >= Some(timestamp)
@@ -158,22 +179,24 @@ impl HostedPartition {
             let offset = objects.state.covered_end();
             if offset < local_start { Err(ColdError::Unlisted { offset }.into()) } else { Ok(local) }
         })
-        .await
+        .await;
+        if let Err(ReadFailure::Cold(error)) = &found {
+            note_damage(&self.damage, error);
+        }
+        found
     }
 
     /// Returns the damage that a reader has met in the objects, unless its records are deleted.
     pub(crate) fn damage(&self) -> Option<(Range<Offset>, ColdError)> {
-        match self.damage.lock().as_deref()? {
-            error @ ColdError::Unreadable { offsets, .. } if offsets.end > self.log.log_start_offset() => {
-                Some((offsets.clone(), error.clone()))
-            }
-            _ => None,
-        }
+        let damage = self.damage.lock();
+        let Damage { offsets, error, met_at } = damage.as_deref()?;
+        let is_passed = matches!(error, ColdError::Lost { .. }) && met_at.elapsed() >= LOSS_REPORTED;
+        (!is_passed && offsets.end > self.log.log_start_offset()).then(|| (offsets.clone(), error.clone()))
     }
 
     /// Forgets the damage if its object is back.
     pub(crate) async fn recheck_damage(&self) {
-        let Some((offsets, _)) = self.damage() else { return };
+        let Some((offsets, ColdError::Unreadable { .. })) = self.damage() else { return };
         let offset = offsets.start.max(self.log.log_start_offset());
         if self.load(offset..offset).await.is_ok() {
             *self.damage.lock() = None;
@@ -194,15 +217,20 @@ impl HostedPartition {
         Ok(Some(chunk))
     }
 
+    fn is_uploaded(&self, offset: Offset) -> bool {
+        self.objects().is_some_and(|it| (self.log.log_start_offset()..it.state.uploaded.offset).contains(&offset))
+    }
+
     fn objects(&self) -> Option<Objects> {
         let state = self.log.tier().filter(|state| !state.is_copy)?;
         Some(Objects { reader: self.cold.clone()?, partition: self.log.identity().partition, state })
     }
 }
 
-fn note_damage(damage: &parking_lot::Mutex<Option<Box<ColdError>>>, error: &ColdError) {
-    if error.is_damage() {
-        *damage.lock() = Some(Box::new(error.clone()));
+fn note_damage(damage: &parking_lot::Mutex<Option<Box<Damage>>>, error: &ColdError) {
+    if let ColdError::Unreadable { offsets, .. } | ColdError::Lost { offsets } = error {
+        *damage.lock() =
+            Some(Box::new(Damage { offsets: offsets.clone(), error: error.clone(), met_at: Instant::now() }));
     }
 }
 

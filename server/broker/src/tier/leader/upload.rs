@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 use tidelog_raft::tier::{NewObject, ObjectName, Row, TierEntry, TierState};
-use tidelog_raft::{ConfirmedTime, blocking};
+use tidelog_raft::{ConfirmedTime, ReplicatedLog as _, blocking};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep_until};
 
@@ -77,6 +77,12 @@ impl<'a> Leader<'a> {
         }
         if state.rows.len() >= TierState::ROWS_MAX && !plan.replaces {
             return Err(RoundError::TooManyRows);
+        }
+        // The old copy may have the damaged records, and each attempt would upload everything before them again.
+        if plan.replaces
+            && let Some(damaged) = self.open.group.damaged_records().first()
+        {
+            return Err(RoundError::DamagedLog { offset: damaged.offsets.start });
         }
         let copied_ms = self.node.plane.now_ms();
         let export = Export::new(&self.open.group, &plan, state.covered_end());
