@@ -162,6 +162,20 @@ async fn records_that_were_damaged_before_their_upload_raise_an_alert() {
     assert_eq!(by_kafka(cluster.broker(1), 6).await, Vec::from_iter(6..ALL_RECORDS));
 }
 
+/// A second damaged place right after the first stopped all uploads of the partition.
+#[tokio::test]
+async fn uploads_pass_adjacent_damaged_places() {
+    let cluster = start_with_tail().await;
+    damage_on_disk(&cluster, 5);
+    damage_on_disk(&cluster, 6);
+    cluster.start_tiering().await.unwrap();
+    cluster.wait_until_cold().await;
+
+    let error = read_error(&cluster, 6).await;
+    assert!(error.message.contains("offsets 5 to"), "{error:?}");
+    assert_eq!(by_kafka(cluster.broker(1), 9).await, [9]);
+}
+
 /// Readers were told to skip records of which the store had an intact copy.
 #[tokio::test]
 async fn records_that_were_damaged_after_their_upload_come_from_the_store() {

@@ -1,7 +1,6 @@
 //! Cuts the entries of one view of a log into objects.
 
 use std::collections::VecDeque;
-use std::iter;
 use std::ops::Range;
 
 use tidelog_log::{LogReader, LogSource, ReadError};
@@ -23,8 +22,9 @@ pub(super) struct Export {
     /// The entries that are not read yet.
     unread: Range<RaftIndex>,
     aborted: AbortedRanges,
-    /// The records that are deleted, or damaged on every replica.
-    gone: Vec<Range<Offset>>,
+    /// The records that are damaged on every replica.
+    lost: Vec<Range<Offset>>,
+    log_start: Offset,
     bytes: u64,
     /// Entries that are read, and in no object yet.
     frames: VecDeque<Frame>,
@@ -45,7 +45,8 @@ impl Export {
             source: group.reader().source(plan.entries.clone()),
             unread: plan.entries.clone(),
             aborted,
-            gone: lost.chain(iter::once(Offset::ZERO..group.log_start_offset())).collect(),
+            lost: lost.collect(),
+            log_start: group.log_start_offset(),
             bytes: plan.bytes,
             frames: VecDeque::new(),
             ends_segment: false,
@@ -111,13 +112,16 @@ impl Export {
     /// Returns an object in place of damaged entries that no repair can bring back, so that they do not stop all later
     /// uploads. Readers get an error there.
     fn pass_damage(&mut self, damaged: Offset) -> Option<NewObject> {
-        let gone = self
-            .gone
-            .iter()
-            .find(|gone| gone.start <= damaged.min(self.offset) && damaged <= gone.end && gone.end > Offset::ZERO)?;
-        let entry = |index: RaftIndex| self.reader.read_entries(index, index.next(), 1).ok()?.pop();
-        let later = self.unread.start.get() + 1..=self.unread.end.get();
-        let next = later.map(RaftIndex::new).find_map(entry).filter(|next| next.base_offset() <= gone.end)?;
+        let is_lost = self.lost.iter().any(|lost| lost.start <= damaged.min(self.offset) && damaged <= lost.end);
+        let is_deleted = |end: Offset| self.log_start > Offset::ZERO && end <= self.log_start;
+        if !is_lost && !is_deleted(damaged) {
+            return None;
+        }
+        // One bad sector can damage several places in a row. Any other error may pass, and must not cost records.
+        let later = (self.unread.start.get() + 1..=self.unread.end.get()).map(RaftIndex::new);
+        let mut reads = later.map(|index| self.reader.read_entries(index, index.next(), 1));
+        let mut intact = reads.find(|read| !matches!(read, Err(ReadError::Damaged(_))))?.ok()?;
+        let next = intact.pop().filter(|next| is_lost || is_deleted(next.base_offset()))?;
         let start = Point { offset: self.offset.min(next.base_offset()), index: self.unread.start };
         let end = Point { offset: next.base_offset(), index: next.stamp().index };
         self.unread.start = end.index;

@@ -92,7 +92,9 @@ impl<'a> Leader<'a> {
         }
         let objects = stream::try_unfold(export, |export| self.build(export));
         let objects = objects.take(if plan.replaces { usize::MAX } else { OBJECTS_PER_ROUND });
-        let mut uploads = objects.map_ok(|built| self.send(built)).try_buffered(UPLOADS_MAX).boxed();
+        // A failed build keeps its place in the order, so that the objects before it are committed.
+        let mut uploads =
+            objects.map(move |built| async move { self.send(built?).await }).buffered(UPLOADS_MAX).boxed();
         if plan.replaces {
             return self.commit(TierEntry::Replace { rows: uploads.try_collect().await?, copied_ms }).await;
         }
