@@ -16,12 +16,15 @@ use tokio::time::timeout;
 
 use crate::error::{AmqpError, CommandError};
 use crate::session::{Connection, Trust};
-use crate::terminal::printable;
+use crate::terminal::{note, printable};
 
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A policy can need a new topic for each of a thousand queues.
 const CALL_TIMEOUT: Duration = Duration::from_secs(900);
+
+/// After this time without an answer, the user learns what the command waits for.
+const SILENCE: Duration = Duration::from_secs(15);
 
 const FRAME_MAX: usize = Request::FRAME_MAX;
 
@@ -116,7 +119,17 @@ impl Management {
                 Ok(None) => {}
                 _ => return Err(io::Error::other("the answer is no AMQP method")),
             }
-            if timeout(CALL_TIMEOUT, self.stream.read_buf(&mut self.input)).await?? == 0 {
+            let read = match timeout(SILENCE, self.stream.read_buf(&mut self.input)).await {
+                Ok(read) => read,
+                Err(_) => {
+                    note(format_args!(
+                        "still waiting for {}; if that broker hangs, run the command again",
+                        self.address
+                    ));
+                    timeout(CALL_TIMEOUT, self.stream.read_buf(&mut self.input)).await?
+                }
+            };
+            if read? == 0 {
                 return Err(io::Error::other("the connection was closed"));
             }
         }

@@ -120,6 +120,13 @@ async fn verify_objects(
                     pending.extend(rows.into_iter().rev());
                     continue;
                 }
+                Ok(_) if row.span.bytes == 0 && row.span.start.offset < row.span.end.offset => {
+                    response.faults.push(v1::TierFault {
+                        message: "the records were damaged on every replica before their upload".to_owned(),
+                        start_offset: Some(row.span.start.offset.get()),
+                        end_offset: Some(row.span.end.offset.get()),
+                    })
+                }
                 Ok(_) => {
                     response.object_count += 1;
                     response.bytes += row.span.bytes;
