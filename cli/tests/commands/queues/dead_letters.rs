@@ -136,6 +136,8 @@ fn a_filter_changes_no_record_that_it_cannot_read() {
 #[test]
 fn raising_the_batch_size_of_a_topic_names_its_smaller_dead_letter_topic() {
     let broker = Broker::with_queue("", "");
+    // Only a dead-letter topic with a limit of its own does not follow.
+    broker.done("topic alter emails.dlq -c batch_bytes_max=2000000");
     let raise = "topic alter orders -c batch_bytes_max=17760256";
     assert!(broker.run(raise).stderr.contains("raise batch_bytes_max of topic emails.dlq"));
     broker.done("topic alter emails.dlq -c batch_bytes_max=17760256");

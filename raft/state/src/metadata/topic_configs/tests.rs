@@ -69,6 +69,8 @@ fn bounds_and_defaults_match_the_documentation() {
         ("flush_mode", "commit", "one of commit | interval"),
         ("headers_max", "64", "a whole number from 0 to 4096"),
         ("index_interval_bytes", "4096", "a whole number from 512 to 67108864"),
+        ("local_retention_bytes", "1073741824", "a whole number from 0 to 9223372036854775807, or none"),
+        ("local_retention_ms", "86400000", "a whole number from 0 to 9223372036854775807, or none"),
         ("max_compaction_lag_ms", "none", "a whole number from 1 to 9223372036854775807, or none"),
         ("min_cleanable_dirty_ratio", "0.5", "a number from 0 to 1 of at most 6 decimals"),
         ("min_compaction_lag_ms", "0", "a whole number from 0 to 9223372036854775807"),
@@ -77,6 +79,8 @@ fn bounds_and_defaults_match_the_documentation() {
         ("retention_ms", "604800000", "a whole number from 0 to 9223372036854775807, or none"),
         ("segment_bytes", "1073741824", "a whole number from 512 to 2147483648"),
         ("segment_ms", "604800000", "a whole number from 1 to 9223372036854775807"),
+        ("tier_keep_deleted_ms", "86400000", "a whole number from 0 to 9223372036854775807"),
+        ("tiered", "false", "one of false | true"),
         ("timestamp_ahead_max_ms", "3600000", "a whole number from 0 to 9223372036854775807, or none"),
         ("timestamp_type", "create_time", "one of create_time | log_append_time"),
     ];
