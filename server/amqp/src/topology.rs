@@ -141,7 +141,7 @@ impl Topology {
         self.import(&entry.virtual_host).is_some_and(|import| {
             let options = entry.options();
             let has_policy = options.policy.is_some() || options.operator_policy.is_some();
-            entry.offset > import.offset || has_policy && options.next_exchange.is_some()
+            entry.offset > import.import_start() || has_policy && options.next_exchange.is_some()
         })
     }
 

@@ -84,7 +84,7 @@ impl Hub {
     }
 
     /// Begins the import of the file with a fingerprint, or ends the import if that is `None`. One that continues an
-    /// interrupted import keeps its entry, and so its beginning.
+    /// interrupted import keeps its beginning.
     pub(crate) async fn set_importing(
         &self,
         _: &MayManage,
@@ -94,7 +94,13 @@ impl Hub {
         let is_importing = fingerprint.is_some();
         let key = fingerprint.unwrap_or_default().into_bytes();
         let import = Entry { key, ..Kind::Import.named(virtual_host, "") };
-        if self.topology.read().import(virtual_host).is_some() == is_importing {
+        let interrupted = self.topology.read().import(virtual_host).cloned();
+        if let Some(replaced) = interrupted.as_ref().filter(|it| is_importing && it.key != import.key) {
+            let entry = Entry { key: import.key, ends: vec![replaced.import_start()], ..Entry::clone(replaced) };
+            self.write(vec![(replaced.id, Some(entry))]).await?;
+            return Ok(());
+        }
+        if interrupted.is_some() == is_importing {
             return Ok(());
         }
         self.check_upgraded("an import")?;

@@ -175,6 +175,7 @@ pub(crate) struct Entry {
     #[prost(uint64, tag = "39")]
     pub(crate) security_version: u64,
     /// Of `Sealed` and `FormerWriter`: an offset for each partition. Empty until they are known.
+    /// Of `Import`: the offset of the import that it has replaced.
     #[prost(uint64, repeated, tag = "40")]
     pub(crate) ends: Vec<u64>,
     /// Of `Sealed`: the owner could write to all queues of the virtual host.
@@ -377,6 +378,11 @@ impl std::fmt::Display for Entry {
 }
 
 impl Declared {
+    /// Returns the offset at which an import began, or the one that it has replaced.
+    pub(crate) fn import_start(&self) -> u64 {
+        self.ends.first().copied().unwrap_or(self.offset)
+    }
+
     pub(crate) fn new(id: Id, entry: Entry) -> Self {
         let native = entry.native();
         let options = Options::of(&entry).unwrap_or_default();

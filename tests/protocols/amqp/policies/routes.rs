@@ -278,6 +278,8 @@ async fn an_incomplete_import_holds_letters_and_confirms_no_message_without_a_ro
     client
         .run(&[exchange("x", "fanout", &[]), queue("w", "", &[("x-dead-letter-exchange", Value::of_text("x"))])])
         .await;
+    // Another file takes the import over, which still covers the earlier declarations.
+    assert_eq!(cluster.manage(&cluster.admin, "PUT", "imports/%2F", json!({ "fingerprint": "other" })).await.0, 204);
     reject(&mut client, "w", "held").await;
     until("the letter waits", async || is_stuck(&cluster, "w")).await;
     client.run(&[Method::ConfirmSelect { no_wait: false }]).await;
