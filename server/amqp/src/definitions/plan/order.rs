@@ -86,7 +86,8 @@ impl Planner<'_> {
         if is_other && !self.native.replaces_incomplete {
             self.plan.obstacles.push(format!(
                 "the import of another file into vhost '{host}' is incomplete, and dead letters may wait for its \
-                 routes; repeat it first, or import a corrected file with --replace-incomplete"
+                 routes; repeat it first, or import a corrected file with --replace-incomplete, which drops the \
+                 waiting dead letters that still have no route"
             ));
         }
     }
