@@ -66,9 +66,16 @@ const BEFORE: [(&str, &str); 25] = [
     ("tidelog dev up", "tidelog dev purge --yes"),
 ];
 
-/// These commands are allowed to fail here, because they need brokers that are lost for good, or an open connection.
-const MAY_BE_REFUSED: [&str; 3] =
-    ["tidelog cluster recover", "tidelog transaction end", "tidelog amqp connection close"];
+/// These commands are allowed to fail here, because they need brokers that are lost for good, an open connection,
+/// or uploaded objects. A usage error still fails the test.
+const MAY_BE_REFUSED: [&str; 6] = [
+    "tidelog cluster recover",
+    "tidelog transaction end",
+    "tidelog amqp connection close",
+    "tidelog tier list --from",
+    "tidelog tier restore",
+    "tidelog tier verify",
+];
 
 /// A simulated user: a home directory, and the brokers started from it.
 struct User<'a> {
