@@ -205,7 +205,7 @@ broker_configs! {
     TierUrl tier_url: Option<Location> = "tier_url", (Kind::Text, None), None,
         "Object store for tiered topics: s3://BUCKET/PREFIX, or a directory. All brokers must have the same store.";
     TierEndpoint tier_endpoint: Option<String> = "tier_endpoint", (Kind::Text, None), None,
-        "URL of an S3 server other than Amazon's, such as https://s3.example.org:9000.";
+        "URL of an S3 server other than Amazon's, such as `https://s3.example.org:9000`.";
     TierRegion tier_region: Option<String> = "tier_region", (Kind::Word, None), None,
         "Region of the bucket in tier_url. Without it, us-east-1.";
     TierCredentials tier_credentials: Credentials = "tier_credentials", (Kind::Text, None), Some("environment"),

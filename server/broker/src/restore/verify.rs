@@ -125,7 +125,7 @@ async fn verify_objects(
                         message: "the records were damaged on every replica before their upload".to_owned(),
                         start_offset: Some(row.span.start.offset.get()),
                         end_offset: Some(row.span.end.offset.get()),
-                    })
+                    });
                 }
                 Ok(_) => {
                     response.object_count += 1;
