@@ -108,7 +108,9 @@ async fn largest_timestamp(
     partition: &Arc<HostedPartition>,
     end: Offset,
 ) -> Result<Option<TimestampOffset>, Box<v1::Error>> {
-    let (mut largest, mut low, mut high) = (None, 0_i64, i64::MAX - 1);
+    let mut largest = None;
+    let mut low = 0_i64;
+    let mut high = i64::MAX - 1;
     // Starting at the largest timestamp of the objects, the search downloads only one chunk.
     let mut first =
         partition.log().tier().and_then(|tier| tier.rows.iter().filter_map(|row| row.span.max_timestamp).max());

@@ -64,7 +64,9 @@ impl TopicBackup {
         written.map_err(|error| BackupError::Unfinished { dir: self.dir.clone(), cause: error.to_string() })?;
         let SavedQueues { saved, omitted } = &source.queues;
         let names: Vec<&str> = saved.iter().map(|queue| queue.summary.queue.as_str()).collect();
-        let (records, size, dir) = (Counted(totals.records, "record", "records"), ByteCount(bytes), self.dir.display());
+        let records = Counted(totals.records, "record", "records");
+        let size = ByteCount(bytes);
+        let dir = self.dir.display();
         let mut output = Output::new(options.output);
         output.line(format_args!("topic {}: {records} backed up to {dir} ({size})", self.topic), || {
             json!({

@@ -172,7 +172,9 @@ async fn ask_queues(
 ) -> Option<Hold> {
     // Without a confirmed time, nothing has aged.
     let now_ms = now.map_or(0, ConfirmedTime::ms);
-    let (partition, log, config) = (group.identity().partition, group.whole_log(), config.clone());
+    let partition = group.identity().partition;
+    let log = group.whole_log();
+    let config = config.clone();
     let is_disk_low = disks::is_low_for_majority(node, group.identity()) && !offloads(node, group.identity());
     let hold_max = holds::limit(node, node.metadata.state().borrow().topic(group.identity().topic_id)?);
     let needs = |queue: &Queue| Needs::of_queue(group, queue);

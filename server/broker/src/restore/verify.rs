@@ -132,7 +132,7 @@ async fn verify_objects(
                     response.bytes += row.span.bytes;
                 }
                 Err(error) if error.is_damage() => {
-                    // Retention or compaction may have deleted the object since. Then the next call goes on without it.
+                    // Retention or compaction may have deleted the object since. The next call then skips it.
                     let newest = bucket.newest_manifest(home, partition).await?.map(|(_, newest)| newest.state);
                     if newest.is_some_and(|now| !now.rows.contains(listed) || row.span.end.offset <= now.log_start) {
                         response.cursor = next_index.to_string().into();
