@@ -140,15 +140,15 @@ struct Readme;
 
 /// Compiles the examples of the guide.
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/CLIENT.md")]
+#[doc = include_str!("../../docs/reference/rust-client.md")]
 struct Guide;
 
 /// Compiles the example of the manual for queues.
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/QUEUES.md")]
+#[doc = include_str!("../../docs/develop/queues.md")]
 struct Queues;
 
 /// Compiles the examples of the manual for transactions.
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/TRANSACTIONS.md")]
+#[doc = include_str!("../../docs/develop/transactions.md")]
 struct Transactions;

@@ -12,7 +12,7 @@
 //! - [`environment`]: the real machine, or a simulated one with crashes, torn writes and bit rot from a seed
 //!
 //! A log stores [`Frame`](tidelog_proto::frame::Frame)s byte for byte. Each frame is one entry of a Raft log and holds
-//! a record batch or an internal entry of the leader. `docs/FORMAT.md` specifies the formats.
+//! a record batch or an internal entry of the leader. `docs/internals/format.md` specifies the formats.
 //!
 //! ```
 //! use std::sync::Arc;

@@ -1,4 +1,4 @@
-# Three brokers with logins and TLS on one machine. docs/CONTAINERS.md explains the steps.
+# Three brokers with logins and TLS on one machine. docs/operate/containers.md explains the steps.
 name: tidelog
 
 x-broker: &broker

@@ -1,4 +1,4 @@
-# Three brokers with logins and TLS, spread over zones. docs/CONTAINERS.md explains the steps.
+# Three brokers with logins and TLS, spread over zones. docs/operate/containers.md explains the steps.
 apiVersion: v1
 kind: ConfigMap
 metadata:

@@ -84,7 +84,7 @@ macro_rules! error_codes {
                 }
             }
 
-            /// Returns what to do about the error, as Markdown for `docs/ERRORS.md`.
+            /// Returns what to do about the error, as Markdown for `docs/reference/errors.md`.
             #[must_use]
             pub const fn advice(self) -> &'static str {
                 match self {
@@ -193,7 +193,7 @@ error_codes! {
         "Name brokers that `tidelog cluster members` lists, each once. A new leader must have a replica.";
     /// The key of a config is unknown, or its value is out of range.
     InvalidConfig = 40, "INVALID_CONFIG", FINAL, INVALID_ARGUMENT,
-        "See [CONFIG.md](CONFIG.md) for all keys and their allowed values.";
+        "See [Configs](configs.md) for all keys and their allowed values.";
     /// The broker does not lead the metadata group.
     NotController = 41, "NOT_CONTROLLER", RETRIABLE, FAILED_PRECONDITION,
         "Try again: the broker looks up the leader.";
@@ -272,7 +272,7 @@ error_codes! {
 
     /// The free space is below `disk_reserve_bytes`. The broker accepts no records until there is more.
     DiskFull = 1000, "DISK_FULL", RETRIABLE, RESOURCE_EXHAUSTED,
-        "Free some space, see [OPERATIONS.md](OPERATIONS.md#the-disk-is-full). Producers resume automatically.";
+        "Free some space, see [Operations](../operate/operations.md#the-disk-is-full). Producers resume automatically.";
     /// The requested records are corrupt on this replica. Another replica has them.
     CorruptLog = 1001, "CORRUPT_LOG", RETRIABLE, DATA_LOSS,
         "Read from another replica. The brokers repair corrupt records automatically from an intact replica.";
@@ -300,7 +300,7 @@ error_codes! {
 
     /// The topic is read-only, because a mirror copies it.
     PolicyViolation = 44, "POLICY_VIOLATION", FINAL, FAILED_PRECONDITION,
-        "Write to the source, or promote the topic, see [MIRRORS.md](MIRRORS.md#promote).";
+        "Write to the source, or promote the topic, see [Mirrors](../migrate/mirrors.md#promote).";
     /// The coordinator does not know the transactional id: it has expired or was deleted.
     InvalidProducerIdMapping = 49, "INVALID_PRODUCER_ID_MAPPING", FINAL, NOT_FOUND,
         "Create a new transactional producer. An id expires after 7 days without a transaction.";
@@ -330,7 +330,7 @@ error_codes! {
         "Read the records that others have appended, then decide again.";
     /// The records are damaged on all replicas. The message names their offsets.
     RecordsDamaged = 1007, "RECORDS_DAMAGED", FINAL, DATA_LOSS,
-        "Continue after these offsets, see [OPERATIONS.md](OPERATIONS.md#damaged-files).";
+        "Continue after these offsets, see [Operations](../operate/operations.md#damaged-files).";
 }
 
 /// Whether a produced batch or record is stored despite an error.

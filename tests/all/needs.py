@@ -52,7 +52,7 @@ CONDITIONS = {
     "cargo": "needs Rust",
     "compiler": "needs a build, but Rust is missing or --no-build is set",
     "internet": "needs --internet",
-    "karapace": "needs Karapace: see docs/SCHEMAS.md",
+    "karapace": "needs Karapace: see docs/develop/schemas.md",
     "minio": "needs micromamba or conda, for tests/interop/s3/install",
     "namespaces": "needs network namespaces",
     "root": "needs root",

@@ -1,4 +1,4 @@
-//! Checks the hex dumps of a small log and of both journals in `docs/FORMAT.md`. The current code must write the same
+//! Checks the hex dumps of a small log and of both journals in `docs/internals/format.md`. The current code must write the same
 //! bytes, and must be able to open them.
 
 mod append_journal;
@@ -26,7 +26,7 @@ fn open(machine: &SimulatedEnvironment) -> Log {
     Log::open(Arc::new(machine.clone()), Path::new("/log"), IDENTITY, config).expect("the log opens")
 }
 
-/// Writes the example log that `docs/FORMAT.md` shows: a no-op entry and a batch of two records, then a clean shutdown.
+/// Writes the example log that `docs/internals/format.md` shows: a no-op entry and a batch of two records, then a clean shutdown.
 fn write_log(machine: &SimulatedEnvironment) {
     let stamp = |index, append_time_ms| FrameStamp {
         term: RaftTerm::new(1),
@@ -55,8 +55,8 @@ fn write_log(machine: &SimulatedEnvironment) {
 }
 
 fn document() -> String {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/FORMAT.md");
-    std::fs::read_to_string(path).expect("docs/FORMAT.md is there")
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/internals/format.md");
+    std::fs::read_to_string(path).expect("docs/internals/format.md is there")
 }
 
 /// Extracts the hex dump of `file` from the document.
@@ -94,7 +94,7 @@ fn the_document_shows_the_files_of_the_current_format() {
             changed += &format!("```hex {file}\n{}```\n\n", hex(&written));
         }
     }
-    assert!(changed.is_empty(), "the written files differ from docs/FORMAT.md; they are now\n{changed}");
+    assert!(changed.is_empty(), "the written files differ from docs/internals/format.md; they are now\n{changed}");
 }
 
 #[test]

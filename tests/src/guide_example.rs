@@ -1,4 +1,4 @@
-//! The `TestCluster` example from `docs/CLIENT.md`. It is here because the client crate cannot compile it.
+//! The `TestCluster` example from `docs/reference/rust-client.md`. It is here because the client crate cannot compile it.
 
 #[tokio::test(flavor = "multi_thread")]
 async fn orders_survive_a_broker() -> Result<(), Box<dyn std::error::Error>> {
@@ -16,5 +16,8 @@ async fn orders_survive_a_broker() -> Result<(), Box<dyn std::error::Error>> {
 #[test]
 fn the_guide_shows_this_example() {
     let example = include_str!("guide_example.rs").split("\n\n").nth(1).expect("the example is above");
-    assert!(include_str!("../../docs/CLIENT.md").contains(example), "docs/CLIENT.md shows another example");
+    assert!(
+        include_str!("../../docs/reference/rust-client.md").contains(example),
+        "docs/reference/rust-client.md shows another example"
+    );
 }

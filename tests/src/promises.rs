@@ -25,7 +25,7 @@ fn every_config_that_was_released_can_be_set() {
 
 #[test]
 fn every_metric_that_was_released_is_exported() {
-    let text = document("docs/METRICS.md");
+    let text = document("docs/reference/metrics.md");
     let (metrics, _) = text.split_once("## Removals").expect("the table of removals follows the metrics");
     let mut found = BTreeSet::new();
     for row in metrics.lines().filter(|line| line.starts_with("| `")) {

@@ -1,4 +1,4 @@
-//! Exit codes. The generator of `docs/ERRORS.md` includes this file, so it uses nothing else of this crate.
+//! Exit codes. The generator of `docs/reference/errors.md` includes this file, so it uses nothing else of this crate.
 
 /// The exit code of the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,7 +16,7 @@ impl ExitStatus {
         self as u8
     }
 
-    /// Returns what this exit code means, for the help text and `docs/ERRORS.md`.
+    /// Returns what this exit code means, for the help text and `docs/reference/errors.md`.
     pub(crate) const fn meaning(self) -> &'static str {
         match self {
             Self::Done => "done",

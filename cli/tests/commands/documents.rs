@@ -228,7 +228,7 @@ fn every_command_of_the_readme_works() {
 fn every_command_of_the_queue_manual_works() {
     let broker = Broker::start();
     let mut user = User::connected_to(&broker);
-    let commands = commands("docs/QUEUES.md");
+    let commands = commands("docs/develop/queues.md");
     assert!(commands.len() > 3, "{commands:?}");
     commands.iter().for_each(|command| user.follow(command));
     user.finish();
@@ -237,31 +237,31 @@ fn every_command_of_the_queue_manual_works() {
 #[test]
 fn the_manual_of_transactions_prints_what_it_shows() {
     let broker = Broker::start();
-    tutorial::follow(&User::connected_to(&broker), "docs/TRANSACTIONS.md");
+    tutorial::follow(&User::connected_to(&broker), "docs/develop/transactions.md");
 }
 
 #[test]
 fn the_manual_of_filters_prints_what_it_shows() {
     let cluster = DevCluster::up(3);
-    tutorial::follow(&User::new(cluster.home.path(), Vec::new()), "docs/FILTERS.md");
+    tutorial::follow(&User::new(cluster.home.path(), Vec::new()), "docs/develop/filters.md");
 }
 
 #[test]
 fn the_guide_to_the_command_line_prints_what_it_shows() {
     let broker = Broker::start();
-    tutorial::follow(&User::connected_to(&broker), "docs/COMMANDS.md");
+    tutorial::follow(&User::connected_to(&broker), "docs/develop/command-line.md");
 }
 
 #[test]
 fn the_manual_of_apply_prints_what_it_shows() {
     let broker = Broker::start();
-    tutorial::follow(&User::connected_to(&broker), "docs/APPLY.md");
+    tutorial::follow(&User::connected_to(&broker), "docs/operate/apply.md");
 }
 
 #[test]
 fn the_guide_for_users_of_redis_prints_what_it_shows() {
     let broker = Broker::start();
-    tutorial::follow(&User::connected_to(&broker), "docs/REDIS.md");
+    tutorial::follow(&User::connected_to(&broker), "docs/migrate/from-redis.md");
 }
 
 #[test]
@@ -271,7 +271,7 @@ fn every_procedure_of_the_operations_manual_works() {
     let documented = (1..=5).map(|host| format!("10.0.0.{host}:7420"));
     let documented = documented.chain(["127.0.0.1:7430", "127.0.0.1:7431"].map(str::to_owned));
     let mut user = User::new(home.path(), documented.zip(free_addresses::<7>()).collect());
-    let commands = commands("docs/OPERATIONS.md");
+    let commands = commands("docs/operate/operations.md");
     assert!(commands.len() > 30, "{commands:?}");
     // This consumer group must still work after all procedures in the manual have run.
     let consume = "tidelog consume orders --group billing -o start -n 1";

@@ -1,4 +1,4 @@
-//! The records of the append journal, and the names of its files. `docs/FORMAT.md` has the layout.
+//! The records of the append journal, and the names of its files. `docs/internals/format.md` has the layout.
 
 use bytes::{Buf, BufMut, Bytes};
 use tidelog_proto::ids::{PartitionId, RaftIndex, TopicId};

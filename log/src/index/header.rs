@@ -1,7 +1,7 @@
 //! The first 128 bytes of both index files: the partition, the segment, and the segment's summary.
 //!
 //! The header is written last, when a segment is sealed or a log is closed, so a valid header proves that the entries
-//! after it are complete. Layout: `docs/FORMAT.md`, "Index files".
+//! after it are complete. Layout: `docs/internals/format.md`, "Index files".
 
 use bytes::{Buf, BufMut};
 use crc32fast::hash as crc32;

@@ -1,5 +1,5 @@
 //! Generates the Rust code for the `.proto` files, and copies the definitions of the on-disk messages to
-//! `docs/FORMAT.md`. Run it with `just api-code`. It does not need `protoc`, because it uses a
+//! `docs/internals/format.md`. Run it with `just api-code`. It does not need `protoc`, because it uses a
 //! protobuf compiler written in Rust.
 
 #![forbid(unsafe_code)]
@@ -40,7 +40,7 @@ const STORED_CODE: &str = "raft/state/src/generated";
 const FUZZ_CODE: &str = "tests/fuzz/src/generated";
 
 /// The document into which the definitions of the on-disk messages are copied.
-const DOCUMENT: &str = "docs/FORMAT.md";
+const DOCUMENT: &str = "docs/internals/format.md";
 
 /// The fields that are generated as a `Box`. Each is much larger and rarer than the other variants of its `oneof`.
 const BOXED: [&str; 11] = [
@@ -152,13 +152,13 @@ mod tests {
             names.sort();
             names
         };
-        for folder in [API_CODE, STORED_CODE, FUZZ_CODE, "docs"] {
+        for folder in [API_CODE, STORED_CODE, FUZZ_CODE, "docs/internals"] {
             fs::create_dir_all(dir.path().join(folder)).unwrap();
         }
         generate(dir.path()).unwrap();
-        for folder in [API_CODE, STORED_CODE, FUZZ_CODE, "docs"] {
+        for folder in [API_CODE, STORED_CODE, FUZZ_CODE, "docs/internals"] {
             let [new, kept] = [dir.path(), Path::new(ROOT)].map(|root| root.join(folder));
-            assert!(folder == "docs" || names(&new) == names(&kept), "{folder} has other files");
+            assert!(folder == "docs/internals" || names(&new) == names(&kept), "{folder} has other files");
             for name in names(&new) {
                 let is_same = fs::read(new.join(&name)).unwrap() == fs::read(kept.join(&name)).unwrap();
                 assert!(is_same, "{name:?} is outdated; `just api-code` updates it");

@@ -4656,7 +4656,7 @@ pub struct ProduceBatch {
     /// The partition number.
     #[prost(uint32, tag = "3")]
     pub partition: u32,
-    /// Exactly one record batch in Kafka's format, version 2, as described in docs/FORMAT.md. Its base offset must be 0.
+    /// Exactly one record batch in Kafka's format, version 2, as described in docs/internals/format.md. Its base offset must be 0.
     /// Control batches are rejected. Compression: none, gzip, or lz4 with independent blocks.
     /// Maximum size: the topic's `batch_bytes_max`.
     ///

@@ -1,4 +1,4 @@
-//! The broker's metrics, in the text format of Prometheus. `docs/METRICS.md` lists all of them.
+//! The broker's metrics, in the text format of Prometheus. `docs/reference/metrics.md` lists all of them.
 //!
 //! Counters and histograms are updated where events happen. `cluster` computes the gauges of partitions and consumer
 //! groups at each scrape; `process` reads those of the process.

@@ -1,5 +1,5 @@
 //! Every gRPC call, with the permission that it needs. A test compares the table with the protobuf descriptors, and
-//! `docs/PERMISSIONS.md` is generated from it.
+//! `docs/reference/permissions.md` is generated from it.
 
 pub use tidelog_broker::access::quota::Usage;
 

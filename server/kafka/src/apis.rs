@@ -1,4 +1,4 @@
-//! Every API of Kafka that brokers serve, with the permissions that it needs. `docs/PERMISSIONS.md` is generated from
+//! Every API of Kafka that brokers serve, with the permissions that it needs. `docs/reference/permissions.md` is generated from
 //! the table, and an API without a row is not served.
 
 use std::ops::RangeInclusive;

@@ -51,7 +51,7 @@ macro_rules! error_codes {
     };
 }
 
-// `docs/ERRORS.md` and `failure` name the numbers. The codes for retries are 5 LEADER_NOT_AVAILABLE,
+// `docs/reference/errors.md` and `failure` name the numbers. The codes for retries are 5 LEADER_NOT_AVAILABLE,
 // 6 NOT_LEADER_OR_FOLLOWER, 7 REQUEST_TIMED_OUT, 14 COORDINATOR_LOAD_IN_PROGRESS, 15 COORDINATOR_NOT_AVAILABLE,
 // 16 NOT_COORDINATOR and 41 NOT_CONTROLLER. Only after 16 do all clients look for another coordinator.
 error_codes! {

@@ -1,4 +1,4 @@
-// An adapter with which Socket.IO servers share their rooms through a Tidelog topic. The guide is docs/BROWSERS.md.
+// An adapter with which Socket.IO servers share their rooms through a Tidelog topic. The guide is docs/develop/browsers.md.
 //
 // All servers write and follow one key. A value is a JSON array of the library's cluster messages. A long array is
 // split over several records, with the headers `part` (from 0) and `parts`. The header `server` names the writer.

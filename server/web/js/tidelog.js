@@ -1,4 +1,4 @@
-// Tidelog's client for browsers and Node.js. The guide is docs/BROWSERS.md.
+// Tidelog's client for browsers and Node.js. The guide is docs/develop/browsers.md.
 //
 // `Tidelog` is the interface. Its streams and outboxes share one `Connection`, and repeat their commands whenever that
 // has a new WebSocket. They are in one file, so that a page loads them with one request and without a build.
@@ -162,7 +162,7 @@ export class Tidelog {
   }
 }
 
-/** An error of a broker, with a code of docs/ERRORS.md, or of the client, with one of docs/BROWSERS.md. */
+/** An error of a broker, with a code of docs/reference/errors.md, or of the client, with one of docs/develop/browsers.md. */
 export class TidelogError extends Error {
   /** @param {{ code: string, message: string, retriable?: boolean, mayBeStored?: boolean }} fields */
   constructor({ code, message, retriable = false, mayBeStored = false }) {

@@ -1,4 +1,4 @@
-//! The errors of the API: a status, a code of `docs/ERRORS.md`, and a message.
+//! The errors of the API: a status, a code of `docs/reference/errors.md`, and a message.
 
 use std::fmt::Display;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! Fixes lengths and checksums, so that mutated input passes validation and reaches the code behind it.
 //!
-//! This code follows `docs/FORMAT.md` and calls nothing that is under test, so the targets can compare its results with
+//! This code follows `docs/internals/format.md` and calls nothing that is under test, so the targets can compare its results with
 //! the product's.
 
 use prost::encode_length_delimiter;

@@ -49,7 +49,10 @@ fn the_document_shows_the_append_journal_of_the_current_format() {
         hex(&checkpoint),
         hex(&journal[..RECORD_BYTES])
     );
-    assert!(document().contains(&blocks), "the written files differ from docs/FORMAT.md; they are now\n{blocks}");
+    assert!(
+        document().contains(&blocks),
+        "the written files differ from docs/internals/format.md; they are now\n{blocks}"
+    );
     machine.power_off();
 }
 

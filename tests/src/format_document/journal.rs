@@ -1,4 +1,4 @@
-//! Checks the example journal in `docs/FORMAT.md`.
+//! Checks the example journal in `docs/internals/format.md`.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -51,7 +51,7 @@ fn the_document_shows_the_journal_of_the_current_format() {
     let written = written(&machine);
     assert!(
         fixture(&document(), FILE) == written,
-        "the written file differs from docs/FORMAT.md; it is now\n```hex {FILE}\n{}```\n",
+        "the written file differs from docs/internals/format.md; it is now\n```hex {FILE}\n{}```\n",
         hex(&written)
     );
 }

@@ -1,4 +1,4 @@
-//! `docs/CONFIG.md`: every config of brokers and topics.
+//! `docs/reference/configs.md`: every config of brokers and topics.
 
 use std::fmt::Write as _;
 
@@ -26,7 +26,7 @@ const TOPICS: &str = "
 ## Topic configs
 
 `tidelog topic create T -c KEY=VALUE` and `tidelog topic alter T -c KEY=VALUE` set them for one topic. `tidelog cluster config set`
-sets the [defaults of all topics](RETENTION.md#defaults-for-the-cluster), and overrides the section `[topic]` of the brokers' files.
+sets the [defaults of all topics](../operate/retention.md#defaults-for-the-cluster), and overrides the section `[topic]` of the brokers' files.
 
 | Key | Default | Values | What it does |
 |---|---|---|---|
@@ -35,7 +35,7 @@ sets the [defaults of all topics](RETENTION.md#defaults-for-the-cluster), and ov
 const QUEUES: &str = "
 ## Queue configs
 
-`tidelog queue create Q -c KEY=VALUE` and `tidelog queue alter Q -c KEY=VALUE` set them for one [queue](QUEUES.md).
+`tidelog queue create Q -c KEY=VALUE` and `tidelog queue alter Q -c KEY=VALUE` set them for one [queue](../develop/queues.md).
 
 | Key | Default | Values | What it does |
 |---|---|---|---|
@@ -64,5 +64,5 @@ fn configs_are_documented() {
         writeln!(text, "| `{}` | `{}` | {values} | {} |", key.name, key.default, key.description)
             .expect("writing to a string never fails");
     }
-    check("docs/CONFIG.md", &text);
+    check("docs/reference/configs.md", &text);
 }

@@ -1,4 +1,4 @@
-//! `docs/ERRORS.md`: every error of the network API, and every exit code of the command line.
+//! `docs/reference/errors.md`: every error of the network API, and every exit code of the command line.
 
 use std::fmt::Write as _;
 
@@ -53,5 +53,5 @@ fn errors_are_documented() {
     for status in exit_status::ExitStatus::ALL {
         writeln!(text, "| {} | {} |", status.number(), status.meaning()).expect("writing to a string never fails");
     }
-    check("docs/ERRORS.md", &text);
+    check("docs/reference/errors.md", &text);
 }

@@ -1,4 +1,4 @@
-//! `docs/METRICS.md`: every metric of a broker. Each metric has to change in this test, except for those in
+//! `docs/reference/metrics.md`: every metric of a broker. Each metric has to change in this test, except for those in
 //! `BY_CHANCE` and in `OF_OTHER_TESTS`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -73,7 +73,7 @@ text format of Prometheus.
 const REMOVALS: &str = "
 ## Removals
 
-`tidelog_removed_total` counts what [brokers delete](RETENTION.md). The broker that decides a removal counts it, so add up all brokers.
+`tidelog_removed_total` counts what [brokers delete](../operate/retention.md). The broker that decides a removal counts it, so add up all brokers.
 
 | `what` | `reason` | Why |
 |---|---|---|
@@ -271,7 +271,7 @@ async fn every_documented_metric_is_exported_and_changes() {
         writeln!(text, "| `{name}` | {kind} | {} | {} |", labels.join(", "), cell(help))
             .expect("writing to a string never fails");
     }
-    check("docs/METRICS.md", &(text + &removals()));
+    check("docs/reference/metrics.md", &(text + &removals()));
     let described: BTreeMap<&str, &Described> =
         known.iter().map(|(name, described)| (name.as_str(), described)).collect();
     dashboard::check_all(&described);

@@ -1,4 +1,4 @@
-//! `docs/PERMISSIONS.md`: the permission of every call, and the roles that are built in.
+//! `docs/reference/permissions.md`: the permission of every call, and the roles that are built in.
 
 use std::fmt::Write as _;
 
@@ -11,8 +11,8 @@ use super::{cell, check};
 const BEGINNING: &str = "\
 # Permissions
 
-Generated from the code by `just documents`. [SECURITY.md](SECURITY.md#rules) explains rules.
-[RABBITMQ.md](RABBITMQ.md#permissions) lists the methods of AMQP, and [HTTP.md](HTTP.md#permissions) the calls of HTTP.
+Generated from the code by `just documents`. [Security](../operate/security.md#rules) explains rules.
+[AMQP clients](../develop/amqp-clients.md#permissions) lists the methods of AMQP, and [HTTP](../develop/http.md#permissions) the calls of HTTP.
 
 ## Built-in roles
 
@@ -47,5 +47,5 @@ fn the_list_of_permissions_is_current() {
     for KafkaApi { name, versions, needs, .. } in APIS {
         let _ = writeln!(text, "| `{name}` | {} to {} | {} |", versions.start(), versions.end(), cell(needs));
     }
-    check("docs/PERMISSIONS.md", &(text + HTTP));
+    check("docs/reference/permissions.md", &(text + HTTP));
 }

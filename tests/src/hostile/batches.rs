@@ -13,7 +13,7 @@ use super::host::{COMPACTED, Host, PLAIN, SMALL, SMALL_BATCH_BYTES, by_name, goo
 use super::row::Row;
 use super::seen::{Seen, body};
 
-/// Positions of the fields in a batch header (`docs/FORMAT.md`).
+/// Positions of the fields in a batch header (`docs/internals/format.md`).
 mod at {
     pub(super) const BASE_OFFSET: usize = 0;
     pub(super) const LENGTH: usize = 8;

@@ -2,7 +2,7 @@
 
 use crate::source::{Source, contains_words};
 
-/// Start of an invariant in `docs/ARCHITECTURE.md`.
+/// Start of an invariant in `docs/internals/architecture.md`.
 const INVARIANTS: &str = "## Invariants";
 
 /// In an invariant, this text precedes the names of the types, assertions or tests that enforce the invariant.
@@ -40,14 +40,15 @@ pub(crate) fn unkept(architecture: &str, sources: &[Source]) -> Vec<String> {
         let keepers: Vec<&str> =
             invariant.split_once(KEPT_BY).map_or(Vec::new(), |(_, keepers)| quoted(keepers).collect());
         if keepers.is_empty() {
-            complaints.push(format!("docs/ARCHITECTURE.md: no code is named for this invariant: {invariant}"));
+            complaints
+                .push(format!("docs/internals/architecture.md: no code is named for this invariant: {invariant}"));
         }
         for keeper in keepers {
             let known =
                 |word: &str| sources.iter().any(|source| contains_words(&source.code, word) || source.path == word);
             if !keeper.split("::").all(known) {
                 complaints.push(format!(
-                    "docs/ARCHITECTURE.md: `{keeper}` does not exist, but this invariant names it: {invariant}"
+                    "docs/internals/architecture.md: `{keeper}` does not exist, but this invariant names it: {invariant}"
                 ));
             }
         }

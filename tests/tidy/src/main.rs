@@ -67,5 +67,5 @@ fn documents_name_only_files_that_exist() {
 
 #[test]
 fn every_invariant_names_the_code_that_keeps_it() {
-    assert_tidy(&documents::unkept(TREE.text("docs/ARCHITECTURE.md"), &TREE.sources));
+    assert_tidy(&documents::unkept(TREE.text("docs/internals/architecture.md"), &TREE.sources));
 }

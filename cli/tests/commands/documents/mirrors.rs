@@ -15,15 +15,16 @@ fn the_manual_of_mirrors_prints_what_it_shows() {
     }
     source.produce("payments", "one\ntwo\nthree\n");
     source.done("consume payments --group ledger -o start -n 2");
-    let text = document("docs/MIRRORS.md").replace("promote kafka payments", "promote kafka payments --idle 0 2> log");
-    follow_part(&User::connected_to(&target), "docs/MIRRORS.md", &text);
+    let text =
+        document("docs/migrate/mirrors.md").replace("promote kafka payments", "promote kafka payments --idle 0 2> log");
+    follow_part(&User::connected_to(&target), "docs/migrate/mirrors.md", &text);
     target.done("produce payments -v four");
     target.refuses("produce orders -v four", "read-only");
 }
 
 #[test]
 fn the_failover_and_the_way_back_print_what_they_show() {
-    const PATH: &str = "docs/MIGRATION.md";
+    const PATH: &str = "docs/migrate/from-kafka.md";
     let text = document(PATH);
     let (standby, rest) = text.split_once("\n## A standby").unwrap().1.split_once("### The failover").unwrap();
     let (failover, way_back) = rest.split_once("### The way back").unwrap();

@@ -64,7 +64,7 @@ fn admin(home: &TempDir) -> User<'_> {
 #[test]
 fn every_command_of_the_security_manual_works() {
     let home = TempDir::new().unwrap();
-    let (mut user, commands) = (admin(&home), commands("docs/SECURITY.md"));
+    let (mut user, commands) = (admin(&home), commands("docs/operate/security.md"));
     assert!(commands.len() > 10, "{commands:?}");
     commands.iter().for_each(|command| user.follow(command));
     user.finish();
@@ -151,7 +151,7 @@ fn an_open_cluster_is_secured_under_load_and_a_lost_password_is_replaced() {
     user.follow(&format!("tidelog context add prod {ALL} && tidelog topic create orders -p 3 -r 3 && {HEALTHY}"));
     let mut application = Application::start(&user, &format!("--bootstrap {ALL}"), 0);
 
-    let manual = document("docs/OPERATIONS.md");
+    let manual = document("docs/operate/operations.md");
     let mut lines: Vec<&str> = shell_lines(manual.split_once(HEADING).unwrap().1).collect();
     let reset = lines.pop().unwrap();
     for line in lines {

@@ -38,7 +38,7 @@ fn the_tutorial_prints_what_it_shows() {
     // The tutorial's `dev up` starts these brokers again, on their free ports.
     let cluster = DevCluster::up(3);
     cluster.done("dev down");
-    follow(&User::new(cluster.home.path(), Vec::new()), "docs/TUTORIAL.md");
+    follow(&User::new(cluster.home.path(), Vec::new()), "docs/start/tutorial.md");
 }
 
 /// Runs the console blocks of a document, and compares their output.

@@ -1,4 +1,4 @@
-//! Saves and restores the entries of `__amqp` that outlast connections. `docs/FORMAT.md` describes them.
+//! Saves and restores the entries of `__amqp` that outlast connections. `docs/internals/format.md` describes them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

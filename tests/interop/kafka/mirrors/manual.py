@@ -1,6 +1,6 @@
-"""Runs the move from Kafka in docs/MIGRATION.md as printed, and compares the output: manual.py TIDELOG
+"""Runs the move from Kafka in docs/migrate/from-kafka.md as printed, and compares the output: manual.py TIDELOG
 
-The cluster is that of "Three brokers" in docs/OPERATIONS.md. Only addresses and paths are replaced.
+The cluster is that of "Three brokers" in docs/operate/operations.md. Only addresses and paths are replaced.
 """
 
 import os
@@ -45,7 +45,7 @@ class Terminal(Site):
         return text
 
     def start_brokers(self):
-        section = (DOCS / "OPERATIONS.md").read_text().split("\n## Three brokers\n")[1].split("\n## ")[0]
+        section = (DOCS / "operate/operations.md").read_text().split("\n## Three brokers\n")[1].split("\n## ")[0]
         script = "".join(re.findall(r"```sh\n(.*?)```", section, re.S)).split("tidelog topic create")[0]
         for line in self.localised(script).replace("\\\n", "").splitlines():
             if broker := re.match(r"tidelog serve --node-id (\d)", line):
@@ -92,7 +92,7 @@ def matches(shown, printed):
 
 
 def main():
-    move, _standby = (DOCS / "MIGRATION.md").read_text().split("\n## A standby\n")
+    move, _standby = (DOCS / "migrate/from-kafka.md").read_text().split("\n## A standby\n")
     with Terminal(sys.argv[1]) as terminal:
         kafka = start_kafka(terminal)
         terminal.start_brokers()

@@ -11,7 +11,7 @@ from confluent_kafka.admin import AclBinding, AdminClient
 from sites import free_port, light
 
 PASSWORD = "a-password-for-the-mirror"
-# All that docs/MIRRORS.md asks for.
+# All that docs/migrate/mirrors.md asks for.
 RIGHTS = [("TOPIC", "READ"), ("TOPIC", "DESCRIBE_CONFIGS"), ("GROUP", "DESCRIBE")]
 SETTINGS = """
 process.roles=broker,controller
