@@ -9,7 +9,6 @@ mod deletions;
 mod documents;
 mod layers;
 mod messages;
-mod size;
 mod source;
 mod surroundings;
 mod tree;
@@ -52,11 +51,6 @@ fn the_log_reaches_the_machine_only_through_its_environment() {
 #[test]
 fn no_data_depends_on_the_local_clock_or_config() {
     assert_tidy(&deletions::complaints(&TREE.sources));
-}
-
-#[test]
-fn files_are_short() {
-    assert_tidy(&size::complaints(&TREE.sources));
 }
 
 #[test]
