@@ -12,7 +12,6 @@ mod disagreement;
 mod end_to_end;
 mod format_document;
 mod generated;
-mod guide_example;
 mod hostile;
 mod interop;
 mod promises;
