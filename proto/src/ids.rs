@@ -5,7 +5,7 @@
 
 use std::borrow::Borrow;
 use std::fmt;
-use std::ops::Add;
+use std::ops::{Add, Deref};
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -92,6 +92,8 @@ macro_rules! place {
 
 number! {
     /// The offset of a record in its partition. In a batch, an offset is a signed number and cannot exceed `i64::MAX`.
+    #[derive(serde::Serialize, serde::Deserialize)]
+    #[serde(transparent)]
     Offset(u64)
 }
 place!(Offset);
@@ -124,6 +126,8 @@ number! {
 
 number! {
     /// The number of a partition in its topic.
+    #[derive(serde::Serialize, serde::Deserialize)]
+    #[serde(transparent)]
     PartitionId(u32)
 }
 
@@ -257,6 +261,15 @@ impl TopicName {
 /// Allows maps keyed by name to be searched with a `&str`. A name compares and hashes exactly like its text.
 impl Borrow<str> for TopicName {
     fn borrow(&self) -> &str {
+        &self.0
+    }
+}
+
+/// Lets the topic of a record stand wherever a `&str` is expected.
+impl Deref for TopicName {
+    type Target = str;
+
+    fn deref(&self) -> &str {
         &self.0
     }
 }
