@@ -7,10 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::Semaphore;
 
-use crate::cluster::metadata_cache::{MetadataCache, MetadataSettings};
-use crate::cluster::{Cluster, LONG_POLLS_MAX, Target};
+use crate::cluster::metadata_cache::MetadataSettings;
+use crate::cluster::{Cluster, ClusterSettings, Target};
 use crate::connection::backoff::Backoff;
 use crate::connection::bootstrap;
 use crate::connection::connector::Connector;
@@ -21,7 +20,7 @@ use crate::{
     Admin, CallError, ConsumerBuilder, Credentials, ProducerBuilder, Queue, QueueBuilder, QueueError, QueueListing,
 };
 
-/// A connection to a cluster: finds brokers and leaders, and holds one connection to each broker in use.
+/// A connection to a cluster: finds brokers and leaders, and holds the connections to the brokers in use.
 ///
 /// Cheap to clone. All clones, producers and consumers share the same connections, which close in the background after
 /// the last of them is dropped.
@@ -38,6 +37,10 @@ pub struct ClientBuilder {
     connection: ConnectionSettings,
     metadata: MetadataSettings,
     retries_max: u32,
+    consumers_max: u32,
+    /// `None` leaves the choice to the kind of connection.
+    has_session_thread: Option<bool>,
+    stall_timeout: Duration,
     pub(crate) connector: Connector,
     #[cfg(feature = "tls")]
     tls: Option<crate::Tls>,
@@ -73,6 +76,9 @@ impl Client {
             connection,
             metadata,
             retries_max: 10,
+            consumers_max: 10_000,
+            has_session_thread: None,
+            stall_timeout: Duration::from_secs(300),
             connector,
             #[cfg(feature = "tls")]
             tls: None,
@@ -158,6 +164,28 @@ impl ClientBuilder {
         /// The broker's config `auto_create_topics` must allow it too. Requests of [`Admin`] never create missing
         /// topics automatically.
         allow_auto_create_topics(metadata.allow_auto_create_topics: bool);
+        /// Sets how many [`Consumer`](crate::Consumer)s of this client may exist at a time. Default: 10,000.
+        ///
+        /// Each consumer has a stream to each of its leaders, and 96 streams share a connection. The limit makes a leak
+        /// of consumers an error of `build`, before it uses up the file descriptors of the process.
+        consumers_max(consumers_max: u32);
+        /// Sets how long sessions of groups and locks of queues stay alive while the application blocks its runtime.
+        /// Default: 5 min, like Kafka's `max.poll.interval.ms`.
+        ///
+        /// The application counts as blocked while its runtime runs no new task, and it neither asks for a record nor
+        /// finishes one. After this time, the client logs a warning and lets the sessions and locks expire, so that
+        /// other members take over from a deadlocked process. It rejoins when the application continues. A handler that
+        /// awaits does not block, and may take any time.
+        stall_timeout(stall_timeout: Duration);
+    }
+
+    /// Sets whether the client keeps sessions and locks alive on a thread of its own, which starts with the first
+    /// member of a group or queue. Without it, they expire if the application blocks its runtime.
+    ///
+    /// Default: `true`, except with [`connect_by`](Self::connect_by), whose function may need the application's runtime.
+    pub const fn session_thread(mut self, has_thread: bool) -> Self {
+        self.has_session_thread = Some(has_thread);
+        self
     }
 
     /// Sets the HTTP/2 flow control windows, which limit the bytes in flight to this client. `stream` is the limit for
@@ -171,6 +199,8 @@ impl ClientBuilder {
     }
 
     /// Sets the function that opens connections, for example through a tunnel. It receives `host:port`. Default: TCP.
+    ///
+    /// If the function works on any runtime, also turn on [`session_thread`](Self::session_thread).
     pub fn connect_by<F, S>(mut self, connect: impl Fn(String) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = io::Result<S>> + Send + 'static,
@@ -231,10 +261,13 @@ impl ClientBuilder {
     /// Builds the shared state without contacting a broker.
     pub(crate) fn unconnected(self) -> Result<Arc<Cluster>, CallError> {
         let bootstrap = bootstrap::parse(&self.addresses)?;
-        let connections = Arc::new(Connections::new(self.connection, self.connector()?));
-        let MetadataSettings { request_timeout, backoff, .. } = self.metadata;
-        let metadata = MetadataCache::start(Arc::clone(&connections), bootstrap.clone(), self.metadata);
-        let (retries_max, long_polls) = (self.retries_max, Semaphore::new(LONG_POLLS_MAX));
-        Ok(Arc::new(Cluster { connections, metadata, request_timeout, retries_max, backoff, bootstrap, long_polls }))
+        let settings = ClusterSettings {
+            metadata: self.metadata,
+            retries_max: self.retries_max,
+            consumers_max: self.consumers_max,
+            has_session_thread: self.has_session_thread.unwrap_or(self.connector.is_tcp()),
+            stall_timeout: self.stall_timeout,
+        };
+        Ok(Arc::new(Cluster::start(Connections::new(self.connection, self.connector()?), bootstrap, settings)))
     }
 }

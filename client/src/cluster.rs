@@ -3,27 +3,38 @@
 pub(crate) mod metadata_cache;
 mod responsive;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use metadata_cache::{MetadataCache, MetadataError};
+use metadata_cache::{MetadataCache, MetadataError, MetadataSettings};
 use tidelog_proto::api::grpc::{Method, Payload};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::{COORDINATOR_TOPIC, GroupId};
 use tidelog_proto::ids::{BrokerId, PartitionId, TopicName};
 use tokio::sync::Semaphore;
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::connection::backoff::Backoff;
-use crate::connection::pool::Connections;
+use crate::connection::pool::{Connections, Pings};
 use crate::metadata::Metadata;
+use crate::session_thread::{SessionThread, Stall};
 use crate::{BrokerError, CallError};
 
-/// The maximum number of concurrent long polls. It is half the number of calls that a broker allows per connection by
-/// default.
-pub(crate) const LONG_POLLS_MAX: usize = 64;
+/// The maximum number of concurrent long polls. Without a limit, each waiting task would take a place on a connection.
+const LONG_POLLS_MAX: usize = 64;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ClusterSettings {
+    pub(crate) metadata: MetadataSettings,
+    pub(crate) retries_max: u32,
+    pub(crate) consumers_max: u32,
+    /// Whether members of groups and queues run on a thread of the client's own.
+    pub(crate) has_session_thread: bool,
+    pub(crate) stall_timeout: Duration,
+}
 
 /// State that a client shares with its producers, consumers and admins.
 #[derive(Debug)]
@@ -31,13 +42,18 @@ pub(crate) struct Cluster {
     pub(crate) connections: Arc<Connections>,
     pub(crate) metadata: MetadataCache,
     pub(crate) request_timeout: Duration,
-    pub(crate) retries_max: u32,
+    pub(crate) settings: ClusterSettings,
     pub(crate) backoff: Backoff,
     /// The bootstrap addresses that the application has configured.
     pub(crate) bootstrap: Vec<String>,
-    /// Limits the concurrent long polls that wait for queue tasks to finish. Without a limit, they could use up all
-    /// calls that a connection allows, and block every other request.
+    /// Limits the concurrent long polls that wait for queue tasks to finish.
     pub(crate) long_polls: Semaphore,
+    /// Has a permit for each consumer that may still be built.
+    pub(crate) consumers: Arc<Semaphore>,
+    /// The view for members of groups and queues, created for the first of them; `None` if they use this view.
+    for_sessions: OnceLock<Option<Arc<Cluster>>>,
+    /// The thread on which the connections and tasks of this view run; `None` if they run on the application's runtime.
+    thread: Option<SessionThread>,
 }
 
 /// The broker that a call is sent to.
@@ -51,6 +67,63 @@ pub(crate) enum Target<'a> {
 }
 
 impl Cluster {
+    /// Creates the view without contacting a broker.
+    pub(crate) fn start(connections: Connections, bootstrap: Vec<String>, settings: ClusterSettings) -> Self {
+        let connections = Arc::new(connections);
+        Self {
+            metadata: MetadataCache::start(Arc::clone(&connections), bootstrap.clone(), settings.metadata),
+            connections,
+            request_timeout: settings.metadata.request_timeout,
+            settings,
+            backoff: settings.metadata.backoff,
+            bootstrap,
+            long_polls: Semaphore::new(LONG_POLLS_MAX),
+            consumers: Arc::new(Semaphore::new((settings.consumers_max as usize).min(Semaphore::MAX_PERMITS))),
+            for_sessions: OnceLock::new(),
+            thread: None,
+        }
+    }
+
+    /// Returns the view for a member that talks to the leaders of `topic`. It has its own thread, connections and
+    /// metadata, because a member must also follow a change of leaders while the application's runtime is blocked.
+    ///
+    /// Only tasks of its [`Cluster::spawn`] may make calls on that view.
+    pub(crate) fn for_sessions(self: &Arc<Self>, topic: &TopicName) -> Arc<Self> {
+        let Some(cluster) = self.for_sessions.get_or_init(|| self.start_for_sessions()) else {
+            return Arc::clone(self);
+        };
+        cluster.metadata.learn_from(&self.metadata, topic);
+        Arc::clone(cluster)
+    }
+
+    fn start_for_sessions(&self) -> Option<Arc<Self>> {
+        if !self.settings.has_session_thread {
+            return None;
+        }
+        let thread = SessionThread::start().inspect_err(|error| crate::events::no_session_thread(error)).ok()?;
+        let entered = thread.runtime.enter();
+        let cluster = Self::start(self.connections.separate(), self.bootstrap.clone(), self.settings);
+        drop(entered);
+        Some(Arc::new(Self { thread: Some(thread), ..cluster }))
+    }
+
+    pub(crate) const fn has_own_thread(&self) -> bool {
+        self.thread.is_some()
+    }
+
+    /// Spawns a task where the connections of this view run.
+    pub(crate) fn spawn<T: Send + 'static>(&self, task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
+        match &self.thread {
+            Some(thread) => thread.spawn(task),
+            None => tokio::spawn(task),
+        }
+    }
+
+    /// Watches the caller's runtime for a member. Without a thread, the member stalls together with the application.
+    pub(crate) fn watch_application(&self) -> Stall {
+        self.thread.as_ref().map(|thread| thread.watch_application(self.settings.stall_timeout)).unwrap_or_default()
+    }
+
     /// Returns the bootstrap addresses as text, for errors that are not about a specific broker.
     pub(crate) fn bootstrap_text(&self) -> String {
         self.bootstrap.join(",")
@@ -84,6 +157,26 @@ impl Cluster {
     ) -> Result<R, CallError> {
         let (address, response) = self.send(target, tries, method.path(), Arc::new(request)).await?;
         method.decode(response).map_err(|status| self.connections.error(&address, &status))
+    }
+
+    /// Like [`Cluster::call_once`], for a call that the broker may hold for `wait`.
+    pub(crate) async fn poll_once<Q: Payload, R>(
+        &self,
+        target: Target<'_>,
+        tries: u32,
+        method: Method<Q, R>,
+        request: Q,
+        wait: Duration,
+    ) -> Result<R, CallError> {
+        if wait.is_zero() {
+            return self.call_once(target, tries, method, request).await;
+        }
+        let address = self.address(target, tries).await?;
+        let place = self.connections.place(&address, Pings::On)?;
+        let response = Box::pin(place.channel().unary(method.path(), Arc::new(request))).await;
+        response
+            .and_then(|response| method.decode(response))
+            .map_err(|status| self.connections.error(&address, &status))
     }
 
     /// Calls a broker once, and returns its address and its encoded response. The box keeps the connection's large future
@@ -131,7 +224,7 @@ impl Cluster {
             failures += 1;
             let delay = self.backoff.delay_as_requested(error.requested_delay(failures), failures, fastrand::f64());
             let next_try = Instant::now() + delay;
-            if !error.is_retriable() || failures > self.retries_max || next_try >= deadline {
+            if !error.is_retriable() || failures > self.settings.retries_max || next_try >= deadline {
                 return Err(error);
             }
             crate::events::call_retried(failures, &error);

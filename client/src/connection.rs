@@ -7,3 +7,4 @@ pub(crate) mod channel;
 pub(crate) mod connector;
 pub(crate) mod former_leader;
 pub(crate) mod pool;
+mod stream_limit;

@@ -3,6 +3,7 @@
 //! - `fetch`: reads partitions from brokers; `filter` selects their records
 //! - `group`: membership in a consumer group
 //! - `commit`: marks and commits; `pending_input` and `read_ahead` detect commits of unprocessed records
+//! - `start_hook`: asks the application where partitions start
 //! - `worker`: processes records concurrently
 //! - `shared`: state that the consumer shares with its tasks
 //! - `builder`, `position`, `record`, `state` and `error` are the public types
@@ -21,6 +22,7 @@ mod position;
 mod read_ahead;
 mod record;
 mod shared;
+mod start_hook;
 mod state;
 mod whole_topic;
 pub(crate) mod worker;
@@ -33,9 +35,9 @@ use std::time::Duration;
 pub use builder::ConsumerBuilder;
 use commit_position::PartitionLease;
 pub use error::{CommitError, ConsumeError, ConsumerConfigError, NotAssigned};
-use fetch::fetcher::{FetchSettings, Fetcher};
+use fetch::fetcher::Fetcher;
 use fetch::monitor::{Monitor, WholeTopics};
-use fetch::partition::{Assignment, Slot};
+use fetch::partition::Slot;
 use fetch::task::FetchTask;
 use futures_util::Stream;
 pub use group::membership::AutoCommit;
@@ -46,14 +48,15 @@ pub use position::{OutOfRange, Position};
 use read_ahead::ReadAhead;
 pub use record::{ConsumedBatch, ConsumedRecord, ConsumedRecords};
 use shared::ConsumerShared;
+use start_hook::{StartCalls, StartHook};
 pub use state::ConsumerState;
 use tidelog_proto::batch::BatchError;
-use tidelog_proto::filter::Filter;
-use tidelog_proto::ids::Offset;
+use tidelog_proto::ids::{Offset, PartitionId, TopicName};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinHandle;
 
-use crate::CallError;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, coordinator_topic};
+use crate::{Admin, CallError};
 
 /// How long a group member may keep returning records before it yields to the other tasks on its thread.
 const TURN: Duration = Duration::from_millis(50);
@@ -82,6 +85,21 @@ pub struct Consumer {
     read_ahead: ReadAhead,
     /// The background task that fetches records; `None` after `close`.
     task: Option<JoinHandle<()>>,
+    /// The calls of the application's hook, if it has one.
+    starts: Option<StartCalls>,
+    /// Counts against the client's `consumers_max`.
+    _permit: OwnedSemaphorePermit,
+}
+
+/// What a builder has validated and looked up.
+struct Parts {
+    cluster: Arc<Cluster>,
+    fetcher: Fetcher,
+    rack: Option<Arc<str>>,
+    group: Option<GroupSettings>,
+    topics: WholeTopics,
+    start_hook: Option<StartHook>,
+    permit: OwnedSemaphorePermit,
 }
 
 /// The batch that the application is currently processing.
@@ -101,17 +119,15 @@ struct Current {
 type Found = (Slot, ConsumedBatch, Option<PartitionLease>);
 
 impl Consumer {
-    fn start(
-        cluster: Arc<Cluster>,
-        settings: FetchSettings,
-        assignments: Vec<Assignment>,
-        rack: Option<Arc<str>>,
-        group: Option<GroupSettings>,
-        filter: Option<Filter>,
-        topics: WholeTopics,
-    ) -> Self {
-        let fetching = Arc::new(ConsumerShared::new(Fetcher::new(settings, assignments, filter)));
-        let member = group.map(|group| MemberHandle::start(Arc::clone(&cluster), Arc::clone(&fetching), group));
+    fn start(parts: Parts) -> Self {
+        let Parts { cluster, mut fetcher, rack, group, topics, start_hook, permit } = parts;
+        fetcher.ask_for_starts(start_hook.is_some());
+        let sessions = group.as_ref().map(|_| cluster.for_sessions(&coordinator_topic()));
+        let has_session_thread = sessions.as_ref().is_some_and(|sessions| sessions.has_own_thread());
+        let fetching = Arc::new(ConsumerShared::new(fetcher, has_session_thread));
+        let member = group.zip(sessions).map(|(group, sessions)| {
+            MemberHandle::start(Admin::new(Arc::clone(&cluster)), sessions, Arc::clone(&fetching), group)
+        });
         let monitor = Monitor { cluster: Arc::clone(&cluster), fetching: Arc::clone(&fetching), topics };
         let fetch_task = FetchTask::new(cluster, Arc::clone(&fetching), rack);
         let task = tokio::spawn(async move {
@@ -121,7 +137,16 @@ impl Consumer {
                 () = monitor.run() => {}
             }
         });
-        Self { fetching, current: None, member, turn_ends: TURN, read_ahead: ReadAhead::default(), task: Some(task) }
+        Self {
+            fetching,
+            current: None,
+            member,
+            turn_ends: TURN,
+            read_ahead: ReadAhead::default(),
+            task: Some(task),
+            starts: start_hook.map(StartCalls::new),
+            _permit: permit,
+        }
     }
 
     /// Returns the next record, or `None` once every partition has reached its end or is stopped. A seek can restart
@@ -146,7 +171,7 @@ impl Consumer {
     }
 
     /// Changes the position of a partition and drops its buffered records. An end offset set with `assign_until` still
-    /// applies.
+    /// applies. A group member commits the new offset only once it is known not to be beyond the log end.
     ///
     /// # Errors
     /// If the partition is not assigned.
@@ -159,6 +184,35 @@ impl Consumer {
         Ok(())
     }
 
+    /// Like [`Consumer::seek`], with the types that records and rebalances have.
+    ///
+    /// # Errors
+    /// If the partition is not assigned.
+    pub fn seek_partition(
+        &mut self,
+        topic: &TopicName,
+        partition: PartitionId,
+        to: Position,
+    ) -> Result<(), NotAssigned> {
+        self.seek(topic, partition.get(), to)
+    }
+
+    /// Like [`Consumer::pause`], with the types that records and rebalances have.
+    ///
+    /// # Errors
+    /// If the partition is not assigned.
+    pub fn pause_partition(&mut self, topic: &TopicName, partition: PartitionId) -> Result<(), NotAssigned> {
+        self.pause(topic, partition.get())
+    }
+
+    /// Like [`Consumer::resume`], with the types that records and rebalances have.
+    ///
+    /// # Errors
+    /// If the partition is not assigned.
+    pub fn resume_partition(&mut self, topic: &TopicName, partition: PartitionId) -> Result<(), NotAssigned> {
+        self.resume(topic, partition.get())
+    }
+
     /// Moves a partition back to one of its records, so that the record is returned again.
     ///
     /// # Errors
@@ -168,6 +222,9 @@ impl Consumer {
     }
 
     /// Pauses a partition until [`Consumer::resume`], and drops its buffered records.
+    ///
+    /// The pause ends when the group revokes the partition. It outlasts a lost session, unless the application listens
+    /// to [`rebalances`](Self::rebalances), which tell it of the loss.
     ///
     /// # Errors
     /// If the partition is not assigned.
@@ -187,6 +244,7 @@ impl Consumer {
     /// # Errors
     /// If the partition is not assigned.
     pub fn resume(&mut self, topic: &str, partition: u32) -> Result<(), NotAssigned> {
+        self.fetching.state.lock().fetcher.resume_lost(topic, partition);
         let slot = self.slot(topic, partition)?;
         self.fetching.state.lock().fetcher.resume(slot);
         self.fetching.wake.notify_one();
@@ -255,8 +313,12 @@ impl Consumer {
     /// See [`Consumer::close`].
     pub async fn close_after_failure(mut self) -> Result<(), CallError> {
         self.current = None;
+        // The member must still store where a new group starts.
+        self.starts = None;
+        self.fetching.state.lock().fetcher.ask_for_starts(false);
+        self.fetching.wake.notify_one();
         let committed = match self.member.take() {
-            Some(member) => member.leave().await,
+            Some(member) => member.leave(&self.fetching).await,
             None => Ok(()),
         };
         self.stop();
@@ -306,15 +368,17 @@ impl Consumer {
 
     /// Waits until the consumer may return a record.
     ///
-    /// A group member regularly yields, so that other tasks can run and send its heartbeats. If the session deadline
+    /// A group member regularly yields, so that the other tasks on its thread can run. If the session deadline
     /// has passed, the partitions may belong to other members, so the consumer waits until the membership task has
     /// extended or ended the session.
     fn poll_turn(&mut self, context: &mut Context<'_>) -> Poll<()> {
         ready!(tokio::task::coop::poll_proceed(context)).made_progress();
-        if self.member.is_none() {
-            return Poll::Ready(());
+        if let Some(starts) = &mut self.starts {
+            starts.advance(&self.fetching, context);
         }
-        let now = self.fetching.now();
+        let Some(member) = &self.member else { return Poll::Ready(()) };
+        member.activity.note();
+        let now = self.fetching.session_time();
         if now >= self.fetching.alive_until() {
             self.fetching.state.lock().reader = Some(context.waker().clone());
             self.fetching.member_wake.notify_one();
@@ -350,7 +414,7 @@ impl Consumer {
                     }
                 }
             }
-            let (slot, batch, hold) = match ready!(self.poll_batch(context)) {
+            let (slot, batch, hold) = match ready!(self.poll_batch(context, |_| false)) {
                 None => return Poll::Ready(None),
                 Some(Err(error)) => return Poll::Ready(Some(Err(error))),
                 Some(Ok(found)) => found,
@@ -375,7 +439,7 @@ impl Consumer {
             self.count_input();
             return Poll::Ready(Some(Ok(ConsumedBatch { from, ..records.batch })));
         }
-        let Some(found) = ready!(self.poll_batch(context)) else { return Poll::Ready(None) };
+        let Some(found) = ready!(self.poll_batch(context, |_| false)) else { return Poll::Ready(None) };
         Poll::Ready(Some(found.map(|(slot, batch, hold)| {
             self.current = Some(Current { slot, records: None, next: batch.next_offset(), hold });
             self.count_input();
@@ -383,13 +447,19 @@ impl Consumer {
         })))
     }
 
-    fn poll_batch(&self, context: &mut Context<'_>) -> Poll<Option<Result<Found, ConsumeError>>> {
+    /// Takes the next batch of a partition that is not excluded.
+    fn poll_batch(
+        &self,
+        context: &mut Context<'_>,
+        is_excluded: impl Fn(Slot) -> bool,
+    ) -> Poll<Option<Result<Found, ConsumeError>>> {
         let mut state = self.fetching.state.lock();
         if !state.lost.is_empty() && self.fetching.has_session() {
             state.lost.clear();
         }
-        let popped = if state.holds_records_back { None } else { state.fetcher.pop() };
-        if popped.is_some() && state.fetcher.credit.has_grants() {
+        let popped = if state.holds_records_back { None } else { state.fetcher.pop_except(is_excluded) };
+        let is_yielding = matches!(&popped, Some(Ok((slot, _))) if state.fetcher.assignment(*slot).is_yielding);
+        if is_yielding || (popped.is_some() && state.fetcher.credit.has_grants()) {
             self.fetching.wake.notify_one();
         }
         match popped {

@@ -11,7 +11,7 @@ use tracing::{info, warn};
 const TARGET: &str = "tidelog_client";
 
 /// How long failures must last to count as an outage. Clients leave a silent leader within this time.
-const OUTAGE_MIN: Duration = Duration::from_secs(10);
+pub(crate) const OUTAGE_MIN: Duration = Duration::from_secs(10);
 
 /// The time between two warnings of one outage.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -59,6 +59,73 @@ pub(crate) fn replay_beyond_end(topic: &TopicName, start: Offset, end: Offset) {
 /// Warns that a filter has skipped this many records, because it needs fields of values that are not JSON.
 pub(crate) fn unreadable_skipped(topic: &TopicName, count: u64) {
     warn!(target: TARGET, %topic, count, "the filter has skipped values that are not JSON");
+}
+
+/// Warns that an assigned topic did not exist, so that a misspelt name does not pass for an idle topic.
+pub(crate) fn assigned_topic_missing(topic: &TopicName) {
+    warn!(target: TARGET, %topic, "assigned topic did not exist, and was created just now; check its name");
+}
+
+/// Warns of partitions that stay stopped until the application seeks. `error` has stopped the first of them.
+pub(crate) fn partitions_stopped(count: usize, error: &dyn Display) {
+    warn!(target: TARGET, count, %error, "partitions stopped, seek to read them again");
+}
+
+/// Warns that a member has lost its partitions.
+pub(crate) fn session_lost(group: &str, partitions: usize, cause: &dyn Display) {
+    warn!(target: TARGET, group, partitions, %cause, "group session lost, uncommitted records are delivered again");
+}
+
+/// Warns that the group has refused an automatic commit.
+pub(crate) fn commit_refused(group: &str, error: &dyn Display) {
+    warn!(target: TARGET, group, %error, "automatic commit refused, processed records may be delivered again");
+}
+
+/// Warns that the work on this many jobs of a queue does not count.
+pub(crate) fn locks_lost(queue: &str, count: usize) {
+    warn!(target: TARGET, queue, count, "locks lost, these jobs may be delivered again");
+}
+
+/// Warns that a member stops its heartbeats or renewals.
+pub(crate) fn application_stalled(stall_timeout: Duration) {
+    warn!(target: TARGET, ?stall_timeout, "the application's runtime is blocked, letting a member's session or locks expire");
+}
+
+/// Warns that members run on the application's runtime.
+pub(crate) fn no_session_thread(error: &dyn Display) {
+    warn!(target: TARGET, %error, "cannot start the session thread, so blocking the runtime ends sessions and locks");
+}
+
+/// Warns of records that a producer could not finish, because its runtime has shut down.
+pub(crate) fn records_abandoned(count: u64) {
+    warn!(target: TARGET, count, "producer stopped with unacknowledged records, which may be lost; call Producer::close");
+}
+
+/// Warns of failed records that the application does not wait for.
+pub(crate) fn records_failed(count: u64, first_error: &dyn Display) {
+    warn!(target: TARGET, count, %first_error, "records failed after their deliveries were dropped");
+}
+
+/// Warns that the oldest record of a producer has waited this long.
+pub(crate) fn writes_delayed(waited: Duration, cause: &dyn Display) {
+    warn!(target: TARGET, client = "producer", seconds = waited.as_secs(), %cause, "cannot write, retrying");
+}
+
+/// Spaces the repetitions of a warning.
+#[derive(Debug, Default)]
+pub(crate) struct Reminder {
+    warned: Option<Instant>,
+}
+
+impl Reminder {
+    /// Returns true at the first call, and then at most once a minute.
+    pub(crate) fn is_due(&mut self) -> bool {
+        let is_due = self.warned.is_none_or(|warned| warned.elapsed() >= WARNING_INTERVAL);
+        if is_due {
+            self.warned = Some(Instant::now());
+        }
+        is_due
+    }
 }
 
 /// Turns the failures of a reader into warnings, if they outlast a change of leaders.

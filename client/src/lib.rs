@@ -1,6 +1,6 @@
 //! The Tidelog client: producer, consumer and administration over gRPC, in pure Rust.
 //!
-//! - [`Client`]: connects to a cluster, finds brokers and leaders, and shares one connection to each broker
+//! - [`Client`]: connects to a cluster, finds brokers and leaders, and shares its connections
 //! - [`Producer`]: sends [`Record`]s in batches, exactly once and in order, with back-pressure. Each record has a
 //!   [`Delivery`] that resolves when the record is acknowledged or has failed. [`Producer::send_all`] takes many
 //!   records at once
@@ -64,6 +64,7 @@ mod record;
 #[cfg(test)]
 mod scripted_broker_tests;
 mod security;
+mod session_thread;
 mod setters;
 mod table;
 mod transaction;
@@ -93,7 +94,7 @@ pub use admin::{
 };
 pub use client::{Client, ClientBuilder};
 pub use connection::backoff::Backoff;
-pub use consumer::worker::{GroupWorker, GroupWorkerError};
+pub use consumer::worker::{GroupWorker, GroupWorkerError, WorkerStatus};
 pub use consumer::{
     AssignedPartition, AutoCommit, CommitError, ConsumeError, ConsumedBatch, ConsumedRecord, ConsumedRecords, Consumer,
     ConsumerBatches, ConsumerBuilder, ConsumerConfigError, ConsumerState, NotAssigned, OutOfRange, Position, Rebalance,

@@ -160,6 +160,16 @@ impl Metadata {
         Ok((metadata, errors))
     }
 
+    /// Returns a copy of this snapshot that knows at least what `other` knows of the brokers and of one topic.
+    pub(crate) fn with_knowledge_of(&self, other: &Self, topic: &TopicName) -> Self {
+        let newer = other.version >= self.version;
+        let mut metadata = if newer { Self { topics: self.topics.clone(), ..other.clone() } } else { self.clone() };
+        if let Some(known) = other.topics.get(topic) {
+            metadata.merge_topic(Topic::clone(known), newer);
+        }
+        metadata
+    }
+
     /// Merges one topic from a metadata response. `newer` says whether the response is at least as new as this
     /// snapshot.
     fn merge_topic(&mut self, mut received: Topic, newer: bool) {

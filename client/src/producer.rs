@@ -69,7 +69,7 @@ const COMMANDS_MAX: usize = 16;
 /// If idempotence is switched off, or acks is not `All`, a retry may store a record twice or out of order.
 ///
 /// [`Producer::close`] waits for all records. Dropping the last clone does not wait: the remaining records are sent in
-/// the background, until they time out or the runtime shuts down.
+/// the background, until they time out or the runtime shuts down. The producer then logs a warning with their number.
 #[derive(Clone, Debug)]
 pub struct Producer {
     pub(crate) cluster: Arc<Cluster>,
@@ -93,7 +93,7 @@ impl Producer {
         max_block: Duration,
     ) -> Self {
         let (batch_bytes, buffer_bytes) = (batches.batch_bytes as usize, batches.buffer_bytes);
-        let gathering = Arc::new(ProducerShared::new(batches, partitioner));
+        let gathering = Arc::new(ProducerShared::new(batches, partitioner, !cluster.connections.is_embedded()));
         let (commands, receiver) = mpsc::channel(COMMANDS_MAX);
         tokio::spawn(SenderTask::new(Arc::clone(&cluster), Arc::clone(&gathering), receiver, sending).run());
         let SendSettings { delivery_timeout, acks, is_idempotent, .. } = sending;

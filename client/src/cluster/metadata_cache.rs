@@ -146,6 +146,12 @@ impl MetadataCache {
         change(&self.snapshot, |snapshot| snapshot.with_leader(topic, partition, leader));
     }
 
+    /// Takes over what another cache of the same client knows of the brokers and of one topic.
+    pub(crate) fn learn_from(&self, other: &Self, topic: &TopicName) {
+        let other = other.current();
+        change(&self.snapshot, |snapshot| Some(snapshot.with_knowledge_of(&other, topic)).filter(|it| it != snapshot));
+    }
+
     /// Refreshes the metadata of these topics and of the brokers.
     pub(crate) async fn refresh(&self, topics: Vec<TopicName>) -> Result<Arc<Errors>, CallError> {
         self.request(topics, false, false).await

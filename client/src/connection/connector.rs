@@ -7,14 +7,17 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
+use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 use tonic::ConnectError;
+use tonic::codegen::StdError;
 use tonic::transport::{Endpoint, Uri};
-use tower::service_fn;
+use tower::{ServiceExt, service_fn};
 
 use crate::connection::channel::{Channel, Link, Transport};
+use crate::connection::stream_limit::StreamLimit;
 use crate::security::credentials::Credentials;
 
 trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -33,6 +36,7 @@ pub(crate) struct Connector {
     open: Option<Open>,
     pub(crate) links: Option<Links>,
     pub(crate) credentials: Credentials,
+    limit: StreamLimit,
 }
 
 impl Connector {
@@ -43,6 +47,16 @@ impl Connector {
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
         self.open = Some(Arc::new(move |address| connect(address).map_ok(|stream| Box::new(stream) as _).boxed()));
+    }
+
+    /// Checks whether connections are plain TCP, which works on any runtime.
+    pub(crate) const fn is_tcp(&self) -> bool {
+        self.open.is_none() && self.links.is_none()
+    }
+
+    /// Returns how many long calls may share a connection. The link of a broker's own client finds room by itself.
+    pub(crate) fn long_calls_max(&self) -> usize {
+        if self.links.is_some() { usize::MAX } else { self.limit.long_calls_max() }
     }
 
     /// Adds TLS to the connections.
@@ -67,20 +81,35 @@ impl Connector {
         if let Some(links) = &self.links {
             return Channel::new(Transport::Embedded(links(endpoint)), Credentials::default());
         }
-        let transport = match self.open.clone() {
-            None => endpoint.connect_lazy(),
-            Some(open) => {
-                let limit = endpoint.get_connect_timeout().unwrap_or(Duration::MAX);
-                let connect = service_fn(move |uri: Uri| {
-                    let opened = timeout(limit, open(uri.authority().map(ToString::to_string).unwrap_or_default()));
-                    async { opened.await? }.map_ok(TokioIo::new).map_err(|error| ConnectError(error.into()))
-                });
-                // `connect_with_connector_lazy` would compile HTTP/2 twice: with and without a timeout.
-                tonic::transport::Channel::new(connect, endpoint.clone())
-            }
-        };
+        let connect_timeout = endpoint.get_connect_timeout().unwrap_or(Duration::MAX);
+        let mut tcp = HttpConnector::new();
+        tcp.set_nodelay(true);
+        tcp.set_keepalive(endpoint.get_tcp_keepalive());
+        tcp.set_connect_timeout(endpoint.get_connect_timeout());
+        let open = self.open.clone();
+        let limit = self.limit.clone();
+        let connect = service_fn(move |uri| {
+            let limit = limit.clone();
+            connect(open.clone(), tcp.clone(), uri, connect_timeout)
+                .map_ok(move |stream| TokioIo::new(limit.watch(stream)))
+                .map_err(ConnectError)
+        });
+        // `connect_with_connector_lazy` would compile HTTP/2 twice: with and without a timeout.
+        let transport = tonic::transport::Channel::new(connect, endpoint.clone());
         Channel::new(Transport::Http2(transport), self.credentials.clone())
     }
+}
+
+/// Opens a connection by `open` if there is one, and otherwise over TCP.
+async fn connect(
+    open: Option<Open>,
+    tcp: HttpConnector,
+    uri: Uri,
+    connect_timeout: Duration,
+) -> Result<Box<dyn ByteStream>, StdError> {
+    let Some(open) = open else { return Ok(Box::new(tcp.oneshot(uri).await?.into_inner())) };
+    let address = uri.authority().map(ToString::to_string).unwrap_or_default();
+    Ok(timeout(connect_timeout, open(address)).await.map_err(io::Error::from)??)
 }
 
 impl fmt::Debug for Connector {

@@ -1,5 +1,8 @@
-//! The connection pool: one connection to each broker, opened on first use. The streams of queue consumers use separate
-//! connections.
+//! The connection pool.
+//!
+//! Short calls share one connection to each broker. A long call, such as a stream, takes a place on a connection, and
+//! the pool opens another connection when all places are taken. So long calls never make other calls wait.
+
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::{Arc, Weak};
@@ -34,10 +37,6 @@ pub(crate) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(4);
 /// How long the client waits for the answer to a ping before it treats the connection as broken.
 pub(crate) const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The maximum number of queue consumers that share a connection. It stays below the 128 concurrent calls per
-/// connection that brokers allow by default.
-const MEMBERS_MAX: usize = 100;
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ConnectionSettings {
     pub(crate) connect_timeout: Duration,
@@ -49,73 +48,124 @@ pub(crate) struct ConnectionSettings {
     pub(crate) keep_alive_interval: Duration,
 }
 
-/// The gRPC channels, keyed by broker address. Each channel is one connection, which opens on first use and reopens
-/// after a failure.
+/// The connections of a client. Each opens on first use, and reopens after a failure.
 #[derive(Debug)]
 pub(crate) struct Connections {
     pub(crate) settings: ConnectionSettings,
     connector: Connector,
-    /// The connection to each address, and when it was last handed out. All tasks of the client share the map, and hold
-    /// the lock only for a lookup.
-    by_address: Mutex<BTreeMap<String, (Channel, Instant)>>,
+    /// All tasks of the client share the pool, and hold the lock only for a lookup.
+    pool: Mutex<Pool>,
     /// Maps advertised addresses to broker ids, for error messages. Bootstrap addresses are left out.
     advertised: Mutex<BTreeMap<Arc<str>, BrokerId>>,
-    /// For each address, the connection on which queue consumers open new streams. The references are weak, so that a
-    /// connection closes when its last stream ends.
-    for_members: Mutex<BTreeMap<String, Weak<Channel>>>,
 }
 
+#[derive(Debug, Default)]
+struct Pool {
+    /// The first connection to each address, which carries the short calls, and when it was last handed out.
+    first: BTreeMap<String, (Arc<Connection>, Instant)>,
+    /// The other connections. The references are weak, so that a connection closes when its last call ends.
+    further: BTreeMap<(String, Pings), Vec<Weak<Connection>>>,
+}
+
+/// Whether a silent connection sends HTTP/2 pings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Pings {
+    On,
+    /// For queue consumers, which check the liveness of their streams themselves.
+    Off,
+}
+
+#[derive(Debug)]
+struct Connection {
+    channel: Channel,
+    /// When a stream may send the next keep-alive call. One call serves all streams of the connection.
+    keep_alive_at: Mutex<Instant>,
+}
+
+/// The place of one long call on a connection. The caller keeps it until the call has ended.
+#[derive(Debug)]
+pub(crate) struct Place(Arc<Connection>);
+
 impl Connections {
-    pub(crate) const fn new(settings: ConnectionSettings, connector: Connector) -> Self {
-        Self {
-            settings,
-            connector,
-            by_address: Mutex::new(BTreeMap::new()),
-            advertised: Mutex::new(BTreeMap::new()),
-            for_members: Mutex::new(BTreeMap::new()),
-        }
+    pub(crate) fn new(settings: ConnectionSettings, connector: Connector) -> Self {
+        Self { settings, connector, pool: Mutex::default(), advertised: Mutex::default() }
+    }
+
+    /// Returns an empty pool with the same settings, whose calls never wait for a task of this one.
+    pub(crate) fn separate(&self) -> Self {
+        let mut connector = self.connector.clone();
+        connector.credentials = connector.credentials.separate();
+        Self::new(self.settings, connector)
+    }
+
+    /// Checks whether this is a broker's own client.
+    pub(crate) const fn is_embedded(&self) -> bool {
+        self.connector.links.is_some()
     }
 
     pub(crate) fn is_login_due(&self) -> bool {
         self.connector.credentials.is_login_due()
     }
 
-    /// Returns the connection to the broker at `host:port`.
+    /// Returns the connection for short calls to the broker at `host:port`.
     pub(crate) fn channel(&self, address: &str) -> Result<Channel, CallError> {
-        let mut by_address = self.by_address.lock();
-        if let Some((channel, used_at)) = by_address.get_mut(address) {
-            *used_at = Instant::now();
-            return Ok(channel.clone());
+        Ok(self.first(&mut self.pool.lock(), address)?.channel.clone())
+    }
+
+    /// Returns a place for a long call to the broker at `host:port`.
+    pub(crate) fn place(&self, address: &str, pings: Pings) -> Result<Place, CallError> {
+        let places = self.connector.long_calls_max();
+        let mut pool = self.pool.lock();
+        if pings == Pings::On {
+            let first = self.first(&mut pool, address)?;
+            let taken = Arc::strong_count(first) - 1;
+            if taken < places {
+                return Ok(Place(Arc::clone(first)));
+            }
         }
-        let endpoint = self.endpoint(address)?.http2_keep_alive_interval(self.settings.keep_alive_interval);
-        let channel = self.connector.channel(&endpoint.keep_alive_timeout(KEEP_ALIVE_TIMEOUT));
-        by_address.insert(address.to_owned(), (channel.clone(), Instant::now()));
-        Ok(channel)
+
+        let further = pool.further.entry((address.to_owned(), pings)).or_default();
+        further.retain(|connection| connection.strong_count() > 0);
+        if let Some(connection) = further.iter().filter(|it| it.strong_count() < places).find_map(Weak::upgrade) {
+            return Ok(Place(connection));
+        }
+        let connection = self.connection(address, pings)?;
+        further.push(Arc::downgrade(&connection));
+        Ok(Place(connection))
+    }
+
+    fn first<'a>(&self, pool: &'a mut Pool, address: &str) -> Result<&'a Arc<Connection>, CallError> {
+        if !pool.first.contains_key(address) {
+            pool.first.insert(address.to_owned(), (self.connection(address, Pings::On)?, Instant::now()));
+        }
+        let (connection, used_at) = pool.first.get_mut(address).expect("it was inserted above");
+        *used_at = Instant::now();
+        Ok(connection)
+    }
+
+    fn connection(&self, address: &str, pings: Pings) -> Result<Arc<Connection>, CallError> {
+        let mut endpoint = self.endpoint(address)?;
+        if pings == Pings::On {
+            endpoint = endpoint
+                .http2_keep_alive_interval(self.settings.keep_alive_interval)
+                .keep_alive_timeout(KEEP_ALIVE_TIMEOUT);
+        }
+        let channel = self.connector.channel(&endpoint);
+        Ok(Arc::new(Connection { channel, keep_alive_at: Mutex::new(Instant::now()) }))
     }
 
     /// Closes the connections that have no call in flight and were not used for a keep-alive interval. Idle queue
     /// consumers call this, because brokers ping every open connection.
     pub(crate) fn close_unused(&self) {
         let interval = self.settings.keep_alive_interval;
-        self.by_address.lock().retain(|_, (channel, used_at)| channel.is_shared() || used_at.elapsed() < interval);
+        self.pool.lock().first.retain(|_, (it, used_at)| it.channel.is_shared() || used_at.elapsed() < interval);
     }
 
-    /// Returns a connection for the stream of a queue consumer. The connection sends no HTTP/2 pings, because the
-    /// consumer checks the liveness of its stream itself.
-    pub(crate) fn member_channel(&self, address: &str) -> Result<Arc<Channel>, CallError> {
-        let mut for_members = self.for_members.lock();
-        for_members.retain(|_, channel| (1..MEMBERS_MAX).contains(&channel.strong_count()));
-        if let Some(channel) = for_members.get(address).and_then(Weak::upgrade) {
-            return Ok(channel);
+    /// Gives no more places on a connection without pings, because it does not answer.
+    pub(crate) fn retire(&self, place: &Place) {
+        for further in self.pool.lock().further.values_mut() {
+            further.retain(|known| known.as_ptr() != Arc::as_ptr(&place.0));
         }
-        let channel = Arc::new(self.connector.channel(&self.endpoint(address)?));
-        for_members.insert(address.to_owned(), Arc::downgrade(&channel));
-        Ok(channel)
-    }
-
-    /// Retires an unresponsive connection, so that [`Connections::member_channel`] opens a fresh one for later streams.
-    pub(crate) fn retire(&self, channel: &Arc<Channel>) {
-        self.for_members.lock().retain(|_, known| known.as_ptr() != Arc::as_ptr(channel));
     }
 
     /// Opens a `Produce` stream to the broker at this address.
@@ -123,16 +173,17 @@ impl Connections {
         &self,
         address: &str,
         requests: impl Stream<Item = v1::ProduceRequest> + Send + 'static,
-    ) -> Result<Streaming<v1::ProduceResponse>, CallError> {
+    ) -> Result<(Place, Streaming<v1::ProduceResponse>), CallError> {
+        let place = self.place(address, Pings::On)?;
         // The generated gRPC stub would copy every batch to encode it. To avoid the copy, the stub gets an empty
         // stream, and the request body is replaced with the one from `produce_body`.
         let mut body = Some(produce_body(requests));
-        let channel = self.channel(address)?.map_request(move |mut request: http::Request<Body>| {
+        let channel = place.channel().map_request(move |mut request: http::Request<Body>| {
             request.headers_mut().insert(CLIENT_HEADER, http::HeaderValue::from_static(env!("CARGO_PKG_VERSION")));
             request.map(|empty| body.take().unwrap_or(empty))
         });
         let opened = broker_stub(channel).produce(stream::empty()).await;
-        opened.map(Response::into_inner).map_err(|status| self.error(address, &status))
+        Ok((place, opened.map(Response::into_inner).map_err(|status| self.error(address, &status))?))
     }
 
     /// Opens a `Fetch` stream to the broker at this address.
@@ -140,23 +191,26 @@ impl Connections {
         &self,
         address: &str,
         requests: impl Stream<Item = v1::FetchRequest> + Send + 'static,
-    ) -> Result<Messages<v1::FetchResponse>, CallError> {
+    ) -> Result<(Place, Messages<v1::FetchResponse>), CallError> {
+        let place = self.place(address, Pings::On)?;
         // The generated gRPC stub would copy every batch to decode it, so the response body is taken out before the
         // stub reads it.
         let (body_sender, mut body_receiver) = mpsc::channel(1);
-        let channel = self.channel(address)?.map_response(move |mut response: http::Response<Body>| {
+        let channel = place.channel().map_response(move |mut response: http::Response<Body>| {
             // Cannot fail: the channel is empty, and its receiver lives until the response has arrived.
             let _ = body_sender.try_send(std::mem::take(response.body_mut()));
             response
         });
         let opened = broker_stub(channel).fetch(requests).await;
         opened.map_err(|status| self.error(address, &status))?;
-        Ok(Messages::responses(body_receiver.try_recv().unwrap_or_default(), MESSAGE_BYTES_MAX))
+        Ok((place, Messages::responses(body_receiver.try_recv().unwrap_or_default(), MESSAGE_BYTES_MAX)))
     }
 
     /// Removes the connections for whose address `keep` returns `false`. Calls and streams in flight on them continue.
     pub(crate) fn retain(&self, keep: impl Fn(&str) -> bool) {
-        self.by_address.lock().retain(|address, _| keep(address));
+        let mut pool = self.pool.lock();
+        pool.first.retain(|address, _| keep(address));
+        pool.further.retain(|(address, _), _| keep(address));
     }
 
     /// Waits for the next message of a stream. Meanwhile, periodically sends a small keep-alive call to the broker.
@@ -164,19 +218,24 @@ impl Connections {
     /// These calls replace HTTP/2 pings: the client pings only a silent connection, and the broker's answers break the
     /// silence. Pings are avoided because gRPC servers and proxies close connections that ping more than once in 5
     /// minutes without a call (gRFC A8).
-    pub(crate) async fn awaited<T>(&self, address: &str, message: impl Future<Output = T>) -> T {
+    pub(crate) async fn awaited<T>(&self, place: &Place, message: impl Future<Output = T>) -> T {
         let mut message = pin!(message);
         loop {
             match timeout(self.settings.keep_alive_interval * 3 / 4, &mut message).await {
                 Ok(message) => return message,
-                Err(_) => self.send_keep_alive_call(address),
+                Err(_) => self.send_keep_alive_call(&place.0),
             }
         }
     }
 
     /// Sends a minimal call in the background. From the answer, the transport learns that the connection is alive.
-    fn send_keep_alive_call(&self, address: &str) {
-        let Ok(channel) = self.channel(address) else { return };
+    fn send_keep_alive_call(&self, connection: &Connection) {
+        let mut keep_alive_at = connection.keep_alive_at.lock();
+        if Instant::now() < *keep_alive_at {
+            return;
+        }
+        *keep_alive_at = Instant::now() + self.settings.keep_alive_interval / 8;
+        let channel = connection.channel.clone();
         tokio::spawn(async move {
             let called = channel.unary(broker_client::METADATA.path(), Arc::new(v1::MetadataRequest::default()));
             drop(timeout(KEEP_ALIVE_TIMEOUT, called).await);
@@ -211,7 +270,6 @@ impl Connections {
             .map_err(|_| CallError::Address { address: address.to_owned() })?;
         Ok(endpoint
             .connect_timeout(self.settings.connect_timeout)
-            .tcp_nodelay(true)
             // Keeps the connection open through NAT and firewalls while no stream is open. The kernel sends these
             // probes.
             .tcp_keepalive(Some(self.settings.keep_alive_interval))
@@ -219,6 +277,12 @@ impl Connections {
             .initial_stream_window_size(self.settings.stream_window_bytes)
             .initial_connection_window_size(self.settings.connection_window_bytes)
             .max_frame_size(FRAME_BYTES_MAX))
+    }
+}
+
+impl Place {
+    pub(crate) fn channel(&self) -> Channel {
+        self.0.channel.clone()
     }
 }
 
@@ -249,6 +313,6 @@ mod tests {
         tokio::time::advance(keep_alive_interval).await;
         drop(connections.channel("recent:1"));
         connections.close_unused();
-        assert_eq!(connections.by_address.lock().keys().collect::<Vec<_>>(), ["held:1", "recent:1"]);
+        assert_eq!(connections.pool.lock().first.keys().collect::<Vec<_>>(), ["held:1", "recent:1"]);
     }
 }

@@ -1,6 +1,7 @@
 //! Configuration of a consumer.
 
 use std::collections::HashSet;
+use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,17 +12,19 @@ use tidelog_proto::group::{GroupId, InstanceId};
 use tidelog_proto::ids::{Offset, PartitionId, TopicName};
 use tokio::time::Instant;
 
-use super::fetch::fetcher::FetchSettings;
+use super::Parts;
+use super::fetch::fetcher::{FetchSettings, Fetcher};
 use super::fetch::monitor::WholeTopics;
 use super::fetch::partition::{Assignment, offset_of};
 use super::group::ends::Ends;
 use super::group::membership::{AutoCommit, GroupSettings};
+use super::start_hook::StartHook;
 use super::whole_topic::{Extent, WholeTopic};
 use crate::admin::lookups::Lookup;
 use crate::cluster::Cluster;
 use crate::cluster::metadata_cache::MetadataError;
 use crate::setters::setters;
-use crate::{Admin, Consumer, ConsumerConfigError, OffsetSpec, OutOfRange, Position};
+use crate::{Admin, AssignedPartition, Consumer, ConsumerConfigError, OffsetSpec, OutOfRange, Position};
 
 /// The most text that a coordinator stores with an offset.
 const OFFSET_METADATA_BYTES_MAX: u64 = 4096;
@@ -40,6 +43,7 @@ pub struct ConsumerBuilder {
     /// The subscribed topics, client id and instance id of a group member, not yet validated.
     subscription: v1::MemberSubscription,
     start: Position,
+    start_hook: Option<StartHook>,
     assignor: Assignor,
     session_timeout: Duration,
     pub(super) rebalance_timeout: Duration,
@@ -71,6 +75,7 @@ impl ConsumerBuilder {
             group_id: None,
             subscription: v1::MemberSubscription::default(),
             start: Position::End,
+            start_hook: None,
             assignor: Assignor::Sticky,
             session_timeout: Duration::from_secs(10),
             rebalance_timeout: Duration::from_secs(60),
@@ -113,6 +118,37 @@ impl ConsumerBuilder {
         /// Applies only to the partitions of the group's first assignment. Partitions that the group gets later are
         /// read from their first record, even if their topic existed before the group subscribed to it.
         start(start: Position);
+    }
+
+    /// Lets the application say where each partition starts, for offsets that it keeps in its own database.
+    ///
+    /// The consumer awaits `hook` whenever it is assigned a partition, before it returns a record of that partition. If
+    /// it had the partition before, it first waits until the application has finished those records. `Ok(None)` keeps
+    /// the usual start: the group's offset, or else the position that the builder was given.
+    ///
+    /// An error stops the partition with [`ConsumeError::Refused`](crate::ConsumeError::Refused), and so ends a worker.
+    /// The calls start while the application asks for records, and up to 16 run at a time, each as its own task.
+    ///
+    /// ```no_run
+    /// # use tidelog_client::{AssignedPartition, Client, Offset, Position};
+    /// # async fn next_offset(topic: &str, partition: u32) -> std::io::Result<Option<u64>> { Ok(None) }
+    /// async fn stored_start(assigned: AssignedPartition) -> std::io::Result<Option<Position>> {
+    ///     let stored = next_offset(&assigned.topic, assigned.partition.get()).await?;
+    ///     Ok(Some(stored.map_or(Position::Start, |next| Position::Offset(Offset::new(next)))))
+    /// }
+    ///
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let consumer = client.consumer().group("ledger").subscribe(["orders"]).start_with(stored_start).build().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn start_with<F, E>(mut self, hook: impl Fn(AssignedPartition) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<Option<Position>, E>> + Send + 'static,
+        E: Into<Box<dyn Error + Send + Sync>> + 'static,
+    {
+        self.start_hook = Some(StartHook::new(hook));
+        self
     }
 
     /// Makes the consumer a static member. If it restarts with the same id, it gets its partitions back at once.
@@ -222,7 +258,8 @@ impl ConsumerBuilder {
     /// after this call has returned.
     ///
     /// # Errors
-    /// If nothing is assigned, a setting is out of range, or a topic or partition does not exist.
+    /// If nothing is assigned, a setting is out of range, a topic or partition does not exist, or the client has
+    /// [`consumers_max`](crate::ClientBuilder::consumers_max) consumers.
     pub async fn build(mut self) -> Result<Consumer, ConsumerConfigError> {
         let mut group = self.group_settings()?;
         if self.assigned.is_empty() && self.whole_topics.is_empty() && group.is_none() {
@@ -231,6 +268,11 @@ impl ConsumerBuilder {
         let filter = self.filter.as_deref().map(str::parse::<Filter>).transpose();
         let filter = filter.map_err(ConsumerConfigError::Filter)?;
         in_range("buffer_bytes", self.fetch.buffer_bytes.into(), 1, i32::MAX.unsigned_abs().into())?;
+        let permit = Arc::clone(&self.cluster.consumers).try_acquire_owned().map_err(|_| {
+            let max = u64::from(self.cluster.settings.consumers_max);
+            let name = "the number of consumers of this client (ClientBuilder::consumers_max)";
+            ConsumerConfigError::OutOfRange { name, value: max + 1, min: 1, max }
+        })?;
         let deadline = Instant::now() + self.cluster.request_timeout;
         let topics = self.assign_whole_topics(deadline).await?;
         let mut seen = HashSet::new();
@@ -247,7 +289,9 @@ impl ConsumerBuilder {
         if let Some(group) = group.as_mut().filter(|group| group.start == Position::End) {
             group.ends = Ends::look_up(&self.cluster, &group.subscription, self.fetch.isolation).await;
         }
-        Ok(Consumer::start(self.cluster, self.fetch, assignments, self.rack, group, filter, topics))
+        let Self { cluster, fetch, rack, start_hook, .. } = self;
+        let fetcher = Fetcher::new(fetch, assignments, filter);
+        Ok(Consumer::start(Parts { cluster, fetcher, rack, group, topics, start_hook, permit }))
     }
 
     /// Adds the partitions of whole topics to `assigned`, and returns the topics whose changes concern the consumer.
@@ -339,12 +383,22 @@ async fn check(
     for (name, offset) in [("position", offset_of(start)), ("end_offset", *end)] {
         in_range(name, offset.map_or(0, Offset::get), 0, Offset::MAX.get())?;
     }
+    let is_missing = is_missing(cluster, &topic).await;
     let known = cluster.metadata.topic(&topic, deadline).await.map_err(|error| lookup_failed(&topic, error))?;
+    if is_missing && cluster.settings.metadata.allow_auto_create_topics {
+        crate::events::assigned_topic_missing(&topic);
+    }
     let (partition, partition_count) = (PartitionId::new(*partition), known.partitions.len());
     if partition.get() as usize >= partition_count {
         return Err(ConsumerConfigError::Partition { topic, partition, partition_count });
     }
     Ok(Assignment::new(Arc::new(topic), partition, start, *end))
+}
+
+/// Checks whether a broker says that a topic does not exist.
+async fn is_missing(cluster: &Cluster, topic: &TopicName) -> bool {
+    cluster.metadata.known_topic(topic).is_none()
+        && cluster.metadata.find(topic.clone()).await.is_ok_and(|errors| errors.contains_key(topic))
 }
 
 pub(super) fn lookup_failed(topic: &TopicName, error: MetadataError) -> ConsumerConfigError {

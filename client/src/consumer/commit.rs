@@ -20,7 +20,9 @@ impl Consumer {
             hold.progress.take(*next);
         }
         self.fetching.input.lock().settle_all();
-        self.member.as_ref().ok_or(CommitError::NoGroup)?.commits.commit(None).await
+        let member = self.member.as_ref().ok_or(CommitError::NoGroup)?;
+        let sought = member.confirm_seeks(&self.fetching).await;
+        member.commits.commit(None).await.and(sought.map_err(CommitError::Refused))
     }
 
     /// Commits only what [`AutoCommit`] counts as processed, such as the records of [`Consumer::mark_processed`]. Waits
@@ -29,7 +31,9 @@ impl Consumer {
     /// # Errors
     /// See [`Consumer::commit`].
     pub async fn commit_marked(&self) -> Result<(), CommitError> {
-        self.member.as_ref().ok_or(CommitError::NoGroup)?.commits.commit_marked().await
+        let member = self.member.as_ref().ok_or(CommitError::NoGroup)?;
+        let sought = member.confirm_seeks(&self.fetching).await;
+        member.commits.commit_marked().await.and(sought.map_err(CommitError::Refused))
     }
 
     /// Commits the given offsets, regardless of the consumer's current positions.
@@ -84,6 +88,7 @@ impl Consumer {
         }
         let member = self.member.as_ref().ok_or(CommitError::NoGroup)?;
         StagedOffsets::check_known(&self.fetching)?;
+        member.confirm_seeks(&self.fetching).await.map_err(CommitError::Refused)?;
         StagedOffsets::of(&member.commits, member.auto_commit).await
     }
 

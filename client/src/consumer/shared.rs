@@ -27,7 +27,10 @@ pub(crate) struct ConsumerShared {
     pub(crate) member_wake: Arc<Notify>,
     /// When the consumer started. The fetcher measures all times from this instant.
     pub(crate) started: Instant,
-    /// When the group member's session expires, in microseconds since `started`; `u64::MAX` without a session. Written
+    /// When the consumer started by the system's clock, if its member runs on the client's thread. The clock of the
+    /// application's runtime may differ from it, because tests pause and advance that clock.
+    system_started: Option<std::time::Instant>,
+    /// When the group member's session expires, in microseconds of [`ConsumerShared::session_time`]; `u64::MAX` without a session. Written
     /// by the member's task.
     alive_until: AtomicU64,
     /// Whether a transaction with offsets of this consumer has an unknown outcome, so that the committed offsets are
@@ -59,7 +62,7 @@ pub(crate) struct FetchingState {
 }
 
 impl ConsumerShared {
-    pub(crate) fn new(fetcher: Fetcher) -> Self {
+    pub(crate) fn new(fetcher: Fetcher, has_session_thread: bool) -> Self {
         Self {
             state: Mutex::new(FetchingState {
                 fetcher,
@@ -75,6 +78,7 @@ impl ConsumerShared {
             wake: Notify::new(),
             member_wake: Arc::default(),
             started: Instant::now(),
+            system_started: has_session_thread.then(std::time::Instant::now),
             alive_until: AtomicU64::new(u64::MAX),
             is_in_doubt: AtomicBool::new(false),
             input: Mutex::default(),
@@ -92,6 +96,11 @@ impl ConsumerShared {
         self.wake.notify_one();
     }
 
+    /// Returns the time since the consumer started, by the clock of its member.
+    pub(crate) fn session_time(&self) -> Duration {
+        self.system_started.map_or_else(|| self.now(), |started| started.elapsed())
+    }
+
     pub(crate) fn alive_until(&self) -> Duration {
         Duration::from_micros(self.alive_until.load(Ordering::Acquire))
     }
@@ -103,7 +112,8 @@ impl ConsumerShared {
 
     /// Sets when the member's session expires; `None` if there is no session.
     pub(crate) fn set_alive(&self, until: Option<Instant>) {
-        let micros = |until: Instant| u64::try_from(until.saturating_duration_since(self.started).as_micros()).ok();
+        let started = self.system_started.map_or(self.started, Instant::from_std);
+        let micros = |until: Instant| u64::try_from(until.saturating_duration_since(started).as_micros()).ok();
         self.alive_until.store(until.and_then(micros).unwrap_or(u64::MAX), Ordering::Release);
         // The consumer may be waiting in `poll_turn` for the session to be extended.
         wake_reader(self.state.lock());

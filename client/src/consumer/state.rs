@@ -1,15 +1,15 @@
 //! The state of a consumer, which tells an idle topic from one that cannot be read.
 
 use std::fmt;
-use std::sync::Arc;
 
 use tidelog_proto::ids::TopicName;
 
-use super::fetch::partition::Phase;
-use super::shared::FetchingState;
+use super::fetch::partition::{Assignment, Phase};
+use super::shared::{ConsumerShared, FetchingState};
 use crate::{AssignedPartition, BrokerError, Consumer};
 
-/// What a [`Consumer`] is doing. If several states apply, it has the first in this list.
+/// What a [`Consumer`] is doing. If several states apply, it has the first in this list, except that
+/// `PartitionsStopped` comes right after `TopicsMissing`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ConsumerState {
@@ -27,35 +27,17 @@ pub enum ConsumerState {
     Starting,
     /// These topics of [`assign_topic`](crate::ConsumerBuilder::assign_topic) have gained partitions that are not read.
     PartitionsAdded(Vec<TopicName>),
-    /// All partitions are open, except those that are paused, have ended, or have returned an error.
+    /// All partitions are open, except those that are paused or have ended.
     Reading,
+    /// An error has stopped these partitions, and they stay stopped until the application seeks.
+    PartitionsStopped(Vec<AssignedPartition>),
 }
 
 impl Consumer {
     /// Returns the current state, without calling a broker. Missing topics and added partitions show within seconds.
     #[must_use]
     pub fn state(&self) -> ConsumerState {
-        let state = self.fetching.state.lock();
-        let assignments = state.fetcher.assignments();
-        let is_open = |phase| matches!(phase, Phase::Open { is_confirmed: true, .. });
-        // A topic may be back since the last check.
-        let mut missing = state.missing_topics.clone();
-        missing.retain(|topic| !assignments.iter().any(|it| *it.topic == *topic && is_open(it.phase)));
-        if state.is_closed || (state.fetcher.is_finished() && self.current.is_none()) {
-            ConsumerState::Ended
-        } else if !missing.is_empty() {
-            ConsumerState::TopicsMissing(missing)
-        } else if let Some(unavailable) = state.unavailable() {
-            unavailable
-        } else if assignments.iter().all(|it| it.phase == Phase::Revoked) {
-            ConsumerState::Unassigned
-        } else if state.holds_records_back || assignments.iter().any(|it| it.is_wanted() && !is_open(it.phase)) {
-            ConsumerState::Starting
-        } else if !state.grown_topics.is_empty() {
-            ConsumerState::PartitionsAdded(state.grown_topics.clone())
-        } else {
-            ConsumerState::Reading
-        }
+        self.fetching.state(self.current.is_some())
     }
 
     /// Returns why a broker cannot read the next records of a partition, as in an outage of the object store. The
@@ -63,6 +45,39 @@ impl Consumer {
     #[must_use]
     pub fn read_fault(&self) -> Option<BrokerError> {
         self.fetching.state.lock().read_fault()
+    }
+}
+
+impl ConsumerShared {
+    /// See [`Consumer::state`]. `has_records` says whether records that have left the fetcher are still to be processed.
+    pub(crate) fn state(&self, has_records: bool) -> ConsumerState {
+        let state = self.state.lock();
+        let assignments = state.fetcher.assignments();
+        let is_open = |phase| matches!(phase, Phase::Open { is_confirmed: true, .. });
+        // A topic may be back since the last check.
+        let mut missing = state.missing_topics.clone();
+        missing.retain(|topic| !assignments.iter().any(|it| *it.topic == *topic && is_open(it.phase)));
+        let stopped: Vec<_> =
+            assignments.iter().filter(|it| it.stopped_by().is_some()).map(Assignment::named).collect();
+        if state.is_closed || (state.fetcher.is_finished() && !has_records) {
+            ConsumerState::Ended
+        } else if !missing.is_empty() {
+            ConsumerState::TopicsMissing(missing)
+        } else if !stopped.is_empty() {
+            ConsumerState::PartitionsStopped(stopped)
+        } else if let Some(unavailable) = state.unavailable() {
+            unavailable
+        } else if assignments.iter().all(|it| it.phase == Phase::Revoked) {
+            ConsumerState::Unassigned
+        } else if state.holds_records_back
+            || assignments.iter().any(|it| it.is_wanted() && !it.is_yielding && !is_open(it.phase))
+        {
+            ConsumerState::Starting
+        } else if !state.grown_topics.is_empty() {
+            ConsumerState::PartitionsAdded(state.grown_topics.clone())
+        } else {
+            ConsumerState::Reading
+        }
     }
 }
 
@@ -82,10 +97,8 @@ impl FetchingState {
             return Some(ConsumerState::CoordinatorUnavailable);
         }
         let failing = self.fetcher.assignments().iter().filter(|it| it.is_failing());
-        let partitions: Vec<_> = failing
-            .filter(|it| !self.missing_topics.contains(&it.topic))
-            .map(|it| AssignedPartition { topic: Arc::clone(&it.topic), partition: it.partition })
-            .collect();
+        let partitions: Vec<_> =
+            failing.filter(|it| !self.missing_topics.contains(&it.topic)).map(Assignment::named).collect();
         (!partitions.is_empty()).then_some(ConsumerState::PartitionsUnavailable(partitions))
     }
 }
@@ -97,8 +110,10 @@ impl fmt::Display for ConsumerState {
             Self::TopicsMissing(topics) => write!(f, "waiting for topic {}", abridged(topics.iter())),
             Self::CoordinatorUnavailable => f.write_str("waiting for the group's coordinator"),
             Self::PartitionsUnavailable(partitions) => {
-                let names = partitions.iter().map(|it| format!("{}/{}", it.topic, it.partition));
-                write!(f, "waiting for the leader of {}", abridged(names))
+                write!(f, "waiting for the leader of {}", abridged(partitions.iter().map(name_of)))
+            }
+            Self::PartitionsStopped(partitions) => {
+                write!(f, "not reading {} after an error", abridged(partitions.iter().map(name_of)))
             }
             Self::Unassigned => f.write_str("waiting for the group to assign partitions"),
             Self::Starting => f.write_str("starting"),
@@ -108,6 +123,10 @@ impl fmt::Display for ConsumerState {
             Self::Reading => f.write_str("reading"),
         }
     }
+}
+
+fn name_of(it: &AssignedPartition) -> String {
+    format!("{}/{}", it.topic, it.partition)
 }
 
 /// Names the first item, and counts the others.

@@ -1,22 +1,29 @@
 //! Processes the records of a consumer concurrently, and commits only what is finished.
 
+mod intake;
 mod schedule;
+mod status;
 
 use std::any::Any;
+use std::future::poll_fn;
 use std::panic::resume_unwind;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use schedule::{Schedule, Ticket};
+use intake::Intake;
+use schedule::{Limits, Order, Schedule, Ticket};
+use status::StatusReporter;
+pub use status::WorkerStatus;
 use tidelog_proto::ids::{Offset, PartitionId, TopicName};
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::{ConsumeError, ConsumedRecord, Consumer, ConsumerBuilder, ConsumerConfigError};
 use crate::CallError;
+use crate::session_thread::Activity;
 
-/// How often a busy worker looks for revoked partitions.
+/// How often a busy worker looks for revoked partitions, and for idle handlers.
 const REVOCATION_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The default prefetch for each concurrent handler. It lets other keys pass a slow one.
@@ -33,6 +40,8 @@ pub struct GroupWorker {
     consumer: ConsumerBuilder,
     concurrency: usize,
     prefetch: Option<usize>,
+    order: Order,
+    status: StatusReporter,
 }
 
 /// Why a [`GroupWorker`] has stopped. `E` is the error of its handler.
@@ -66,6 +75,8 @@ pub enum GroupWorkerError<E> {
 /// The handlers of a running worker, and the records that wait for one.
 struct Pool<E> {
     schedule: Schedule,
+    /// Tells the member's watchdog of each finished handler.
+    activity: Activity,
     running: JoinSet<Result<Ticket, GroupWorkerError<E>>>,
     /// The first error. No handler starts after it.
     error: Option<GroupWorkerError<E>>,
@@ -77,7 +88,13 @@ impl ConsumerBuilder {
     /// Returns a worker pool for this consumer. Call it after the other settings. Of
     /// [`auto_commit`](Self::auto_commit), only the interval applies. Without a group, the worker commits nothing.
     pub fn worker(self) -> GroupWorker {
-        GroupWorker { consumer: self.committing_marked(), concurrency: 1, prefetch: None }
+        GroupWorker {
+            consumer: self.committing_marked(),
+            concurrency: 1,
+            prefetch: None,
+            order: Order::ByKey,
+            status: StatusReporter::default(),
+        }
     }
 }
 
@@ -90,9 +107,26 @@ impl GroupWorker {
 
     /// Sets how many records the worker holds: waiting, running, or finished behind an unfinished one. Default: 32 times
     /// the concurrency. The worker also stops reading while 16 MiB of records wait.
+    ///
+    /// Partitions share both limits: beyond one record for each handler, a partition takes only as much as it leaves free.
     pub fn prefetch(mut self, records: usize) -> Self {
         self.prefetch = Some(records.max(1));
         self
+    }
+
+    /// Runs the records of each partition one after the other, whatever their keys. Partitions still run concurrently.
+    ///
+    /// A handler that stores offsets for [`start_with`](ConsumerBuilder::start_with) needs this, because a stored offset
+    /// says that all earlier records are done.
+    pub const fn order_by_partition(mut self) -> Self {
+        self.order = Order::ByPartition;
+        self
+    }
+
+    /// Returns a handle that tells what the worker is doing, as for a readiness probe. Take it before `run`.
+    #[must_use]
+    pub fn status(&self) -> WorkerStatus {
+        self.status.status()
     }
 
     /// Runs `handle` for each record, each as its own task. After an error, the worker waits up to `rebalance_timeout`
@@ -131,31 +165,46 @@ impl GroupWorker {
         let prefetch = self.prefetch.unwrap_or(self.concurrency.saturating_mul(PREFETCH_PER_HANDLER));
         let patience = self.consumer.rebalance_timeout;
         let mut consumer = self.consumer.build().await.map_err(GroupWorkerError::Config)?;
-        let mut pool = Pool { schedule: Schedule::default(), running: JoinSet::new(), error: None, panic: None };
+        self.status.report_running(&consumer.fetching);
+        let mut pool = Pool {
+            schedule: Schedule::new(self.order, Limits { records: prefetch, handlers: self.concurrency }),
+            activity: consumer.member.as_ref().map(|member| member.activity.clone()).unwrap_or_default(),
+            running: JoinSet::new(),
+            error: None,
+            panic: None,
+        };
+        let mut intake = Intake::new(self.concurrency);
         let mut shutdown = pin!(shutdown);
         let mut revocations = interval(REVOCATION_INTERVAL);
         revocations.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut has_more = true;
         while !pool.has_failed() && (has_more || !pool.schedule.is_empty()) {
             // After the session's deadline, another member may already process the waiting records.
-            if consumer.fetching.now() < consumer.fetching.alive_until() {
+            if consumer.fetching.session_time() < consumer.fetching.alive_until() {
                 pool.start(self.concurrency, &handle);
             }
+            let is_busy = !pool.schedule.is_empty() || !intake.is_empty();
+            let next = poll_fn(|context| intake.poll_record(&mut consumer, &mut pool.schedule, context));
             tokio::select! {
                 biased;
                 () = &mut shutdown => break,
-                _ = revocations.tick(), if !pool.schedule.is_empty() => {
-                    consumer.settle();
+                _ = revocations.tick(), if is_busy => {
+                    intake.drop_revoked();
                     pool.schedule.drop_revoked();
+                    if pool.running.len() < self.concurrency && !pool.schedule.is_full() {
+                        intake.make_room_for_others(&consumer);
+                    }
                 }
                 Some(ended) = pool.running.join_next() => pool.end(ended),
-                next = consumer.next(), if has_more && pool.schedule.has_room(prefetch) => match next {
-                    Some(Ok(record)) => pool.push(record, &consumer),
+                next = next, if has_more => match next {
+                    Some(Ok(())) => {}
                     Some(Err(error)) => pool.error = Some(GroupWorkerError::Consume(error)),
                     None => has_more = false,
                 },
             }
         }
+        drop(self.status);
+        drop(intake);
         pool.close(consumer, patience).await
     }
 }
@@ -163,11 +212,6 @@ impl GroupWorker {
 impl<E: Send + 'static> Pool<E> {
     const fn has_failed(&self) -> bool {
         self.error.is_some() || self.panic.is_some()
-    }
-
-    /// Schedules the record that `consumer` has just returned.
-    fn push(&mut self, record: ConsumedRecord, consumer: &Consumer) {
-        self.schedule.push(record, consumer.current.as_ref().and_then(|current| current.hold.clone()));
     }
 
     /// Starts handlers until `concurrency` of them run, or no record is ready.
@@ -181,8 +225,10 @@ impl<E: Send + 'static> Pool<E> {
             let topic = Arc::clone(&record.topic);
             let ConsumedRecord { partition, offset, .. } = record;
             let handler = handle(record);
+            let activity = self.activity.clone();
             self.running.spawn(async move {
                 handler.await.map_err(|error| GroupWorkerError::Handler { topic, partition, offset, error })?;
+                activity.note();
                 Ok(ticket)
             });
         }

@@ -219,6 +219,11 @@ pub(super) struct BatchDeliveries {
 }
 
 impl BatchDeliveries {
+    /// Returns the number of records that have no result yet.
+    pub(super) fn unresolved(&self) -> u32 {
+        if self.outcome.is_some() { self.records } else { 0 }
+    }
+
     /// Adds a delivery for the next record. All records of a batch have the same partition.
     pub(super) fn join(&mut self, topic: &TopicName, partition: PartitionId, timestamp_ms: i64) -> Delivery {
         let outcome = self.outcome.get_or_insert_with(|| {

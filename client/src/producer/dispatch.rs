@@ -397,6 +397,19 @@ impl<T: Default> Dispatcher<T> {
         of_windows.chain(of_queues).flatten().filter(|at| *at > now).min()
     }
 
+    /// Returns when the oldest unfinished batch was created, and why it waits.
+    pub(super) fn longest_wait(&self, accumulator: &Accumulator<T>) -> Option<(Duration, String)> {
+        let in_windows = self.windows.iter().filter_map(|(slot, window)| Some((window.oldest_created_at()?, *slot)));
+        let queued = accumulator.filled().filter_map(|slot| Some((accumulator.oldest_created_at(slot)?, slot)));
+        let (created_at, slot) = in_windows.chain(queued).min()?;
+        Some((created_at, self.windows.get(&slot).or_else(|| self.idle.get(&slot))?.obstacle()))
+    }
+
+    /// Makes the next batches start with a new producer id. Their sequences are unknown after [`Dispatcher::discard`].
+    pub(super) const fn forget_identity(&mut self) {
+        self.identity = None;
+    }
+
     /// Returns the number of the oldest batch that is neither acknowledged nor failed.
     pub(super) fn oldest(&self, accumulator: &Accumulator<T>) -> Option<BatchNumber> {
         let in_windows = self.windows.values().filter_map(|window| window.oldest());

@@ -78,9 +78,9 @@ async fn run(
             gathering.wake.notify_one();
         }
     });
-    let mut acks = connections.produce(address, outgoing).await?;
+    let (place, mut acks) = connections.produce(address, outgoing).await?;
     let failed = |status| connections.error(address, &status);
-    while let Some(response) = connections.awaited(address, acks.message()).await.map_err(failed)? {
+    while let Some(response) = connections.awaited(&place, acks.message()).await.map_err(failed)? {
         if events.send(StreamEvent::Acks(response.acks)).await.is_err() {
             break;
         }

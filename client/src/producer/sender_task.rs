@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tidelog_proto::api::v1::broker_client;
 use tidelog_proto::api::{self, Acks, FieldError, v1};
-use tidelog_proto::error_code::ExtendedErrorCode;
+use tidelog_proto::error_code::{ErrorCode, ExtendedErrorCode};
 use tidelog_proto::ids::{ProducerEpoch, ProducerId, TopicName};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
@@ -20,6 +20,7 @@ use super::produce_stream::{ProduceStreams, StreamEvent};
 use super::shared::ProducerShared;
 use crate::cluster::{Cluster, Target};
 use crate::connection::broker_streams::StreamId;
+use crate::events::{self, OUTAGE_MIN, Reminder};
 use crate::metadata::Metadata;
 use crate::{BrokerError, CallError, ProduceError};
 
@@ -31,6 +32,9 @@ const IDLE: Duration = Duration::from_secs(3600);
 
 /// The interval between metadata requests while a leader is unknown.
 const UNROUTED_RETRY: Duration = Duration::from_millis(200);
+
+/// The interval at which a producer with unfinished records checks how long they have waited.
+const DELAY_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A request from a handle of the producer.
 #[derive(Debug)]
@@ -73,6 +77,9 @@ pub(super) struct SenderTask {
     closes: Vec<oneshot::Sender<()>>,
     /// The topics for which the current step found no leader of a partition, or a silent one.
     unrouted: BTreeSet<TopicName>,
+    /// When the task next checks how long records have waited.
+    delay_check_at: Duration,
+    delay_reminder: Reminder,
     settings: SendSettings,
     is_closing: bool,
     /// Whether the producer still has handles that may send commands.
@@ -101,6 +108,8 @@ impl SenderTask {
             flushes: VecDeque::new(),
             closes: Vec::new(),
             unrouted: BTreeSet::new(),
+            delay_check_at: OUTAGE_MIN,
+            delay_reminder: Reminder::default(),
             settings,
             is_closing: false,
             has_handles: true,
@@ -150,7 +159,7 @@ impl SenderTask {
             // If a broker hangs, give up after the timeout. Its records are lost, which `Acks::None` allows.
             let _ = timeout(self.cluster.request_timeout, ended).await;
         }
-        for reply in self.closes {
+        for reply in self.closes.drain(..) {
             // The caller may have stopped waiting.
             let _ = reply.send(());
         }
@@ -169,6 +178,7 @@ impl SenderTask {
         }
         if let Some(error) = metadata.replacement() {
             self.refuse_waiting(error);
+            self.give_up_sent(error);
         }
         if self.gathering.transaction_failure.as_ref().is_some_and(|failure| failure.lock().is_some()) {
             self.discard();
@@ -188,6 +198,12 @@ impl SenderTask {
         let due = self.dispatcher.wakes_at(&state.accumulator, now);
         let oldest = self.dispatcher.oldest(&state.accumulator);
         drop(state);
+        let due = if oldest.is_some() && self.gathering.warns {
+            self.warn_of_delay(now);
+            Some(due.map_or(self.delay_check_at, |due| due.min(self.delay_check_at)))
+        } else {
+            due
+        };
         let due = if self.unrouted.is_empty() {
             due
         } else {
@@ -202,6 +218,38 @@ impl SenderTask {
             }
         }
         if may_be_more { Some(now) } else { due }
+    }
+
+    /// Warns if a record has waited for longer than a change of leaders takes.
+    fn warn_of_delay(&mut self, now: Duration) {
+        if now < self.delay_check_at {
+            return;
+        }
+        let is_late = now > self.delay_check_at + DELAY_CHECK_INTERVAL;
+        self.delay_check_at = now + DELAY_CHECK_INTERVAL;
+        // If the application has blocked this task, the records have not waited for the cluster.
+        if is_late {
+            return;
+        }
+        let longest = self.dispatcher.longest_wait(&self.gathering.state.lock().accumulator);
+        let Some((created_at, obstacle)) = longest else { return };
+        let waited = now.saturating_sub(created_at);
+        if waited >= OUTAGE_MIN && self.delay_reminder.is_due() {
+            events::writes_delayed(waited, &obstacle);
+        }
+    }
+
+    /// Fails the records that were sent to a cluster that is gone.
+    fn give_up_sent(&mut self, replaced: &CallError) {
+        if self.is_done() {
+            return;
+        }
+        let error = BrokerError::of_code(ErrorCode::InvalidRequest, replaced.to_string());
+        let refused =
+            |topic, partition| ProduceError::Refused { topic, partition, error: error.clone(), may_be_stored: true };
+        let done = self.dispatcher.discard(&mut self.gathering.state.lock().accumulator, refused);
+        self.dispatcher.forget_identity();
+        self.complete(done);
     }
 
     fn forget_deleted(&mut self) {
@@ -271,7 +319,7 @@ impl SenderTask {
             return;
         };
         if error.is_retriable() {
-            crate::events::partition_retried(&topic, partition.get(), &error);
+            events::partition_retried(&topic, partition.get(), &error);
         }
         if let Some(leader) = error.leader() {
             self.cluster.metadata.take_hint(&topic, partition, leader);
@@ -286,7 +334,7 @@ impl SenderTask {
         let (topics, done) = self.dispatcher.stream_lost(stream, error, self.gathering.moment());
         self.complete(done);
         if !topics.is_empty() {
-            crate::events::stream_lost("producer", error);
+            events::stream_lost("producer", error);
             self.cluster.metadata.refresh_soon(topics.into_iter().collect());
         }
     }
@@ -361,6 +409,21 @@ impl SenderTask {
         if bytes > 0 {
             self.gathering.state.lock().accumulator.release(bytes);
             self.gathering.room.add_permits(bytes);
+        }
+    }
+}
+
+impl Drop for SenderTask {
+    /// Counts the records that are left when the runtime shuts down. Those of a transaction were never committed.
+    fn drop(&mut self) {
+        if !self.gathering.warns || self.gathering.transaction_failure.is_some() {
+            return;
+        }
+        let left =
+            self.dispatcher.discard(&mut self.gathering.state.lock().accumulator, |_, _| ProduceError::Abandoned);
+        let count = left.iter().map(|batch| u64::from(batch.tokens.unresolved())).sum();
+        if count > 0 {
+            events::records_abandoned(count);
         }
     }
 }

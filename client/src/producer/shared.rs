@@ -35,6 +35,8 @@ pub(super) struct ProducerShared {
     pub(super) wake: Notify,
     /// When the producer started. The accumulator measures all times from this instant.
     pub(super) started: Instant,
+    /// Whether the producer logs warnings. One that runs inside a broker passes its failures on instead.
+    pub(super) warns: bool,
     /// Shared with the deliveries of failed batches, which may be dropped at any time.
     pub(super) unreported: Arc<Unreported>,
     /// The error of the first failed batch in the current transaction; `None` unless the producer is transactional.
@@ -54,14 +56,16 @@ pub(super) struct GatheringState {
 }
 
 impl ProducerShared {
-    pub(super) fn new(batches: BatchSettings, partitioner: Option<Box<dyn Partitioner>>) -> Self {
+    pub(super) fn new(batches: BatchSettings, partitioner: Option<Box<dyn Partitioner>>, warns: bool) -> Self {
         let accumulator = Accumulator::new(batches);
         Self {
             state: Mutex::new(GatheringState { accumulator, partitioner, is_closed: false, sends_by_id: false }),
             room: Semaphore::new(batches.buffer_bytes),
             wake: Notify::new(),
             started: Instant::now(),
-            unreported: Arc::default(),
+            warns,
+            // The commit of a transaction reports its failed records.
+            unreported: Arc::new(Unreported::new(warns && !batches.is_transactional)),
             transaction_failure: batches.is_transactional.then(Mutex::default),
             checks_offsets: AtomicBool::new(false),
         }

@@ -335,6 +335,12 @@ impl<T: Default> Window<T> {
         self.in_flight.into_iter().chain(self.to_send).map(failed).collect()
     }
 
+    /// Describes why the partition's batches wait.
+    pub(super) fn obstacle(&self) -> String {
+        let silent = || format!("waiting for the leader of {}/{}", self.topic, self.partition);
+        self.last_failure.as_ref().map_or_else(silent, ToString::to_string)
+    }
+
     fn timed_out(&self, after: Duration, may_be_stored: bool) -> ProduceError {
         let cause = self.last_failure.clone().map(Box::new);
         ProduceError::TimedOut { topic: self.topic.clone(), partition: self.partition, after, may_be_stored, cause }

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{Stream, stream};
@@ -37,8 +38,8 @@ pub struct QueueConsumerBuilder {
 ///
 /// The queue shares its records among all members. It delivers a record again if a member does not settle it.
 ///
-/// A consumer keeps one call open at each broker with a replica of the topic. Up to 100 consumers of a
-/// [`Client`](crate::Client) share a connection.
+/// A consumer keeps one call open at each broker with a replica of the topic. It renews its locks on a thread of the
+/// client, so they outlast a blocked runtime: see [`stall_timeout`](crate::ClientBuilder::stall_timeout).
 #[derive(Debug)]
 pub struct QueueConsumer {
     member_id: String,
@@ -110,7 +111,10 @@ impl QueueConsumerBuilder {
         let (commands, receiver) = mpsc::unbounded_channel();
         let (sender, deliveries) = mpsc::unbounded_channel();
         let (member_id, prefetch) = (self.settings.member_id.clone(), self.settings.prefetch);
-        let task = tokio::spawn(MemberTask::new(self.queue, self.settings, commands.downgrade(), sender).run(receiver));
+        let mut queue = self.queue;
+        let cluster = queue.cluster.for_sessions(&queue.topic);
+        queue.cluster = Arc::clone(&cluster);
+        let task = cluster.spawn(MemberTask::new(queue, self.settings, commands.downgrade(), sender).run(receiver));
         QueueConsumer { member_id, prefetch, deliveries, received: VecDeque::new(), commands, task }
     }
 }

@@ -156,7 +156,7 @@ impl Task {
             let wait_ms = until.saturating_duration_since(Instant::now()).as_micros().div_ceil(1000);
             let wait_ms = u32::try_from(wait_ms).unwrap_or(u32::MAX);
             let request = v1::AwaitRecordRequest { queue: queue.clone(), partition, offset, wait_ms };
-            cluster.call_once(leader, tries, queues_client::AWAIT_RECORD, request)
+            cluster.poll_once(leader, tries, queues_client::AWAIT_RECORD, request, wait)
         };
         let answer = cluster.retried(leader, call).await?;
         let status = RecordStatus::read(answer.status).map_err(|error| self.queue.malformed(error))?;

@@ -103,6 +103,38 @@ impl Worker {
         self.drive(shutdown, handle, |job, result| async move { job.settle_nowait(accept(result)) }).await
     }
 
+    /// Like [`Worker::run`], for a handler that returns an [`anyhow::Result`], and so may use `bail!` and `ensure!`. An
+    /// error is retried, unless it is a [`Failure`] that says otherwise, such as that of `job.json()?`.
+    ///
+    /// # Errors
+    /// See [`Worker::run`].
+    pub async fn run_anyhow<F, R, T>(self, handle: F) -> Result<(), QueueError>
+    where
+        F: Fn(JobContext) -> R,
+        R: Future<Output = anyhow::Result<T>> + Send + 'static,
+        T: TaskResult + 'static,
+    {
+        self.run_anyhow_until(std::future::pending(), handle).await
+    }
+
+    /// Like [`Worker::run_until`], for a handler as in [`Worker::run_anyhow`].
+    ///
+    /// # Errors
+    /// See [`Worker::run_until`].
+    pub async fn run_anyhow_until<F, R, T>(
+        self,
+        shutdown: impl Future<Output = ()>,
+        handle: F,
+    ) -> Result<(), QueueError>
+    where
+        F: Fn(JobContext) -> R,
+        R: Future<Output = anyhow::Result<T>> + Send + 'static,
+        T: TaskResult + 'static,
+    {
+        let failure = |error: anyhow::Error| error.downcast::<Failure>().unwrap_or_else(Failure::from);
+        self.run_until(shutdown, move |job| handle(job).map(move |handled| handled.map_err(failure))).await
+    }
+
     /// Runs the pool. `complete` settles each job whose handler has succeeded, and is never interrupted.
     pub(crate) async fn drive<R, T, C>(
         self,

@@ -35,7 +35,7 @@ struct Shared {
     renewing: tokio::sync::Mutex<()>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum Source {
     Token(Secret),
     File(PathBuf),
@@ -81,6 +81,15 @@ impl Credentials {
 
     fn of(source: Source) -> Self {
         Self(Some(Arc::new(Shared { source, cached: Mutex::new(None), renewing: tokio::sync::Mutex::new(()) })))
+    }
+
+    /// Returns credentials that start with the current token, and renew it by themselves. A renewal on a blocked
+    /// runtime would otherwise hold up their calls.
+    pub(crate) fn separate(&self) -> Self {
+        Self(self.0.as_ref().map(|shared| {
+            let cached = Mutex::new(shared.cached.lock().clone());
+            Arc::new(Shared { source: shared.source.clone(), cached, renewing: tokio::sync::Mutex::new(()) })
+        }))
     }
 
     /// Checks whether the next call must log in first.

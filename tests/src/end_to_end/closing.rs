@@ -107,6 +107,7 @@ async fn close_fails_if_processed_records_are_not_committed() {
 async fn close_fails_after_an_expired_session_unless_the_application_has_read_on() {
     let (running, client) = Running::with_topic("orders", 1).await;
     send(&client, [Record::to("orders").value("v")]).await;
+    let client = Client::builder(running.broker.address().to_string()).session_thread(false).connect().await.unwrap();
     let session = Duration::from_secs(3);
     let reading = async |group| {
         let mut consumer = member(&client, group).session_timeout(session).build().await.unwrap();
@@ -133,4 +134,30 @@ async fn close_fails_after_an_expired_session_unless_the_application_has_read_on
     continuing.close().await.unwrap();
     assert_eq!(committed(&client, "continuing").await, 1);
     running.stop().await;
+}
+
+/// Regression test: a refused seek was committed, so the group skipped the records up to it once the log had grown.
+#[tokio::test]
+async fn a_seek_is_committed_only_if_its_offset_exists() {
+    let (_running, client) = Running::with_topic("orders", 1).await;
+    send(&client, [Record::to("orders"), Record::to("orders")]).await;
+    let at = |offset| Position::Offset(tidelog_client::Offset::new(offset));
+    let mut consumer = member(&client, "g").build().await.unwrap();
+    next(&mut consumer).await;
+    consumer.commit().await.unwrap();
+    consumer.seek("orders", 0, at(500)).unwrap();
+    let error = consumer.commit().await.unwrap_err();
+    assert!(error.to_string().contains("offset 500 is out of range"), "{error}");
+    timeout(PATIENCE, consumer.next()).await.unwrap().unwrap().unwrap_err();
+    consumer.close().await.unwrap();
+    assert_eq!(committed(&client, "g").await, 1);
+
+    // The paused consumer does not learn of the new records, so a broker must confirm the offset.
+    let mut consumer = member(&client, "g").build().await.unwrap();
+    next(&mut consumer).await;
+    consumer.pause("orders", 0).unwrap();
+    send(&client, [Record::to("orders"), Record::to("orders"), Record::to("orders")]).await;
+    consumer.seek("orders", 0, at(5)).unwrap();
+    consumer.close().await.unwrap();
+    assert_eq!(committed(&client, "g").await, 5);
 }

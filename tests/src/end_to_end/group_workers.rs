@@ -128,3 +128,42 @@ async fn commit_marked_leaves_out_the_unmarked_records() {
     consumer.commit_marked().await.unwrap();
     assert_eq!(committed(&client).await, 1);
 }
+
+/// Sends the records of one partition in few batches.
+async fn send_backlog(client: &Client, partition: u32, count: usize, value_bytes: usize) {
+    let producer = client.producer().build().await.unwrap();
+    let value = vec![b'v'; value_bytes];
+    let record = tidelog_client::RecordRef::new().partition(partition).key("device").value(&value);
+    producer.send_all("t", &vec![record; count]).await.unwrap().await.unwrap();
+}
+
+/// Regression: the first batch used up the prefetch, so one handler ran while seven partitions waited.
+#[tokio::test]
+async fn a_backlog_with_one_key_in_each_partition_keeps_all_handlers_busy() {
+    let (_running, client) = Running::with_topic("t", 4).await;
+    for partition in 0..4 {
+        send_backlog(&client, partition, 1_000, 1).await;
+    }
+    let mut worker = Steered::start(member(&client).worker().concurrency(4));
+    let mut handlers = Vec::new();
+    for _ in 0..4 {
+        handlers.push(worker.next(0).await);
+    }
+}
+
+#[tokio::test]
+async fn a_partition_that_fills_the_buffer_does_not_stop_the_others_and_loses_no_record() {
+    let (_running, client) = Running::with_topic("t", 2).await;
+    send_backlog(&client, 0, 600, 10_000).await;
+    let mut worker = Steered::start(member(&client).buffer_bytes(2_000_000).worker().concurrency(2));
+    let slow = worker.next(0).await;
+    for offset in 0..50 {
+        send_backlog(&client, 1, 1, 100_000).await;
+        worker.next(offset).await.succeed();
+    }
+    slow.succeed();
+    for offset in 1..600 {
+        worker.next(offset).await.succeed();
+    }
+    until("all records are committed", async || committed(&client).await == 600).await;
+}

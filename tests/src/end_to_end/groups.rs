@@ -243,7 +243,7 @@ async fn a_partition_moves_only_after_the_application_confirms_its_revocation() 
     running.stop().await;
 }
 
-/// An application that blocks its thread sends no heartbeats. Meanwhile the first fetched records wait in the
+/// Without a session thread, an application that blocks sends no heartbeats. Meanwhile the first fetched records wait in the
 /// consumer's buffer.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_was_silent_for_too_long_returns_no_buffered_records() {
@@ -255,7 +255,7 @@ async fn a_member_that_was_silent_for_too_long_returns_no_buffered_records() {
     let silent = std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
-            let client = Client::connect(&address).await.unwrap();
+            let client = Client::builder(address).session_thread(false).connect().await.unwrap();
             let member = member(&client, "silent").session_timeout(Duration::from_secs(1));
             let mut consumer = member.auto_commit(AutoCommit::Off, PATIENCE).build().await.unwrap();
             assert_eq!(next(&mut consumer).await.offset, Offset::new(0));
@@ -286,7 +286,7 @@ async fn a_static_member_whose_session_has_expired_does_not_replace_its_successo
     let silent = std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
-            let client = Client::connect(&address).await.unwrap();
+            let client = Client::builder(address).session_thread(false).connect().await.unwrap();
             let member = member(&client, "static").instance_id("a").session_timeout(Duration::from_secs(1));
             let mut consumer = member.auto_commit(AutoCommit::Off, PATIENCE).build().await.unwrap();
             let mut producer = client.producer().transactional("a").build().await.unwrap();

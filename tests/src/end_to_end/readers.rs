@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
-use tidelog_client::{Consumer, ConsumerState, Offset, Position, Record, RecordRef, TopicName};
+use tidelog_client::{Client, Consumer, ConsumerState, Offset, Position, Record, RecordRef, TopicName};
 use tokio::time::{interval, timeout};
 
 use crate::running::{PATIENCE, Running, create, next, send};
@@ -110,7 +110,9 @@ async fn added_partitions_are_followed_or_reported() {
 
 #[tokio::test]
 async fn an_outage_shows_in_the_state_and_does_not_fail_build() {
-    let (running, client) = Running::with_topic("t", 2).await;
+    let (running, _client) = Running::with_topic("t", 2).await;
+    // The paused clock below does not reach another thread.
+    let client = Client::builder(running.broker.address().to_string()).session_thread(false).connect().await.unwrap();
     let tail = client.consumer().assign_topic("t", Position::End).build().await.unwrap();
     reaches(&tail, |state| *state == ConsumerState::Reading).await;
     running.stop().await;

@@ -60,6 +60,11 @@ impl Credit {
         self.streams.keys().copied()
     }
 
+    /// Returns the streams on which the broker can push nothing until batches leave the buffer.
+    pub(crate) fn exhausted(&self) -> impl Iterator<Item = StreamId> {
+        self.streams().filter(|stream| self.streams[stream].credit_bytes <= 0 && self.due(*stream).is_none())
+    }
+
     /// Removes a lost stream and its credit.
     pub(crate) fn close(&mut self, stream: StreamId) {
         self.streams.remove(&stream);

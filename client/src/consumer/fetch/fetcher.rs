@@ -1,7 +1,7 @@
 //! Decides which partitions a consumer reads from which brokers, and in which order it returns their batches. Does no
 //! I/O.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -50,6 +50,12 @@ pub(crate) struct Fetcher {
     to_close: Vec<(StreamId, u32)>,
     /// The partitions that may have a buffered batch or error. [`Fetcher::pop`] looks at no others.
     filled: BTreeSet<Slot>,
+    /// Whether the application says where each assigned partition starts.
+    asks_for_starts: bool,
+    /// The partitions about whose start the application may still have to be asked.
+    to_ask: BTreeSet<Slot>,
+    /// The paused partitions that were lost with a session, and are paused again when they come back.
+    lost_pauses: BTreeSet<Slot>,
     /// The index of the partition whose turn it is to return a batch.
     turn: usize,
 }
@@ -67,6 +73,9 @@ impl Fetcher {
             next_fetch_id: 0,
             to_close: Vec::new(),
             filled: BTreeSet::new(),
+            asks_for_starts: false,
+            to_ask: BTreeSet::new(),
+            lost_pauses: BTreeSet::new(),
             turn: 0,
         }
     }
@@ -74,14 +83,78 @@ impl Fetcher {
     /// Adds a partition that the group assigned to this member.
     pub(crate) fn assign(&mut self, mut new: Assignment) -> Slot {
         let is_it = |it: &Assignment| it.topic == new.topic && it.partition == new.partition;
-        let Some(place) = self.assignments.iter().position(is_it) else {
-            self.assignments.push(new);
-            return Slot(self.assignments.len() - 1);
-        };
-        // Use a new generation, so that responses still in flight for the previous assignment are ignored.
-        new.generation = self.assignments[place].generation.wrapping_add(1);
-        self.assignments[place] = new;
-        Slot(place)
+        let place = self.assignments.iter().position(is_it);
+        let slot = Slot(place.unwrap_or(self.assignments.len()));
+        new.is_paused = self.lost_pauses.remove(&slot);
+        new.awaits_start = self.asks_for_starts;
+        if new.awaits_start {
+            self.to_ask.insert(slot);
+        }
+        match self.assignments.get_mut(slot.0) {
+            None => self.assignments.push(new),
+            Some(old) => {
+                // Use a new generation, so that responses still in flight for the previous assignment are ignored.
+                new.generation = old.generation.wrapping_add(1);
+                new.former_progress = old.former_progress.iter().chain(&old.progress).find(|it| it.is_held()).cloned();
+                *old = new;
+            }
+        }
+        slot
+    }
+
+    /// Sets whether partitions wait for [`Fetcher::take_start`]. It applies to those that are assigned already.
+    pub(crate) fn ask_for_starts(&mut self, asks: bool) {
+        self.asks_for_starts = asks;
+        for (place, assignment) in self.assignments.iter_mut().enumerate() {
+            assignment.awaits_start = asks;
+            if asks {
+                self.to_ask.insert(Slot(place));
+            }
+        }
+    }
+
+    /// Returns a partition about whose start the application can be asked now. That excludes one whose earlier records
+    /// are still being processed, because their results would change the answer.
+    pub(crate) fn next_to_ask(&mut self) -> Option<Slot> {
+        let is_busy = |it: &Assignment| it.former_progress.as_ref().is_some_and(|former| former.is_held());
+        loop {
+            let slot = self.to_ask.iter().copied().find(|slot| !is_busy(&self.assignments[slot.0]))?;
+            self.to_ask.remove(&slot);
+            let assignment = &self.assignments[slot.0];
+            if assignment.awaits_start && assignment.phase == Phase::Closed {
+                return Some(slot);
+            }
+        }
+    }
+
+    /// Starts a partition where the application has said, or stops it with the application's error.
+    pub(crate) fn take_start(&mut self, slot: Slot, generation: u32, answer: Result<Option<Position>, String>) {
+        let assignment = &mut self.assignments[slot.0];
+        if assignment.generation != generation || assignment.phase != Phase::Closed || !assignment.awaits_start {
+            return;
+        }
+        assignment.awaits_start = false;
+        match answer {
+            Ok(None) => {}
+            Ok(Some(start)) => assignment.seek(start),
+            Err(reason) => {
+                let error = BrokerError::of_code(ErrorCode::InvalidRequest, format!("start_with has failed: {reason}"));
+                assignment.fail(|topic, partition| ConsumeError::Refused { topic, partition, error });
+                self.filled.insert(slot);
+            }
+        }
+    }
+
+    /// Remembers which partitions are paused, before they are lost with the session.
+    pub(crate) fn keep_pauses(&mut self) {
+        let paused = self.assignments.iter().enumerate().filter(|(_, it)| it.is_paused && it.phase != Phase::Revoked);
+        self.lost_pauses.extend(paused.map(|(place, _)| Slot(place)));
+    }
+
+    /// Ends the pause of a partition that was lost with the session.
+    pub(crate) fn resume_lost(&mut self, topic: &str, partition: u32) {
+        let is_it = |it: &Assignment| it.topic.as_str() == topic && it.partition.get() == partition;
+        self.lost_pauses.retain(|slot| !is_it(&self.assignments[slot.0]));
     }
 
     /// Stops reading a revoked partition and drops its buffered batches.
@@ -165,6 +238,8 @@ impl Fetcher {
         let assignment = &mut self.assignments[slot.0];
         match assignment.phase {
             Phase::Finished | Phase::Failed | Phase::Revoked => {}
+            Phase::Closed if assignment.awaits_start => {}
+            Phase::Closed if assignment.is_yielding && !assignment.ready.is_empty() => {}
             // A group member opens even a paused partition to resolve its start.
             Phase::Closed if assignment.is_paused && !assignment.lacks_start() => {}
             Phase::Closed if assignment.is_past_end() => assignment.finish(),
@@ -210,6 +285,7 @@ impl Fetcher {
             return assignment.fail(|topic, partition| ConsumeError::TopicRecreated { topic, partition });
         }
         let Some(stream) = streams.stream(&route) else { return };
+        assignment.is_yielding = false;
         self.credit.open(stream);
         let fetch_id = self.next_fetch_id;
         self.next_fetch_id = self.next_fetch_id.wrapping_add(1);
@@ -266,7 +342,7 @@ impl Fetcher {
         }
         // The start position may be `End` or a timestamp. Replace it with the offset that the broker resolved it to, so
         // that reading resumes at the same offset if the stream breaks before the first record.
-        if offset_of(assignment.next).is_none() {
+        if std::mem::take(&mut assignment.is_unconfirmed) || offset_of(assignment.next).is_none() {
             assignment.next = Position::Offset(position);
             if assignment.ready.is_empty() {
                 assignment.position = Some(position);
@@ -398,11 +474,20 @@ impl Fetcher {
     }
 
     /// Returns the next batch or error. The partitions take turns.
+    #[cfg(test)]
     pub(crate) fn pop(&mut self) -> Option<Result<(Slot, ConsumedBatch), ConsumeError>> {
+        self.pop_except(|_| false)
+    }
+
+    /// Returns the next batch or error of a partition that is not excluded. The partitions take turns.
+    pub(crate) fn pop_except(
+        &mut self,
+        is_excluded: impl Fn(Slot) -> bool,
+    ) -> Option<Result<(Slot, ConsumedBatch), ConsumeError>> {
         let (turn, assignments) = (Slot(self.turn), &self.assignments);
         let place = loop {
             let in_turn = self.filled.range(turn..).chain(self.filled.range(..turn));
-            let slot = in_turn.copied().find(|slot| !assignments[slot.0].is_paused)?;
+            let slot = in_turn.copied().find(|slot| !assignments[slot.0].is_paused && !is_excluded(*slot))?;
             if !assignments[slot.0].ready.is_empty() {
                 break slot.0;
             }
@@ -426,9 +511,45 @@ impl Fetcher {
         }
     }
 
+    /// Frees buffer space where blocked partitions have used up the credit of a stream that others need too. The one
+    /// with the most bytes drops its newer half, and is closed until the rest is returned. So it fetches at most twice
+    /// what it returns. Returns whether space was freed.
+    pub(crate) fn make_room(&mut self, is_blocked: impl Fn(Slot) -> bool) -> bool {
+        let mut has_freed = false;
+        for stream in self.credit.exhausted().collect::<Vec<_>>() {
+            let is_on_it =
+                |slot: &Slot| matches!(self.assignments[slot.0].phase, Phase::Open { stream: at, .. } if at == stream);
+            let slots = (0..self.assignments.len()).map(Slot);
+            if slots.clone().filter(is_on_it).all(&is_blocked) {
+                continue;
+            }
+            let largest = slots.filter(is_on_it).filter(|slot| is_blocked(*slot));
+            if let Some(slot) = largest.max_by_key(|slot| self.assignments[slot.0].buffered_bytes()) {
+                has_freed |= self.drop_newer_half(slot);
+            }
+        }
+        has_freed
+    }
+
+    fn drop_newer_half(&mut self, slot: Slot) -> bool {
+        let assignment = &mut self.assignments[slot.0];
+        let dropped = assignment.ready.split_off(assignment.ready.len().div_ceil(2));
+        let Some(Ready::Batch { from, .. }) = dropped.front() else { return false };
+        assignment.next = Position::Offset(*from);
+        assignment.is_yielding = true;
+        self.release(dropped);
+        self.stop(slot, Phase::Closed);
+        true
+    }
+
     /// Drops the buffered batches of a partition.
     fn drop_ready(&mut self, slot: Slot) {
-        for ready in std::mem::take(&mut self.assignments[slot.0].ready) {
+        let dropped = std::mem::take(&mut self.assignments[slot.0].ready);
+        self.release(dropped);
+    }
+
+    fn release(&mut self, dropped: VecDeque<Ready>) {
+        for ready in dropped {
             if let Ready::Batch { batch, stream, .. } = ready {
                 self.credit.release(stream, batch.bytes().len());
             }
@@ -476,7 +597,7 @@ impl Fetcher {
         assignment.next = Position::Offset(at);
         assignment.position = Some(at);
         let (topic, partition) = (TopicName::clone(&assignment.topic), assignment.partition);
-        ConsumeError::Corrupt { topic, partition, position: Some(at), error }
+        assignment.stop_cause.insert(ConsumeError::Corrupt { topic, partition, position: Some(at), error }).clone()
     }
 }
 

@@ -13,7 +13,7 @@ use super::partition::{Assignment, Phase};
 use crate::BrokerError;
 use crate::cluster::Cluster;
 use crate::consumer::shared::{ConsumerShared, wake_reader};
-use crate::events::{self, Outage};
+use crate::events::{self, Outage, Reminder};
 use crate::metadata::Errors;
 
 /// The time between two checks. A check of a consumer that reads all its listed partitions calls no broker.
@@ -46,8 +46,10 @@ impl Monitor {
     /// Runs until it is dropped.
     pub(crate) async fn run(self) {
         let mut outage = Outage::default();
+        let mut stopped = Reminder::default();
         loop {
             sleep(CHECK_INTERVAL).await;
+            self.report_stopped(&mut stopped);
             let topics = self.to_look_up();
             if let Ok(Ok(errors)) = timeout(LOOKUP_TIMEOUT, self.cluster.metadata.find_all(&topics)).await {
                 self.report_missing(&topics, &errors);
@@ -59,6 +61,20 @@ impl Monitor {
                 Some(cause) => outage.note_failure("consumer", &cause),
                 None => outage.end("consumer"),
             }
+        }
+    }
+
+    /// Warns of partitions that an error has stopped while the consumer goes on.
+    fn report_stopped(&self, reminder: &mut Reminder) {
+        let state = self.fetching.state.lock();
+        let mut errors = state.fetcher.assignments().iter().filter_map(Assignment::stopped_by);
+        let first = errors.next().filter(|_| !state.fetcher.is_finished()).cloned();
+        let count = errors.count() + 1;
+        drop(state);
+        match first {
+            Some(error) if reminder.is_due() => events::partitions_stopped(count, &error),
+            Some(_) => {}
+            None => *reminder = Reminder::default(),
         }
     }
 

@@ -12,7 +12,7 @@ use tidelog_proto::ids::{BrokerId, Offset, PartitionId, TopicId, TopicName};
 use super::credit::StreamId;
 use crate::connection::backoff::{Backoff, Moment};
 use crate::consumer::commit_position::CommitPosition;
-use crate::{BrokerError, ConsumeError};
+use crate::{AssignedPartition, BrokerError, ConsumeError};
 
 /// The index of a partition in the fetcher's list of assigned partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -79,6 +79,15 @@ pub(crate) struct Assignment {
     /// Incremented by every `seek`, so that batches pushed before the seek can be recognised as stale.
     pub(crate) generation: u32,
     pub(crate) is_paused: bool,
+    /// Whether the partition stays closed until its buffered batches are returned, to leave room for other partitions.
+    pub(crate) is_yielding: bool,
+    /// Whether the partition stays closed until the application has said where it starts.
+    pub(crate) awaits_start: bool,
+    /// Whether `next` is an offset that a member has sought, and that may be beyond the log end. It is committed only
+    /// once a broker has opened it, because the group would otherwise skip the records up to it.
+    pub(crate) is_unconfirmed: bool,
+    /// The error that has stopped the partition; `None` after a seek.
+    pub(crate) stop_cause: Option<ConsumeError>,
     pub(crate) ready: VecDeque<Ready>,
     /// The number of consecutive failures.
     pub(crate) failures: u32,
@@ -96,6 +105,8 @@ pub(crate) struct Assignment {
     /// How far the application has processed the partition, which determines the offset to commit; `None` without a
     /// group.
     pub(crate) progress: Option<Arc<CommitPosition>>,
+    /// The progress of an earlier assignment whose records the application was still processing when this one began.
+    pub(crate) former_progress: Option<Arc<CommitPosition>>,
 }
 
 impl Assignment {
@@ -111,6 +122,10 @@ impl Assignment {
             phase: Phase::Closed,
             generation: 0,
             is_paused: false,
+            is_yielding: false,
+            awaits_start: false,
+            is_unconfirmed: false,
+            stop_cause: None,
             ready: VecDeque::new(),
             failures: 0,
             read_fault: None,
@@ -119,7 +134,25 @@ impl Assignment {
             broker: None,
             high_watermark: None,
             progress: None,
+            former_progress: None,
         }
+    }
+
+    pub(crate) fn named(&self) -> AssignedPartition {
+        AssignedPartition { topic: Arc::clone(&self.topic), partition: self.partition }
+    }
+
+    /// Returns the error that has stopped the partition, if it is stopped.
+    pub(crate) fn stopped_by(&self) -> Option<&ConsumeError> {
+        self.stop_cause.as_ref().filter(|_| self.phase == Phase::Failed)
+    }
+
+    pub(crate) fn buffered_bytes(&self) -> usize {
+        let bytes = |ready: &Ready| match ready {
+            Ready::Batch { batch, .. } => batch.bytes().len(),
+            Ready::Failed(_) => 0,
+        };
+        self.ready.iter().map(bytes).sum()
     }
 
     /// Replaces a start at the end by the offset that was looked up for it.
@@ -163,7 +196,12 @@ impl Assignment {
 
     /// Checks whether the partition has stopped and its buffer is empty, so that it has nothing more to return.
     pub(crate) fn is_finished(&self) -> bool {
-        matches!(self.phase, Phase::Finished | Phase::Failed | Phase::Revoked) && self.ready.is_empty()
+        self.is_stopped() && self.ready.is_empty()
+    }
+
+    /// Checks whether the fetcher opens the partition no more.
+    pub(crate) const fn is_stopped(&self) -> bool {
+        matches!(self.phase, Phase::Finished | Phase::Failed | Phase::Revoked)
     }
 
     /// Notes that a broker has opened the partition. That ends no failure to read its records, so the backoff grows.
@@ -194,7 +232,9 @@ impl Assignment {
     /// Stops the partition with an error, which is returned after the buffered batches.
     pub(crate) fn fail(&mut self, error: impl FnOnce(TopicName, PartitionId) -> ConsumeError) {
         self.phase = Phase::Failed;
-        self.ready.push_back(Ready::Failed(error(TopicName::clone(&self.topic), self.partition)));
+        let error = error(TopicName::clone(&self.topic), self.partition);
+        self.stop_cause = Some(error.clone());
+        self.ready.push_back(Ready::Failed(error));
     }
 
     /// Adds a pushed batch to the buffer, unless it has no records in the requested range. Returns whether it was
@@ -233,18 +273,25 @@ impl Assignment {
         self.pass_gap();
     }
 
-    /// Checks whether the group has no offset for this partition, and no broker has resolved its start.
+    /// Checks whether a member has no position to commit until a broker has opened the partition.
     pub(crate) fn lacks_start(&self) -> bool {
-        offset_of(self.next).is_none() && self.progress.as_ref().is_some_and(|progress| progress.committed().is_none())
+        let is_new = self.progress.as_ref().is_some_and(|progress| progress.committed().is_none());
+        self.is_unconfirmed || (offset_of(self.next).is_none() && is_new)
     }
 
     /// Changes the position. The caller drops the buffered batches.
     pub(crate) fn seek(&mut self, to: Position) {
         self.next = to;
         self.is_at_fixed_start = false;
+        self.awaits_start = false;
+        self.stop_cause = None;
         self.position = offset_of(to);
         if let Some(progress) = &self.progress {
-            progress.reset(self.position);
+            let known_end = self.high_watermark.max(progress.committed()).max(progress.done());
+            self.is_unconfirmed = self.position > known_end;
+            if !self.is_unconfirmed {
+                progress.reset(self.position);
+            }
         }
         self.clear_failures();
         self.retry_at = Duration::ZERO;

@@ -116,10 +116,10 @@ async fn run(
     let taken = Arc::clone(fetching);
     // Wake the fetcher even if the queue had room: it starts the timeout of a request in the step after sending it.
     let outgoing = requests(queue, move |_| taken.wake.notify_one());
-    let mut responses = cluster.connections.fetch(address, outgoing).await?;
+    let (place, mut responses) = cluster.connections.fetch(address, outgoing).await?;
     *refused_since.lock() = None;
     let failed = |status| cluster.connections.error(address, &status);
-    while let Some(response) = cluster.connections.awaited(address, responses.message()).await.map_err(failed)? {
+    while let Some(response) = cluster.connections.awaited(&place, responses.message()).await.map_err(failed)? {
         for item in response.items {
             let (fetch_id, generation) = (item.fetch_id, item.generation);
             let Some(event) = read(item) else { continue };

@@ -15,7 +15,8 @@ use super::rebalance_events::{AssignedPartition, Rebalance, Revocation};
 use super::staged::StagedOffsets;
 use crate::consumer::commit_position::PartitionLease;
 use crate::consumer::shared::{ConsumerShared, wake_reader};
-use crate::{BrokerError, CallError, CommitError};
+use crate::session_thread::Stall;
+use crate::{BrokerError, CallError, CommitError, events};
 
 /// How long a member waits for the group to store its start offsets: before its first record, and when it closes. The
 /// fetcher leaves a silent leader within this time.
@@ -53,9 +54,15 @@ pub(crate) struct Member {
     /// Whether the leaving member has completed its last commit. Progress may still change afterwards, because the
     /// fetcher resolves start positions and skips filtered records, but the application has no part in it.
     pub(crate) has_committed_last: bool,
+    pub(crate) stall: Stall,
 }
 
 impl Member {
+    /// Checks whether the member must let its session expire, because the application has stalled.
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.stall.is_stalled() && self.leave_until.is_none()
+    }
+
     /// Waits until it is time to try the coordinator again. Returns false if the task should end instead.
     pub(crate) async fn wait(&mut self, next_try: Instant) -> bool {
         loop {
@@ -185,6 +192,10 @@ impl Member {
     pub(crate) fn lose(&mut self) {
         let lost = self.membership.assigned();
         let mut state = self.fetching.state.lock();
+        // An application without a listener cannot know that it would have to pause the partitions again.
+        if self.listener.as_ref().is_none_or(mpsc::Sender::is_closed) {
+            state.fetcher.keep_pauses();
+        }
         let uncommitted = self.membership.lose(&mut state.fetcher);
         drop(state);
         self.fetching.set_alive(None);
@@ -192,6 +203,9 @@ impl Member {
         // assigned their partitions again, at the old offsets.
         if self.has_staged && !uncommitted.is_empty() {
             self.change_id();
+        }
+        if !lost.is_empty() || !uncommitted.is_empty() {
+            self.warn_of_loss(lost.len());
         }
         // Store these only now: while the session seems alive, the consumer would clear them.
         if !self.has_committed_last {
@@ -208,6 +222,17 @@ impl Member {
         for waiting in self.waiting.drain(..) {
             waiting.answer(Err(CommitError::Fenced));
         }
+    }
+
+    fn warn_of_loss(&self, partitions: usize) {
+        let cause = match &self.last_error {
+            _ if self.is_stalled() => {
+                "the application has blocked its runtime for longer than stall_timeout".to_owned()
+            }
+            Some(error) => error.to_string(),
+            None => "the coordinator has confirmed no heartbeat within session_timeout".to_owned(),
+        };
+        events::session_lost(self.settings.group_id.as_str(), partitions, &cause);
     }
 
     /// Makes the next session join the group as a new member.

@@ -12,6 +12,7 @@ use tonic::{Status, Streaming};
 use super::commands::PendingCommit;
 use super::member::Member;
 use super::membership::{AutoCommit, Membership, ToCommit};
+use crate::events::{self, Reminder};
 use crate::{BrokerError, CallError, CommitError};
 
 /// The maximum number of offsets in one commit. A commit must fit into one entry of the coordinator's log.
@@ -44,6 +45,7 @@ pub(crate) struct Session {
     is_stuck: bool,
     /// Whether the coordinator refused an automatic commit. The flag prevents an immediate retry.
     refused: bool,
+    refusal_reminder: Reminder,
 }
 
 /// A commit in flight.
@@ -73,6 +75,7 @@ impl Session {
             opened,
             is_stuck: false,
             refused: false,
+            refusal_reminder: Reminder::default(),
         }
     }
 
@@ -85,7 +88,7 @@ impl Session {
         let mut has_finished = false;
         loop {
             let deadline = self.deadline(member);
-            if self.is_stuck || deadline <= Instant::now() {
+            if self.is_stuck || member.is_stalled() || deadline <= Instant::now() {
                 let after = member.settings.session_timeout;
                 return Err(CallError::TimedOut { address: self.address.clone(), after });
             }
@@ -114,6 +117,7 @@ impl Session {
                 },
                 command = member.commands.recv(), if member.leave_until.is_none() => member.handle_command(command),
                 () = member.fetching.member_wake.notified() => {}
+                () = member.stall.changed() => {}
                 () = sleep_until(self.heartbeat_due) => {}
                 () = sleep_until(self.commit_due) => {}
                 () = sleep_until(deadline) => {}
@@ -250,6 +254,9 @@ impl Session {
                 let error = committed.error.map(BrokerError::from);
                 let fenced = || BrokerError::of_code(ErrorCode::FencedMemberEpoch, CommitError::Fenced.to_string());
                 if let Some(error) = error.clone().or_else(|| (!committed.refused.is_empty()).then(fenced)) {
+                    if waiting.is_empty() && self.refusal_reminder.is_due() {
+                        events::commit_refused(member.settings.group_id.as_str(), &error);
+                    }
                     member.last_error = Some(CallError::Refused { address: self.address.clone(), error });
                     member.is_last_commit_refused |= member.leave_until.is_some();
                 }

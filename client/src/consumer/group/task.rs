@@ -1,7 +1,9 @@
 //! The task of a group member: finds the coordinator and keeps a session with it.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::stream;
@@ -20,8 +22,10 @@ use super::rebalance_events::Rebalances;
 use super::session::{Session, request};
 use crate::cluster::{Cluster, coordinator_topic};
 use crate::connection::channel::MESSAGE_BYTES_MAX;
+use crate::connection::pool::{Pings, Place};
 use crate::consumer::shared::ConsumerShared;
 use crate::events;
+use crate::session_thread::Activity;
 use crate::{Admin, BrokerError, CallError, ConsumeError};
 
 /// How many commands can be queued. While the queue is full, senders wait.
@@ -36,29 +40,43 @@ const REQUESTS_MAX: usize = 8;
 const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 const CONNECT_TIMEOUT_MIN: Duration = Duration::from_millis(250);
 
+/// How often a member without a stream checks whether its stalled application has continued.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How long a commit waits for a broker to confirm a seek. The fetcher leaves a silent leader within this time.
+const SEEK_AWAITED: Duration = Duration::from_secs(10);
+
 /// The consumer's handle to its membership task.
 #[derive(Debug)]
 pub(crate) struct MemberHandle {
     pub(crate) auto_commit: AutoCommit,
     commands: mpsc::Sender<Command>,
     /// Dropped with the consumer or when it closes. The task then ends within the request timeout.
-    open: oneshot::Sender<()>,
+    open: Option<oneshot::Sender<()>>,
     /// Returns the result of the last commit.
     task: JoinHandle<Result<(), CallError>>,
     pub(crate) commits: Commits,
     /// Used to check the offsets that the application commits explicitly.
     pub(crate) admin: Admin,
+    pub(crate) activity: Activity,
 }
 
 impl MemberHandle {
-    pub(crate) fn start(cluster: Arc<Cluster>, fetching: Arc<ConsumerShared>, settings: GroupSettings) -> Self {
+    /// Starts the membership task on `cluster`, which is the client's view for sessions.
+    pub(crate) fn start(
+        admin: Admin,
+        cluster: Arc<Cluster>,
+        fetching: Arc<ConsumerShared>,
+        settings: GroupSettings,
+    ) -> Self {
         let (commands, receiver) = mpsc::channel(COMMANDS_MAX);
         let (auto_commit, request_timeout) = (settings.auto_commit, cluster.request_timeout);
         let addresses = cluster.bootstrap_text().into();
         let commits = Commits { commands: commands.downgrade(), request_timeout, addresses, failure: Arc::default() };
-        let admin = Admin::new(Arc::clone(&cluster));
+        let stall = cluster.watch_application();
+        let activity = stall.activity.clone();
         let task = MemberTask {
-            cluster,
+            cluster: Arc::clone(&cluster),
             member: Member {
                 fetching,
                 settings,
@@ -77,11 +95,20 @@ impl MemberHandle {
                 last_error: None,
                 is_last_commit_refused: false,
                 has_committed_last: false,
+                stall,
             },
             must_refresh: false,
         };
         let (open, closed) = oneshot::channel();
-        Self { auto_commit, commands, open, task: tokio::spawn(task.run(closed)), commits, admin }
+        Self {
+            auto_commit,
+            commands,
+            open: Some(open),
+            task: cluster.spawn(task.run(closed)),
+            commits,
+            admin,
+            activity,
+        }
     }
 
     /// Returns a stream of rebalances, starting with the current assignment.
@@ -92,13 +119,42 @@ impl MemberHandle {
         rebalances
     }
 
+    /// Waits until brokers have opened the offsets that the application has sought, so that a commit includes them.
+    /// Fails if one stays unconfirmed, unless the application has already received the error of that partition.
+    pub(crate) async fn confirm_seeks(&self, fetching: &ConsumerShared) -> Result<(), BrokerError> {
+        let answered = poll_fn(|context| {
+            let mut state = fetching.state.lock();
+            if state.is_closed || !state.fetcher.assignments().iter().any(|it| it.is_unconfirmed && !it.is_stopped()) {
+                return Poll::Ready(());
+            }
+            state.reader = Some(context.waker().clone());
+            Poll::Pending
+        });
+        let _ = timeout(SEEK_AWAITED.min(self.commits.request_timeout / 2), answered).await;
+        let state = fetching.state.lock();
+        let Some(it) = state.fetcher.assignments().iter().find(|it| it.is_unconfirmed && !it.is_finished()) else {
+            return Ok(());
+        };
+        Err(match it.stopped_by() {
+            Some(ConsumeError::Refused { error, .. }) => error.clone(),
+            Some(error) => BrokerError::of_code(ErrorCode::OffsetOutOfRange, error.to_string()),
+            None => {
+                let name = format!("{}/{}", it.topic, it.partition);
+                let message = format!("the seek in {name} is not committed, because its leader has not answered");
+                BrokerError::of_code(ErrorCode::LeaderNotAvailable, message)
+            }
+        })
+    }
+
     /// Commits the remaining offsets and leaves the group. Only a failed commit is an error: if leaving fails, the
     /// group removes the member after the session timeout.
-    pub(crate) async fn leave(self) -> Result<(), CallError> {
-        drop(self.open);
+    pub(crate) async fn leave(mut self, fetching: &ConsumerShared) -> Result<(), CallError> {
+        self.open = None;
+        let sought = if self.auto_commit == AutoCommit::Off { Ok(()) } else { self.confirm_seeks(fetching).await };
         // Sending fails only if the task has ended.
         drop(self.commands.send(Command::Leave).await);
-        self.task.await.unwrap_or(Err(CallError::Closed))
+        self.task.await.unwrap_or(Err(CallError::Closed))?;
+        sought.map_err(|error| CallError::Refused { address: self.commits.addresses.to_string(), error })
     }
 }
 
@@ -128,6 +184,9 @@ impl MemberTask {
     async fn keep_session(&mut self) {
         let mut failures = 0;
         loop {
+            while self.member.is_stalled() {
+                self.member.wait(Instant::now() + STALL_CHECK_INTERVAL).await;
+            }
             let started = Instant::now();
             let Err(error) = self.session().await else { return };
             self.update_coordinator(&error);
@@ -177,7 +236,7 @@ impl MemberTask {
         let (requests, receiver) = mpsc::channel(REQUESTS_MAX);
         let connected = timeout(connect_timeout, self.connect(&requests, receiver)).await;
         let timed_out = |_| CallError::TimedOut { address: self.cluster.bootstrap_text(), after: connect_timeout };
-        let (address, responses) = connected.map_err(timed_out)??;
+        let (address, _place, responses) = connected.map_err(timed_out)??;
         self.member.membership.reconnect();
         let mut session = Session::new(&self.member, address, requests, opened);
         let ended = session.run(&mut self.member, responses).await;
@@ -193,10 +252,10 @@ impl MemberTask {
         &self,
         requests: &mpsc::Sender<v1::JoinRequest>,
         mut receiver: mpsc::Receiver<v1::JoinRequest>,
-    ) -> Result<(String, Streaming<v1::JoinResponse>), CallError> {
+    ) -> Result<(String, Place, Streaming<v1::JoinResponse>), CallError> {
         let address = self.coordinator().await?;
         self.check_not_replaced(&address).await?;
-        let channel = self.cluster.connections.channel(&address)?;
+        let place = self.cluster.connections.place(&address, Pings::On)?;
         let subscription = v1::MemberSubscription {
             member_id: self.member.id.clone(),
             rejoin: self.member.is_member,
@@ -205,9 +264,9 @@ impl MemberTask {
         // The queue is empty, so the first request always fits.
         drop(requests.try_send(request(v1::join_request::Step::Subscribe(subscription))));
         let outgoing = stream::poll_fn(move |context| receiver.poll_recv(context));
-        let stub = GroupsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let stub = GroupsClient::new(place.channel()).max_decoding_message_size(MESSAGE_BYTES_MAX);
         match stub.max_encoding_message_size(MESSAGE_BYTES_MAX).join(outgoing).await {
-            Ok(responses) => Ok((address, responses.into_inner())),
+            Ok(responses) => Ok((address, place, responses.into_inner())),
             Err(status) => Err(CallError::from_status(&address, &status)),
         }
     }

@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tidelog_proto::ids::{Offset, PartitionId, TopicName};
+use tidelog_proto::ids::Offset;
 
 use crate::ConsumedRecord;
 use crate::consumer::commit_position::PartitionLease;
+use crate::consumer::fetch::partition::Slot;
 
 /// The size of the waiting records at which a worker stops reading ahead.
 const WAITING_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -17,12 +18,30 @@ const WAITING_BYTES_MAX: usize = 16 * 1024 * 1024;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Ticket(u64);
 
+/// Which records run one after the other.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Order {
+    ByKey,
+    ByPartition,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Limits {
+    /// How many records the schedule holds.
+    pub(super) records: usize,
+    /// How many of them run at a time.
+    pub(super) handlers: usize,
+}
+
 /// The records that a worker has read and not yet marked as processed.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Schedule {
+    order: Order,
+    limits: Limits,
+    /// Whether several partitions share the limits.
+    is_shared: bool,
     records: BTreeMap<Ticket, Scheduled>,
-    /// The records of each assignment, in offset order.
-    assignments: HashMap<AssignmentId, VecDeque<Ticket>>,
+    assignments: HashMap<AssignmentId, Share>,
     /// For each key with a ready or running record, the records behind that one.
     blocked: HashMap<OrderKey, VecDeque<Ticket>>,
     ready: BTreeSet<Ticket>,
@@ -30,22 +49,30 @@ pub(super) struct Schedule {
     next_ticket: u64,
 }
 
-/// Identifies one assignment of a partition by the address of its commit position. A partition that is lost and
+/// What one assignment has in the schedule.
+#[derive(Debug, Default)]
+struct Share {
+    /// The records, in offset order.
+    tickets: VecDeque<Ticket>,
+    waiting_bytes: usize,
+}
+
+/// Identifies one assignment of a partition by its slot and the address of its commit position. A partition that is lost and
 /// assigned again has another one, so that late results do not count for it.
 ///
 /// Invariant: `Schedule::assignments` has an id only while a record of the schedule keeps that address in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct AssignmentId(usize);
+struct AssignmentId(Slot, usize);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct OrderKey {
-    topic: Arc<TopicName>,
-    partition: PartitionId,
+    slot: Slot,
     key: Bytes,
 }
 
 #[derive(Debug)]
 struct Scheduled {
+    slot: Slot,
     offset: Offset,
     /// `None` if the record has no key, or has ended.
     key: Option<OrderKey>,
@@ -57,23 +84,56 @@ struct Scheduled {
 }
 
 impl Schedule {
+    pub(super) fn new(order: Order, limits: Limits) -> Self {
+        Self {
+            order,
+            limits,
+            is_shared: false,
+            records: BTreeMap::new(),
+            assignments: HashMap::new(),
+            blocked: HashMap::new(),
+            ready: BTreeSet::new(),
+            waiting_bytes: 0,
+            next_ticket: 0,
+        }
+    }
+
+    pub(super) const fn set_partition_count(&mut self, count: usize) {
+        self.is_shared = count > 1;
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.records.is_empty()
     }
 
-    pub(super) fn has_room(&self, records_max: usize) -> bool {
-        self.records.len() < records_max && self.waiting_bytes < WAITING_BYTES_MAX
+    pub(super) fn is_full(&self) -> bool {
+        self.records.len() >= self.limits.records || self.waiting_bytes >= WAITING_BYTES_MAX
     }
 
-    /// Adds the next record of its partition.
-    pub(super) fn push(&mut self, record: ConsumedRecord, lease: Option<PartitionLease>) {
+    /// Checks whether a partition may add a record. It may while it holds less than is free, so that a partition with a
+    /// backlog of one key always leaves room for the others. It also may if a handler could start the record at once.
+    pub(super) fn has_room(&self, slot: Slot, lease: Option<&PartitionLease>) -> bool {
+        if self.is_full() {
+            return false;
+        }
+        let Some(share) = self.assignments.get(&AssignmentId::of(slot, lease)).filter(|_| self.is_shared) else {
+            return true;
+        };
+        let is_keeping_up = share.waiting_bytes == 0 && share.tickets.len() < self.limits.handlers;
+        let leaves_room = share.tickets.len() < self.limits.records - self.records.len()
+            && share.waiting_bytes < WAITING_BYTES_MAX - self.waiting_bytes;
+        is_keeping_up || leaves_room
+    }
+
+    /// Adds the next record of a partition.
+    pub(super) fn push(&mut self, slot: Slot, record: ConsumedRecord, lease: Option<PartitionLease>) {
         let ticket = Ticket(self.next_ticket);
         self.next_ticket += 1;
-        let key = record.key.clone().map(|key| OrderKey {
-            topic: Arc::clone(&record.topic),
-            partition: record.partition,
-            key,
-        });
+        let key = match self.order {
+            Order::ByKey => record.key.clone(),
+            Order::ByPartition => Some(Bytes::new()),
+        };
+        let key = key.map(|key| OrderKey { slot, key });
         match key.clone().map(|key| self.blocked.entry(key)) {
             Some(Entry::Occupied(behind)) => behind.into_mut().push_back(ticket),
             Some(Entry::Vacant(free)) => {
@@ -84,9 +144,12 @@ impl Schedule {
                 self.ready.insert(ticket);
             }
         }
+        let share = self.assignments.entry(AssignmentId::of(slot, lease.as_ref())).or_default();
+        share.tickets.push_back(ticket);
+        share.waiting_bytes += bytes_of(&record);
         self.waiting_bytes += bytes_of(&record);
-        let scheduled = Scheduled { offset: record.offset, key, lease, waiting: Some(record), is_finished: false };
-        self.assignments.entry(scheduled.assignment()).or_default().push_back(ticket);
+        let scheduled =
+            Scheduled { slot, offset: record.offset, key, lease, waiting: Some(record), is_finished: false };
         self.records.insert(ticket, scheduled);
     }
 
@@ -96,7 +159,9 @@ impl Schedule {
             self.drop_revoked();
         }
         let ticket = self.ready.pop_first()?;
-        let record = self.records.get_mut(&ticket)?.waiting.take()?;
+        let scheduled = self.records.get_mut(&ticket)?;
+        let record = scheduled.waiting.take()?;
+        self.assignments.get_mut(&scheduled.assignment())?.waiting_bytes -= bytes_of(&record);
         self.waiting_bytes -= bytes_of(&record);
         Some((ticket, record))
     }
@@ -108,7 +173,7 @@ impl Schedule {
         let assignment = finished.assignment();
         let key = finished.key.take();
         self.free(key);
-        let Some(tickets) = self.assignments.get_mut(&assignment) else { return };
+        let Some(Share { tickets, .. }) = self.assignments.get_mut(&assignment) else { return };
         while let Some(first) = tickets.pop_front_if(|first| self.records.get(first).is_some_and(|it| it.is_finished)) {
             if let Some(Scheduled { offset, lease: Some(lease), .. }) = self.records.remove(&first) {
                 lease.progress.mark(offset.next());
@@ -155,9 +220,15 @@ impl Schedule {
     }
 }
 
+impl AssignmentId {
+    fn of(slot: Slot, lease: Option<&PartitionLease>) -> Self {
+        Self(slot, lease.map_or(0, |lease| Arc::as_ptr(&lease.progress).addr()))
+    }
+}
+
 impl Scheduled {
     fn assignment(&self) -> AssignmentId {
-        AssignmentId(self.lease.as_ref().map_or(0, |lease| Arc::as_ptr(&lease.progress).addr()))
+        AssignmentId::of(self.slot, self.lease.as_ref())
     }
 
     fn is_revoked(&self) -> bool {
@@ -165,14 +236,16 @@ impl Scheduled {
     }
 }
 
+/// Returns the size of a record, which is never 0.
 fn bytes_of(record: &ConsumedRecord) -> usize {
-    record.key.iter().chain(&record.value).map(Bytes::len).sum()
+    record.key.iter().chain(&record.value).map(Bytes::len).sum::<usize>().max(1)
 }
 
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
     use tidelog_proto::api::v1;
+    use tidelog_proto::ids::TopicName;
 
     use super::*;
     use crate::consumer::commit_position::CommitPosition;
@@ -212,7 +285,11 @@ mod tests {
             let record = v1::Record { offset: assigned.end, key, value: Some("v".into()), ..v1::Record::default() };
             assigned.end += 1;
             let lease = PartitionLease::new(Arc::clone(&assigned.progress), &Arc::default());
-            self.schedule.push(ConsumedRecord::plain(&Arc::new(TopicName::new("t").unwrap()), 0, record), Some(lease));
+            self.schedule.push(
+                Slot(0),
+                ConsumedRecord::plain(&Arc::new(TopicName::new("t").unwrap()), 0, record),
+                Some(lease),
+            );
         }
 
         fn start(&mut self) -> bool {
@@ -241,7 +318,8 @@ mod tests {
         fn keys_keep_their_order_and_exactly_the_finished_prefix_is_marked(
             steps in prop::collection::vec((0..20_u8, 0..4_u8), 0..120),
         ) {
-            let mut model = Model { schedule: Schedule::default(), assignments: Vec::new(), running: Vec::new() };
+            let schedule = Schedule::new(Order::ByKey, Limits { records: usize::MAX, handlers: usize::MAX });
+            let mut model = Model { schedule, assignments: Vec::new(), running: Vec::new() };
             model.assign();
             for (step, choice) in steps {
                 match step {

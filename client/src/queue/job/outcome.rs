@@ -8,6 +8,7 @@ use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::settlement::Outcome;
 use tidelog_proto::queue::{RESULT_BYTES_MAX, RETRY_DELAY_MAX};
 
+use crate::error::with_causes;
 use crate::queue::error::SettleError;
 
 /// Brokers store at most this many bytes of a failure reason.
@@ -106,12 +107,6 @@ impl From<Failure> for Box<dyn std::error::Error + Send + Sync> {
     fn from(failure: Failure) -> Self {
         failure.reason.into()
     }
-}
-
-/// Joins an error with the causes that its message does not include.
-fn with_causes(error: &dyn std::error::Error) -> String {
-    let causes = std::iter::successors(error.source(), |cause| cause.source()).map(ToString::to_string);
-    causes.fold(error.to_string(), |text, cause| if text.contains(&cause) { text } else { format!("{text}: {cause}") })
 }
 
 impl fmt::Display for Failure {

@@ -47,6 +47,8 @@ pub(super) struct Held {
     /// The number of refused outcomes whose answer the application did not ask for. `None` until the consumer stops,
     /// because an occasional lost lock in a long run is no failure of its shutdown.
     refused: Option<usize>,
+    /// The number of started jobs whose locks were lost since [`Held::take_lost`].
+    lost: usize,
 }
 
 impl Held {
@@ -63,6 +65,11 @@ impl Held {
     /// Checks whether a delivery is unsettled, or its settlement is unanswered.
     pub(super) fn contains(&self, id: DeliveryId) -> bool {
         self.jobs.contains_key(&id) || self.unanswered().any(|settlement| settlement.id == id)
+    }
+
+    /// Returns and resets the number of jobs whose work does not count, because their locks were lost.
+    pub(super) fn take_lost(&mut self) -> usize {
+        std::mem::take(&mut self.lost)
     }
 
     /// Starts to count refused outcomes for [`Held::unconfirmed`].
@@ -123,7 +130,10 @@ impl Held {
     pub(super) fn interrupt(&mut self, id: DeliveryId, interruption: Interruption) {
         let Some(job) = self.jobs.get(&id).filter(|job| !job.is_revoked()) else { return };
         match (interruption, job.interrupt(interruption)) {
-            (Interruption::Revoked, true) => drop(self.jobs.remove(&id)),
+            (Interruption::Revoked, true) => {
+                self.jobs.remove(&id);
+                self.lost += 1;
+            }
             // The application has not started this job and will skip it. Release the record now, so that the
             // cancellation completes without waiting for the application.
             (Interruption::Cancelled, false) => {
@@ -232,6 +242,7 @@ impl Held {
                         self.unsent.push(Settlement::new(id, RELEASE, Reply::None));
                     }
                     let is_unnoticed = settlement.is_verdict() && matches!(settlement.reply, Reply::None);
+                    self.lost += usize::from(is_unnoticed);
                     self.refused = self.refused.map(|count| count + usize::from(is_unnoticed));
                     settlement.reply.send(Err(SettleError::Refused(error)));
                 }

@@ -19,7 +19,7 @@ use super::liveness::Liveness;
 use crate::CallError;
 use crate::connection::broker_streams::ended_by_broker;
 use crate::connection::channel::{Channel, MESSAGE_BYTES_MAX};
-use crate::connection::pool::Connections;
+use crate::connection::pool::{Connections, Pings};
 
 /// The capacity of the event channel that all streams share. While it is full, they stop reading from their brokers.
 pub(super) const EVENTS_MAX: usize = 64;
@@ -133,8 +133,8 @@ struct Call {
 impl Call {
     /// Runs the call, and returns why it has ended.
     async fn run(&self, requests: mpsc::UnboundedReceiver<v1::ConsumeRequest>) -> CallError {
-        let channel = match self.connections.member_channel(&self.address) {
-            Ok(channel) => channel,
+        let place = match self.connections.place(&self.address, Pings::Off) {
+            Ok(place) => place,
             Err(error) => return error,
         };
         // The probe is an empty settlement message, which brokers answer at once. Real settlements never use its
@@ -143,12 +143,12 @@ impl Call {
         let (settings, idle) = (self.connections.settings, || self.connections.close_unused());
         tokio::select! {
             biased;
-            ended = self.exchange(Channel::clone(&channel), requests) => match ended {
+            ended = self.exchange(place.channel(), requests) => match ended {
                 Ok(()) => ended_by_broker(&self.address),
                 Err(status) => self.connections.error(&self.address, &status),
             },
             after = self.liveness.broken(settings.keep_alive_interval, settings.connect_timeout, probe, idle) => {
-                self.connections.retire(&channel);
+                self.connections.retire(&place);
                 CallError::TimedOut { address: self.address.to_string(), after }
             }
         }

@@ -26,6 +26,7 @@ use crate::queue::error::QueueError;
 use crate::queue::job::Job;
 use crate::queue::job::command::Command;
 use crate::queue::job::context::{DeliveryId, Interruption, JobContext};
+use crate::session_thread::Stall;
 use crate::{CallError, events};
 
 /// How long a closing consumer waits for the brokers to answer its pending settlements.
@@ -89,6 +90,8 @@ pub(crate) struct MemberTask {
     /// Set while a proxy member waits for the brokers to give back their credit.
     withdrawal: Option<oneshot::Sender<()>>,
     outage: events::Outage,
+    /// While the application is stalled, the member asks for no records, and lets its locks expire.
+    stall: Stall,
     is_stopped: bool,
     is_closing: bool,
 }
@@ -102,6 +105,7 @@ impl MemberTask {
     ) -> Self {
         Self {
             streams: Streams::new(Arc::clone(&queue.cluster.connections)),
+            stall: queue.cluster.watch_application(),
             queue,
             settings,
             commands,
@@ -150,6 +154,7 @@ impl MemberTask {
         loop {
             self.pass_suspect();
             self.send();
+            self.warn_of_lost_locks();
             if self.is_closing && (self.held.is_settled() || !self.timers.contains_key(&Timer::Close)) {
                 return Ok(());
             }
@@ -166,6 +171,7 @@ impl MemberTask {
                     self.take_command(command);
                 }
                 Some(event) = self.streams.events.recv() => self.take_event(event)?,
+                () = self.stall.changed() => self.renew_locks(),
             }
             for _ in 0..EVENTS_MAX {
                 let Ok(event) = self.streams.events.try_recv() else { break };
@@ -179,6 +185,7 @@ impl MemberTask {
 
     /// Handles a command. `command` is `None` once the application has dropped the consumer and all jobs.
     fn take_command(&mut self, command: Option<Command>) {
+        self.stall.activity.note();
         match command {
             Some(Command::Settle(settlement)) => self.held.settle(settlement),
             Some(Command::SettleAll(all)) => all.into_iter().for_each(|settlement| self.held.settle(settlement)),
@@ -190,6 +197,24 @@ impl MemberTask {
                 self.held.count_refusals();
             }
             Some(Command::Close) | None => self.start_closing(),
+        }
+    }
+
+    /// Starts a round of renewals, and schedules the next.
+    fn renew_locks(&mut self) {
+        if self.settings.auto_renew
+            && !self.stall.is_stalled()
+            && let Some(lock) = self.held.renew_all()
+        {
+            self.renew_within(lock);
+        }
+    }
+
+    /// A proxy member does not warn, because its jobs are those of another client.
+    fn warn_of_lost_locks(&mut self) {
+        let count = self.held.take_lost();
+        if count > 0 && self.settings.requested.is_none() {
+            events::locks_lost(self.queue.name(), count);
         }
     }
 
@@ -210,10 +235,11 @@ impl MemberTask {
 
     /// Sends the pending settlements, and then grants the brokers credit for the part of the prefetch that is now free.
     fn send(&mut self) {
+        let wants_records = !self.is_stopped && !self.stall.is_stalled();
         let Self { streams, credits, held, routes, leaders, paused, .. } = self;
         // Dropping the sender answers.
         self.withdrawal.take_if(|_| !streams.brokers().into_iter().any(|broker| credits.has_unused(broker)));
-        if self.is_stopped || self.settings.requested == Some(0) {
+        if !wants_records || self.settings.requested == Some(0) {
             // Take back the credit before the code below releases records. Otherwise the brokers could redeliver the
             // released records to this same consumer.
             credits.withdraw(|broker, step| streams.send(broker, step));
@@ -223,7 +249,7 @@ impl MemberTask {
             (streams.address(leader).is_some() && !paused.contains(&partition)).then_some(leader)
         };
         held.flush(route, |broker, message| streams.send(broker, Step::Settle(message)));
-        if !self.is_stopped {
+        if wants_records {
             let free = self.settings.prefetch.saturating_sub(held.used_slots());
             let slots = self.settings.requested.unwrap_or(free) as u64;
             credits.grant(slots, |broker| leaders.contains(&broker), |broker, step| streams.send(broker, step));
@@ -427,7 +453,7 @@ impl MemberTask {
         self.timers.retain(|_, due| *due > now);
         for timer in expired {
             match timer {
-                Timer::Renew => self.held.renew_all().into_iter().for_each(|lock| self.renew_within(lock)),
+                Timer::Renew => self.renew_locks(),
                 Timer::Retry => {
                     self.paused.clear();
                     self.refresh(None);

@@ -137,3 +137,26 @@ async fn a_job_is_interrupted_if_no_renewal_is_confirmed_for_as_long_as_its_lock
     running.stop().await;
     assert_eq!(timeout(PATIENCE, job.interrupted()).await, Ok(tidelog_client::Interruption::Revoked));
 }
+
+#[tokio::test]
+async fn a_handler_may_bail_and_its_failures_keep_their_kind() {
+    let (_running, _client, queue) = start(&[("attempts_max", "2"), ("backoff_ms", "1")]).await;
+    let bailing = submit(&queue, Record::task("0")).await;
+    let unreadable = submit(&queue, Record::task("not JSON")).await;
+    let runs = std::sync::atomic::AtomicUsize::new(0);
+    let handle = |job: JobContext| {
+        runs.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        async move {
+            if job.json::<u32>()? == 0 {
+                anyhow::bail!("the amount is 0");
+            }
+            Ok(())
+        }
+    };
+    let both_are_dead = async {
+        reaches(&bailing, RecordState::Dead).await;
+        reaches(&unreadable, RecordState::Dead).await;
+    };
+    queue.worker().run_anyhow_until(both_are_dead, handle).await.unwrap();
+    assert_eq!(runs.into_inner(), 3, "only the first job is retried");
+}

@@ -1,0 +1,134 @@
+//! Applications that block their runtime, as a synchronous database driver does.
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+use std::convert::Infallible;
+use std::sync::mpsc::sync_channel;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tidelog_client::{AutoCommit, Client, ClientBuilder, ConsumerBuilder, Position, Record};
+use tokio::runtime::Builder;
+use tokio::sync::oneshot;
+use tokio::task::{JoinHandle, spawn_blocking};
+
+use super::queues::steps::{self, until};
+use super::warnings::Warnings;
+use crate::running::{Running, next, send};
+
+/// Longer than the default session, and than the locks of these tests.
+const LONG: Duration = Duration::from_secs(15);
+
+/// Runs an application on one thread of its own, so that it does not block the broker.
+fn application<T: Send + 'static>(
+    builder: ClientBuilder,
+    warnings: &Warnings,
+    main: impl AsyncFnOnce(Client) -> T + Send + 'static,
+) -> JoinHandle<T> {
+    let warnings = warnings.clone();
+    spawn_blocking(move || {
+        let _collecting = warnings.collect();
+        let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(async { main(builder.connect().await.unwrap()).await })
+    })
+}
+
+fn builder(running: &Running) -> ClientBuilder {
+    Client::builder(running.broker.address().to_string())
+}
+
+fn member(client: &Client, group: &str) -> ConsumerBuilder {
+    client.consumer().group(group).subscribe(["orders"]).start(Position::Start)
+}
+
+#[expect(clippy::disallowed_methods, reason = "blocking the runtime is what these tests are about")]
+fn block(duration: Duration) {
+    std::thread::sleep(duration);
+}
+
+/// Regression: heartbeats and renewals ran on the application's runtime, so the records were delivered again.
+#[tokio::test]
+async fn sessions_locks_and_transactions_outlast_a_blocked_runtime() {
+    let (running, client, _queue) = steps::start(&[("lock_ms", "9000")]).await;
+    client.admin().create_topic(tidelog_client::NewTopic::new("results")).await.unwrap();
+    send(&client, [Record::to("orders"), Record::to("orders")]).await;
+    let warnings = Warnings::default();
+
+    let worker = application(builder(&running), &warnings, async |client| {
+        let offsets = Mutex::new(Vec::new());
+        let both_ran = until("two records have run", async || offsets.lock().len() == 2);
+        let handle = |record: tidelog_client::ConsumedRecord| {
+            offsets.lock().push(record.offset.get());
+            async move {
+                if record.offset.get() == 0 {
+                    block(LONG);
+                }
+                Ok::<_, Infallible>(())
+            }
+        };
+        member(&client, "worker").worker().run_until(both_ran, handle).await.unwrap();
+        offsets.into_inner()
+    });
+    let transactional = application(builder(&running), &warnings, async |client| {
+        let mut consumer = member(&client, "copy").auto_commit(AutoCommit::Off, LONG).build().await.unwrap();
+        let mut producer = client.producer().transactional("copy").build().await.unwrap();
+        next(&mut consumer).await;
+        let transaction = producer.begin_with_offsets(&consumer).await.unwrap();
+        transaction.send(Record::to("results")).await.unwrap();
+        block(LONG);
+        transaction.commit().await.unwrap();
+        next(&mut consumer).await.offset.get()
+    });
+    let queue_member = application(builder(&running), &warnings, async |client| {
+        let mut consumer = client.queue("emails").open().await.unwrap().consumer().build();
+        let job = steps::next(&mut consumer).await;
+        block(LONG);
+        job.accept().await.unwrap();
+        steps::accept(&mut consumer, 1).await;
+    });
+
+    assert_eq!(worker.await.unwrap(), [0, 1]);
+    assert_eq!(transactional.await.unwrap(), 1);
+    queue_member.await.unwrap();
+    assert!(!warnings.text().contains("lost"), "{}", warnings.text());
+}
+
+#[tokio::test]
+async fn a_deadlocked_application_loses_its_partitions_and_locks_and_recovers() {
+    let (running, client, queue) = steps::start(&[("lock_ms", "2000")]).await;
+    send(&client, [Record::to("orders")]).await;
+    let warnings = Warnings::default();
+    let (holds_both, is_holding) = oneshot::channel();
+    let (unlock, deadlock) = sync_channel(1);
+    let builder = builder(&running).stall_timeout(Duration::from_secs(1));
+    let deadlocked = application(builder, &warnings, async move |client| {
+        let mut consumer = member(&client, "g").session_timeout(Duration::from_secs(4)).build().await.unwrap();
+        let mut jobs = client.queue("emails").open().await.unwrap().consumer().prefetch(1).build();
+        let job = steps::next(&mut jobs).await;
+        next(&mut consumer).await;
+        consumer.pause("orders", 0).unwrap();
+        holds_both.send(()).unwrap();
+        deadlock.recv().unwrap();
+
+        job.accept().await.unwrap_err();
+        until("the partition is back", async || consumer.state().to_string() == "reading").await;
+        assert_eq!(consumer.high_watermark("orders", 0), Ok(None), "the partition is still paused");
+        consumer.resume("orders", 0).unwrap();
+        assert_eq!(next(&mut consumer).await.offset.get(), 1);
+        assert_eq!(steps::accept(&mut jobs, 1).await, ["later"]);
+    });
+    is_holding.await.unwrap();
+
+    let mut successor = member(&client, "g").build().await.unwrap();
+    assert_eq!(next(&mut successor).await.offset.get(), 0);
+    successor.close().await.unwrap();
+    let mut other_worker = queue.consumer().build();
+    steps::accept(&mut other_worker, 1).await;
+    other_worker.close().await;
+    for warning in ["runtime is blocked", "group session lost", "locks lost"] {
+        warnings.wait_for(warning).await;
+    }
+
+    send(&client, [Record::to("orders").value("later")]).await;
+    unlock.send(()).unwrap();
+    deadlocked.await.unwrap();
+}
