@@ -1,6 +1,6 @@
 //! The commands of `tidelog`.
 //!
-//! - `commands`: one file or folder for each; `flags`, `options`, `session`, `terminal`, `error`: what they share
+//! - `commands`: one file or folder for each; `flags`, `help`, `options`, `session`, `terminal`, `error`: what they share
 //! - `records`: reads, writes and copies records in the formats of users; `schemas`: Avro and Protobuf
 //! - `console`: the web pages of a broker; `views`: what these and the commands both show
 
@@ -11,6 +11,7 @@ mod commands;
 mod console;
 mod error;
 mod flags;
+mod help;
 mod losses;
 mod options;
 mod ranges;
@@ -37,7 +38,7 @@ use terminal::ExitStatus;
 
 /// Partitioned, replicated commit log with durable acknowledgements.
 #[derive(Debug, Parser)]
-#[command(version, arg_required_else_help = true, after_help = exit_codes())]
+#[command(version, arg_required_else_help = true, help_template = help::template(), after_help = exit_codes())]
 struct Cli {
     #[command(flatten)]
     options: Options,

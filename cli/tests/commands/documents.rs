@@ -196,7 +196,9 @@ fn commands(path: &str) -> Vec<String> {
 /// Collects the examples from the help texts of a command and its subcommands into `found`.
 fn examples(command: &str, found: &mut Vec<String>) {
     let help = run(&format!("{command} --help")).stdout;
-    let below = help.split("\nCommands:\n").nth(1).map_or("", |rest| rest.split("\n\n").next().unwrap());
+    // The top-level help lists its commands under several headings.
+    let (start, end) = if command.is_empty() { ("\nUsage:", "\nOptions:") } else { ("\nCommands:\n", "\n\n") };
+    let below = help.split(start).nth(1).map_or("", |rest| rest.split(end).next().unwrap());
     let names = below.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
     for name in names.filter(|name| !["", "help"].contains(name)) {
         examples(&format!("{command} {name}"), found);
