@@ -1,37 +1,55 @@
 //! `tidelog dev`: runs a local cluster of broker processes, and injects faults.
+//!
+//! - `up`: brings the cluster to the requested size and settings, with `ports` and `start`
+//! - `cluster`: faults, restarts and stops; `logs`: the brokers' logs
+//! - `survey`: measures the state of each broker, with `access` and `majority`; `report` prints it
 
+mod access;
 mod cluster;
+mod logs;
 mod majority;
-
-use std::env;
-use std::path::PathBuf;
+mod ports;
+mod report;
+mod start;
+mod survey;
+mod up;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
 
 pub(crate) use self::cluster::DevCluster;
+use self::survey::{BrokerState, Survey};
 use crate::error::{CommandError, UsageError};
-use crate::flags::values;
 use crate::options::{Options, Outcome};
-use crate::session::dev_cluster::DevState;
-use crate::session::{ChosenBy, Connection, running};
-use crate::terminal::{Output, Table, or_dash, unoptimised};
+use crate::session::dev_cluster::variables::Assignment;
+use crate::session::running;
+use crate::terminal::{Output, unoptimised};
 
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum DevCommand {
-    /// Start the cluster and wait until it is ready. If it is partly running, start the brokers that are down.
+    /// Start the cluster and wait until it is ready. If it is partly running, start or resume the other brokers.
+    ///
+    /// The cluster remembers --config, --set, --port and --secure, and variables that set broker configs, such as
+    /// TIDELOG_NUM_PARTITIONS. If the settings or the config file have changed, running brokers are restarted.
     ///
     /// Unlike other brokers, these create a topic when it is first produced to, and their consoles allow changes.
     #[command(after_help = "Examples:
   tidelog dev up
+  tidelog dev up --config tidelog.toml --set num_partitions=6
+  tidelog dev up --secure
   tidelog dev up -n 5 --data-dir /tmp/five")]
-    Up(Up),
-    /// Show the state, the address and the console of every broker.
+    Up(up::Up),
+    /// Show the state, the address and the console of every broker, and the remembered settings.
     Status,
+    /// Print the logs of the brokers, merged by time.
+    #[command(after_help = "Examples:
+  tidelog dev logs
+  tidelog dev logs 2 --tail 20")]
+    Logs(logs::Logs),
     /// Kill a broker (SIGKILL).
     Kill(Node),
-    /// Restart a broker with a clean shutdown, or start it if it is down.
-    Restart(Node),
+    /// Restart a broker with a clean shutdown, or start it if it is down. It gets the settings of `tidelog dev up`.
+    Restart(Restart),
     /// Pause a broker (SIGSTOP). It keeps its connections, but does not answer.
     Pause(Node),
     /// Resume a paused broker (SIGCONT).
@@ -43,20 +61,20 @@ pub(crate) enum DevCommand {
     Cut(Cut),
     /// Restore all network links.
     Heal,
-    /// Stop all brokers with a clean shutdown. Their data and ports are kept.
+    /// Stop all brokers with a clean shutdown. Their data, ports and settings are kept.
     Down,
-    /// Stop all brokers, and delete their data.
+    /// Stop all brokers, and delete their data and settings.
     Purge(Purge),
 }
 
 #[derive(Clone, Debug, Args)]
-pub(crate) struct Up {
-    /// Number of brokers [default: 3 for a new cluster; an existing cluster keeps its size].
-    #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=9))]
-    nodes: Option<u32>,
-    /// Directory for the data [default: the directory used last time, or ~/.local/share/tidelog/dev].
-    #[arg(long, value_name = "DIR", value_parser = values::path())]
-    data_dir: Option<PathBuf>,
+pub(crate) struct Restart {
+    /// ID of the broker.
+    #[arg(value_name = "N")]
+    node: u32,
+    /// Give only this broker another config, until its next restart or `tidelog dev up`; repeat it for several.
+    #[arg(long, value_name = "KEY=VALUE", value_parser = Assignment::parse)]
+    set: Vec<Assignment>,
 }
 
 #[derive(Clone, Copy, Debug, Args)]
@@ -96,30 +114,31 @@ impl DevCommand {
         let mut say = |text: String, node: Option<u32>, event: &str| {
             output.line(&text, || json!({ "type": "dev", "event": event, "node": node }))
         };
-        let takes_away = matches!(self, Self::Kill(_) | Self::Pause(_) | Self::Cut(_));
+        let checks_majority = matches!(self, Self::Kill(_) | Self::Pause(_) | Self::Cut(_) | Self::Restart(_));
         match self {
             Self::Up(up) => {
                 unoptimised::warn();
-                let mut cluster = DevCluster::open(up.data_dir.map_or_else(default_data_dir, Ok)?, up.nodes)?;
-                cluster.up().await?;
-                print_cluster(&cluster, &mut output)?;
+                let state = up.run(&mut output).await?;
+                let outcome = report::up(&state, &mut output).await?;
+                return output.finish().map(|()| outcome);
             }
-            Self::Status => print_status(&DevCluster::last()?, &mut output).await?,
+            Self::Status => report::status(&DevCluster::last()?.state, &mut output).await?,
+            Self::Logs(logs) => logs.run(DevCluster::last()?.state, &mut output).await?,
             Self::Kill(Node { node }) => {
                 DevCluster::last()?.kill(node).await?;
                 say(format!("broker {node} was killed"), Some(node), "killed")?;
             }
-            Self::Restart(Node { node }) => {
-                DevCluster::last()?.restart(node).await?;
-                say(format!("broker {node} was restarted"), Some(node), "restarted")?;
+            Self::Restart(Restart { node, set }) => {
+                let mut cluster = DevCluster::last()?;
+                report::note_unapplied_settings(&cluster.state);
+                let is_ready = cluster.restart(node, &set).await? == BrokerState::Up;
+                let waits = if is_ready { "" } else { ", and is not ready until it reaches a majority of the brokers" };
+                say(format!("broker {node} was restarted{waits}"), Some(node), "restarted")?;
             }
             Self::Pause(Node { node }) => {
                 DevCluster::last()?.pause(node).await?;
-                say(
-                    format!("broker {node} is paused; to resume it, run: tidelog dev resume {node}"),
-                    Some(node),
-                    "paused",
-                )?;
+                let text = format!("broker {node} is paused; to resume it, run: tidelog dev resume {node}");
+                say(text, Some(node), "paused")?;
             }
             Self::Resume(Node { node }) => {
                 DevCluster::last()?.resume(node).await?;
@@ -129,11 +148,8 @@ impl DevCommand {
                 DevCluster::last()?.cut(from, to, one_way).await?;
                 let way = if one_way { "from broker" } else { "between brokers" };
                 let and = if one_way { "to" } else { "and" };
-                say(
-                    format!("the link {way} {from} {and} {to} is cut; to restore it, run: tidelog dev heal"),
-                    None,
-                    "cut",
-                )?;
+                let text = format!("the link {way} {from} {and} {to} is cut; to restore it, run: tidelog dev heal");
+                say(text, None, "cut")?;
             }
             Self::Heal => {
                 DevCluster::last()?.heal().await?;
@@ -155,102 +171,11 @@ impl DevCommand {
                 say(format!("the cluster is down, and {data_dir} is deleted"), None, "purged")?;
             }
         }
-        if takes_away && let Some(text) = DevCluster::last()?.lost_majority() {
-            output.line(&text, || json!({ "type": "dev", "event": "majority_lost", "warning": text }))?;
+        if checks_majority {
+            let state = DevCluster::last()?.state;
+            report::warn_of_lost_majority(&state, &Survey::take(&state).await, &mut output)?;
         }
         output.finish()?;
         Ok(Outcome::Done)
     }
-}
-
-/// Returns the data directory that `tidelog dev` used last, or the default directory if there is no saved state.
-fn default_data_dir() -> Result<PathBuf, CommandError> {
-    if let Some(last) = DevState::load()? {
-        return Ok(last.data_dir);
-    }
-    let set = |name| env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
-    let dir = set("XDG_DATA_HOME").or_else(|| set("HOME").map(|home| home.join(".local/share")));
-    Ok(dir.ok_or(UsageError::NoConfigDir)?.join("tidelog/dev"))
-}
-
-fn print_cluster(cluster: &DevCluster, output: &mut Output) -> Result<(), CommandError> {
-    for node in &cluster.state.nodes {
-        let (id, address, http_address) = (node.id, node.address.to_string(), node.http_address.to_string());
-        output.line(
-            format_args!("broker {id} serves at {address}, its console at http://{http_address}/"),
-            || json!({ "type": "broker", "node": id, "address": address, "http_address": http_address }),
-        )?;
-    }
-    let data_dir = cluster.state.data_dir.display().to_string();
-    if let Some(advice) = other_cluster(&cluster.state.bootstrap().unwrap_or_default())? {
-        return output.line(
-            format_args!("the cluster is up, data and logs in {data_dir}\n{advice}"),
-            || json!({ "type": "dev", "event": "up", "data_dir": data_dir, "in_use": false, "warning": advice }),
-        );
-    }
-    let text = format!(
-        "the cluster is up, data and logs in {data_dir}; commands connect to it by default:
-  tidelog topic create events -p 6
-  echo hello | tidelog produce events
-  tidelog consume events -o start
-  tidelog dev kill 1"
-    );
-    output.line(text, || json!({ "type": "dev", "event": "up", "data_dir": data_dir, "in_use": true }))
-}
-
-/// Returns a warning if commands would not connect to the local cluster at `bootstrap`. The warning gives the reason,
-/// and says how to switch.
-fn other_cluster(bootstrap: &str) -> Result<Option<String>, CommandError> {
-    let chosen_by = Connection::default().chosen_by()?;
-    // A context that does not exist has no addresses.
-    let addresses = chosen_by.addresses().unwrap_or_default();
-    let is_other = chosen_by.overrides_local_cluster(&addresses)?.is_some();
-    Ok(is_other.then(|| match &chosen_by {
-        ChosenBy::ContextInUse(name) => format!(
-            "commands do not use this cluster, since the current context is {name} ({addresses}); to change that:
-  tidelog context add dev {bootstrap}
-  tidelog context use dev"
-        ),
-        chosen_by => format!(
-            "commands do not use this cluster, since {variable} is {}; unset {variable}, or add --bootstrap {bootstrap}",
-            chosen_by.context().unwrap_or(&addresses),
-            variable = chosen_by.name(),
-        ),
-    }))
-}
-
-async fn print_status(cluster: &DevCluster, output: &mut Output) -> Result<(), CommandError> {
-    let mut table = Table::new(&["NODE", "STATE", "ADDRESS", "PID", "LEADS", "REPLICAS", "CUT OFF FROM", "CONSOLE"]);
-    for node in &cluster.state.nodes {
-        let state = cluster.state_of(node).name();
-        let status = cluster.ask(node).await;
-        let pid = node.process.filter(|process| process.is_alive()).map(|process| process.pid);
-        let cuts: Vec<u32> =
-            cluster.state.cuts.iter().filter(|(from, _)| *from == node.id).map(|(_, to)| *to).collect();
-        let (leads, replicas) = status.as_ref().map(|status| (status.leader_count, status.replica_count)).unzip();
-        table.row(
-            [
-                node.id.to_string(),
-                state.to_owned(),
-                node.address.to_string(),
-                or_dash(pid),
-                or_dash(leads),
-                or_dash(replicas),
-                or_dash(cuts.iter().map(u32::to_string).reduce(|all, next| format!("{all},{next}"))),
-                format!("http://{}/", node.http_address),
-            ],
-            json!({
-                "type": "broker",
-                "node": node.id,
-                "state": state,
-                "address": node.address.to_string(),
-                "http_address": node.http_address.to_string(),
-                "pid": pid,
-                "leads": leads,
-                "replicas": replicas,
-                "cut_off_from": cuts,
-            }),
-        );
-    }
-    table.write(output)
 }

@@ -8,7 +8,7 @@ use std::io::{self, IsTerminal as _};
 use clap::Args;
 use tidelog_client::{Admin, CallError, Client, ClientBuilder, Credentials, Queue};
 
-use crate::error::CommandError;
+use crate::error::{CommandError, DevError};
 use crate::session::contexts::{Contexts, contexts_path};
 use crate::session::credential_files::CredentialFiles;
 use crate::session::dev_cluster::DevState;
@@ -157,7 +157,7 @@ fn local_cluster() -> Result<Option<String>, CommandError> {
 }
 
 /// Checks whether two lists of addresses have a broker in common.
-fn shares_broker(one: &str, other: &str) -> bool {
+pub(crate) fn shares_broker(one: &str, other: &str) -> bool {
     let addresses = |text: &str| -> BTreeSet<String> {
         let addresses = Client::builder(text.replace("localhost", "127.0.0.1")).addresses();
         addresses.unwrap_or_default().into_iter().collect()
@@ -204,7 +204,12 @@ impl Connection {
         // The variables are meant neither for a second cluster, nor for the one that `tidelog dev` has started.
         let is_other = self.is_second || matches!(cluster.chosen_by, ChosenBy::LocalCluster(_));
         let of_variables = if is_other { CredentialFiles::default() } else { CredentialFiles::from_environment() };
-        let tls = self.files.or(&of_variables).or(&of_context).tls(&cluster.addresses)?;
+        let of_local_cluster = match cluster.chosen_by {
+            ChosenBy::LocalCluster(_) => DevState::load()?.and_then(|state| state.required_ca_file()),
+            _ => None,
+        };
+        let of_local_cluster = CredentialFiles::by_key(|key| of_local_cluster.clone().filter(|_| key == "ca_file"));
+        let tls = self.files.or(&of_variables).or(&of_context).or(&of_local_cluster).tls(&cluster.addresses)?;
         let token = self.files.token_file.clone().map(Credentials::token_file);
         let token = token.or_else(|| Credentials::from_environment().filter(|_| !is_other));
         let token = token.or_else(|| of_context.token_file.clone().map(Credentials::token_file));
@@ -251,7 +256,15 @@ impl Connection {
             Err(error @ CallError::Address { .. }) => {
                 Err(CommandError::Connect { addresses: cluster.to_string(), error })
             }
-            Err(error) if let Some(refused) = CommandError::unauthenticated(&error) => Err(refused),
+            Err(error) if let Some(refused) = CommandError::unauthenticated(&error) => {
+                let is_local = matches!(cluster.chosen_by, ChosenBy::LocalCluster(_));
+                match DevState::load().ok().flatten() {
+                    Some(state) if is_local && refused.to_string().contains("set TIDELOG_TOKEN_FILE") => {
+                        Err(DevError::LoginRequired { login: state.login_command() }.into())
+                    }
+                    _ => Err(refused),
+                }
+            }
             Err(error) => Err(match http_port::find(&cluster.addresses).await {
                 Some(address) => CommandError::HttpPort { address },
                 None => CommandError::Connect { addresses: cluster.to_string(), error },

@@ -2,7 +2,10 @@
 //! contexts, holds the path of that directory.
 
 pub(crate) mod process;
+pub(crate) mod secrets;
+pub(crate) mod settings;
 pub(crate) mod store;
+pub(crate) mod variables;
 
 use std::fs::File;
 use std::io;
@@ -12,8 +15,11 @@ use std::path::{Path, PathBuf};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use tidelog_server::config::{BrokerConfig, TlsMode};
 
 use self::process::ServerProcess;
+use self::settings::DevSettings;
+use crate::console::ProcessState;
 use crate::error::CommandError;
 use crate::session::{contexts_path, state_file};
 
@@ -24,15 +30,25 @@ const FILE: &str = "dev.json";
 /// The lock file in the data directory. A process locks it while updating the state file.
 const LOCK: &str = "dev.lock";
 
+/// The copy of the config file that brokers read.
+const CONFIG_COPY: &str = "dev-config.toml";
+
 /// The local cluster, as last stored.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct DevState {
     #[serde(skip)]
     pub(crate) data_dir: PathBuf,
-    /// The brokers in the order of their IDs, which start at 1.
+    /// The brokers in the order of their IDs.
     pub(crate) nodes: Vec<DevNode>,
     /// Cut links, as pairs of source and destination.
     pub(crate) cuts: Vec<(u32, u32)>,
+    /// `None` in the state of releases up to 0.4, until the next `tidelog dev up`.
+    #[serde(default)]
+    pub(crate) settings: Option<DevSettings>,
+    /// The IDs of brokers that were removed from the cluster. Their files stay until a purge, or until a new broker
+    /// takes the ID.
+    #[serde(default)]
+    pub(crate) removed: Vec<u32>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -45,11 +61,34 @@ pub(crate) struct DevNode {
     /// The broker's most recently started process.
     #[serde(flatten)]
     pub(crate) process: Option<ServerProcess>,
+    /// The [checksum](DevSettings::checksum) of the configs of that process; `None` if a release up to 0.4 started it.
+    #[serde(default)]
+    pub(crate) checksum: Option<u32>,
+    /// Whether the broker was added, and has not been ready yet.
+    #[serde(default)]
+    pub(crate) is_joining: bool,
+}
+
+impl DevNode {
+    /// Returns a broker that has never been started.
+    pub(crate) const fn new(id: u32, address: SocketAddr, http_address: SocketAddr) -> Self {
+        Self { id, address, http_address, process: None, checksum: None, is_joining: true }
+    }
+
+    /// Returns the state of the broker's process.
+    pub(crate) fn process_state(&self) -> ProcessState {
+        self.process.map_or(ProcessState::Down, ServerProcess::state)
+    }
+
+    /// Checks whether the broker has been a member of the cluster.
+    pub(crate) const fn has_joined(&self) -> bool {
+        !self.is_joining && self.process.is_some()
+    }
 }
 
 impl DevState {
     /// The files in the data directory that do not belong to a broker.
-    pub(crate) const FILES: [&str; 2] = [FILE, LOCK];
+    pub(crate) const FILES: [&str; 3] = [FILE, LOCK, CONFIG_COPY];
 
     /// Loads the cluster that was started last; `None` if there is none.
     pub(crate) fn load() -> Result<Option<Self>, CommandError> {
@@ -78,13 +117,53 @@ impl DevState {
 
     /// Saves the state, and makes this cluster the target of subsequent `tidelog dev` commands.
     pub(crate) fn store(&self) -> Result<(), CommandError> {
-        state_file::write(&self.data_dir.join(FILE), json!(self).to_string().as_bytes())?;
+        // A config may hold a secret.
+        state_file::write_private(&self.data_dir.join(FILE), json!(self).to_string().as_bytes())?;
         let pointer = json!({ "data_dir": self.data_dir.display().to_string() });
         state_file::write(&pointer_path()?, pointer.to_string().as_bytes())
     }
 
     pub(crate) fn node(&self, id: u32) -> Option<&DevNode> {
         self.nodes.iter().find(|node| node.id == id)
+    }
+
+    /// Changes the stored state of one broker.
+    pub(crate) fn change_node(&mut self, id: u32, change: impl FnOnce(&mut DevNode)) -> Result<(), CommandError> {
+        self.change(|state| {
+            if let Some(node) = state.nodes.iter_mut().find(|node| node.id == id) {
+                change(node);
+            }
+        })
+    }
+
+    /// Returns the remembered settings.
+    pub(crate) fn settings(&self) -> DevSettings {
+        self.settings.clone().unwrap_or_default()
+    }
+
+    /// Returns the configs that the brokers share; `None` if they are invalid.
+    pub(crate) fn config(&self) -> Option<BrokerConfig> {
+        self.settings().setup(&self.data_dir).ok().map(|setup| setup.config)
+    }
+
+    /// Returns the file with the admin's password, if the cluster was created with one.
+    pub(crate) fn password_file(&self) -> Option<PathBuf> {
+        Some(self.settings().resolve(&self.config()?.admin_password_file?))
+    }
+
+    /// Returns the command line that logs in at this cluster.
+    pub(crate) fn login_command(&self) -> String {
+        match self.password_file() {
+            Some(file) => format!("tidelog login --user admin --password-stdin < {file:?}"),
+            None => "tidelog login".to_owned(),
+        }
+    }
+
+    /// Returns the CA certificate that commands need: if the brokers require TLS, and issue their own certificates.
+    pub(crate) fn required_ca_file(&self) -> Option<PathBuf> {
+        let config = self.config()?;
+        let is_required = config.tls == TlsMode::Required && config.tls_cert_file.is_none();
+        is_required.then(|| secrets::ca_path(&self.data_dir))
     }
 
     /// Returns the brokers whose processes run.
@@ -123,10 +202,23 @@ mod tests {
             address: SocketAddr::from(([127, 0, 0, 1], 7000 + id)),
             http_address: SocketAddr::from(([127, 0, 0, 1], 8000 + id)),
             process,
+            checksum: Some(5),
+            is_joining: false,
         };
         let nodes = vec![node(1, Some(ServerProcess { pid: 12, started: 34 })), node(2, None)];
-        let state = DevState { data_dir: PathBuf::new(), nodes, cuts: vec![(1, 2)] };
+        let settings = Some(DevSettings { first_port: Some(7001), ..DevSettings::default() });
+        let state = DevState { data_dir: PathBuf::new(), nodes, cuts: vec![(1, 2)], settings, removed: vec![3] };
         assert_eq!(DevState::deserialize(json!(state)).unwrap(), state);
         assert!(DevState::deserialize(json!({ "nodes": [{}], "cuts": [] })).is_err());
+    }
+
+    #[test]
+    fn the_state_of_a_release_is_read() {
+        let released = r#"{"cuts":[[1,2]],"nodes":[
+            {"address":"127.0.0.1:7420","http_address":"127.0.0.1:8420","id":1,"pid":12,"started":34}]}"#;
+        let state: DevState = serde_json::from_str(released).unwrap();
+        assert_eq!(state.settings, None);
+        assert_eq!(state.nodes[0].process, Some(ServerProcess { pid: 12, started: 34 }));
+        assert!(state.nodes[0].has_joined());
     }
 }

@@ -1,12 +1,19 @@
-//! Runs a `tidelog dev` cluster for one test.
+//! Runs a `tidelog dev` cluster for one test. The modules test `tidelog dev` itself.
+
+mod logins;
+mod logs;
+mod settings;
+mod states;
 
 use std::fs;
+use std::net::TcpListener;
 use std::ops::Deref;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::Duration;
 
-use serde_json::json;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 use tidelog_testkit::{PATIENCE, within};
 
@@ -25,6 +32,29 @@ static TURNS: [Mutex<()>; 2] = [const { Mutex::new(()) }; 2];
 
 /// Only one cluster at a time searches for ports. Otherwise another could take the port of a stopped broker.
 static SEARCHING: Mutex<()> = Mutex::new(());
+
+fn turn() -> MutexGuard<'static, ()> {
+    let try_turn = |turn: &'static Mutex<()>| match turn.try_lock() {
+        Err(TryLockError::Poisoned(poisoned)) => Some(poisoned.into_inner()),
+        locked => locked.ok(),
+    };
+    within(Duration::MAX, || TURNS.iter().find_map(try_turn)).unwrap()
+}
+
+/// Returns a value for `--port` that leaves room for five brokers. It is below the ports that the system assigns by
+/// itself, and no other test of this process gets it.
+pub(crate) fn free_first_port() -> u16 {
+    static NEXT: AtomicU16 = AtomicU16::new(0);
+    let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
+    // Test processes that run at the same time start at different ports.
+    let base = 10_000 + 2000 * u16::try_from(std::process::id() % 7).unwrap();
+    loop {
+        let first = base + NEXT.fetch_add(5, Ordering::Relaxed);
+        if (first..first + 5).all(|port| is_free(port) && is_free(port + 1000)) {
+            return first;
+        }
+    }
+}
 
 impl Deref for DevCluster {
     type Target = Shell;
@@ -58,11 +88,7 @@ impl DevCluster {
 
     /// Starts a cluster. `configs` is a space-separated list of `key=value` pairs for every broker.
     pub(crate) fn up_with(brokers: u32, configs: &str) -> Self {
-        let try_turn = |turn: &'static Mutex<()>| match turn.try_lock() {
-            Err(TryLockError::Poisoned(poisoned)) => Some(poisoned.into_inner()),
-            locked => locked.ok(),
-        };
-        let cluster = Self::new(configs, within(Duration::MAX, || TURNS.iter().find_map(try_turn)).unwrap());
+        let cluster = Self::new(configs, turn());
         // `dev up` keeps the ports that its state names.
         let nodes = (1..=brokers).map(|id| {
             let [address, http_address] = free_addresses();
@@ -80,6 +106,21 @@ impl DevCluster {
         let cluster = Self::new("", SEARCHING.lock().unwrap_or_else(PoisonError::into_inner));
         cluster.done("dev up -n 3");
         cluster
+    }
+
+    /// Returns a home directory without a cluster. Start one with `dev up --port`, at a [`free_first_port`].
+    pub(crate) fn not_started() -> Self {
+        Self::new("", turn())
+    }
+
+    /// Returns a shell in this home directory that has only the variables for `configs`.
+    fn shell_with(&self, configs: &str) -> Shell {
+        Shell::with(configs).in_home(self.home.path())
+    }
+
+    /// Returns a field of each broker in `dev status`.
+    fn column(&self, field: &str) -> Vec<Value> {
+        self.json("dev status", "broker").iter().map(|broker| broker[field].clone()).collect()
     }
 
     fn new(configs: &str, turn: MutexGuard<'static, ()>) -> Self {

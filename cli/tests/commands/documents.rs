@@ -1,6 +1,7 @@
 //! Runs every `tidelog` command that appears in the README, the manuals and the help texts, in the order written. Only
 //! addresses, paths and process ids are replaced.
 
+mod local_cluster;
 mod mirrors;
 mod security;
 mod tutorial;

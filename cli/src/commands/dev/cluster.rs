@@ -1,43 +1,25 @@
-//! The operations on the local cluster.
+//! The local cluster: its faults, and the ways to stop it.
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::path::{Path, PathBuf};
-use std::process::Child;
+use std::fs::{self, File, TryLockError};
+use std::path::Path;
 use std::time::Duration;
-use std::{fs, thread};
 
 use rustix::process::Signal;
-use tidelog_client::{BrokerId, BrokerStatus, Client};
-use tokio::time::{Instant, sleep, timeout};
+use tidelog_client::BrokerId;
+use tokio::time::{Instant, sleep};
 
-use super::majority;
+use super::survey::{self, BrokerState};
+use super::{access, ports, start};
 use crate::console::{Fault, LocalBroker, LocalCluster, ProcessState};
 use crate::error::{CommandError, DevError};
-use crate::records::RunError;
-use crate::session::dev_cluster::process::{self, ServerProcess, log_path};
-use crate::session::dev_cluster::{DevNode, DevState, store};
-use crate::session::state_file;
-
-/// How long brokers may take to start.
-const UP_TIMEOUT: Duration = Duration::from_secs(60);
+use crate::session::dev_cluster::process::{self, POLL_INTERVAL, ServerProcess, log_path};
+use crate::session::dev_cluster::settings::{ConfigFile, DevSettings};
+use crate::session::dev_cluster::variables::{self, Assignment, ShellVariables};
+use crate::session::dev_cluster::{DevNode, DevState, secrets, store};
+use crate::session::{Trust, sessions, state_file};
 
 /// How long a clean shutdown may take before the brokers are killed.
 const DOWN_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// How long to wait for the status of a broker.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// How long an exiting broker may keep its port.
-const PORT_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Interval between two checks of a broker's state.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
-
-/// The search for a free gRPC port starts here.
-const FIRST_PORT: u16 = 7420;
-
-/// The HTTP port of a broker is its gRPC port plus this number.
-const HTTP_PORT_DISTANCE: u16 = 1000;
 
 /// The local cluster of `tidelog dev`. Its methods save every change to the cluster's state file.
 #[derive(Debug)]
@@ -61,15 +43,18 @@ impl DevCluster {
 
     /// Describes the cluster for the console, which can then inject a fault.
     pub(crate) fn for_console(mut self) -> LocalCluster {
-        let broker =
-            |node: &DevNode| LocalBroker { id: node.id, http_address: node.http_address, process: self.state_of(node) };
+        let broker = |node: &DevNode| LocalBroker {
+            id: node.id,
+            http_address: node.http_address,
+            process: node.process_state(),
+        };
         let (brokers, cuts) = (self.state.nodes.iter().map(broker).collect(), self.state.cuts.clone());
         let inject = move |fault| async move {
             let done = match fault {
                 Fault::Kill(id) => self.kill(id).await,
                 Fault::Pause(id) => self.pause(id).await,
                 Fault::Resume(id) => self.resume(id).await,
-                Fault::Restart(id) => self.restart(id).await,
+                Fault::Restart(id) => self.restart(id, &[]).await.map(drop),
                 Fault::Cut(one, other) => self.cut(one, other, false).await,
                 Fault::Heal => self.heal().await,
             };
@@ -78,119 +63,30 @@ impl DevCluster {
         LocalCluster { brokers, cuts, inject: Box::new(|fault| Box::pin(inject(fault))) }
     }
 
-    /// Opens the cluster in `data_dir`, or creates one there. `nodes` is the requested number of brokers.
-    pub(crate) fn open(data_dir: PathBuf, nodes: Option<u32>) -> Result<Self, CommandError> {
-        if let Some(other) = DevState::load()?.filter(|last| last.data_dir != data_dir && last.bootstrap().is_some()) {
-            return Err(DevError::Another { data_dir: other.data_dir }.into());
-        }
-        fs::create_dir_all(&data_dir).map_err(CommandError::at(&data_dir))?;
-        let data_dir = data_dir.canonicalize().map_err(CommandError::at(&data_dir))?;
-        let known = DevState::load_from(&data_dir)?;
-        let mut state = known.unwrap_or_else(|| DevState { data_dir, nodes: Vec::new(), cuts: Vec::new() });
-        let known = u32::try_from(state.nodes.len()).unwrap_or(u32::MAX);
-        let wanted = nodes.unwrap_or(if known == 0 { 3 } else { known });
-        if wanted < known {
-            return Err(DevError::Fewer { known, wanted }.into());
-        }
-        // While a broker was down, another process may have taken its ports.
-        for place in 0..state.nodes.len() {
-            let node = &state.nodes[place];
-            let is_down = !node.process.is_some_and(ServerProcess::is_alive);
-            if is_down && !(is_free(node.address) && is_free(node.http_address)) {
-                let (address, http_address) = free_ports(&state)?;
-                (state.nodes[place].address, state.nodes[place].http_address) = (address, http_address);
-            }
-        }
-        for id in known + 1..=wanted {
-            let (address, http_address) = free_ports(&state)?;
-            state.nodes.push(DevNode { id, address, http_address, process: None });
-        }
-        state.store()?;
-        Ok(Self { state })
-    }
-
-    /// Starts the brokers that are down. Waits until all are ready, and until the metadata group has enough voters to
-    /// survive the loss of any broker.
-    pub(crate) async fn up(&mut self) -> Result<(), CommandError> {
-        let mut started = Vec::new();
-        for place in 0..self.state.nodes.len() {
-            if self.state_of(&self.state.nodes[place]) == ProcessState::Down {
-                started.push((self.state.nodes[place].id, self.start(place)?));
-            }
-        }
-        for (id, child) in &mut started {
-            self.wait_until_served(*id, child).await?;
-        }
-        let wanted = match self.state.nodes.len() {
-            0..=2 => 1,
-            3..=4 => 3,
-            _ => 5,
-        };
-        let deadline = Instant::now() + UP_TIMEOUT;
-        let client = self.client().await?;
-        while client.admin().describe_cluster().await?.voters.len() < wanted && Instant::now() < deadline {
-            sleep(POLL_INTERVAL).await;
-        }
-        Ok(())
-    }
-
-    /// Starts one broker. This also restores any of its outgoing links that were cut.
-    fn start(&mut self, place: usize) -> Result<Child, CommandError> {
-        let node = &self.state.nodes[place];
-        // If another broker is running, join its cluster. Otherwise a broker that has lost its data directory would
-        // create a second cluster.
-        let is_there = |other: &&DevNode| other.id != node.id && self.state_of(other) == ProcessState::Running;
-        let join = self.state.nodes.iter().find(is_there);
-        let (child, process) = process::start(&self.state.data_dir, node, join)?;
-        let id = node.id;
-        self.state.change(|state| {
-            state.nodes[place].process = Some(process);
-            state.cuts.retain(|(from, _)| *from != id);
-        })?;
-        Ok(child)
-    }
-
-    async fn wait_until_served(&self, id: u32, child: &mut Child) -> Result<(), CommandError> {
-        let node = self.find(id)?;
-        let deadline = Instant::now() + UP_TIMEOUT;
-        loop {
-            // A broker answers once it has joined its cluster and its partitions have leaders.
-            let connected = Client::builder(node.address.to_string()).request_timeout(STATUS_TIMEOUT).retries_max(0);
-            if connected.connect().await.is_ok() {
-                return Ok(());
-            }
-            if child.try_wait().map_err(RunError::Runtime)?.is_some() || Instant::now() >= deadline {
-                return Err(DevError::NotUp { id, log: log_path(&self.state.data_dir, id) }.into());
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-    }
-
     /// Kills a broker (SIGKILL).
     pub(crate) async fn kill(&self, id: u32) -> Result<(), CommandError> {
         kill(self.alive(id)?).await;
         Ok(())
     }
 
-    /// Restarts a broker with a clean shutdown, or starts it if it is down.
-    pub(crate) async fn restart(&mut self, id: u32) -> Result<(), CommandError> {
+    /// Restarts a broker with a clean shutdown, or starts it if it is down. `overrides` apply to this start only.
+    /// Returns the state that the broker has reached.
+    pub(super) async fn restart(&mut self, id: u32, overrides: &[Assignment]) -> Result<BrokerState, CommandError> {
+        let _turn = wait_for_turn(&self.state.data_dir).await?;
+        self.state = DevState::load_from(&self.state.data_dir)?.ok_or(DevError::None)?;
         let node = self.find(id)?.clone();
-        let addresses = [node.address, node.http_address];
-        end(&[node]).await;
-        // The answer of another cluster's broker on this port would pass for a successful start.
-        let deadline = Instant::now() + PORT_TIMEOUT;
-        while let Some(address) = addresses.into_iter().find(|address| !is_free(*address)) {
-            if Instant::now() >= deadline {
-                return Err(DevError::PortTaken { id, address }.into());
-            }
-            sleep(POLL_INTERVAL).await;
+        let mut settings = self.state.settings.clone().map_or_else(settings_of_shell, Ok)?;
+        overrides.iter().for_each(|assignment| assignment.apply(&mut settings.variables));
+        // An invalid config must not cost a running broker.
+        settings.setup(&self.state.data_dir)?;
+
+        end(std::slice::from_ref(&node)).await;
+        ports::wait_until_free(&self.state, &node).await?;
+        let starting = start::spawn(&mut self.state, &settings, id)?;
+        match starting.wait(&self.state).await? {
+            BrokerState::Removed => Err(DevError::Removed { id, count: self.state.nodes.len() }.into()),
+            state => Ok(state),
         }
-        let place = self.state.nodes.iter().position(|node| node.id == id).unwrap_or_default();
-        let mut child = self.start(place)?;
-        let served = self.wait_until_served(id, &mut child).await;
-        // This process may outlive the broker, and must reap it.
-        thread::spawn(move || child.wait());
-        served
     }
 
     /// Pauses a broker (SIGSTOP).
@@ -208,7 +104,7 @@ impl DevCluster {
     /// Waits until a broker's process is no longer in `state`. Signals take effect asynchronously.
     async fn leave(&self, id: u32, state: ProcessState) -> Result<(), CommandError> {
         let node = self.find(id)?;
-        while self.state_of(node) == state {
+        while node.process_state() == state {
             sleep(POLL_INTERVAL).await;
         }
         Ok(())
@@ -223,9 +119,11 @@ impl DevCluster {
         }
         let both = [(from, to), (to, from)];
         let links = &both[..if is_one_way { 1 } else { 2 }];
-        // First check that every sending broker is running. Otherwise a paused one could leave the link half cut.
-        for (from, _) in links {
-            self.running(*from)?;
+        // First check that every sending broker answers. Otherwise a paused one could leave the link half cut.
+        for &(id, _) in links {
+            if survey::state_of(self.running(id)?).await == BrokerState::Starting {
+                return Err(DevError::Starting { id }.into());
+            }
         }
         for &(from, to) in links {
             let before = self.state.cuts.iter().filter(|cut| cut.0 == from && cut.1 != to);
@@ -245,7 +143,10 @@ impl DevCluster {
         let mut healed = Ok(());
         for id in self.state.nodes.iter().map(|node| node.id).collect::<Vec<_>>() {
             let has_cuts = self.state.cuts.iter().any(|cut| cut.0 == id);
-            let outcome = match self.state_of(self.find(id)?) {
+            let node = self.find(id)?;
+            let outcome = match node.process_state() {
+                // A starting broker has no cut links, and may not answer until other links are restored.
+                ProcessState::Running if survey::state_of(node).await == BrokerState::Starting => Ok(()),
                 ProcessState::Running => self.set_cuts(id, &[]).await,
                 ProcessState::Paused if has_cuts => Err(DevError::Paused { id }.into()),
                 // A broker that is down needs no request, because link cuts do not survive a restart.
@@ -263,7 +164,7 @@ impl DevCluster {
     async fn set_cuts(&self, id: u32, cut_off: &[u32]) -> Result<(), CommandError> {
         let node = self.running(id)?;
         let cut_off: Vec<BrokerId> = cut_off.iter().copied().map(BrokerId::new).collect();
-        let client = connect(&node.address.to_string()).await?;
+        let client = access::connect(&self.state, node).await?;
         Ok(client.admin().set_link_cuts(BrokerId::new(id), &cut_off).await?)
     }
 
@@ -279,11 +180,14 @@ impl DevCluster {
             kill(node).await;
         }
         let data_dir = &self.state.data_dir;
-        for node in &self.state.nodes {
-            let dir = process::data_dir(data_dir, node.id);
-            state_file::if_exists(fs::remove_dir_all(&dir)).map_err(CommandError::at(&dir))?;
-            state_file::remove(&log_path(data_dir, node.id))?;
+        for id in self.state.nodes.iter().map(|node| node.id).chain(self.state.removed.iter().copied()) {
+            delete_files(data_dir, id)?;
         }
+        // The next cluster on these ports would refuse a session of this one.
+        for node in &self.state.nodes {
+            sessions::remove(Trust::default().destination(&node.address.to_string()))?;
+        }
+        secrets::purge(data_dir)?;
         store::purge(data_dir)?;
         DevState::FILES.iter().try_for_each(|name| state_file::remove(&data_dir.join(name)))?;
         // The directory stays if it holds other files.
@@ -291,41 +195,17 @@ impl DevCluster {
         Ok(())
     }
 
-    /// Returns a warning if the cluster cannot accept records because too few brokers are up and connected.
-    pub(super) fn lost_majority(&self) -> Option<String> {
-        let is_up = |id| self.state.node(id).is_some_and(|node| self.state_of(node) == ProcessState::Running);
-        majority::lost_majority(&self.state, is_up)
-    }
-
-    /// Returns the state of a broker's process.
-    pub(crate) fn state_of(&self, node: &DevNode) -> ProcessState {
-        node.process.map_or(ProcessState::Down, ServerProcess::state)
-    }
-
-    /// Fetches the status of a broker; `None` if it does not answer.
-    pub(crate) async fn ask(&self, node: &DevNode) -> Option<BrokerStatus> {
-        if self.state_of(node) != ProcessState::Running {
-            return None;
-        }
-        let asked = async {
-            let client = connect(&node.address.to_string()).await.ok()?;
-            client.admin().describe_broker(BrokerId::new(node.id)).await.ok()
-        };
-        timeout(STATUS_TIMEOUT, asked).await.ok()?
-    }
-
-    async fn client(&self) -> Result<Client, CommandError> {
-        connect(&self.state.bootstrap().unwrap_or_default()).await
-    }
-
     fn find(&self, id: u32) -> Result<&DevNode, CommandError> {
-        let count = self.state.nodes.len();
-        Ok(self.state.node(id).ok_or(DevError::UnknownNode { id, count })?)
+        let known: Vec<u32> = self.state.nodes.iter().map(|node| node.id).collect();
+        if self.state.removed.contains(&id) {
+            return Err(DevError::Removed { id, count: known.len() + 1 }.into());
+        }
+        Ok(self.state.node(id).ok_or(DevError::UnknownNode { id, known })?)
     }
 
     fn alive(&self, id: u32) -> Result<&DevNode, CommandError> {
         let node = self.find(id)?;
-        if self.state_of(node) == ProcessState::Down {
+        if node.process_state() == ProcessState::Down {
             return Err(DevError::Down { id }.into());
         }
         Ok(node)
@@ -333,16 +213,42 @@ impl DevCluster {
 
     fn running(&self, id: u32) -> Result<&DevNode, CommandError> {
         let node = self.alive(id)?;
-        if self.state_of(node) == ProcessState::Paused {
+        if node.process_state() == ProcessState::Paused {
             return Err(DevError::Paused { id }.into());
         }
         Ok(node)
     }
 }
 
-async fn connect(addresses: &str) -> Result<Client, CommandError> {
-    let connected = Client::connect(addresses).await;
-    connected.map_err(|error| CommandError::Connect { addresses: addresses.to_owned(), error })
+/// Waits until no other command starts brokers in `data_dir`, and returns the lock that keeps others waiting. Otherwise
+/// two commands could start the same broker, and the state could name the process that lost the port.
+pub(super) async fn wait_for_turn(data_dir: &Path) -> Result<File, CommandError> {
+    let dir = File::open(data_dir).map_err(CommandError::at(data_dir))?;
+    loop {
+        match dir.try_lock() {
+            Ok(()) => return Ok(dir),
+            Err(TryLockError::WouldBlock) => sleep(POLL_INTERVAL).await,
+            Err(TryLockError::Error(error)) => return Err(CommandError::at(data_dir)(error)),
+        }
+    }
+}
+
+/// Returns the settings for a cluster of a release up to 0.4, which remembers none and takes them from the shell.
+fn settings_of_shell() -> Result<DevSettings, CommandError> {
+    let path = std::env::var_os(variables::CONFIG_FILE).filter(|path| !path.is_empty());
+    Ok(DevSettings {
+        config_file: path.map(|path| ConfigFile::read(Path::new(&path))).transpose()?,
+        variables: ShellVariables::read().configs,
+        working_dir: std::env::current_dir().ok(),
+        ..DevSettings::default()
+    })
+}
+
+/// Deletes the data directory and the log of a broker.
+pub(super) fn delete_files(data_dir: &Path, id: u32) -> Result<(), CommandError> {
+    let dir = process::data_dir(data_dir, id);
+    state_file::if_exists(fs::remove_dir_all(&dir)).map_err(CommandError::at(&dir))?;
+    state_file::remove(&log_path(data_dir, id))
 }
 
 /// Kills the process of a broker, if it runs.
@@ -354,7 +260,7 @@ async fn kill(node: &DevNode) {
 }
 
 /// Shuts all broker processes down cleanly, in parallel. Kills any that are still running after the timeout.
-async fn end(nodes: &[DevNode]) {
+pub(super) async fn end(nodes: &[DevNode]) {
     let processes: Vec<_> = nodes.iter().filter_map(|node| node.process).collect();
     for process in &processes {
         process.signal(Signal::TERM);
@@ -370,20 +276,4 @@ async fn end(nodes: &[DevNode]) {
         }
         sleep(POLL_INTERVAL).await;
     }
-}
-
-/// Finds a free gRPC port and a free HTTP port for a broker.
-fn free_ports(state: &DevState) -> Result<(SocketAddr, SocketAddr), CommandError> {
-    let taken: Vec<u16> = state.nodes.iter().flat_map(|node| [node.address.port(), node.http_address.port()]).collect();
-    let at = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    let mut pairs = (FIRST_PORT..FIRST_PORT + HTTP_PORT_DISTANCE).map(|port| (port, port + HTTP_PORT_DISTANCE));
-    let is_free = |port: u16| !taken.contains(&port) && is_free(at(port));
-    let found = pairs.find(|(port, http_port)| is_free(*port) && is_free(*http_port));
-    let (port, http_port) = found.ok_or(DevError::NoPort { first: FIRST_PORT })?;
-    Ok((at(port), at(http_port)))
-}
-
-/// Checks whether an address is free to listen on.
-fn is_free(address: SocketAddr) -> bool {
-    TcpListener::bind(address).is_ok()
 }

@@ -1,18 +1,24 @@
 //! A broker process, which outlives the command that started it.
 
 use std::fs::{self, File};
-use std::io;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+use std::{env, io};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
 
-use super::{DevNode, store};
+use super::settings::DevSettings;
+use super::{DevNode, DevState, secrets, store, variables};
 use crate::console::ProcessState;
 use crate::error::CommandError;
 use crate::records::RunError;
+use crate::session::state_file;
+
+/// Interval between two checks of a broker's state.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A process that `tidelog dev` started. Its start time identifies it, since the system reuses process IDs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -75,26 +81,50 @@ pub(crate) fn data_dir(data_dir: &Path, id: u32) -> PathBuf {
     data_dir.join(format!("broker-{id}"))
 }
 
+/// Checks whether a broker has a data directory that belongs to a cluster.
+pub(crate) fn has_data(data_dir: &Path, id: u32) -> bool {
+    self::data_dir(data_dir, id).join("identity").exists()
+}
+
 /// Starts a broker process. If its data directory is new, it joins the cluster through the broker at `join`.
 pub(crate) fn start(
-    data_dir: &Path,
+    state: &DevState,
+    settings: &DevSettings,
     node: &DevNode,
     join: Option<&DevNode>,
 ) -> Result<(Child, ServerProcess), CommandError> {
-    let log = log_path(data_dir, node.id);
-    let log_file = File::options().create(true).append(true).open(&log).map_err(CommandError::at(&log))?;
-    let program = std::env::current_exe().map_err(RunError::Runtime)?;
+    let data_dir = &state.data_dir;
+    let setup = settings.setup(data_dir)?;
+    store::claim(data_dir, &setup.variables)?;
+    secrets::provide(state, node.id, &setup.config)?;
+
+    let program = env::current_exe().map_err(RunError::Runtime)?;
     let mut command = Command::new(&program);
+    let address = node.address.to_string();
     command.arg("serve").arg("--data-dir").arg(self::data_dir(data_dir, node.id));
-    command.args(["--node-id", &node.id.to_string(), "--listen", &node.address.to_string()]);
+    command.args(["--node-id", &node.id.to_string(), "--listen", &address, "--advertise", &address]);
     command.args(["--http", &node.http_address.to_string()]);
     if let Some(join) = join {
         command.args(["--join", &join.address.to_string()]);
     }
-    // Settings that are convenient for development, but not for production.
-    let easy = ["TIDELOG_AUTO_CREATE_TOPICS", "TIDELOG_ALLOW_LINK_CUTS", "TIDELOG_CONSOLE_CHANGES"];
-    command.envs(easy.map(|config| (config, "true")));
-    store::provide(data_dir, &mut command)?;
+    if let Some(file) = &settings.config_file {
+        let copy = data_dir.join(super::CONFIG_COPY);
+        state_file::write_private(&copy, &file.bytes()?)?;
+        command.arg("--config").arg(copy);
+    }
+
+    for (name, _) in env::vars_os().filter(|(name, _)| variables::is_read_by_brokers(&name.to_string_lossy())) {
+        command.env_remove(name);
+    }
+    command.envs(&setup.variables);
+    if let Some(filter) = setup.variables.get("RUST_LOG") {
+        // An application's filter, such as `shop=debug`, would otherwise turn the broker's log off.
+        command.env("RUST_LOG", format!("info,{filter}"));
+    }
+    command.current_dir(settings.working_dir.as_ref().filter(|dir| dir.is_dir()).unwrap_or(data_dir));
+
+    let log = log_path(data_dir, node.id);
+    let log_file = File::options().create(true).append(true).open(&log).map_err(CommandError::at(&log))?;
     command.stdin(Stdio::null()).stderr(log_file.try_clone().map_err(CommandError::at(&log))?).stdout(log_file);
     // Use a separate process group, so that Ctrl-C at the terminal does not stop the broker.
     command.process_group(0);
