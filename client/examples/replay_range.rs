@@ -1,11 +1,11 @@
-//! Reads the existing records of a topic batch by batch, then exits: `replay_range orders [HOST:PORT]`.
+//! Prints the records of the last hour in the order of time, then exits: `replay_range orders [HOST:PORT]`.
 
 #![forbid(unsafe_code)]
 
 use std::error::Error;
+use std::time::{Duration, SystemTime};
 
-use futures_util::StreamExt;
-use tidelog_client::{Client, Position};
+use tidelog_client::Client;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn Error>> {
@@ -14,16 +14,13 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let address = arguments.next().unwrap_or_else(|| "127.0.0.1:7420".to_owned());
     let client = Client::connect(&address).await?;
 
-    let mut batches = client.consumer().replay(topic, Position::Start).build().await?.into_batches();
-    let mut count = 0;
-    while let Some(batch) = batches.next().await.transpose()? {
-        for record in batch.records()? {
-            let record = record?;
-            count += 1;
-            println!("{}/{} {} bytes", record.partition, record.offset, record.value.map_or(0, |value| value.len()));
-        }
+    let to = SystemTime::now();
+    let from = to - Duration::from_secs(3600);
+    let mut replay = client.replay(topic).from(from).to(to).merge_by_time().build().await?;
+    while let Some(record) = replay.next().await.transpose()? {
+        let bytes = record.value.map_or(0, |value| value.len());
+        println!("{} {}/{} {bytes} bytes", record.timestamp_ms, record.partition, record.offset);
     }
-    println!("{count} records");
-    batches.into_records().close().await?;
+    println!("{} records", replay.progress().records);
     Ok(())
 }

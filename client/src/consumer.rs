@@ -22,6 +22,7 @@ mod position;
 mod read_ahead;
 mod record;
 mod shared;
+mod slots;
 mod start_hook;
 mod state;
 mod whole_topic;

@@ -8,6 +8,8 @@
 //!   take effect together or not at all. A [`TransactionalWorker`] does so for each job of a queue
 //! - [`partitioner`]: chooses the partition of a record
 //! - [`Consumer`]: reads partitions as a stream and resumes when brokers stop or leaders change
+//! - [`Replay`]: reads a range of a topic once, between offsets, times or a group's offsets. It can merge
+//!   partitions by time, keep a pace, and resume from a [`ReplayCursor`]
 //! - [`GroupWorker`]: processes the records of a consumer group concurrently, in the order of each key
 //! - [`Table`]: keeps the latest value of each key of a compacted topic in memory
 //! - [`Queue`]: delivers records one by one, each settled on its own, to a [`QueueConsumer`] or a [`Worker`]. A
@@ -61,6 +63,7 @@ pub mod partitioner;
 mod producer;
 mod queue;
 mod record;
+mod replay;
 #[cfg(test)]
 mod scripted_broker_tests;
 mod security;
@@ -116,6 +119,7 @@ pub use queue::{
     SavedRecord, Schedule, ScheduleListing, SettleError, Task, TaskId, TaskIdError, TaskResult, TaskStatus, Worker,
 };
 pub use record::{Record, RecordRef};
+pub use replay::{Replay, ReplayBound, ReplayBuilder, ReplayCursor, ReplayCursorError, ReplayError, ReplayProgress};
 pub use security::credentials::Credentials;
 #[cfg(feature = "tls")]
 pub use security::tls::{Tls, TlsError};
@@ -143,6 +147,11 @@ struct Readme;
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/reference/rust-client.md")]
 struct Guide;
+
+/// Compiles the examples of the guide to replays.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/develop/rust/replay.md")]
+struct Replays;
 
 /// Compiles the example of the manual for queues.
 #[cfg(doctest)]

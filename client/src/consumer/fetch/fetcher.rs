@@ -40,6 +40,8 @@ pub(crate) struct Fetcher {
     pub(crate) filter: Option<Arc<ConsumerFilter>>,
     /// Whether a group assigns the partitions. The stream of records then never ends by itself.
     pub(crate) is_member: bool,
+    /// Whether a stream stays open without partitions, because the next ones follow soon.
+    pub(crate) keeps_idle_streams: bool,
     assignments: Vec<Assignment>,
     pub(crate) credit: Credit,
     /// Maps each fetch id to its partition. A fetch id identifies an open partition in the messages of a `Fetch`
@@ -67,6 +69,7 @@ impl Fetcher {
             settings,
             filter: filter.map(ConsumerFilter::new),
             is_member: assignments.is_empty(),
+            keeps_idle_streams: false,
             assignments,
             credit: Credit::new(settings.buffer_bytes),
             by_fetch_id: HashMap::new(),
@@ -157,6 +160,14 @@ impl Fetcher {
         self.lost_pauses.retain(|slot| !is_it(&self.assignments[slot.0]));
     }
 
+    /// Gives a slot to another partition or range, and drops its buffered batches. The new assignment is opened under
+    /// a new fetch id, so responses still in flight for the old one are ignored.
+    pub(crate) fn reassign(&mut self, slot: Slot, new: Assignment) {
+        self.drop_ready(slot);
+        self.stop(slot, Phase::Closed);
+        self.assignments[slot.0] = new;
+    }
+
     /// Stops reading a revoked partition and drops its buffered batches.
     pub(crate) fn revoke(&mut self, slot: Slot) {
         self.drop_ready(slot);
@@ -205,7 +216,9 @@ impl Fetcher {
         for place in 0..self.assignments.len() {
             self.step_partition(Slot(place), moment, streams, &mut step);
         }
-        self.end_idle_streams(&mut step);
+        if !self.keeps_idle_streams {
+            self.end_idle_streams(&mut step);
+        }
         self.credit.set_shares(streams.broker_count().min(self.assignments.len()));
         for stream in self.credit.streams().collect::<Vec<_>>() {
             let is_sending = step.requests.contains_key(&stream);
