@@ -45,6 +45,7 @@ pub(crate) use self::security::SecurityError;
 pub(crate) use self::usage::UsageError;
 use crate::records::RunError;
 use crate::views::error::{RequestError, Resume};
+use crate::views::unix_time::TimeAsOffset;
 
 /// The error that ends a command.
 #[derive(Debug, thiserror::Error)]
@@ -148,6 +149,8 @@ pub(crate) enum CommandError {
          output of tidelog group describe --output json"
     )]
     OffsetsFile { path: PathBuf, line: usize, text: String },
+    #[error("{path}: {error}; to seek to a time, use --to @{}", .error.number)]
+    TimeInOffsetsFile { path: PathBuf, error: TimeAsOffset },
     #[error("{0}")]
     Replay(#[from] ReplayError),
     #[error("{0}")]
@@ -191,6 +194,15 @@ impl From<AdminError> for CommandError {
 impl From<QueueError> for CommandError {
     fn from(error: QueueError) -> Self {
         Self::Request(error.into())
+    }
+}
+
+impl From<tidelog_client::ReplayError> for CommandError {
+    fn from(error: tidelog_client::ReplayError) -> Self {
+        match error {
+            tidelog_client::ReplayError::Lookup(error) => error.into(),
+            error => Self::Run(error.into()),
+        }
     }
 }
 

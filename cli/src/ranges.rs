@@ -12,10 +12,11 @@ use tidelog_client::{
 use tidelog_proto::text::Basis;
 
 use crate::error::CommandError;
-use crate::terminal::{Counted, LocalTimestamp};
+use crate::terminal::{Counted, LocalTimestamp, warn};
 use crate::views::error::RequestError;
 use crate::views::offsets::{OffsetRange, Place};
 use crate::views::partitions::offsets_at;
+use crate::views::unix_time::check_not_time;
 
 /// The offsets to read in one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,6 +65,13 @@ pub(crate) fn numbers(spans: &[PartitionSpan]) -> Vec<u32> {
     spans.iter().flat_map(|span| span.first..=span.last).collect()
 }
 
+/// Splits an argument such as `orders/0` or `orders/0-2`, the form in which messages name partitions, into the topic
+/// and its partitions. Any other argument is the name of a topic.
+pub(crate) fn split_partitions(argument: &str) -> (&str, Option<PartitionSpan>) {
+    let split = argument.split_once('/').and_then(|(topic, span)| Some((topic, Some(span.parse().ok()?))));
+    split.unwrap_or((argument, None))
+}
+
 /// If a range's times depend on this machine's clock or time zone, prints what they resolved to. Prints only at a
 /// terminal.
 pub(crate) fn tell_times(range: OffsetRange) {
@@ -83,6 +91,13 @@ pub(crate) fn tell_times(range: OffsetRange) {
 }
 
 impl LeftOut {
+    /// Warns if the range starts beyond the end of a partition. That is a mistake if the offset was given for it alone.
+    pub(crate) fn warn_of_short_log(&self) {
+        if let Some((partition, end)) = &self.short {
+            warn(format_args!("the range starts beyond the end of {partition}, which is offset {end}"));
+        }
+    }
+
     /// Prints which part of the range is not in the log. `is_empty` means that none of the range is in the log.
     ///
     /// The text counts offsets, not records: compaction and transactions leave offsets without records.
@@ -153,8 +168,33 @@ pub(crate) async fn resolve_all(
     isolation: IsolationLevel,
     left_out: &mut LeftOut,
 ) -> Result<Vec<PartitionRange>, CommandError> {
-    let logs = Log::look_up(admin, topic, partitions, isolation, range.from).await?;
-    Ok(logs.iter().filter_map(|log| log.resolve(topic, range, left_out)).collect())
+    resolve_each(admin, topic, partitions, &vec![range; partitions.len()], isolation, left_out).await
+}
+
+/// Like [`resolve_all`], with one range for each partition. If a range starts at a time, all start at that time.
+pub(crate) async fn resolve_each(
+    admin: &Admin,
+    topic: &str,
+    partitions: &[u32],
+    ranges: &[OffsetRange],
+    isolation: IsolationLevel,
+    left_out: &mut LeftOut,
+) -> Result<Vec<PartitionRange>, CommandError> {
+    let from = ranges.first().map_or(Place::Start, |range| range.from);
+    let logs = Log::look_up(admin, topic, partitions, isolation, from).await?;
+    check_no_times(ranges, &logs)?;
+    Ok(logs.iter().zip(ranges).filter_map(|(log, range)| log.resolve(topic, *range, left_out)).collect())
+}
+
+/// Refuses ranges that have a time in place of an offset.
+fn check_no_times(ranges: &[OffsetRange], logs: &[Log]) -> Result<(), RequestError> {
+    let highest_end = logs.iter().map(|log| log.stored).max();
+    for place in ranges.iter().flat_map(|range| [Some(range.from), range.to]) {
+        if let Some(Place::Offset(number)) = place {
+            check_not_time(number, highest_end)?;
+        }
+    }
+    Ok(())
 }
 
 /// Like [`resolve_all`], but a range that starts at `-N` counts from the last readable record, if aborted ones follow it.
@@ -171,6 +211,7 @@ pub(crate) async fn resolve_readable(
         return resolve_all(&admin, topic, partitions, range, isolation, left_out).await;
     }
     let mut logs = Log::look_up(&admin, topic, partitions, isolation, range.from).await?;
+    check_no_times(&[range], &logs)?;
     let mut backwards = Backwards::new(topic, &logs, 1);
     let mut record_ends = BTreeMap::new();
     while let Some(builder) = backwards.next_round(client.consumer(), usize::MAX) {

@@ -11,7 +11,7 @@ pub(crate) mod warnings;
 
 pub(crate) use self::exit_status::ExitStatus;
 pub(crate) use self::local_time::LocalTimestamp;
-pub(crate) use self::output::{Output, OutputFormat, note, output_record};
+pub(crate) use self::output::{Output, OutputFormat, note, output_record, warn};
 pub(crate) use self::progress::Progress;
 pub(crate) use self::table::{Table, or_dash};
 pub(crate) use crate::records::text::{Quoted, put_bytes};

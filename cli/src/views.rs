@@ -13,4 +13,5 @@ pub(crate) mod queues;
 pub(crate) mod routes;
 pub(crate) mod text;
 pub(crate) mod transactions;
+pub(crate) mod unix_time;
 pub(crate) mod values;

@@ -15,15 +15,19 @@ use crate::error::{CommandError, Interrupted, UsageError};
 use crate::flags::schemas::Decoding;
 use crate::flags::values;
 use crate::options::{Options, Outcome};
-use crate::ranges::{Backwards, LeftOut, PartitionSpan, numbers, resolve_readable, tell_times};
+use crate::ranges::{Backwards, LeftOut, PartitionSpan, numbers, resolve_readable, split_partitions, tell_times};
 use crate::records::format::{FormatParts, OutputRecord};
 use crate::records::output::RecordOutput;
 use crate::records::selector::Selector;
 use crate::records::{RunError, ends};
 use crate::session::{Connection, Interrupt, running};
-use crate::terminal::{Counted, output_record};
+use crate::terminal::{Counted, output_record, warn};
+use crate::views::groups::committed;
 use crate::views::offsets::{OffsetRange, Place};
 use crate::views::partitions::chosen;
+
+/// The default of `--offsets`.
+const NEW_RECORDS: OffsetRange = OffsetRange { from: Place::End, to: None };
 
 /// The largest value of `--last`. It is limited because the records stay in memory until all partitions are read.
 const LAST_MAX: i64 = 100_000;
@@ -47,7 +51,7 @@ const END_INTERVAL: Duration = Duration::from_millis(250);
   tidelog consume orders --group billing
   tidelog consume orders -o start --filter 'header.region == \"eu\" && key ~ \"^customer-7\"'")]
 pub(crate) struct Consume {
-    /// Topics to consume.
+    /// Topics to consume. Write TOPIC/N to read one partition.
     #[arg(required_unless_present = "topic_flags", value_name = "TOPIC")]
     topics: Vec<String>,
     /// The same as TOPIC, for users of Kafka's tools and kcat.
@@ -64,7 +68,7 @@ pub(crate) struct Consume {
     #[arg(long, requires = "group", conflicts_with_all = ["partitions", "last"])]
     exit_at_end: bool,
     /// Where to start in each partition: `start`, `end`, an offset N, +N (N after the log start), -N (N before the log
-    /// end) or @TIME. You can also give a range FROM:TO, such as 5:10, -100:end or @-2h:-1h.
+    /// end) or @TIME. You can also give a range FROM:TO, such as 5:10, -100:end or @-2h:-1h [default: end].
     ///
     /// A range stops before TO, and never includes records produced after the command starts. A range between two times
     /// selects records by timestamp. With --group, only start, end and @TIME are allowed, and they apply only if the
@@ -72,8 +76,8 @@ pub(crate) struct Consume {
     ///
     /// TIME can be written as -90s (90 seconds ago), yesterday, 06:38, 2026-03-01, '2026-03-01 06:38' (local time), RFC
     /// 3339, or seconds or milliseconds since 1970.
-    #[arg(short, long, default_value = "end", value_name = "OFFSETS", allow_hyphen_values = true)]
-    offsets: OffsetRange,
+    #[arg(short, long, value_name = "OFFSETS", allow_hyphen_values = true)]
+    offsets: Option<OffsetRange>,
     /// Same as --offsets start, for users of Kafka's tools.
     #[arg(long, hide = true, conflicts_with = "offsets")]
     from_beginning: bool,
@@ -128,8 +132,9 @@ impl Consume {
         let format = output_record(self.format.as_ref(), self.meta_only, options.output)?;
         self.topics.append(&mut self.topic_flags);
         if self.from_beginning {
-            self.offsets = OffsetRange { from: Place::Start, to: None };
+            self.offsets = Some(OffsetRange { from: Place::Start, to: None });
         }
+        self.check_partitions()?;
         running::run_in_order(move |interrupt| async move { self.consume(format, options, interrupt).await })
     }
 
@@ -186,16 +191,16 @@ impl Consume {
     }
 
     /// Checks whether a flag limits the read, so that the command ends without an interrupt.
-    const fn is_bounded(&self) -> bool {
-        self.count.is_some() || self.last.is_some() || self.offsets.to.is_some() || self.exit_at_end
+    fn is_bounded(&self) -> bool {
+        self.count.is_some() || self.last.is_some() || self.range().to.is_some() || self.exit_at_end
     }
 
     /// At a terminal, prints a note on what the command reads and why there may be no output yet.
     fn explain(&self, options: Options) {
         if !options.quiet {
-            tell_times(self.offsets);
+            tell_times(self.range());
         }
-        let is_new_only = self.offsets == OffsetRange { from: Place::End, to: None } && self.group.is_none();
+        let is_new_only = self.range() == NEW_RECORDS && self.group.is_none();
         if is_new_only && !options.quiet && io::stdout().is_terminal() && io::stderr().is_terminal() {
             eprintln!("waiting for new records; to read existing ones too, add -o start");
         }
@@ -212,7 +217,7 @@ impl Consume {
         let mut last = Last::new(count as usize);
         let admin = client.admin();
         for topic in self.distinct_topics() {
-            let partitions = chosen(&admin.describe_topic(topic).await?, &numbers(&self.partitions))?;
+            let partitions = chosen(&admin.describe_topic(topic).await?, &self.partitions_of(topic))?;
             let mut backwards =
                 Backwards::start(&admin, topic, &partitions, u64::from(count), self.isolation()).await?;
             last.search(&mut backwards, || self.builder(client, selector), selector).await?;
@@ -223,9 +228,39 @@ impl Consume {
         Ok(())
     }
 
-    fn distinct_topics(&self) -> impl Iterator<Item = &str> {
-        let topics = self.topics.iter().enumerate().filter(|(place, topic)| !self.topics[..*place].contains(topic));
-        topics.map(|(_, topic)| topic.as_str())
+    /// Returns the value of `--offsets`, or its default.
+    fn range(&self) -> OffsetRange {
+        self.offsets.unwrap_or(NEW_RECORDS)
+    }
+
+    /// Refuses `TOPIC/N` together with a flag that also decides which partitions are read.
+    fn check_partitions(&self) -> Result<(), UsageError> {
+        let flag = match (&self.group, self.partitions.is_empty()) {
+            (Some(_), _) => "--group",
+            (None, false) => "--partitions",
+            (None, true) => return Ok(()),
+        };
+        match self.topics.iter().find(|argument| split_partitions(argument).1.is_some()) {
+            Some(argument) => Err(UsageError::PartitionsNamed { argument: argument.clone(), flag }),
+            None => Ok(()),
+        }
+    }
+
+    fn distinct_topics(&self) -> Vec<&str> {
+        let mut topics = Vec::new();
+        for (topic, _) in self.topics.iter().map(|argument| split_partitions(argument)) {
+            if !topics.contains(&topic) {
+                topics.push(topic);
+            }
+        }
+        topics
+    }
+
+    /// Returns the selected partitions of a topic; none if all are selected.
+    fn partitions_of(&self, topic: &str) -> Vec<u32> {
+        let arguments = self.topics.iter().map(|argument| split_partitions(argument));
+        let named: Option<Vec<_>> = arguments.filter(|(name, _)| *name == topic).map(|(_, span)| span).collect();
+        numbers(named.as_ref().unwrap_or(&self.partitions))
     }
 
     const fn isolation(&self) -> IsolationLevel {
@@ -243,15 +278,15 @@ impl Consume {
         let mut is_empty = true;
         let mut left_out = LeftOut::default();
         for topic in self.distinct_topics() {
-            let partitions = chosen(&admin.describe_topic(topic).await?, &numbers(&self.partitions))?;
-            for range in resolve_readable(client, topic, &partitions, self.offsets, isolation, &mut left_out).await? {
+            let partitions = chosen(&admin.describe_topic(topic).await?, &self.partitions_of(topic))?;
+            for range in resolve_readable(client, topic, &partitions, self.range(), isolation, &mut left_out).await? {
                 is_empty = false;
                 builder = match range.end {
                     Some(end) => builder.assign_until(range.topic, range.partition, range.from, end),
                     None => builder.assign([(range.topic, range.partition, range.from)]),
                 };
             }
-            if self.offsets.to.is_none() && self.partitions.is_empty() {
+            if self.range().to.is_none() && self.partitions_of(topic).is_empty() {
                 builder = builder.follow(topic, Position::Start);
             }
         }
@@ -264,7 +299,7 @@ impl Consume {
 
     /// Returns a builder with the isolation level, and with the conditions that brokers apply.
     fn builder(&self, client: &Client, selector: &Selector) -> ConsumerBuilder {
-        let times = self.offsets.time_filter().filter(|_| self.group.is_none());
+        let times = self.range().time_filter().filter(|_| self.group.is_none());
         let builder = client.consumer().isolation_level(self.isolation());
         selector.consumer_filter(times.as_deref()).into_iter().fold(builder, ConsumerBuilder::filter)
     }
@@ -294,7 +329,7 @@ impl Consume {
         group: &str,
         builder: ConsumerBuilder,
     ) -> Result<Option<Consumer>, CommandError> {
-        let start = match self.offsets {
+        let start = match self.range() {
             OffsetRange { from: Place::Start, to: None } => Position::Start,
             OffsetRange { from: Place::End, to: None } => Position::End,
             OffsetRange { from: Place::Time(time), to: None } => Position::Timestamp(time.ms),
@@ -307,10 +342,34 @@ impl Consume {
         if self.count == Some(0) {
             return Ok(None);
         }
+        if self.offsets.is_some() {
+            self.warn_of_ignored_start(client, group, start).await;
+        }
         let builder = if self.skip_deleted { builder.out_of_range(OutOfRange::Earliest) } else { builder };
         let builder = builder.group(group).subscribe(&self.topics).start(start);
         // Commit only records that were written to the output, so that the group reads any unwritten ones again.
         let builder = builder.auto_commit(AutoCommit::Marked, COMMIT_INTERVAL);
         Ok(Some(builder.client_id("tidelog consume").build().await?))
+    }
+
+    /// Warns if `--offsets` has no effect, because the group is not new.
+    async fn warn_of_ignored_start(&self, client: &Client, group: &str, start: Position) {
+        // A user who may not describe the group can still consume in it.
+        let Ok(committed) = committed(&client.admin(), group).await else { return };
+        let resumes = committed.keys().any(|(topic, _)| self.topics.contains(topic));
+        let to = match start {
+            Position::Timestamp(timestamp_ms) => format!("@{timestamp_ms}"),
+            Position::End => "end".to_owned(),
+            // A group reads a topic that is new to it from the start anyway.
+            _ if !resumes => return,
+            _ => "start".to_owned(),
+        };
+        if !committed.is_empty() {
+            warn(format_args!(
+                "--offsets is ignored: group {group} is not new, and resumes at its committed offsets; to move it, \
+                 run: tidelog group seek {group} --topics {} --to {to}",
+                self.topics.join(",")
+            ));
+        }
     }
 }

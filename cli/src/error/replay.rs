@@ -14,8 +14,22 @@ pub(crate) enum ReplayError {
     State { path: PathBuf },
     #[error("{path} is shorter than its stored state says; remove both files to start over")]
     FileCut { path: PathBuf },
+    #[error("topic {topic} ends before the range in {path} does; remove that file to start over")]
+    SourceCut { topic: String, path: PathBuf },
+    #[error("group {group} has no committed offsets in topic {topic}; see: tidelog group describe {group}")]
+    GroupWithoutOffsets { group: String, topic: String },
+    #[error(
+        "there is no offset for partition {partition}; add one, or replay only the others with -p {}", list(.named)
+    )]
+    OffsetMissing { partition: u32, named: Vec<u32> },
+    #[error("{0}; to continue without them, add --skip-deleted")]
+    Deleted(tidelog_client::ReplayError),
     #[error("interrupted after {}{}", Counted(*.records, "record", "records"), resume(.state.as_deref()))]
     Interrupted { records: u64, state: Option<PathBuf> },
+}
+
+fn list(partitions: &[u32]) -> String {
+    partitions.iter().map(u32::to_string).collect::<Vec<_>>().join(",")
 }
 
 fn resume(state: Option<&Path>) -> String {

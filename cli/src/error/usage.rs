@@ -35,6 +35,8 @@ pub(crate) enum UsageError {
          run: tidelog group seek"
     )]
     GroupStart,
+    #[error("{argument} names partitions, so leave out {flag}")]
+    PartitionsNamed { argument: String, flag: &'static str },
     #[error("--from and --to: {0}")]
     Range(OffsetsError),
     #[error("--to is before --from")]

@@ -12,7 +12,8 @@ use crate::records::encoders::Encoders;
 use crate::records::selector::{OnUnreadable, Selector};
 use crate::schemas::{Decoder, Encoder, Frame, Registry, RegistrySettings, SchemaError};
 
-const HEADING: &str = "Avro and Protobuf";
+/// The heading of these flags in the help.
+pub(crate) const HEADING: &str = "Avro and Protobuf";
 
 /// The flags of commands that read records.
 #[derive(Clone, Debug, Args)]

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use tidelog_client::{AdminError, ConsumeError, ConsumerConfigError, QueueError, SendError, TopicName};
+use tidelog_client::{AdminError, ConsumeError, ConsumerConfigError, QueueError, ReplayError, SendError, TopicName};
 use tidelog_proto::batch::BatchError;
 
 use super::deliveries::DeliveryCounts;
@@ -37,6 +37,9 @@ pub(crate) enum RunError {
     /// A consumer has stopped.
     #[error("{0}")]
     Consume(#[from] ConsumeError),
+    /// A replay cannot start or continue.
+    #[error("{0}")]
+    Replay(#[from] ReplayError),
     /// A consumed batch cannot be decoded.
     #[error("{0}")]
     Batch(#[from] BatchError),

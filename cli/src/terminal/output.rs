@@ -27,6 +27,11 @@ pub(crate) fn note(text: impl fmt::Display) {
     drop(writeln!(io::stderr(), "note: {text}"));
 }
 
+/// Writes a warning to the standard error: the command goes on, but may not do what the user expects.
+pub(crate) fn warn(text: impl fmt::Display) {
+    drop(writeln!(io::stderr(), "warning: {text}"));
+}
+
 /// The standard output, buffered.
 ///
 /// A closed standard output (`| head`) is not an error: further results are dropped.

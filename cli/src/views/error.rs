@@ -9,6 +9,7 @@ use tidelog_client::{
 
 use self::next_step::next_step;
 pub(crate) use self::resume::Resume;
+use super::unix_time::TimeAsOffset;
 
 /// A request to the cluster has failed. The message names the next step.
 #[derive(Debug, thiserror::Error)]
@@ -41,6 +42,9 @@ pub(crate) enum RequestError {
         /// The number of partitions that the topic has.
         partition_count: usize,
     },
+    /// A time was given as an offset.
+    #[error("{0}; for a time, write @{number}", number = .0.number)]
+    TimeAsOffset(#[from] TimeAsOffset),
     /// This partition of a queue has no leader.
     #[error("partition {0} has no leader; to find missing brokers, run: tidelog cluster health")]
     NoLeader(u32),

@@ -13,6 +13,8 @@ use super::error::RequestError;
 use super::offsets::Place;
 use super::partitions::{chosen, offsets_at};
 use super::routes::with_marks;
+use super::text::Counted;
+use super::unix_time::check_not_time;
 
 /// Offsets by topic and partition.
 pub(crate) type Offsets = BTreeMap<(String, u32), Offset>;
@@ -21,7 +23,7 @@ pub(crate) type Offsets = BTreeMap<(String, u32), Offset>;
 /// `numbers` is empty. If `topics` is empty, uses the partitions for which the group has a committed offset.
 ///
 /// # Errors
-/// A topic or partition is unknown, or a partition has no leader.
+/// A topic or partition is unknown, a partition has no leader, or the offset is a Unix time.
 pub(crate) async fn places(
     admin: &Admin,
     before: &Offsets,
@@ -53,12 +55,35 @@ pub(crate) async fn places(
             }
         }
     }
-    let logs = logs_of(admin, &targets).await;
+    let logs = logs_of(admin, &targets).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+    if let Place::Offset(number) = place {
+        check_not_time(number, logs.iter().map(|log| log.high_watermark))?;
+    }
     for (target, log) in targets.values_mut().zip(logs) {
-        let log = log?;
         *target = log.high_watermark.min(*target).max(log.log_start_offset);
     }
     Ok(targets)
+}
+
+/// Describes the partitions in which [`places`] has lowered the requested offset to the log end, if there are any. A
+/// seek there skips all unread records, although the user has not asked for `end`.
+pub(crate) fn lowered(place: Place, before: &Offsets, targets: &Offsets) -> Option<String> {
+    let mut lowered = targets.iter().filter_map(|(partition, target)| {
+        let requested = match place {
+            Place::Offset(offset) => offset,
+            Place::AfterStart(count) => before.get(partition)?.get().saturating_add(count),
+            Place::Start | Place::End | Place::BeforeEnd(_) | Place::Time(_) => return None,
+        };
+        (target.get() < requested).then_some((partition, requested, target))
+    });
+    let ((topic, partition), requested, end) = lowered.next()?;
+    let others = match lowered.count() {
+        0 => String::new(),
+        count => format!(", as in {}", Counted(count as u64, "other partition", "other partitions")),
+    };
+    Some(format!(
+        "offset {requested} is beyond the end of {topic}/{partition}; the log end ({end}) is used instead{others}"
+    ))
 }
 
 /// Looks up the readable range of the partition of each offset, in their order.

@@ -44,6 +44,15 @@ pub(crate) enum OffsetsError {
     /// The text matches none of the accepted forms of an offset or range.
     #[error("{0:?} is not an offset; allowed are start, end, N, N:M, +N, -N, @TIME, @TIME:TIME, @TIME:end and :end")]
     Form(String),
+    /// The text is not a start or an end of a replay.
+    #[error("{0:?} is not an offset; allowed are start, end, N, +N, -N, @TIME, group:NAME and 0=N,1=M")]
+    Bound(String),
+    /// An entry of a list of offsets is invalid.
+    #[error("{0:?} is not the offset of a partition; write PARTITION=OFFSET, as in 0=120,1=97")]
+    PartitionOffset(String),
+    /// A list of offsets names a partition twice.
+    #[error("partition {0} has two offsets")]
+    PartitionTwice(u32),
     /// The text is a time without its `@`.
     #[error("{0:?} is not an offset; a time starts with @, as in {marked:?}", marked = format!("@{}", .0))]
     Unmarked(String),

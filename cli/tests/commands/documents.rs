@@ -3,6 +3,7 @@
 
 mod local_cluster;
 mod mirrors;
+mod replays;
 mod security;
 mod tutorial;
 

@@ -40,7 +40,9 @@ fn set(broker: &Broker, group: &str, [first, second]: [u64; 2]) {
 
 /// Runs a command, and returns the partitions in its JSON output, keyed by partition number.
 fn partitions(broker: &Broker, line: &str) -> BTreeMap<u64, Value> {
-    broker.json(line, "partition").into_iter().map(|it| (it["partition"].as_u64().unwrap(), it)).collect()
+    let run = broker.run(&format!("{line} --output json"));
+    assert!(run.code == 0 && run.stderr.lines().all(|line| line.contains("is beyond the end of")), "{run:?}");
+    run.objects_of("partition").into_iter().map(|it| (it["partition"].as_u64().unwrap(), it)).collect()
 }
 
 fn offsets(of: &BTreeMap<u64, Value>) -> Vec<u64> {

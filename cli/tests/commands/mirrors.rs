@@ -152,7 +152,7 @@ fn a_promotion_waits_for_the_clients_of_the_source_and_takes_its_last_state() {
     let configs = ["retention_ms", "retention_bytes", "segment_ms"].map(|key| config(&target, "t", key));
     assert_eq!(configs, ["90000000", "5000000", "70000"]);
     assert_eq!(target.done("consume t -p 0 -o :end"), "1\n2\n");
-    assert_eq!(target.done("consume t --group g -o start -n 1"), "added\n");
+    assert_eq!(target.run("consume t --group g -o start -n 1").stdout, "added\n");
     assert_eq!(target.done("consume late -o :end"), "late\n");
 
     source.done("produce late -v forgotten");

@@ -1,5 +1,9 @@
 //! `replay`.
 
+mod bounds;
+mod library;
+mod wide;
+
 use std::fs;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 

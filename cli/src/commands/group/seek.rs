@@ -1,7 +1,7 @@
 //! `tidelog group seek`.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use serde_json::json;
@@ -13,10 +13,11 @@ use crate::flags::values;
 use crate::losses::{Loss, announce, readers};
 use crate::ranges::{PartitionSpan, numbers};
 use crate::session::Connection;
-use crate::terminal::{Counted, Output, Table, listed, note, or_dash};
-use crate::views::groups::{Offsets, commits, existing, offsets_of, places};
+use crate::terminal::{Counted, Output, Table, listed, note, or_dash, warn};
+use crate::views::groups::{Offsets, commits, existing, logs_of, lowered, offsets_of, places};
 use crate::views::offsets::Place;
 use crate::views::routes::with_marks;
+use crate::views::unix_time::check_not_time;
 
 #[derive(Clone, Debug, Args)]
 #[command(override_usage = "tidelog group seek [OPTIONS] <GROUP> --to <OFFSET>
@@ -88,6 +89,9 @@ impl Seek {
                 None => CommandError::NothingToSeek { group: self.group.clone() },
             });
         }
+        if let Some(path) = &self.from_file {
+            check_no_times(&admin, path, &targets.offsets).await?;
+        }
         let commits = with_marks(commits(&targets.offsets), group.as_ref());
         let checked = admin.check_offsets(&commits, &targets.topic_ids).await?;
         if !self.dry_run {
@@ -113,7 +117,11 @@ impl Seek {
         };
         let of = |offsets| SavedOffsets { offsets, ..SavedOffsets::default() };
         let mut targets = match (&self.to, &self.to_group, &self.from_file) {
-            (Some(place), ..) => return Ok(of(places(admin, before, &self.topics, &numbers, *place).await?)),
+            (Some(place), ..) => {
+                let targets = places(admin, before, &self.topics, &numbers, *place).await?;
+                lowered(*place, before, &targets).into_iter().for_each(warn);
+                return Ok(of(targets));
+            }
             (_, Some(other), _) => of(offsets_of(admin.describe_group(other).await?)),
             (_, _, Some(path)) => offsets_file::read(path)?,
             // Not reached: clap requires one of the three flags.
@@ -159,6 +167,16 @@ impl Seek {
         }
         table
     }
+}
+
+/// Refuses a file that has a time in place of an offset.
+async fn check_no_times(admin: &Admin, path: &Path, offsets: &Offsets) -> Result<(), CommandError> {
+    // The check before the commit reports partitions that cannot be looked up.
+    for (offset, log) in offsets.values().zip(logs_of(admin, offsets).await) {
+        check_not_time(offset.get(), log.map(|log| log.high_watermark))
+            .map_err(|error| CommandError::TimeInOffsetsFile { path: path.to_owned(), error })?;
+    }
+    Ok(())
 }
 
 /// Skips the offsets of topics that were deleted after the offsets were saved. Keeps an unknown topic if the file has

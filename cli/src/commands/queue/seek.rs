@@ -2,13 +2,15 @@
 
 use clap::Args;
 use serde_json::json;
+use tidelog_client::Offset;
 use tidelog_proto::queue::DLQ_SUFFIX;
 
 use crate::error::CommandError;
 use crate::losses::{announce, readers};
 use crate::ranges::{PartitionSpan, numbers};
 use crate::session::{Confirmation, Connection};
-use crate::terminal::{Counted, Output, Table};
+use crate::terminal::{Counted, Output, Table, warn};
+use crate::views::groups::{Offsets, lowered};
 use crate::views::offsets::Place;
 use crate::views::partitions::chosen;
 use crate::views::queues::{Move, filter_of, plan};
@@ -68,6 +70,10 @@ impl Moved {
         let (admin, queue) = (client.admin(), client.queue(&self.queue).open().await?);
         let partitions = chosen(&admin.describe_topic(queue.topic()).await?, &numbers(&self.partitions))?;
         let moves = plan(&admin, &queue, to, |partition| partitions.contains(&partition)).await?;
+        let offsets = |offset_of: fn(&Move) -> u64| -> Offsets {
+            moves.iter().map(|it| ((queue.topic().to_owned(), it.partition), Offset::new(offset_of(it)))).collect()
+        };
+        lowered(to, &offsets(|it| it.from), &offsets(|it| it.to)).into_iter().for_each(warn);
         if !self.dry_run {
             let skipped = moves.iter().map(|it| it.to.saturating_sub(it.from).min(it.unsettled_before)).sum();
             announce(async { Ok(Vec::from_iter(readers::of_backlog(&self.queue, skipped))) }).await;

@@ -1,26 +1,21 @@
 //! Copies the records of `tidelog replay`, each when it is due.
 
 mod copied;
-mod merge;
-mod pacing;
 mod state;
 mod target;
 
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
-use tidelog_client::ConsumedRecord;
+use tidelog_client::{ConsumedRecord, Replay, ReplayError};
 use tidelog_proto::text::{DurationText, Timestamp};
 use tokio::time::{Instant, sleep_until};
 
 pub(super) use self::copied::Copied;
-pub(super) use self::merge::Merge;
-pub(super) use self::pacing::{Pacer, Rate, Speed};
 pub(super) use self::state::{PartitionState, ReplayState};
 pub(super) use self::target::Target;
 use crate::records::runtime::Interrupt;
 use crate::records::selector::{SelectError, Selector};
-use crate::records::totals::bytes_of;
 use crate::records::{Progress, RunError};
 
 /// How often the progress is stored, so that the replay can resume.
@@ -29,9 +24,6 @@ const NOTE_INTERVAL: Duration = Duration::from_secs(2);
 /// If the next record is due at least this far in the future, the command prints a note that it is waiting.
 const ANNOUNCED_FROM: Duration = Duration::from_secs(30);
 
-/// If the next record is due sooner than this, the command writes it without sleeping.
-const WAIT_MIN: Duration = Duration::from_millis(1);
-
 /// The progress bar advances after this many records, and before each wait.
 const SHOWN_TOGETHER: u64 = 1024;
 
@@ -39,22 +31,22 @@ const SHOWN_TOGETHER: u64 = 1024;
 pub(super) struct Replaying {
     /// The progress so far.
     pub state: ReplayState,
-    /// The source of the records.
-    pub merge: Merge,
+    /// Reads, merges and paces the records.
+    pub source: Replay,
     /// Decodes and filters the records.
     pub selector: Selector,
     /// The destination of the records.
     pub target: Target,
-    /// Computes when each record is due, counted from `started`.
-    pub pacer: Pacer,
-    /// The start of the replay.
-    pub started: Instant,
+    /// The offsets that the progress bar shows as left.
+    pub shown_left: u64,
     /// Completes when the reader closes the standard output; never for other targets.
     pub reader_left: LocalBoxFuture<'static, ()>,
     /// Whether the progress is stored in a file.
     pub is_resumable: bool,
     /// Whether long waits are not announced.
     pub is_quiet: bool,
+    /// Whether the command reports a checksum, which costs more than the rest of the work on a record.
+    pub has_checksum: bool,
     /// Whether the target is a file with a value in each line, and no value has had a line break yet.
     pub warns_of_line_breaks: bool,
 }
@@ -70,6 +62,8 @@ pub(super) enum Break {
     Closed,
     /// The next record cannot be decoded or filtered. The replay can resume there.
     Unselectable(SelectError),
+    /// The next records of a partition were deleted. The replay can continue without them.
+    Deleted(ReplayError),
 }
 
 impl Replaying {
@@ -78,49 +72,79 @@ impl Replaying {
     /// # Errors
     /// A record cannot be read or written.
     pub(super) async fn run(&mut self, progress: &dyn Progress, interrupt: &mut Interrupt) -> Result<Break, RunError> {
-        let (noted, mut unshown) = (Instant::now(), 0);
-        while let Some(mut record) = self.merge.next(interrupt).await? {
-            match self.selector.select(&mut record).await {
-                Ok(true) => self.warn_of_line_break(&record, progress),
-                Ok(false) if interrupt.is_asked() => break,
-                Ok(false) => {
-                    self.state.pass(&record);
-                    progress.advance(1);
-                    continue;
-                }
-                Err(error) => return Ok(Break::Unselectable(error)),
+        let noted = Instant::now();
+        while !interrupt.is_asked() {
+            // Only the records that the selector passes count against the pace.
+            let next = tokio::select! {
+                biased;
+                next = self.source.next_unpaced() => next,
+                () = interrupt.asked() => None,
+            };
+            let mut record = match next {
+                Some(Ok(record)) => record,
+                Some(Err(error @ ReplayError::RecordsDeleted { .. })) => return Ok(Break::Deleted(error)),
+                Some(Err(error)) => return Err(error.into()),
+                None => break,
+            };
+            if self.source.progress().records.is_multiple_of(SHOWN_TOGETHER) {
+                self.show(progress);
             }
-            let due = self.started + self.pacer.due(record.timestamp_ms, bytes_of(&record));
-            let wait = due.saturating_duration_since(Instant::now());
-            if wait >= WAIT_MIN || unshown == SHOWN_TOGETHER {
-                progress.advance(std::mem::take(&mut unshown));
-            }
-            if wait >= WAIT_MIN {
-                self.target.flush()?;
-                if wait >= ANNOUNCED_FROM && !self.is_quiet {
-                    progress.aside(&|| announce(wait, record.timestamp_ms));
+            if !self.selector.is_idle() {
+                match self.selector.select(&mut record).await {
+                    Ok(true) => {}
+                    Ok(false) => {
+                        self.state.pass(&record);
+                        continue;
+                    }
+                    Err(error) => return Ok(Break::Unselectable(error)),
                 }
+            }
+            self.warn_of_line_break(&record, progress);
+
+            if let Some(due) = self.source.due(&record) {
+                self.before_wait(due, &record, progress)?;
                 tokio::select! {
-                    () = interrupt.asked() => {}
+                    () = interrupt.asked() => break,
                     () = &mut self.reader_left => return Ok(Break::Closed),
                     () = sleep_until(due) => {}
                 }
             }
-            if interrupt.is_asked() {
-                break;
-            }
             self.target.write(&record).await?;
-            self.state.advance(&record);
-            unshown += 1;
+            self.count(&record);
             if self.target.is_closed() {
                 return Ok(Break::Closed);
             }
             if self.is_resumable && noted.elapsed() >= NOTE_INTERVAL {
-                progress.advance(unshown);
                 return Ok(Break::NoteDue);
             }
         }
         Ok(Break::Ended)
+    }
+
+    /// Accounts for a record that was written.
+    fn count(&mut self, record: &ConsumedRecord) {
+        if self.has_checksum {
+            self.state.advance(record);
+        } else {
+            self.state.totals.records += 1;
+        }
+    }
+
+    /// Shows all that was replayed so far, and announces a long wait.
+    fn before_wait(&mut self, due: Instant, record: &ConsumedRecord, progress: &dyn Progress) -> Result<(), RunError> {
+        self.show(progress);
+        self.target.flush()?;
+        let wait = due.saturating_duration_since(Instant::now());
+        if wait >= ANNOUNCED_FROM && !self.is_quiet {
+            progress.aside(&|| announce(wait, record.timestamp_ms));
+        }
+        Ok(())
+    }
+
+    fn show(&mut self, progress: &dyn Progress) {
+        let left = self.source.progress().offsets_left;
+        progress.advance(self.shown_left - left);
+        self.shown_left = left;
     }
 
     fn warn_of_line_break(&mut self, record: &ConsumedRecord, progress: &dyn Progress) {

@@ -71,9 +71,9 @@ async fn preview(admin: &Admin, group: &str, fields: &Parameters) -> Result<(Off
         return Err(FieldError::new("topics", "name the topic of the partition"));
     }
     let before = groups::committed(admin, group).await.map_err(FieldError::form)?;
-    let targets = groups::places(admin, &before, &topics, number.as_slice(), place)
-        .await
-        .map_err(|error| FieldError::new("topics", error))?;
+    let targets = groups::places(admin, &before, &topics, number.as_slice(), place).await.map_err(|error| {
+        FieldError::new(if matches!(error, RequestError::TimeAsOffset(_)) { "to" } else { "topics" }, error)
+    })?;
     Ok((before, targets))
 }
 

@@ -6,7 +6,9 @@ use super::found::{Ended, Found, Places};
 use super::reader::{Limits, Ranges, Reader};
 use crate::console::content::{Query, Readable};
 use crate::console::request::FieldError;
+use crate::views::error::RequestError;
 use crate::views::offsets::Place;
+use crate::views::unix_time::check_not_time;
 
 /// Reads forwards until a limit is reached. A partition listed in `next` starts at that offset; the others start at
 /// `from`.
@@ -22,7 +24,12 @@ pub(super) async fn find<R>(
     let mut found = Found::new();
     found.rest.clone_from(next);
     let mut ranges = Ranges::new();
-    for (number, (from, end)) in reader.ranges(partitions, from, limits, &mut found.missing).await {
+    let stored = reader.ranges(partitions, from, limits, &mut found.missing).await;
+    if let Place::Offset(number) = from {
+        check_not_time(number, stored.values().map(|(_, end)| *end))
+            .map_err(|error| FieldError::new("from", RequestError::from(error)))?;
+    }
+    for (number, (from, end)) in stored {
         let from = next.get(&number).copied().unwrap_or(from);
         found.rest.insert(number, from);
         if from < end {

@@ -20,7 +20,8 @@ fn a_dry_run_counts_the_losses_and_changes_nothing() {
     broker.done("queue create q --topic t");
     broker.done("queue schedule create q leap '0 0 29 2 *' -v x");
     broker.produce("t -p 0", "a\nb\nc\nd\ne\n");
-    broker.done("group seek g --topics t --to 2");
+    // The command warns, because partition 1 is empty.
+    assert_eq!(broker.run("group seek g --topics t --to 2").code, 0);
     let all = "topic t loses 5 records";
     let unread = "group g loses 3 unread records of topic t";
     let queue = "queue q loses its configs, and a backlog of 5 records";
