@@ -11,6 +11,7 @@ mod many_consumers;
 mod own_offsets;
 mod queues;
 mod readers;
+mod reconnecting_members;
 mod records;
 mod restarts;
 mod tables;

@@ -376,7 +376,7 @@ impl Groups {
                     .is_some_and(|owner| sessions.needs_offset(group_id, &owner.member_id, *partition))
             }));
             plan.withhold(&withheld);
-            sessions.send_assignments(group_id, group.epoch(), std::mem::take(&mut plan.reading), &plan.asked, now);
+            sessions.send_assignments(group_id, group.epoch(), &mut plan, now);
         }
         plan
     }

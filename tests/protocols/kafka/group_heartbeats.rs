@@ -11,6 +11,7 @@ use tonic::transport::Endpoint;
 
 use super::client::{Client, PATIENCE, create, errors, start};
 use super::groups::{commit, committed, find, join};
+use crate::users::until;
 
 pub(super) fn joining(member_id: &str) -> Request {
     Request {
@@ -103,8 +104,12 @@ async fn a_partition_moves_after_its_owner_has_reported_the_revocation_even_to_a
     find(&mut client).await;
     assert_eq!([a.beat(&mut client, false).await, a.beat(&mut client, false).await], [16, 0]);
     assert_eq!(described(&mut client).await.1[0][0], 2);
-    assert_eq!(a.beat(&mut client, true).await, 0);
-    b.receive(&mut client, 1).await;
+    // A report counts only once the new coordinator has planned, so `a` keeps sending heartbeats, as clients do.
+    until("the revoked partition moves", async || {
+        assert_eq!([a.beat(&mut client, true).await, b.beat(&mut client, true).await], [0, 0]);
+        b.assigned.len() == 1
+    })
+    .await;
     assert_eq!(described(&mut client).await, ("Stable".to_owned(), vec![[1, 1], [1, 1]]));
     for (member, epoch, partition, expected) in [
         (&a, first_epoch, kept, &[][..]),
@@ -220,6 +225,24 @@ async fn static_late_and_invalid_members_get_the_errors_of_kafka() {
     let removed = client.call(leave_group::Request { group_id: "g".to_owned(), members, ..Default::default() }).await;
     assert_eq!(errors(&removed), [0; 0]);
     c.receive(&mut client, 2).await;
+    broker.stop().await.unwrap();
+}
+
+/// Regression test: each join started the rebalance timeout again, and released nothing.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_keeps_reconnecting_releases_revoked_partitions() {
+    let (broker, _dir) = start(&[]).await;
+    let mut client = Client::of(&broker).await;
+    client.call(create("t", 2)).await;
+    find(&mut client).await;
+    Member::join(&mut client, joining("a")).await.receive(&mut client, 2).await;
+    let mut b = Member::join(&mut client, joining("b")).await;
+    until("the second member gets a partition", async || {
+        Member::join(&mut client, joining("a")).await;
+        assert_eq!(b.beat(&mut client, true).await, 0);
+        b.assigned.len() == 1
+    })
+    .await;
     broker.stop().await.unwrap();
 }
 

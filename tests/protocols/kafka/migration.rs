@@ -173,3 +173,29 @@ async fn a_static_member_returns_with_the_new_protocol_unless_its_assignor_has_o
     assert_eq!(old.beat(&mut client).await, 82);
     broker.stop().await.unwrap();
 }
+
+/// Regression test: in a mixed group, each `JoinGroup` started the rebalance timeout again.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_classic_member_that_keeps_reconnecting_with_a_revoked_partition_is_evicted() {
+    let (broker, _dir) = start(&[]).await;
+    let mut client = Client::of(&broker).await;
+    client.call(create("t", 2)).await;
+    find(&mut client).await;
+    let mut old = Classic::default();
+    old.rebalance(&mut client).await;
+    let _new = Member::join(&mut client, joining("a")).await;
+    let keeps_both = join_group::Request { rebalance_timeout_ms: 1000, ..old.join() };
+    let sync = sync_group::Request {
+        group_id: "g".to_owned(),
+        generation_id: old.generation,
+        member_id: old.id.clone(),
+        ..Default::default()
+    };
+    until("the coordinator refuses the member", async || {
+        client.call(sync.clone()).await;
+        client.call(keeps_both.clone()).await.error_code == 25
+    })
+    .await;
+    assert_eq!([client.call(sync).await.error_code, old.beat(&mut client).await], [25, 25]);
+    broker.stop().await.unwrap();
+}

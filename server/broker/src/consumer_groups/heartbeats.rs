@@ -159,7 +159,7 @@ impl Groups {
         let (answer, last_asked) = self.led(|sessions| {
             if heartbeat.step == Step::Join {
                 sessions.open(group_id, member_id, (&member, access.clone()), now);
-                sessions.handover(group_id, member_id).map(|handover| handover.insert(Handover::joined(epoch)));
+                sessions.join_consumer(group_id, member_id, epoch);
             } else if is_changed {
                 sessions.update(group_id, member_id, &member);
             }

@@ -141,8 +141,7 @@ impl Membership {
         subscription: Subscription,
     ) -> Result<Self, v1::Error> {
         let Subscription { group_id, member_id, member, is_rejoin, .. } = &subscription;
-        let is_late = groups.sessions.lock().as_ref().is_some_and(|sessions| sessions.is_late(group_id, member_id));
-        if is_late || *is_rejoin && !groups.has_member(group_id, member_id) {
+        if groups.is_late(group_id, member_id) || *is_rejoin && !groups.has_member(group_id, member_id) {
             return Err(groups.not_member(&subscription));
         }
         let join = GroupChange::Join { member_id: member_id.clone(), member: member.clone() };
@@ -270,9 +269,7 @@ impl Membership {
             let read = read.map_err(|error| reply_error::refused_field(error, "heartbeat.reading"))?;
             let Subscription { group_id, member_id, .. } = &self.subscription;
             let news = (reading.assignment, read);
-            self.groups.with_sessions(|sessions| {
-                sessions.record_reading(group_id, member_id, self.stream, news, Instant::now());
-            });
+            self.groups.with_sessions(|sessions| sessions.record_reading(group_id, member_id, self.stream, news));
         }
         self.unanswered = Some((heartbeat.sequence, Instant::now()));
         self.groups.heard.notify_one();
@@ -349,6 +346,11 @@ impl Membership {
 }
 
 impl Groups {
+    /// Checks whether a member has missed its rebalance timeout.
+    pub(super) fn is_late(&self, group_id: &GroupId, member_id: &MemberId) -> bool {
+        self.sessions.lock().as_ref().is_some_and(|sessions| sessions.is_late(group_id, member_id))
+    }
+
     fn has_member(&self, group_id: &GroupId, member_id: &MemberId) -> bool {
         self.coordinator.look(|groups| groups.group(group_id).is_some_and(|group| group.member(member_id).is_some()))
     }

@@ -52,6 +52,9 @@ impl Groups {
         if !is_new && group.member(&member_id).is_none_or(|known| known.classic.is_none()) {
             return Err(Refusal::UnknownMember);
         }
+        if self.is_late(group_id, &member_id) {
+            return Err(Refusal::UnknownMember);
+        }
         if group.member(&member_id) != Some(&member) {
             let change = GroupChange::JoinLarge { member_id: member_id.clone(), member: member.clone() };
             self.change(group_id, change).await.map_err(|error| match error {
@@ -90,7 +93,7 @@ impl Groups {
             drop(timeout(10 * TICK, planned.wait_for(Option::is_some)).await);
         }
         let partitions = self.with_sessions(|sessions| sessions.sync_classic(group_id, member_id, Instant::now()));
-        let partitions = partitions.ok_or(Refusal::NotCoordinator)?.ok_or(Refusal::Rebalancing)?;
+        let partitions = partitions.ok_or(Refusal::NotCoordinator)??;
         let assignment = consumer_protocol::encode_assignment(&self.metadata.borrow(), &partitions);
         Ok(Synced { protocol_type: CONSUMER.to_owned(), protocol: role.protocol.clone(), assignment })
     }

@@ -6,13 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tidelog_log::LogIdentity;
-use tidelog_proto::group::{GroupId, MemberId};
+use tidelog_proto::group::{GroupId, InstanceId, MemberId};
 use tidelog_raft::coordinator::{GroupEpoch, Member};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::classic::ClassicShare;
 use super::handover::{Answer, Handover};
+use super::rebalance::Plan;
 use crate::access::Access;
 
 /// The assignment sent to a member.
@@ -41,6 +42,8 @@ pub(crate) struct Sessions {
 
 #[derive(Debug)]
 struct Session {
+    /// The instance ID of a static member, by which its successor is recognised.
+    instance_id: Option<InstanceId>,
     session_timeout: Duration,
     rebalance_timeout: Duration,
     /// When the member's last request or heartbeat arrived.
@@ -52,9 +55,15 @@ struct Session {
     assignment: watch::Sender<Option<SentAssignment>>,
     /// What the member last reported: the number of the newest assignment it had received, and the partitions it read.
     reads: Option<(u64, BTreeSet<LogIdentity>)>,
+    /// Whether the member has begun anew, and has been sent no assignment since. It reads none of the partitions that
+    /// it owns, so they can move without its report.
+    reads_nothing: bool,
     /// When the rebalance timeout started. It starts when a partition is revoked, and restarts whenever the member
-    /// releases one. `None` if the member has no partition to release.
+    /// releases one. A reconnection does not restart it, because a member that keeps reconnecting could then keep its
+    /// partitions forever. `None` if the member has no partition to release.
     asked: Option<Instant>,
+    /// Whether a classic member has received an assignment since its rebalance timeout first started.
+    has_synced: bool,
     /// Whether the member failed to release revoked partitions within its rebalance timeout. The coordinator then ends
     /// the member's stream. The member may still be reading, so its partitions move only when its session expires.
     is_late: bool,
@@ -84,7 +93,8 @@ impl Sessions {
         sessions
     }
 
-    /// Opens a new stream of a member; returns its number and the receiver of its assignments.
+    /// Opens a new stream of a member; returns its number and the receiver of its assignments. The member's rebalance
+    /// timeout runs on.
     pub(crate) fn open(
         &mut self,
         group_id: &GroupId,
@@ -93,13 +103,31 @@ impl Sessions {
         now: Instant,
     ) -> (u64, AssignmentReceiver) {
         let members = self.groups.entry(group_id.clone()).or_default();
-        let session = members.entry(member_id.clone()).or_insert_with(|| Session::new(member, now));
-        let assignment = watch::Sender::new(None);
-        let receiver = assignment.subscribe();
-        *session =
-            Session { stream: session.stream + 1, assignment, access: Some(access), ..Session::new(member, now) };
+        let before = members.remove(member_id).unwrap_or_else(|| Session::beside(members, member, now));
+        let session = Session {
+            stream: before.stream + 1,
+            reads_nothing: before.reads_nothing,
+            asked: before.asked,
+            has_synced: before.has_synced,
+            is_late: before.is_late,
+            access: Some(access),
+            ..Session::new(member, now)
+        };
+        let opened = (session.stream, session.assignment.subscribe());
+        members.insert(member_id.clone(), session);
         self.changed.insert(group_id.clone());
-        (session.stream, receiver)
+        opened
+    }
+
+    /// Notes that a Kafka client has joined with the consumer protocol, after its session was opened. A client that
+    /// joins has stopped reading, so it has released its revoked partitions.
+    pub(crate) fn join_consumer(&mut self, group_id: &GroupId, member_id: &MemberId, epoch: GroupEpoch) {
+        if let Some(session) = self.session(group_id, member_id) {
+            session.handover = Some(Handover::joined(epoch));
+            session.reads_nothing = true;
+            session.asked = None;
+            session.is_late = false;
+        }
     }
 
     /// Updates a member's timeouts after its subscription has changed.
@@ -135,13 +163,9 @@ impl Sessions {
         member_id: &MemberId,
         stream: u64,
         (number, partitions): (u64, BTreeSet<LogIdentity>),
-        now: Instant,
     ) {
         let session = self.session(group_id, member_id).filter(|session| session.stream == stream);
         if let Some(session) = session {
-            if session.reads.as_ref().is_some_and(|(_, before)| partitions.len() < before.len()) {
-                session.asked = session.asked.map(|_| now);
-            }
             session.reads = Some((number, partitions));
             // The report can unblock a rebalance only if the member was asked to release a partition.
             if session.asked.is_some() {
@@ -175,7 +199,7 @@ impl Sessions {
             self.changed.insert(group_id.clone());
         }
         if let Some(reads) = reads.filter(|_| is_news) {
-            self.record_reading(group_id, member_id, stream, reads, now);
+            self.record_reading(group_id, member_id, stream, reads);
         }
         Some(answer)
     }
@@ -219,18 +243,19 @@ impl Sessions {
         owners.filter(is_free).map(|(partition, _)| partition).collect()
     }
 
-    /// Sends each member of a group its assignment, if it has changed. Members in `asked` must release a partition.
-    pub(crate) fn send_assignments(
-        &mut self,
-        group_id: &GroupId,
-        epoch: GroupEpoch,
-        reading: BTreeMap<MemberId, BTreeSet<LogIdentity>>,
-        asked: &BTreeSet<MemberId>,
-        now: Instant,
-    ) {
-        for (member_id, partitions) in reading {
+    /// Takes the assignments out of a plan, and sends each member its own, if it has changed. Starts, restarts and ends
+    /// the members' rebalance timeouts.
+    pub(crate) fn send_assignments(&mut self, group_id: &GroupId, epoch: GroupEpoch, plan: &mut Plan, now: Instant) {
+        let releasing: BTreeSet<&MemberId> = plan.transfers.iter().filter_map(|it| it.from.as_ref()).collect();
+        for (member_id, partitions) in std::mem::take(&mut plan.reading) {
             let Some(session) = self.session(group_id, &member_id) else { continue };
-            session.asked = asked.contains(&member_id).then(|| session.asked.unwrap_or(now));
+            if !plan.asked.contains(&member_id) {
+                session.asked = None;
+                session.has_synced = false;
+            } else if session.asked.is_none() || releasing.contains(&member_id) {
+                session.asked = Some(now);
+            }
+            session.reads_nothing = false;
             session.assignment.send_if_modified(|assignment| {
                 let is_new = assignment.as_ref().is_none_or(|assignment| assignment.partitions != partitions);
                 if is_new {
@@ -260,6 +285,8 @@ impl Sessions {
         for session in self.groups.values_mut().flat_map(BTreeMap::values_mut) {
             if !session.is_late && session.asked.is_some_and(|asked| now >= asked + session.rebalance_timeout) {
                 session.is_late = true;
+                // The end of a pending request is ignored from now on, so that request must not keep the session.
+                session.is_busy = false;
                 session.assignment = watch::Sender::new(None);
             }
         }
@@ -285,7 +312,7 @@ impl Sessions {
     ) {
         let mut before = self.groups.remove(group_id).unwrap_or_default();
         let session = |(member_id, member): (&'a MemberId, &'a Member)| {
-            (member_id.clone(), before.remove(member_id).unwrap_or_else(|| Session::new(member, now)))
+            (member_id.clone(), before.remove(member_id).unwrap_or_else(|| Session::beside(&before, member, now)))
         };
         let sessions: BTreeMap<MemberId, Session> = members.map(session).collect();
         if sessions.is_empty() {
@@ -335,6 +362,7 @@ impl Sessions {
 impl Session {
     fn new(member: &Member, now: Instant) -> Self {
         Self {
+            instance_id: member.instance_id.clone(),
             session_timeout: Duration::from_millis(member.session_timeout_ms.into()),
             rebalance_timeout: Duration::from_millis(member.rebalance_timeout_ms.into()),
             last_heard: now,
@@ -342,7 +370,9 @@ impl Session {
             stream: 0,
             assignment: watch::Sender::new(None),
             reads: None,
+            reads_nothing: false,
             asked: None,
+            has_synced: false,
             is_late: false,
             access: None,
             handover: None,
@@ -350,7 +380,18 @@ impl Session {
         }
     }
 
+    /// Starts the session of a new member in a group with the sessions `others`. A restarted static member takes over
+    /// the partitions of its predecessor, but does not read them yet.
+    fn beside(others: &BTreeMap<MemberId, Self>, member: &Member, now: Instant) -> Self {
+        let is_successor =
+            member.instance_id.is_some() && others.values().any(|other| other.instance_id == member.instance_id);
+        Self { reads_nothing: is_successor, ..Self::new(member, now) }
+    }
+
     fn has_given_up(&self, partition: LogIdentity) -> bool {
+        if self.reads_nothing {
+            return true;
+        }
         let (assignment, reads) = (self.assignment.borrow(), self.reads.as_ref());
         assignment.as_ref().zip(reads).is_some_and(|(assignment, (number, reads))| {
             assignment.number == *number && !assignment.partitions.contains(&partition) && !reads.contains(&partition)
@@ -359,5 +400,29 @@ impl Session {
 
     fn is_expired(&self, now: Instant) -> bool {
         !self.is_busy && now >= self.last_heard + self.session_timeout
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression test: the end of the request was ignored like a heartbeat, so the session never expired.
+    #[test]
+    fn session_expires_if_its_rebalance_timeout_passes_during_a_request() {
+        let group_id = GroupId::new("g").unwrap();
+        let member_id = MemberId::new("m").unwrap();
+        let member = Member { session_timeout_ms: 10_000, rebalance_timeout_ms: 1000, ..Member::of([]) };
+        let start = Instant::now();
+        let after = |seconds| start + Duration::from_secs(seconds);
+        let mut sessions = Sessions::new([(&group_id, &member_id, &member)].into_iter(), start);
+        sessions.session(&group_id, &member_id).unwrap().asked = Some(start);
+
+        assert!(sessions.record_heartbeat(&group_id, &member_id, 0, start, true));
+        sessions.note_expired(after(1));
+        assert!(!sessions.record_heartbeat(&group_id, &member_id, 0, after(2), false));
+
+        assert_eq!(sessions.expired(&group_id, after(9)), []);
+        assert_eq!(sessions.expired(&group_id, after(10)), [member_id]);
     }
 }

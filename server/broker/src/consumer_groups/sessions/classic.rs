@@ -31,22 +31,31 @@ impl Sessions {
         self.session(group_id, member_id).map(|session| session.assignment.subscribe())
     }
 
-    /// Hands a member its newest assignment. Returns `None` if it must join first.
+    /// Hands a member its newest assignment. Fails if it must join first, or has missed its rebalance timeout.
     pub(crate) fn sync_classic(
         &mut self,
         group_id: &GroupId,
         member_id: &MemberId,
         now: Instant,
-    ) -> Option<BTreeSet<LogIdentity>> {
-        let session = self.session(group_id, member_id)?;
-        let newest = session.assignment.borrow().clone()?;
-        let share = session.classic.as_mut()?;
+    ) -> Result<BTreeSet<LogIdentity>, Refusal> {
+        let session = self.session(group_id, member_id).ok_or(Refusal::Rebalancing)?;
+        if session.is_late {
+            return Err(Refusal::UnknownMember);
+        }
+        let newest = session.assignment.borrow().clone().ok_or(Refusal::Rebalancing)?;
+        let share = session.classic.as_mut().ok_or(Refusal::Rebalancing)?;
         share.may_read.extend(&newest.partitions);
         share.received = Some(newest.partitions.clone());
         session.reads = Some((newest.number, share.may_read.clone()));
         session.last_heard = now;
+        // A cooperative member joins once to learn of a revocation, and again to report it. Each join may wait for the
+        // application's next poll, so each gets the whole timeout.
+        if session.asked.is_some() && !session.has_synced {
+            session.asked = Some(now);
+            session.has_synced = true;
+        }
         self.changed.insert(group_id.clone());
-        Some(newest.partitions)
+        Ok(newest.partitions)
     }
 
     /// Records a heartbeat, and asks the member to join again unless it reads exactly its newest assignment.
