@@ -4,6 +4,8 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod amqp;
+#[path = "../src/broker_log.rs"]
+mod broker_log;
 mod http;
 mod kafka;
 mod tier;

@@ -4,6 +4,7 @@
 
 #![forbid(unsafe_code)]
 
+mod broker_log;
 #[path = "../compat/client_api.rs"]
 #[rustfmt::skip]
 mod client_api;

@@ -53,6 +53,7 @@ impl Running {
 }
 
 async fn start_at(dir: &TempDir, listen: &str, configs: &[(&str, &str)]) -> Broker {
+    crate::broker_log::capture();
     let mut settings = Settings::default();
     let path = dir.path().join("data").display().to_string();
     let own = [("data_dir", path.as_str()), ("listen", listen), ("http_listen", "127.0.0.1:0")];

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use rustix::process::Signal;
-use tidelog_testkit::{Lines, Process, not_run, pass, poll};
+use tidelog_testkit::{Lines, Process, lacks_tool, pass, poll};
 
 use crate::broker::{Broker, serve};
 use crate::http::get;
@@ -224,8 +224,9 @@ fn a_broker_stops_cleanly_although_a_client_hangs() {
 /// connection, and `topic create` reported that its own topic already exists.
 #[test]
 fn threads_that_serve_connections_never_sync() {
-    if Command::new("strace").arg("-V").output().is_err() {
-        return not_run("strace is missing");
+    // Containers and hardened systems may forbid tracing.
+    if lacks_tool("strace", &["-f", "--seccomp-bpf", "-e", "trace=fsync", "true"]) {
+        return;
     }
     let dir = tempfile::tempdir().unwrap();
     let trace = dir.path().join("trace");
@@ -233,7 +234,7 @@ fn threads_that_serve_connections_never_sync() {
     traced.args(["-Df", "--seccomp-bpf", "-e", "trace=/^(f(data)?sync|syncfs|epoll_p?wait)$", "-o"]).arg(&trace);
     traced.arg(Shell::default().command("").get_program());
     // The only worker is the thread that waits for sockets.
-    traced.env("TOKIO_WORKER_THREADS", "1");
+    traced.env("TOKIO_WORKER_THREADS", "1").stderr(Stdio::piped());
     let command = tidelog_testkit::serve(traced, &dir.path().join("data"), "log=warn");
     let broker = Broker::start_by(command, dir);
     let at_start = fs::read_to_string(&trace).unwrap().lines().count();
@@ -254,6 +255,7 @@ fn a_broker_raises_its_soft_limit_of_open_files() {
     let dir = tempfile::tempdir().unwrap();
     let command = serve(&dir.path().join("data"), "");
     let mut limited = Command::new("sh");
+    limited.stderr(Stdio::piped());
     limited.args(["-c", "ulimit -Sn 100 && exec \"$0\" \"$@\""]).arg(command.get_program()).args(command.get_args());
     for (name, value) in command.get_envs() {
         match value {

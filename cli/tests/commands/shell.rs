@@ -99,6 +99,8 @@ impl Shell {
         }
         command.args(self.bootstrap.iter().flat_map(|address| ["--bootstrap", address.as_str()]));
         command.env_remove("HOME").env_remove("XDG_CONFIG_HOME").env_remove("XDG_STATE_HOME");
+        // A child would otherwise write its warnings between the results of the tests.
+        command.stderr(Stdio::piped());
         configure(command.envs(self.home.iter().map(|home| ("HOME", home))), &self.settings);
         command
     }

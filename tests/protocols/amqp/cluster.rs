@@ -42,6 +42,7 @@ impl Cluster {
     }
 
     pub(super) async fn start_in(dir: TempDir, count: u32, configs: &[(&str, &str)]) -> Self {
+        crate::broker_log::capture();
         let brokers = TestCluster::start_in(dir.path(), count, configs).await.unwrap();
         Self { brokers, admin: String::new(), ana: String::new(), _dir: dir }
     }

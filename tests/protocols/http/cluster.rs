@@ -17,6 +17,7 @@ impl Cluster {
     /// Returns an open cluster, and a caller of broker 1.
     pub(super) async fn start(count: u32, configs: &[(&str, &str)]) -> (Self, Caller) {
         let dir = tempfile::tempdir().unwrap();
+        crate::broker_log::capture();
         let brokers = TestCluster::start_in(dir.path(), count, configs).await.unwrap();
         let cluster = Self { native: Client::connect(brokers.bootstrap()).await.unwrap(), brokers, _dir: dir };
         cluster.create(NewTopic::new("t").partitions(count)).await;

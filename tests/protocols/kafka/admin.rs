@@ -139,6 +139,7 @@ async fn replicas(client: &mut Client) -> Vec<Vec<i32>> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_place_and_move_replicas() {
     use alter_partition_reassignments::{ReassignablePartition, ReassignableTopic};
+    crate::broker_log::capture();
     let mut cluster = TestCluster::start(3).await.unwrap();
     let mut client = Client::of(cluster.broker(1).unwrap()).await;
     let invalid: [&[(i32, &[i32])]; 5] =
@@ -208,6 +209,7 @@ async fn lead(cluster: &TestCluster, client: &mut Client, wanted: [u32; 3]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_broker_returns_partitions_to_their_preferred_leaders() {
+    crate::broker_log::capture();
     let mut cluster = TestCluster::start(3).await.unwrap();
     let mut client = Client::of(cluster.broker(1).unwrap()).await;
     client.call(assigned("t", &[(0, &[3, 1, 2]), (1, &[3, 2, 1]), (2, &[1, 2, 3])])).await;

@@ -26,6 +26,7 @@ pub(crate) async fn start(configs: &[(&str, &str)]) -> (Broker, TempDir) {
     for (key, value) in own.iter().chain(&[("data_dir", dir.path().to_str().unwrap())]).chain(configs) {
         settings.set_flag(key, value).unwrap();
     }
+    crate::broker_log::capture();
     (Broker::start(&settings).await.unwrap(), dir)
 }
 

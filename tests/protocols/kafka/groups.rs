@@ -233,6 +233,7 @@ async fn a_static_leader_returns_as_the_leader_if_it_can_skip_the_assignment() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn groups_are_not_listed_as_complete_while_a_coordinator_is_missing() {
+    crate::broker_log::capture();
     let mut cluster = TestCluster::start(3).await.unwrap();
     let mut client = Client::of(cluster.broker(1).unwrap()).await;
     find(&mut client).await;

@@ -101,6 +101,7 @@ async fn the_protocol_can_be_disabled() {
 /// Java's consumer throws at LEADER_NOT_AVAILABLE, which is what a replica knows while it hands over its leadership.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fetch_that_waits_during_a_transfer_gets_not_leader() {
+    crate::broker_log::capture();
     let cluster = TestCluster::start(3).await.unwrap();
     let mut client = Client::of(cluster.broker(1).unwrap()).await;
     let mut request = create("t", 1);
@@ -129,6 +130,7 @@ async fn a_fetch_that_waits_during_a_transfer_gets_not_leader() {
 /// Without the leader, Java's consumer sent thousands of fetches to the old one while it waited for metadata.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_names_the_leader_to_clients_that_can_read_its_address() {
+    crate::broker_log::capture();
     let cluster = TestCluster::start(3).await.unwrap();
     let mut client = Client::of(cluster.broker(1).unwrap()).await;
     let mut request = create("t", 1);

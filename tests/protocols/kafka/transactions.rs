@@ -224,6 +224,7 @@ async fn a_producer_of_version_1_that_is_fenced_between_transactions_cannot_comm
 /// kafkajs keeps a connection to each broker, and never repeats `EndTxn`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_coordinator_takes_the_end_from_an_old_connection_that_stays_open() {
+    crate::broker_log::capture();
     let mut cluster = tidelog_server::TestCluster::start(3).await.unwrap();
     let (mut clients, deadline) = (Vec::new(), Instant::now() + PATIENCE);
     for id in 1..=3 {

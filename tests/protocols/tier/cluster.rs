@@ -43,6 +43,7 @@ impl Cluster {
         let mut all = vec![("tier_url", store.to_str().unwrap())];
         all.extend(CONFIGS);
         all.extend_from_slice(configs);
+        crate::broker_log::capture();
         let brokers = TestCluster::start_in(dir.path(), count, &all).await.unwrap();
         let native = Client::connect(brokers.bootstrap()).await.unwrap();
         Self { brokers, native, store, dir }

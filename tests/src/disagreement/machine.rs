@@ -66,6 +66,7 @@ impl Machine {
             settings.set_flag(key, value).unwrap();
         }
         let platform = Platform { environment: self.environment.clone(), ..Platform::default() };
+        crate::broker_log::capture();
         Broker::start_on(platform, &settings).await.unwrap()
     }
 }

@@ -116,6 +116,7 @@ async fn every_start_is_committed_before_the_first_record_even_if_its_partition_
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow; `just slow` runs it"]
 async fn closing_fails_while_an_offline_partition_has_no_start() {
+    crate::broker_log::capture();
     let mut cluster = TestCluster::start(3).await.unwrap();
     let client = Client::connect(cluster.bootstrap()).await.unwrap();
     client.admin().create_topic(NewTopic::new("orders").partitions(PARTITIONS).replication_factor(1)).await.unwrap();
@@ -392,6 +393,7 @@ fn subscribe(group: &str) -> v1::JoinRequest {
 /// Regression test: a member waited for its commit until the links were back, and lost its session meanwhile.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_coordinator_that_is_cut_off_ends_the_stream_of_a_member_that_waits_for_a_change() {
+    crate::broker_log::capture();
     let cluster = TestCluster::start(3).await.unwrap();
     let client = Client::connect(cluster.bootstrap()).await.unwrap();
     create(&client, "orders", 1).await;

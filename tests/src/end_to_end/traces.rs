@@ -103,6 +103,7 @@ fn text<'a>(attributes: &'a [KeyValue], key: &str) -> &'a str {
 async fn a_trace_follows_a_record_from_the_producer_to_the_commit() {
     let mut collector = Collector::start();
     let dir = tempfile::tempdir().expect("a directory");
+    crate::broker_log::capture();
     let cluster = TestCluster::start_in(dir.path(), 3, &[("otlp_endpoint", &collector.address)]).await;
     let cluster = cluster.expect("the broker starts");
     let client = Client::connect(&cluster.bootstrap()).await.expect("the broker responds");

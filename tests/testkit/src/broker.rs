@@ -50,12 +50,15 @@ pub struct BrokerProcess {
 }
 
 impl BrokerProcess {
-    /// Runs a command from [`serve`], and waits until the broker is ready.
+    /// Runs a command from [`serve`], and waits until the broker is ready. If the command's standard error is piped,
+    /// the broker's log goes to the output of the calling test.
     ///
     /// # Errors
     /// If the broker exits, or is not ready in time.
     pub fn start(command: &mut Command) -> io::Result<Self> {
-        let (process, line) = Process::start_until_ready(command)?;
+        let mut process = Process(command.stdout(Stdio::piped()).spawn()?);
+        process.forward_errors();
+        let (process, line) = process.await_first_line()?;
         let ready: Value = serde_json::from_str(&line).unwrap_or_default();
         let field = |name: &str| {
             let text = ready[name].as_str().filter(|_| ready["type"] == "ready");

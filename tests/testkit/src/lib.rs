@@ -7,15 +7,8 @@
 
 mod broker;
 mod process;
+mod tools;
 
 pub use broker::{BrokerProcess, configure, serve, tidelog};
 pub use process::{Lines, PATIENCE, Process, pass, poll, within};
-
-/// Reports that a check lacks a tool.
-///
-/// # Panics
-/// If the environment variable `CI` is set: there, every check must run.
-pub fn not_run(reason: &str) {
-    assert!(std::env::var_os("CI").is_none(), "NOT RUN: {reason}");
-    eprintln!("NOT RUN: {reason}");
-}
+pub use tools::{lacks_tool, not_run};

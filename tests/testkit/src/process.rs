@@ -7,12 +7,14 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use rustix::io::ioctl_fionbio;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, kill_process_group, waitid};
 
 /// The longest wait for a condition. It exceeds the time that a broker gives open streams to finish at shutdown.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A child process that is killed when it is dropped.
+/// A child process that is killed when it is dropped. If its standard error is piped, a failed test shows what it has not
+/// read of it.
 #[derive(Debug)]
 pub struct Process(pub Child);
 
@@ -25,17 +27,33 @@ impl Process {
     /// # Errors
     /// If it cannot be started, exits, or prints nothing in time. No process is left running then.
     pub fn start_until_ready(command: &mut Command) -> io::Result<(Self, String)> {
-        let mut process = Self(command.stdout(Stdio::piped()).spawn()?);
-        let (lines, (sender, first)) = (process.lines(), mpsc::sync_channel(1));
+        Self(command.stdout(Stdio::piped()).spawn()?).await_first_line()
+    }
+
+    pub(crate) fn await_first_line(mut self) -> io::Result<(Self, String)> {
+        let lines = self.lines();
+        let (sender, first) = mpsc::sync_channel(1);
         // The thread reads until the process exits, so that the process never blocks on a full pipe.
         thread::spawn(move || lines.for_each(|line| drop(sender.try_send(line))));
         match first.recv_timeout(PATIENCE) {
-            Ok(line) => Ok((process, line)),
-            Err(_) => Err(io::Error::other(match process.exit_within(Duration::from_secs(5))? {
+            Ok(line) => Ok((self, line)),
+            Err(_) => Err(io::Error::other(match self.exit_within(Duration::from_secs(5))? {
                 Some(status) => format!("the process exited before it was ready: {status}"),
                 None => "the process was not ready in time".to_owned(),
             })),
         }
+    }
+
+    /// Copies the standard error to the output of the calling test, as it arrives. The test harness shows that output
+    /// only if the test fails. Does nothing unless the standard error is piped.
+    pub(crate) fn forward_errors(&mut self) {
+        let Some(errors) = self.0.stderr.take() else { return };
+        // The harness captures `eprintln!` also in the threads that a test starts.
+        thread::spawn(move || {
+            for line in BufReader::new(errors).split(b'\n').map_while(Result::ok) {
+                eprintln!("{}", String::from_utf8_lossy(&line));
+            }
+        });
     }
 
     /// Sends a signal. Does nothing if the process has exited, because its id may then belong to another.
@@ -113,6 +131,12 @@ impl Drop for Process {
             // If the process leads a group, its children end with it.
             kill_process_group(Pid::from_child(&self.0), Signal::KILL).ok();
             self.0.kill().and_then(|()| self.0.wait()).ok();
+        }
+        // A child of the process may keep the pipe open, so the read must not wait for its end.
+        if let Some(mut errors) = self.0.stderr.take().filter(|errors| ioctl_fionbio(errors, true).is_ok()) {
+            let mut unread = Vec::new();
+            errors.read_to_end(&mut unread).ok();
+            eprint!("{}", String::from_utf8_lossy(&unread));
         }
     }
 }

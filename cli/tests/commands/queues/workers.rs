@@ -20,7 +20,7 @@ fn worker(broker: &Broker, signals: &str) -> Process {
 /// Runs a command through `env`, with an option that sets how it handles signals.
 pub(crate) fn with_signals(plain: &Command, signals: &str) -> Command {
     let mut command = Command::new("env");
-    command.arg(signals).arg(plain.get_program()).args(plain.get_args());
+    command.arg(signals).arg(plain.get_program()).args(plain.get_args()).stderr(Stdio::piped());
     for (name, value) in plain.get_envs() {
         match value {
             Some(value) => command.env(name, value),

@@ -9,13 +9,17 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use tidelog_testkit::{Process, poll};
+use tidelog_testkit::{Process, lacks_tool, poll};
 
 use super::{logged_in, private, secured_in};
 use crate::broker::{Broker, free_addresses, serve};
 use crate::shell::{Run, Shell};
 
 const EC: &str = "ec -pkeyopt ec_paramgen_curve:P-256";
+
+fn lacks_openssl() -> bool {
+    lacks_tool("openssl", &["version"])
+}
 
 fn sh(dir: &Path, line: &str) -> Vec<u8> {
     let output = Command::new("sh").args(["-ec", &format!("umask 077; {line}")]).current_dir(dir).output().unwrap();
@@ -33,6 +37,9 @@ fn issue(dir: &Path, (ca, name): (&str, &str), key: &str, names: &str) {
 
 #[test]
 fn certificates_are_replaced_while_a_client_produces() {
+    if lacks_openssl() {
+        return;
+    }
     let dir = TempDir::new().unwrap();
     issue(dir.path(), ("old", "broker"), "rsa:2048", "IP:127.0.0.1");
     let configs = "tls=required tls_cert_file=DIR/broker.pem tls_key_file=DIR/broker.key alert_after_ms=1000";
@@ -71,6 +78,9 @@ fn certificates_are_replaced_while_a_client_produces() {
 
 #[test]
 fn a_client_certificate_identifies_the_user_with_its_name() {
+    if lacks_openssl() {
+        return;
+    }
     let dir = TempDir::new().unwrap();
     issue(dir.path(), ("clients", "billing"), EC, "DNS:Billing.example.org");
     issue(dir.path(), ("strangers", "forged"), EC, "DNS:billing.example.org");
@@ -101,6 +111,9 @@ fn a_client_certificate_identifies_the_user_with_its_name() {
 
 #[test]
 fn a_client_certificate_identifies_the_user_with_its_subject() {
+    if lacks_openssl() {
+        return;
+    }
     let dir = TempDir::new().unwrap();
     issue(dir.path(), ("clients", "app"), EC, "DNS:unused");
     let request = "openssl req -new -key app.key -utf8 -subj '/O=Müller, Inc./OU=shop/CN=billing/emailAddress=a@b'";
@@ -140,6 +153,9 @@ fn the_broker_s_own_certificate_covers_its_extra_listeners() {
 /// Open connections outlived the removal of their authority, and clients never read their renewed files.
 #[test]
 fn a_client_is_served_only_while_its_current_certificate_is_trusted() {
+    if lacks_openssl() {
+        return;
+    }
     let dir = TempDir::new().unwrap();
     issue(dir.path(), ("clients", "billing"), EC, "DNS:billing");
     issue(dir.path(), ("next", "renewed"), EC, "DNS:billing");
@@ -168,6 +184,9 @@ fn a_client_is_served_only_while_its_current_certificate_is_trusted() {
 /// Only the first certificate of the broker's chain counted.
 #[test]
 fn the_alert_names_the_certificate_that_expires_first() {
+    if lacks_openssl() {
+        return;
+    }
     for (file, expected) in
         [("broker", "certificate 2 in tls_cert_file"), ("ca", "certificate 2 in tls_client_ca_file")]
     {
@@ -183,6 +202,9 @@ fn the_alert_names_the_certificate_that_expires_first() {
 
 #[test]
 fn config_check_reads_the_files_that_a_start_reads() {
+    if lacks_openssl() {
+        return;
+    }
     let dir = TempDir::new().unwrap();
     issue(dir.path(), ("ca", "good"), EC, "IP:127.0.0.1");
     issue(dir.path(), ("ca", "large"), &EC.replace("256", "521"), "IP:127.0.0.1");
@@ -230,6 +252,9 @@ fn jwt(dir: &Path, key: &str, claims: &Value) -> String {
 
 #[test]
 fn jwts_are_checked_with_keys_from_an_https_address() {
+    if lacks_openssl() {
+        return;
+    }
     let (dir, [issuer]) = (TempDir::new().unwrap(), free_addresses());
     let path = &dir.path().to_owned();
     issue(path, ("ca", "rsa"), "rsa:2048", "IP:127.0.0.1");
@@ -267,6 +292,9 @@ fn jwts_are_checked_with_keys_from_an_https_address() {
 
 #[test]
 fn keys_are_fetched_through_the_proxy_that_the_environment_names() {
+    if lacks_openssl() {
+        return;
+    }
     // The first byte is that of `CONNECT`, of SOCKS 5, or of a TLS handshake without a proxy.
     for (scheme, exempt, first_byte) in [("http", "", b'C'), ("socks5", "", 5), ("http", "*", 22)] {
         // One listener stands for the proxy and the issuer. Requests to 127.0.0.1 never take a proxy.
@@ -309,6 +337,9 @@ fn bearer(broker: &Broker, subject: &str, roles: &Value) -> Shell {
 
 #[test]
 fn each_issuer_has_its_own_keys_subjects_and_roles() {
+    if lacks_openssl() {
+        return;
+    }
     let dir = TempDir::new().unwrap();
     for name in ["first", "ci"] {
         let path = &dir.path().join(name);
@@ -348,6 +379,9 @@ fn each_issuer_has_its_own_keys_subjects_and_roles() {
 /// The issuer's user `admin` was the cluster's admin.
 #[test]
 fn a_jwt_stands_for_a_stored_user_only_if_its_subject_is_linked() {
+    if lacks_openssl() {
+        return;
+    }
     let (broker, admin) = with_issuer();
     admin.done("user create billing --role writer --no-password");
     for (subject, roles) in [("admin", json!([])), ("admin", json!(["reader"])), ("billing", json!([]))] {
@@ -370,6 +404,9 @@ fn a_jwt_stands_for_a_stored_user_only_if_its_subject_is_linked() {
 
 #[test]
 fn a_stream_ends_when_the_issuer_withdraws_its_key() {
+    if lacks_openssl() {
+        return;
+    }
     let (broker, admin) = with_issuer();
     admin.done("topic create orders -p 1");
     admin.done("produce orders --value first");
@@ -393,6 +430,9 @@ fn a_stream_ends_when_the_issuer_withdraws_its_key() {
 /// Only subjects that were valid names of users were accepted, and only lists of plain roles.
 #[test]
 fn subjects_and_roles_of_common_issuers_are_accepted() {
+    if lacks_openssl() {
+        return;
+    }
     let (broker, admin) = with_issuer();
     for (subject, roles) in [("auth0|65a1", json!(["reader"])), ("-Ab_C", json!("reader")), ("ana", json!(["/reader"]))]
     {
@@ -413,6 +453,9 @@ fn subjects_and_roles_of_common_issuers_are_accepted() {
 /// A queue kept the roles of a JWT whose subject no longer stood for its owner.
 #[test]
 fn a_queue_has_the_roles_of_a_linked_subject_only_while_the_link_lasts() {
+    if lacks_openssl() {
+        return;
+    }
     let (broker, admin) = with_issuer();
     admin.done("role create team-a --prefix a.");
     admin.done("topic create a.orders -p 1");
@@ -433,6 +476,9 @@ fn a_queue_has_the_roles_of_a_linked_subject_only_while_the_link_lasts() {
 /// SIGHUP killed a broker without TLS, and systemd left it down.
 #[test]
 fn a_broker_with_nothing_to_reload_survives_sighup() {
+    if lacks_openssl() {
+        return;
+    }
     let broker = secured_in(TempDir::new().unwrap(), "log=info");
     broker.signal(Signal::HUP);
     poll("the signal is logged", || sh(broker.dir.path(), "grep 'nothing to reload' log || true").first().map(drop));

@@ -13,6 +13,7 @@ use crate::users::until;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_transfer_answers_a_waiting_fetch_and_repeats_no_accepted_record() {
+    crate::broker_log::capture();
     let cluster = TestCluster::start(3).await.unwrap();
     let connect = async |id| Client::of(cluster.broker(id).unwrap()).await;
     let admin = native(cluster.broker(1).unwrap()).await.admin();
@@ -71,6 +72,7 @@ async fn a_transfer_answers_a_waiting_fetch_and_repeats_no_accepted_record() {
 async fn share_groups_wait_for_the_cluster_upgrade() {
     let dir = tempfile::tempdir().unwrap();
     format_cluster(dir.path(), ClusterVersion::THIRD).await;
+    crate::broker_log::capture();
     let cluster = TestCluster::start_in(dir.path(), 1, &[]).await.unwrap();
     let broker = cluster.broker(1).unwrap();
     let mut client = Client::of(broker).await;

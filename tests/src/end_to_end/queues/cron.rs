@@ -22,6 +22,7 @@ async fn two_more_ticks(queue: &Queue) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_tick_has_one_task_although_leaders_fail_and_repeat_a_tick() {
+    crate::broker_log::capture();
     let mut cluster = TestCluster::start(3).await.unwrap();
     let client = Client::connect(cluster.bootstrap()).await.unwrap();
     create(&client, "orders", 3).await;

@@ -23,6 +23,7 @@ async fn transfer(client: &Client, partition: u32, to: u32) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_prefetch_is_exact_wherever_the_records_are() {
+    crate::broker_log::capture();
     let cluster = TestCluster::start(3).await.unwrap();
     let client = Client::connect(cluster.bootstrap()).await.unwrap();
     create(&client, "orders", 3).await;
@@ -46,6 +47,7 @@ async fn the_prefetch_is_exact_wherever_the_records_are() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_planned_transfer_repeats_no_record_and_an_isolated_leader_revokes_no_lock() {
+    crate::broker_log::capture();
     let cluster = TestCluster::start(3).await.unwrap();
     let client = Client::connect(cluster.bootstrap()).await.unwrap();
     create(&client, "orders", 1).await;
@@ -87,6 +89,7 @@ async fn a_planned_transfer_repeats_no_record_and_an_isolated_leader_revokes_no_
 /// Workers accept records from three partitions while each of the three brokers is killed once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn accepted_records_stay_accepted_when_leaders_fail() {
+    crate::broker_log::capture();
     let mut cluster = TestCluster::start(3).await.expect("three brokers");
     let client = Client::connect(cluster.bootstrap()).await.expect("the cluster responds");
     create(&client, "orders", 3).await;
@@ -131,6 +134,7 @@ async fn accepted_records_stay_accepted_when_leaders_fail() {
 /// again and again until the cut ended.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_isolated_leader_stops_delivering() {
+    crate::broker_log::capture();
     let cluster = TestCluster::start(3).await.unwrap();
     let client = Client::connect(cluster.bootstrap()).await.unwrap();
     create(&client, "orders", 1).await;

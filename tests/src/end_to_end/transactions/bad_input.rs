@@ -106,6 +106,7 @@ async fn transactions_and_conditional_appends_wait_for_the_cluster_upgrade() {
     drop(metadata);
     tokio::task::spawn_blocking(move || host.shutdown()).await.unwrap().unwrap();
 
+    crate::broker_log::capture();
     let cluster = TestCluster::start_in(dir.path(), 1, &[]).await.unwrap();
     let client = Client::connect(cluster.bootstrap()).await.unwrap();
     create(&client, "t", 1).await;

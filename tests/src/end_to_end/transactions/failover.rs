@@ -12,6 +12,7 @@ use crate::end_to_end::queues::steps as queues;
 use crate::running::{create, next, send};
 
 async fn start(brokers: u32) -> (TestCluster, Client) {
+    crate::broker_log::capture();
     let cluster = TestCluster::start(brokers).await.unwrap();
     let client = Client::connect(cluster.bootstrap()).await.unwrap();
     create(&client, "t", 1).await;

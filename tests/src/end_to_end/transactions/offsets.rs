@@ -102,6 +102,7 @@ async fn the_next_owner_of_a_partition_waits_for_the_outcome_of_staged_offsets()
 /// A member that had lost its session was assigned the offset before its own open transaction, and copied records twice.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_rejoins_waits_for_the_outcome_of_its_own_offsets() {
+    crate::broker_log::capture();
     let mut cluster = TestCluster::start(1).await.unwrap();
     let client = Client::connect(cluster.bootstrap()).await.unwrap();
     create(&client, "in", 2).await;
