@@ -4,6 +4,7 @@ import os
 import socket
 import struct
 import subprocess
+import tarfile
 import time
 
 # Committed offsets are kept for ten years, and a nearly full disk is accepted.
@@ -43,7 +44,7 @@ class Broker:
         self.process.wait()
 
     def run(self, *words, **more):
-        done = subprocess.run([self.tidelog, *words], env=self.environment, text=True, capture_output=True, timeout=60, **more)
+        done = subprocess.run([self.tidelog, *words], env=self.environment, encoding="utf-8", capture_output=True, timeout=60, **more)
         if done.returncode:
             raise SystemExit(f"tidelog {' '.join(words)}: {done.stdout}{done.stderr}")
         return done.stdout
@@ -84,6 +85,14 @@ class Broker:
         return identity.get(1, 0), identity.get(2, 0)
 
 
+def unpack(archive, folder):
+    """Extracts one of our archives. Python has the filter only since 3.10.12 and 3.11.4, and warns without it since 3.12."""
+    with tarfile.open(archive) as opened:
+        if hasattr(tarfile, "data_filter"):
+            opened.extraction_filter = tarfile.data_filter
+        opened.extractall(folder)
+
+
 def differences(path, was, now):
     """Yields every value that has changed."""
     if isinstance(was, dict) and isinstance(now, dict):
@@ -92,6 +101,9 @@ def differences(path, was, now):
     elif isinstance(was, list) and isinstance(now, list) and len(was) == len(now):
         for n, pair in enumerate(zip(was, now)):
             yield from differences(f"{path}[{n}]", *pair)
+    elif isinstance(was, list) and isinstance(now, list):
+        lacks, gains = [x for x in was if x not in now], [x for x in now if x not in was]
+        yield f"{path}: had {len(was)} entries, has {len(now)}; lacks {ascii(lacks)[:200]}, gains {ascii(gains)[:200]}"
     elif was != now:
         yield f"{path}: was {str(was)[:200]}, is {str(now)[:200]}"
 

@@ -94,6 +94,8 @@ mod admin {
     fn send_describe_broker<'this>(a0: &'this c::Admin, a1: c::BrokerId) { is_send(<c::Admin>::describe_broker(a0, a1)) }
     async fn call_check_broker<'this>(a0: &'this c::Admin, a1: c::BrokerId) -> Result<(c::BrokerStatus, c::DiskCheck), c::AdminError> { <c::Admin>::check_broker(a0, a1).await }
     fn send_check_broker<'this>(a0: &'this c::Admin, a1: c::BrokerId) { is_send(<c::Admin>::check_broker(a0, a1)) }
+    async fn call_broker_problems<'this>(a0: &'this c::Admin, a1: c::BrokerId) -> Result<Vec<c::Alert>, c::AdminError> { <c::Admin>::broker_problems(a0, a1).await }
+    fn send_broker_problems<'this>(a0: &'this c::Admin, a1: c::BrokerId) { is_send(<c::Admin>::broker_problems(a0, a1)) }
     async fn call_transfer_leadership<'this>(a0: &'this c::Admin, a1: &str, a2: u32, a3: Option<c::BrokerId>) -> Result<c::BrokerId, c::AdminError> { <c::Admin>::transfer_leadership(a0, a1, a2, a3).await }
     fn send_transfer_leadership<'this>(a0: &'this c::Admin, a1: &str, a2: u32, a3: Option<c::BrokerId>) { is_send(<c::Admin>::transfer_leadership(a0, a1, a2, a3)) }
     async fn call_assign_replicas<'this>(a0: &'this c::Admin, a1: &str, a2: u32, a3: &[c::BrokerId]) -> Result<(), c::AdminError> { <c::Admin>::assign_replicas(a0, a1, a2, a3).await }
@@ -110,14 +112,24 @@ mod admin {
     fn send_recover_partition<'this>(a0: &'this c::Admin, a1: &str, a2: u32, a3: c::BrokerId) { is_send(<c::Admin>::recover_partition(a0, a1, a2, a3)) }
     async fn call_set_link_cuts<'this>(a0: &'this c::Admin, a1: c::BrokerId, a2: &[c::BrokerId]) -> Result<(), c::AdminError> { <c::Admin>::set_link_cuts(a0, a1, a2).await }
     fn send_set_link_cuts<'this>(a0: &'this c::Admin, a1: c::BrokerId, a2: &[c::BrokerId]) { is_send(<c::Admin>::set_link_cuts(a0, a1, a2)) }
+    async fn call_describe_cluster_configs<'this>(a0: &'this c::Admin) -> Result<Vec<c::ClusterConfig>, c::AdminError> { <c::Admin>::describe_cluster_configs(a0).await }
+    fn send_describe_cluster_configs<'this>(a0: &'this c::Admin) { is_send(<c::Admin>::describe_cluster_configs(a0)) }
+    async fn call_alter_cluster_configs<'this>(a0: &'this c::Admin, a1: impl IntoIterator<Item = c::ConfigChange>) -> Result<Vec<c::ClusterConfig>, c::AdminError> { <c::Admin>::alter_cluster_configs(a0, a1).await }
+    fn send_alter_cluster_configs<'this>(a0: &'this c::Admin, a1: impl IntoIterator<Item = c::ConfigChange> + Send + Sync) { is_send(<c::Admin>::alter_cluster_configs(a0, a1)) }
+    async fn call_validate_cluster_configs<'this>(a0: &'this c::Admin, a1: impl IntoIterator<Item = c::ConfigChange>) -> Result<Vec<c::ClusterConfig>, c::AdminError> { <c::Admin>::validate_cluster_configs(a0, a1).await }
+    fn send_validate_cluster_configs<'this>(a0: &'this c::Admin, a1: impl IntoIterator<Item = c::ConfigChange> + Send + Sync) { is_send(<c::Admin>::validate_cluster_configs(a0, a1)) }
     async fn call_alter_topic_configs<'this>(a0: &'this c::Admin, a1: &str, a2: impl IntoIterator<Item = c::ConfigChange>) -> Result<(), c::AdminError> { <c::Admin>::alter_topic_configs(a0, a1, a2).await }
     fn send_alter_topic_configs<'this>(a0: &'this c::Admin, a1: &str, a2: impl IntoIterator<Item = c::ConfigChange> + Send + Sync) { is_send(<c::Admin>::alter_topic_configs(a0, a1, a2)) }
+    async fn call_check_topic_configs<'this>(a0: &'this c::Admin, a1: &str, a2: impl IntoIterator<Item = c::ConfigChange>) -> Result<(), c::AdminError> { <c::Admin>::check_topic_configs(a0, a1, a2).await }
+    fn send_check_topic_configs<'this>(a0: &'this c::Admin, a1: &str, a2: impl IntoIterator<Item = c::ConfigChange> + Send + Sync) { is_send(<c::Admin>::check_topic_configs(a0, a1, a2)) }
     async fn call_describe_topic_configs<'this>(a0: &'this c::Admin, a1: &str) -> Result<Vec<c::ConfigEntry>, c::AdminError> { <c::Admin>::describe_topic_configs(a0, a1).await }
     fn send_describe_topic_configs<'this>(a0: &'this c::Admin, a1: &str) { is_send(<c::Admin>::describe_topic_configs(a0, a1)) }
     async fn call_describe_broker_configs<'this>(a0: &'this c::Admin, a1: c::BrokerId) -> Result<Vec<c::ConfigEntry>, c::AdminError> { <c::Admin>::describe_broker_configs(a0, a1).await }
     fn send_describe_broker_configs<'this>(a0: &'this c::Admin, a1: c::BrokerId) { is_send(<c::Admin>::describe_broker_configs(a0, a1)) }
     async fn call_list_groups<'this>(a0: &'this c::Admin) -> Result<Vec<c::GroupListing>, c::AdminError> { <c::Admin>::list_groups(a0).await }
     fn send_list_groups<'this>(a0: &'this c::Admin) { is_send(<c::Admin>::list_groups(a0)) }
+    async fn call_list_group_offsets<'this>(a0: &'this c::Admin, a1: &str) -> Result<std::collections::BTreeMap<String, std::collections::BTreeMap<u32, c::Offset>>, c::AdminError> { <c::Admin>::list_group_offsets(a0, a1).await }
+    fn send_list_group_offsets<'this>(a0: &'this c::Admin, a1: &str) { is_send(<c::Admin>::list_group_offsets(a0, a1)) }
     async fn call_describe_group<'this>(a0: &'this c::Admin, a1: &str) -> Result<c::GroupDescription, c::AdminError> { <c::Admin>::describe_group(a0, a1).await }
     fn send_describe_group<'this>(a0: &'this c::Admin, a1: &str) { is_send(<c::Admin>::describe_group(a0, a1)) }
     async fn call_commit_group_offsets<'this>(a0: &'this c::Admin, a1: &str, a2: &[c::OffsetCommit]) -> Result<(), c::AdminError> { <c::Admin>::commit_group_offsets(a0, a1, a2).await }
@@ -128,10 +140,38 @@ mod admin {
     fn send_delete_group<'this>(a0: &'this c::Admin, a1: &str) { is_send(<c::Admin>::delete_group(a0, a1)) }
     async fn call_retention_holds<'this>(a0: &'this c::Admin, a1: &str) -> Result<Vec<c::RetentionHold>, c::AdminError> { <c::Admin>::retention_holds(a0, a1).await }
     fn send_retention_holds<'this>(a0: &'this c::Admin, a1: &str) { is_send(<c::Admin>::retention_holds(a0, a1)) }
+    async fn call_create_mirror<'this>(a0: &'this c::Admin, a1: &str, a2: c::MirrorSettings) -> Result<Vec<String>, c::AdminError> { <c::Admin>::create_mirror(a0, a1, a2).await }
+    fn send_create_mirror<'this>(a0: &'this c::Admin, a1: &str, a2: c::MirrorSettings) { is_send(<c::Admin>::create_mirror(a0, a1, a2)) }
+    async fn call_alter_mirror<'this>(a0: &'this c::Admin, a1: &str, a2: c::MirrorSettings) -> Result<(), c::AdminError> { <c::Admin>::alter_mirror(a0, a1, a2).await }
+    fn send_alter_mirror<'this>(a0: &'this c::Admin, a1: &str, a2: c::MirrorSettings) { is_send(<c::Admin>::alter_mirror(a0, a1, a2)) }
+    async fn call_list_mirrors<'this>(a0: &'this c::Admin) -> Result<Vec<c::MirrorListing>, c::AdminError> { <c::Admin>::list_mirrors(a0).await }
+    fn send_list_mirrors<'this>(a0: &'this c::Admin) { is_send(<c::Admin>::list_mirrors(a0)) }
+    async fn call_describe_mirror<'this>(a0: &'this c::Admin, a1: &str) -> Result<c::MirrorDescription, c::AdminError> { <c::Admin>::describe_mirror(a0, a1).await }
+    fn send_describe_mirror<'this>(a0: &'this c::Admin, a1: &str) { is_send(<c::Admin>::describe_mirror(a0, a1)) }
+    async fn call_pause_mirror<'this>(a0: &'this c::Admin, a1: &str) -> Result<(), c::AdminError> { <c::Admin>::pause_mirror(a0, a1).await }
+    fn send_pause_mirror<'this>(a0: &'this c::Admin, a1: &str) { is_send(<c::Admin>::pause_mirror(a0, a1)) }
+    async fn call_resume_mirror<'this>(a0: &'this c::Admin, a1: &str, a2: bool) -> Result<(), c::AdminError> { <c::Admin>::resume_mirror(a0, a1, a2).await }
+    fn send_resume_mirror<'this>(a0: &'this c::Admin, a1: &str, a2: bool) { is_send(<c::Admin>::resume_mirror(a0, a1, a2)) }
+    async fn call_promote_mirror<'this>(a0: &'this c::Admin, a1: &c::Promotion) -> Result<c::PromotionStep, c::AdminError> { <c::Admin>::promote_mirror(a0, a1).await }
+    fn send_promote_mirror<'this>(a0: &'this c::Admin, a1: &c::Promotion) { is_send(<c::Admin>::promote_mirror(a0, a1)) }
+    async fn call_verify_mirror<'this>(a0: &'this c::Admin, a1: &str, a2: &c::MirroredPartition) -> Result<c::MirrorVerification, c::AdminError> { <c::Admin>::verify_mirror(a0, a1, a2).await }
+    fn send_verify_mirror<'this>(a0: &'this c::Admin, a1: &str, a2: &c::MirroredPartition) { is_send(<c::Admin>::verify_mirror(a0, a1, a2)) }
+    async fn call_delete_mirror<'this>(a0: &'this c::Admin, a1: &str) -> Result<(), c::AdminError> { <c::Admin>::delete_mirror(a0, a1).await }
+    fn send_delete_mirror<'this>(a0: &'this c::Admin, a1: &str) { is_send(<c::Admin>::delete_mirror(a0, a1)) }
+    async fn call_set_replication_factor<'this>(a0: &'this c::Admin, a1: &str, a2: u32) -> Result<(), c::AdminError> { <c::Admin>::set_replication_factor(a0, a1, a2).await }
+    fn send_set_replication_factor<'this>(a0: &'this c::Admin, a1: &str, a2: u32) { is_send(<c::Admin>::set_replication_factor(a0, a1, a2)) }
+    async fn call_validate_replication_factor<'this>(a0: &'this c::Admin, a1: &str, a2: u32) -> Result<(), c::AdminError> { <c::Admin>::validate_replication_factor(a0, a1, a2).await }
+    fn send_validate_replication_factor<'this>(a0: &'this c::Admin, a1: &str, a2: u32) { is_send(<c::Admin>::validate_replication_factor(a0, a1, a2)) }
+    async fn call_partition_moves<'this>(a0: &'this c::Admin, a1: &str) -> Result<Vec<c::PartitionMove>, c::AdminError> { <c::Admin>::partition_moves(a0, a1).await }
+    fn send_partition_moves<'this>(a0: &'this c::Admin, a1: &str) { is_send(<c::Admin>::partition_moves(a0, a1)) }
     async fn call_offset_range<'this>(a0: &'this c::Admin, a1: &str, a2: u32) -> Result<c::OffsetRange, c::AdminError> { <c::Admin>::offset_range(a0, a1, a2).await }
     fn send_offset_range<'this>(a0: &'this c::Admin, a1: &str, a2: u32) { is_send(<c::Admin>::offset_range(a0, a1, a2)) }
+    async fn call_offset_ranges<'this>(a0: &'this c::Admin, a1: &[(&str, u32)]) -> Vec<Result<c::OffsetRange, c::AdminError>> { <c::Admin>::offset_ranges(a0, a1).await }
+    fn send_offset_ranges<'this>(a0: &'this c::Admin, a1: &[(&str, u32)]) { is_send(<c::Admin>::offset_ranges(a0, a1)) }
     async fn call_reader_place<'this>(a0: &'this c::Admin, a1: &str, a2: u32, a3: c::Offset) -> Result<c::ReaderPlace, c::AdminError> { <c::Admin>::reader_place(a0, a1, a2, a3).await }
     fn send_reader_place<'this>(a0: &'this c::Admin, a1: &str, a2: u32, a3: c::Offset) { is_send(<c::Admin>::reader_place(a0, a1, a2, a3)) }
+    async fn call_reader_places<'this>(a0: &'this c::Admin, a1: &[(&str, u32, c::Offset)]) -> Vec<Result<c::ReaderPlace, c::AdminError>> { <c::Admin>::reader_places(a0, a1).await }
+    fn send_reader_places<'this>(a0: &'this c::Admin, a1: &[(&str, u32, c::Offset)]) { is_send(<c::Admin>::reader_places(a0, a1)) }
     async fn call_lag<'this>(a0: &'this c::Admin, a1: &str, a2: u32, a3: c::Offset) -> Result<c::Lag, c::AdminError> { <c::Admin>::lag(a0, a1, a2, a3).await }
     fn send_lag<'this>(a0: &'this c::Admin, a1: &str, a2: u32, a3: c::Offset) { is_send(<c::Admin>::lag(a0, a1, a2, a3)) }
     async fn call_check_offsets<'this>(a0: &'this c::Admin, a1: &[c::OffsetCommit], a2: &std::collections::BTreeMap<String, c::TopicId>) -> Result<Vec<c::CheckedOffset>, c::AdminError> { <c::Admin>::check_offsets(a0, a1, a2).await }
@@ -144,6 +184,16 @@ mod admin {
     fn send_delete_records<'this>(a0: &'this c::Admin, a1: &str, a2: u32, a3: c::Offset) { is_send(<c::Admin>::delete_records(a0, a1, a2, a3)) }
     async fn call_delete_all_records<'this>(a0: &'this c::Admin, a1: &str, a2: u32) -> Result<c::Offset, c::AdminError> { <c::Admin>::delete_all_records(a0, a1, a2).await }
     fn send_delete_all_records<'this>(a0: &'this c::Admin, a1: &str, a2: u32) { is_send(<c::Admin>::delete_all_records(a0, a1, a2)) }
+    async fn call_restore_from_tier<'this>(a0: &'this c::Admin, a1: &c::TierRestore, a2: impl std::ops::FnMut(&c::RestoreReport)) -> Result<c::RestoreReport, c::AdminError> { <c::Admin>::restore_from_tier(a0, a1, a2).await }
+    fn send_restore_from_tier<'this>(a0: &'this c::Admin, a1: &c::TierRestore, a2: impl std::ops::FnMut(&c::RestoreReport) + Send + Sync) { is_send(<c::Admin>::restore_from_tier(a0, a1, a2)) }
+    async fn call_list_saved_clusters<'this>(a0: &'this c::Admin) -> Result<Vec<c::SavedCluster>, c::AdminError> { <c::Admin>::list_saved_clusters(a0).await }
+    fn send_list_saved_clusters<'this>(a0: &'this c::Admin) { is_send(<c::Admin>::list_saved_clusters(a0)) }
+    async fn call_list_saved_topics<'this>(a0: &'this c::Admin, a1: &str) -> Result<Vec<c::SavedTopic>, c::AdminError> { <c::Admin>::list_saved_topics(a0, a1).await }
+    fn send_list_saved_topics<'this>(a0: &'this c::Admin, a1: &str) { is_send(<c::Admin>::list_saved_topics(a0, a1)) }
+    async fn call_verify_saved_state<'this>(a0: &'this c::Admin) -> Result<c::TierVerification, c::AdminError> { <c::Admin>::verify_saved_state(a0).await }
+    fn send_verify_saved_state<'this>(a0: &'this c::Admin) { is_send(<c::Admin>::verify_saved_state(a0)) }
+    async fn call_verify_objects<'this>(a0: &'this c::Admin, a1: &str, a2: u32, a3: impl std::ops::FnMut(u64)) -> Result<c::TierVerification, c::AdminError> { <c::Admin>::verify_objects(a0, a1, a2, a3).await }
+    fn send_verify_objects<'this>(a0: &'this c::Admin, a1: &str, a2: u32, a3: impl std::ops::FnMut(u64) + Send + Sync) { is_send(<c::Admin>::verify_objects(a0, a1, a2, a3)) }
     async fn call_create_topic<'this>(a0: &'this c::Admin, a1: c::NewTopic) -> Result<c::CreatedTopic, c::AdminError> { <c::Admin>::create_topic(a0, a1).await }
     fn send_create_topic<'this>(a0: &'this c::Admin, a1: c::NewTopic) { is_send(<c::Admin>::create_topic(a0, a1)) }
     async fn call_create_topic_if_missing<'this>(a0: &'this c::Admin, a1: c::NewTopic) -> Result<Option<c::CreatedTopic>, c::AdminError> { <c::Admin>::create_topic_if_missing(a0, a1).await }
@@ -154,12 +204,16 @@ mod admin {
     fn send_list_topics<'this>(a0: &'this c::Admin, a1: bool) { is_send(<c::Admin>::list_topics(a0, a1)) }
     async fn call_describe_topic<'this>(a0: &'this c::Admin, a1: &str) -> Result<c::TopicDescription, c::AdminError> { <c::Admin>::describe_topic(a0, a1).await }
     fn send_describe_topic<'this>(a0: &'this c::Admin, a1: &str) { is_send(<c::Admin>::describe_topic(a0, a1)) }
+    async fn call_describe_topics<'this>(a0: &'this c::Admin, a1: &[&str]) -> Vec<Result<c::TopicDescription, c::AdminError>> { <c::Admin>::describe_topics(a0, a1).await }
+    fn send_describe_topics<'this>(a0: &'this c::Admin, a1: &[&str]) { is_send(<c::Admin>::describe_topics(a0, a1)) }
     async fn call_describe_topic_at<'this>(a0: &'this c::Admin, a1: &str, a2: c::BrokerId) -> Result<c::TopicDescription, c::AdminError> { <c::Admin>::describe_topic_at(a0, a1, a2).await }
     fn send_describe_topic_at<'this>(a0: &'this c::Admin, a1: &str, a2: c::BrokerId) { is_send(<c::Admin>::describe_topic_at(a0, a1, a2)) }
     async fn call_describe_topic_at_leaders<'this>(a0: &'this c::Admin, a1: &str) -> Result<c::TopicDescription, c::AdminError> { <c::Admin>::describe_topic_at_leaders(a0, a1).await }
     fn send_describe_topic_at_leaders<'this>(a0: &'this c::Admin, a1: &str) { is_send(<c::Admin>::describe_topic_at_leaders(a0, a1)) }
     async fn call_create_partitions<'this>(a0: &'this c::Admin, a1: &str, a2: u32) -> Result<(), c::AdminError> { <c::Admin>::create_partitions(a0, a1, a2).await }
     fn send_create_partitions<'this>(a0: &'this c::Admin, a1: &str, a2: u32) { is_send(<c::Admin>::create_partitions(a0, a1, a2)) }
+    async fn call_check_partitions<'this>(a0: &'this c::Admin, a1: &str, a2: u32) -> Result<(), c::AdminError> { <c::Admin>::check_partitions(a0, a1, a2).await }
+    fn send_check_partitions<'this>(a0: &'this c::Admin, a1: &str, a2: u32) { is_send(<c::Admin>::check_partitions(a0, a1, a2)) }
     async fn call_delete_topic<'this>(a0: &'this c::Admin, a1: &str) -> Result<(), c::AdminError> { <c::Admin>::delete_topic(a0, a1).await }
     fn send_delete_topic<'this>(a0: &'this c::Admin, a1: &str) { is_send(<c::Admin>::delete_topic(a0, a1)) }
     async fn call_list_transactions<'this>(a0: &'this c::Admin) -> Result<Vec<c::TransactionDescription>, c::AdminError> { <c::Admin>::list_transactions(a0).await }
@@ -176,6 +230,8 @@ mod admin {
     fn send_open_transactions_at<'this>(a0: &'this c::Admin, a1: c::BrokerId) { is_send(<c::Admin>::open_transactions_at(a0, a1)) }
     async fn call_end_orphaned_transaction<'this>(a0: &'this c::Admin, a1: &str, a2: u32, a3: u64, a4: bool) -> Result<(), c::AdminError> { <c::Admin>::end_orphaned_transaction(a0, a1, a2, a3, a4).await }
     fn send_end_orphaned_transaction<'this>(a0: &'this c::Admin, a1: &str, a2: u32, a3: u64, a4: bool) { is_send(<c::Admin>::end_orphaned_transaction(a0, a1, a2, a3, a4)) }
+    async fn call_describe_tier<'this>(a0: &'this c::Admin, a1: &c::TopicDescription, a2: std::time::Duration) -> Vec<c::TierDescription> { <c::Admin>::describe_tier(a0, a1, a2).await }
+    fn send_describe_tier<'this>(a0: &'this c::Admin, a1: &c::TopicDescription, a2: std::time::Duration) { is_send(<c::Admin>::describe_tier(a0, a1, a2)) }
     async fn call_create_user<'this>(a0: &'this c::Admin, a1: &c::Name, a2: &[c::Name], a3: Option<&c::NewPassword>) -> Result<(), c::AdminError> { <c::Admin>::create_user(a0, a1, a2, a3).await }
     fn send_create_user<'this>(a0: &'this c::Admin, a1: &c::Name, a2: &[c::Name], a3: Option<&c::NewPassword>) { is_send(<c::Admin>::create_user(a0, a1, a2, a3)) }
     async fn call_alter_user<'this>(a0: &'this c::Admin, a1: &c::Name, a2: impl IntoIterator<Item = c::UserChange>) -> Result<(), c::AdminError> { <c::Admin>::alter_user(a0, a1, a2).await }
@@ -362,6 +418,10 @@ mod checked_offset {
 mod client {
     use super::*;
     fn shape(it: &c::Client) { let c::Client { .. } = it;  }
+    async fn call_describe_queues<'this>(a0: &'this c::Client, a1: &[&c::QueueListing], a2: std::time::Duration) -> std::collections::BTreeMap<String, c::QueueDescription> { <c::Client>::describe_queues(a0, a1, a2).await }
+    fn send_describe_queues<'this>(a0: &'this c::Client, a1: &[&c::QueueListing], a2: std::time::Duration) { is_send(<c::Client>::describe_queues(a0, a1, a2)) }
+    async fn call_scheduled_queues<'this>(a0: &'this c::Client) -> Result<Vec<c::QueueListing>, c::CallError> { <c::Client>::scheduled_queues(a0).await }
+    fn send_scheduled_queues<'this>(a0: &'this c::Client) { is_send(<c::Client>::scheduled_queues(a0)) }
     async fn call_connect(a0: impl Into<String>) -> Result<c::Client, c::CallError> { <c::Client>::connect(a0).await }
     fn send_connect(a0: impl Into<String> + Send + Sync) { is_send(<c::Client>::connect(a0)) }
     fn call_builder(a0: impl Into<String>) -> c::ClientBuilder { <c::Client>::builder(a0) }
@@ -398,6 +458,12 @@ mod client_builder {
     async fn call_connect(a0: c::ClientBuilder) -> Result<c::Client, c::CallError> { <c::ClientBuilder>::connect(a0).await }
     fn send_connect(a0: c::ClientBuilder) { is_send(<c::ClientBuilder>::connect(a0)) }
     fn traits_0(it: c::ClientBuilder) -> impl Clone + std::fmt::Debug + Send + Sync + Unpin { it }
+}
+
+mod cluster_config {
+    use super::*;
+    fn shape(it: &c::ClusterConfig) { let c::ClusterConfig { key, value, is_set, brokers, .. } = it; let _: Is<(&String, &String, &bool, &std::collections::BTreeMap<c::BrokerId, String>,)> = of((key, value, is_set, brokers,)); }
+    fn traits_0(it: c::ClusterConfig) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
 }
 
 mod cluster_description {
@@ -528,25 +594,31 @@ mod consumed_records {
 mod consumer {
     use super::*;
     fn shape(it: &c::Consumer) { let c::Consumer { .. } = it;  }
+    async fn call_commit<'this>(a0: &'this mut c::Consumer) -> Result<(), c::CommitError> { <c::Consumer>::commit(a0).await }
+    fn send_commit<'this>(a0: &'this mut c::Consumer) { is_send(<c::Consumer>::commit(a0)) }
+    async fn call_commit_marked<'this>(a0: &'this c::Consumer) -> Result<(), c::CommitError> { <c::Consumer>::commit_marked(a0).await }
+    fn send_commit_marked<'this>(a0: &'this c::Consumer) { is_send(<c::Consumer>::commit_marked(a0)) }
+    async fn call_commit_offsets<'this>(a0: &'this c::Consumer, a1: Vec<c::OffsetCommit>) -> Result<(), c::CommitError> { <c::Consumer>::commit_offsets(a0, a1).await }
+    fn send_commit_offsets<'this>(a0: &'this c::Consumer, a1: Vec<c::OffsetCommit>) { is_send(<c::Consumer>::commit_offsets(a0, a1)) }
+    async fn call_rewind<'this>(a0: &'this mut c::Consumer) -> Result<(), c::CommitError> { <c::Consumer>::rewind(a0).await }
+    fn send_rewind<'this>(a0: &'this mut c::Consumer) { is_send(<c::Consumer>::rewind(a0)) }
+    fn call_mark_processed<'this>(a0: &'this c::Consumer, a1: &c::ConsumedRecord) { <c::Consumer>::mark_processed(a0, a1) }
+    fn call_state<'this>(a0: &'this c::Consumer) -> c::ConsumerState { <c::Consumer>::state(a0) }
+    fn call_read_fault<'this>(a0: &'this c::Consumer) -> Option<c::BrokerError> { <c::Consumer>::read_fault(a0) }
     async fn call_next<'this>(a0: &'this mut c::Consumer) -> Option<Result<c::ConsumedRecord, c::ConsumeError>> { <c::Consumer>::next(a0).await }
     fn send_next<'this>(a0: &'this mut c::Consumer) { is_send(<c::Consumer>::next(a0)) }
     async fn call_next_batch<'this>(a0: &'this mut c::Consumer) -> Option<Result<c::ConsumedBatch, c::ConsumeError>> { <c::Consumer>::next_batch(a0).await }
     fn send_next_batch<'this>(a0: &'this mut c::Consumer) { is_send(<c::Consumer>::next_batch(a0)) }
     const fn call_into_batches(a0: c::Consumer) -> c::ConsumerBatches { <c::Consumer>::into_batches(a0) }
     fn call_seek<'this>(a0: &'this mut c::Consumer, a1: &str, a2: u32, a3: c::Position) -> Result<(), c::NotAssigned> { <c::Consumer>::seek(a0, a1, a2, a3) }
+    fn call_seek_to_record<'this>(a0: &'this mut c::Consumer, a1: &c::ConsumedRecord) -> Result<(), c::NotAssigned> { <c::Consumer>::seek_to_record(a0, a1) }
     fn call_pause<'this>(a0: &'this mut c::Consumer, a1: &str, a2: u32) -> Result<(), c::NotAssigned> { <c::Consumer>::pause(a0, a1, a2) }
     fn call_resume<'this>(a0: &'this mut c::Consumer, a1: &str, a2: u32) -> Result<(), c::NotAssigned> { <c::Consumer>::resume(a0, a1, a2) }
     fn call_position<'this>(a0: &'this c::Consumer, a1: &str, a2: u32) -> Result<Option<c::Offset>, c::NotAssigned> { <c::Consumer>::position(a0, a1, a2) }
     fn call_high_watermark<'this>(a0: &'this c::Consumer, a1: &str, a2: u32) -> Result<Option<c::Offset>, c::NotAssigned> { <c::Consumer>::high_watermark(a0, a1, a2) }
+    fn call_unreadable_count<'this>(a0: &'this c::Consumer) -> u64 { <c::Consumer>::unreadable_count(a0) }
     async fn call_rebalances<'this>(a0: &'this c::Consumer) -> Option<c::Rebalances> { <c::Consumer>::rebalances(a0).await }
     fn send_rebalances<'this>(a0: &'this c::Consumer) { is_send(<c::Consumer>::rebalances(a0)) }
-    async fn call_commit<'this>(a0: &'this mut c::Consumer) -> Result<(), c::CommitError> { <c::Consumer>::commit(a0).await }
-    fn send_commit<'this>(a0: &'this mut c::Consumer) { is_send(<c::Consumer>::commit(a0)) }
-    async fn call_commit_offsets<'this>(a0: &'this c::Consumer, a1: Vec<c::OffsetCommit>) -> Result<(), c::CommitError> { <c::Consumer>::commit_offsets(a0, a1).await }
-    fn send_commit_offsets<'this>(a0: &'this c::Consumer, a1: Vec<c::OffsetCommit>) { is_send(<c::Consumer>::commit_offsets(a0, a1)) }
-    async fn call_rewind<'this>(a0: &'this mut c::Consumer) -> Result<(), c::CommitError> { <c::Consumer>::rewind(a0).await }
-    fn send_rewind<'this>(a0: &'this mut c::Consumer) { is_send(<c::Consumer>::rewind(a0)) }
-    fn call_mark_processed<'this>(a0: &'this c::Consumer, a1: &c::ConsumedRecord) { <c::Consumer>::mark_processed(a0, a1) }
     async fn call_close(a0: c::Consumer) -> Result<(), c::CallError> { <c::Consumer>::close(a0).await }
     fn send_close(a0: c::Consumer) { is_send(<c::Consumer>::close(a0)) }
     async fn call_close_after_failure(a0: c::Consumer) -> Result<(), c::CallError> { <c::Consumer>::close_after_failure(a0).await }
@@ -575,8 +647,10 @@ mod consumer_builder {
     const fn call_session_timeout(a0: c::ConsumerBuilder, a1: std::time::Duration) -> c::ConsumerBuilder { <c::ConsumerBuilder>::session_timeout(a0, a1) }
     const fn call_rebalance_timeout(a0: c::ConsumerBuilder, a1: std::time::Duration) -> c::ConsumerBuilder { <c::ConsumerBuilder>::rebalance_timeout(a0, a1) }
     const fn call_auto_commit(a0: c::ConsumerBuilder, a1: c::AutoCommit, a2: std::time::Duration) -> c::ConsumerBuilder { <c::ConsumerBuilder>::auto_commit(a0, a1, a2) }
+    fn call_offset_metadata(a0: c::ConsumerBuilder, a1: impl Into<String>) -> c::ConsumerBuilder { <c::ConsumerBuilder>::offset_metadata(a0, a1) }
     fn call_assign<T: Into<String>>(a0: c::ConsumerBuilder, a1: impl IntoIterator<Item = (T, u32, c::Position)>) -> c::ConsumerBuilder { <c::ConsumerBuilder>::assign::<T>(a0, a1) }
     fn call_assign_topic(a0: c::ConsumerBuilder, a1: impl Into<String>, a2: c::Position) -> c::ConsumerBuilder { <c::ConsumerBuilder>::assign_topic(a0, a1, a2) }
+    fn call_follow(a0: c::ConsumerBuilder, a1: impl Into<String>, a2: c::Position) -> c::ConsumerBuilder { <c::ConsumerBuilder>::follow(a0, a1, a2) }
     fn call_replay(a0: c::ConsumerBuilder, a1: impl Into<String>, a2: c::Position) -> c::ConsumerBuilder { <c::ConsumerBuilder>::replay(a0, a1, a2) }
     fn call_assign_until(a0: c::ConsumerBuilder, a1: impl Into<String>, a2: u32, a3: c::Position, a4: c::Offset) -> c::ConsumerBuilder { <c::ConsumerBuilder>::assign_until(a0, a1, a2, a3, a4) }
     const fn call_isolation_level(a0: c::ConsumerBuilder, a1: c::IsolationLevel) -> c::ConsumerBuilder { <c::ConsumerBuilder>::isolation_level(a0, a1) }
@@ -586,6 +660,7 @@ mod consumer_builder {
     fn call_rack(a0: c::ConsumerBuilder, a1: impl Into<std::sync::Arc<str>>) -> c::ConsumerBuilder { <c::ConsumerBuilder>::rack(a0, a1) }
     async fn call_build(a0: c::ConsumerBuilder) -> Result<c::Consumer, c::ConsumerConfigError> { <c::ConsumerBuilder>::build(a0).await }
     fn send_build(a0: c::ConsumerBuilder) { is_send(<c::ConsumerBuilder>::build(a0)) }
+    fn call_worker(a0: c::ConsumerBuilder) -> c::GroupWorker { <c::ConsumerBuilder>::worker(a0) }
     fn traits_0(it: c::ConsumerBuilder) -> impl std::fmt::Debug + Send + Sync + Unpin { it }
 }
 
@@ -606,6 +681,22 @@ mod consumer_config_error {
     } }
     fn call_is_retriable<'this>(a0: &'this c::ConsumerConfigError) -> bool { <c::ConsumerConfigError>::is_retriable(a0) }
     fn traits_0(it: c::ConsumerConfigError) -> impl Clone + Eq + PartialEq + std::error::Error + std::fmt::Debug + std::fmt::Display + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
+mod consumer_state {
+    use super::*;
+    fn shape(it: &c::ConsumerState) { match it {
+        c::ConsumerState::Ended => {  }
+        c::ConsumerState::TopicsMissing(f0) => { let _: Is<(&Vec<c::TopicName>,)> = of((f0,)); }
+        c::ConsumerState::CoordinatorUnavailable => {  }
+        c::ConsumerState::PartitionsUnavailable(f0) => { let _: Is<(&Vec<c::AssignedPartition>,)> = of((f0,)); }
+        c::ConsumerState::Unassigned => {  }
+        c::ConsumerState::Starting => {  }
+        c::ConsumerState::PartitionsAdded(f0) => { let _: Is<(&Vec<c::TopicName>,)> = of((f0,)); }
+        c::ConsumerState::Reading => {  }
+        _ => {}
+    } }
+    fn traits_0(it: c::ConsumerState) -> impl Clone + Eq + PartialEq + std::fmt::Debug + std::fmt::Display + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
 }
 
 mod created_topic {
@@ -648,6 +739,7 @@ mod dead_letters {
     use super::*;
     fn shape(it: &c::DeadLetters) { let c::DeadLetters { .. } = it;  }
     const fn call_queue<'this>(a0: &'this c::DeadLetters) -> &'this c::Queue { <c::DeadLetters>::queue(a0) }
+    const fn call_is_source_compacted<'this>(a0: &'this c::DeadLetters) -> bool { <c::DeadLetters>::is_source_compacted(a0) }
     async fn call_list<'this>(a0: &'this c::DeadLetters, a1: c::RecordSelection, a2: usize) -> Result<Vec<c::DeadLetter>, c::QueueError> { <c::DeadLetters>::list(a0, a1, a2).await }
     fn send_list<'this>(a0: &'this c::DeadLetters, a1: c::RecordSelection, a2: usize) { is_send(<c::DeadLetters>::list(a0, a1, a2)) }
     async fn call_get<'this>(a0: &'this c::DeadLetters, a1: u32, a2: u64) -> Result<Option<c::DeadLetter>, c::QueueError> { <c::DeadLetters>::get(a0, a1, a2).await }
@@ -850,6 +942,7 @@ mod exceeded_limit {
 mod extended_error_code {
     use super::*;
     fn shape(it: &c::ExtendedErrorCode) { match it {
+        c::ExtendedErrorCode::PolicyViolation => {  }
         c::ExtendedErrorCode::InvalidProducerIdMapping => {  }
         c::ExtendedErrorCode::InvalidTransactionTimeout => {  }
         c::ExtendedErrorCode::ConcurrentTransactions => {  }
@@ -859,8 +952,10 @@ mod extended_error_code {
         c::ExtendedErrorCode::TransactionalIdNotFound => {  }
         c::ExtendedErrorCode::TransactionAbortable => {  }
         c::ExtendedErrorCode::OffsetMismatch => {  }
+        c::ExtendedErrorCode::RecordsDamaged => {  }
         _ => {}
     } }
+    const _: () = assert!(c::ExtendedErrorCode::PolicyViolation as i64 == 44);
     const _: () = assert!(c::ExtendedErrorCode::InvalidProducerIdMapping as i64 == 49);
     const _: () = assert!(c::ExtendedErrorCode::InvalidTransactionTimeout as i64 == 50);
     const _: () = assert!(c::ExtendedErrorCode::ConcurrentTransactions as i64 == 51);
@@ -870,6 +965,7 @@ mod extended_error_code {
     const _: () = assert!(c::ExtendedErrorCode::TransactionalIdNotFound as i64 == 105);
     const _: () = assert!(c::ExtendedErrorCode::TransactionAbortable as i64 == 120);
     const _: () = assert!(c::ExtendedErrorCode::OffsetMismatch as i64 == 1006);
+    const _: () = assert!(c::ExtendedErrorCode::RecordsDamaged as i64 == 1007);
     const _: &[c::ExtendedErrorCode] = <c::ExtendedErrorCode>::ALL;
     const fn call_from_number(a0: u16) -> Option<c::ExtendedErrorCode> { <c::ExtendedErrorCode>::from_number(a0) }
     const fn call_number(a0: c::ExtendedErrorCode) -> u16 { <c::ExtendedErrorCode>::number(a0) }
@@ -901,6 +997,8 @@ mod failure {
     const fn call_after(a0: c::Failure, a1: std::time::Duration) -> c::Failure { <c::Failure>::after(a0, a1) }
     fn traits_0(it: c::Failure) -> impl Clone + Eq + PartialEq + std::fmt::Debug + std::fmt::Display + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
     fn traits_1<'a, E: Into<Box<dyn std::error::Error + 'a>>>(it: c::Failure) -> impl From<E> { it }
+    fn traits_2(it: anyhow::Error) -> impl From<c::Failure> { it }
+    fn traits_3(it: Box<dyn std::error::Error + Send + Sync>) -> impl From<c::Failure> { it }
 }
 
 mod filter {
@@ -910,6 +1008,13 @@ mod filter {
     fn call_search(a0: &str, a1: &tidelog_proto::text::Clock) -> Result<c::Filter, c::FilterError> { <c::Filter>::search(a0, a1) }
     fn call_matches<'this>(a0: &'this c::Filter, a1: &tidelog_proto::batch::Record) -> bool { <c::Filter>::matches(a0, a1) }
     fn call_matches_view<'this>(a0: &'this c::Filter, a1: &c::RecordView<'_>) -> bool { <c::Filter>::matches_view(a0, a1) }
+    fn call_try_matches<'this>(a0: &'this c::Filter, a1: &c::RecordView<'_>) -> Option<bool> { <c::Filter>::try_matches(a0, a1) }
+    fn call_checked_matches<'this>(a0: &'this c::Filter, a1: &c::RecordView<'_>) -> Option<bool> { <c::Filter>::checked_matches(a0, a1) }
+    fn call_matches_without_value<'this>(a0: &'this c::Filter, a1: &c::RecordView<'_>) -> Option<bool> { <c::Filter>::matches_without_value(a0, a1) }
+    fn call_reads_value<'this>(a0: &'this c::Filter) -> bool { <c::Filter>::reads_value(a0) }
+    fn call_reads_json<'this>(a0: &'this c::Filter) -> bool { <c::Filter>::reads_json(a0) }
+    fn call_including_unreadable<'this>(a0: &'this c::Filter) -> Option<c::Filter> { <c::Filter>::including_unreadable(a0) }
+    const fn call_has_extended_patterns<'this>(a0: &'this c::Filter) -> bool { <c::Filter>::has_extended_patterns(a0) }
     fn call_as_str<'this>(a0: &'this c::Filter) -> &'this str { <c::Filter>::as_str(a0) }
     fn traits_0(it: c::Filter) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe + std::str::FromStr<Err = c::FilterError> { it }
 }
@@ -966,6 +1071,37 @@ mod group_partition {
     use super::*;
     fn shape(it: &c::GroupPartition) { let c::GroupPartition { topic_id, topic, partition, member_id, committed, earlier } = it; let _: Is<(&c::TopicId, &Option<c::TopicName>, &c::PartitionId, &Option<String>, &Option<c::CommittedOffset>, &Option<(c::Offset, i64)>,)> = of((topic_id, topic, partition, member_id, committed, earlier,)); }
     fn traits_0(it: c::GroupPartition) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
+mod group_worker {
+    use super::*;
+    fn shape(it: &c::GroupWorker) { let c::GroupWorker { .. } = it;  }
+    fn call_concurrency(a0: c::GroupWorker, a1: usize) -> c::GroupWorker { <c::GroupWorker>::concurrency(a0, a1) }
+    fn call_prefetch(a0: c::GroupWorker, a1: usize) -> c::GroupWorker { <c::GroupWorker>::prefetch(a0, a1) }
+    async fn call_run<F, R, E>(a0: c::GroupWorker, a1: F) -> Result<(), c::GroupWorkerError<E>> where F: Fn(c::ConsumedRecord) -> R, R: Future<Output = Result<(), E>> + Send + 'static, E: Send + 'static { <c::GroupWorker>::run::<F, R, E>(a0, a1).await }
+    fn send_run<F: Send + Sync, R: Send + Sync, E: Send + Sync>(a0: c::GroupWorker, a1: F) where F: Fn(c::ConsumedRecord) -> R, R: Future<Output = Result<(), E>> + Send + 'static, E: Send + 'static { is_send(<c::GroupWorker>::run::<F, R, E>(a0, a1)) }
+    async fn call_run_until<F, R, E>(a0: c::GroupWorker, a1: impl Future<Output = ()>, a2: F) -> Result<(), c::GroupWorkerError<E>> where F: Fn(c::ConsumedRecord) -> R, R: Future<Output = Result<(), E>> + Send + 'static, E: Send + 'static { <c::GroupWorker>::run_until::<F, R, E>(a0, a1, a2).await }
+    fn send_run_until<F: Send + Sync, R: Send + Sync, E: Send + Sync>(a0: c::GroupWorker, a1: impl Future<Output = ()> + Send + Sync, a2: F) where F: Fn(c::ConsumedRecord) -> R, R: Future<Output = Result<(), E>> + Send + 'static, E: Send + 'static { is_send(<c::GroupWorker>::run_until::<F, R, E>(a0, a1, a2)) }
+    fn traits_0(it: c::GroupWorker) -> impl std::fmt::Debug + Send + Sync + Unpin { it }
+}
+
+mod group_worker_error {
+    use super::*;
+    fn shape<E>(it: &c::GroupWorkerError<E>) { match it {
+        c::GroupWorkerError::Config(f0) => { let _: Is<(&c::ConsumerConfigError,)> = of((f0,)); }
+        c::GroupWorkerError::Consume(f0) => { let _: Is<(&c::ConsumeError,)> = of((f0,)); }
+        c::GroupWorkerError::Handler { topic, partition, offset, error, .. } => { let _: Is<(&std::sync::Arc<c::TopicName>, &c::PartitionId, &c::Offset, &E,)> = of((topic, partition, offset, error,)); }
+        c::GroupWorkerError::Close(f0) => { let _: Is<(&c::CallError,)> = of((f0,)); }
+        _ => {}
+    } }
+    fn traits_0<E>(it: c::GroupWorkerError<E>) -> impl Send where E: Send { it }
+    fn traits_1<E>(it: c::GroupWorkerError<E>) -> impl Sync where E: Sync { it }
+    fn traits_2<E>(it: c::GroupWorkerError<E>) -> impl Unpin where E: Unpin { it }
+    fn traits_3<E>(it: c::GroupWorkerError<E>) -> impl std::panic::UnwindSafe where E: std::panic::UnwindSafe { it }
+    fn traits_4<E>(it: c::GroupWorkerError<E>) -> impl std::panic::RefUnwindSafe where E: std::panic::RefUnwindSafe { it }
+    fn traits_5<E: std::fmt::Debug>(it: c::GroupWorkerError<E>) -> impl std::fmt::Debug { it }
+    fn traits_6<E>(it: c::GroupWorkerError<E>) -> impl std::error::Error where c::GroupWorkerError<E>: std::fmt::Debug + std::fmt::Display { it }
+    fn traits_7<E>(it: c::GroupWorkerError<E>) -> impl std::fmt::Display where E: std::fmt::Display { it }
 }
 
 mod headers {
@@ -1115,6 +1251,75 @@ mod listed_offset {
     use super::*;
     fn shape(it: &c::ListedOffset) { let c::ListedOffset { offset, timestamp_ms } = it; let _: Is<(&Option<c::Offset>, &Option<i64>,)> = of((offset, timestamp_ms,)); }
     fn traits_0(it: c::ListedOffset) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Copy + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
+mod mirror_description {
+    use super::*;
+    fn shape(it: &c::MirrorDescription) { let c::MirrorDescription { mirror, partitions, groups, queues, problems, topics_age, groups_age, .. } = it; let _: Is<(&c::MirrorListing, &Vec<c::MirroredPartition>, &Vec<c::MirroredGroup>, &Vec<c::RestingQueue>, &Vec<String>, &Option<std::time::Duration>, &Option<std::time::Duration>,)> = of((mirror, partitions, groups, queues, problems, topics_age, groups_age,)); }
+    fn traits_0(it: c::MirrorDescription) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
+mod mirror_listing {
+    use super::*;
+    fn shape(it: &c::MirrorListing) { let c::MirrorListing { name, settings, source_cluster_id, owner, is_paused, is_promoted, topics, .. } = it; let _: Is<(&String, &c::MirrorSettings, &String, &Option<String>, &bool, &bool, &Vec<c::MirroredTopic>,)> = of((name, settings, source_cluster_id, owner, is_paused, is_promoted, topics,)); }
+    fn traits_0(it: c::MirrorListing) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
+mod mirror_settings {
+    use super::*;
+    fn shape(it: &c::MirrorSettings) { let c::MirrorSettings { source, topics, excluded_topics, groups, replication_factor, configs, own_retention, rate_bytes, .. } = it; let _: Is<(&Option<String>, &Option<String>, &Option<String>, &Option<String>, &Option<u32>, &Vec<(String, String)>, &Option<bool>, &Option<u64>,)> = of((source, topics, excluded_topics, groups, replication_factor, configs, own_retention, rate_bytes,)); }
+    fn traits_0(it: c::MirrorSettings) -> impl Clone + Eq + PartialEq + Default + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
+mod mirror_state {
+    use super::*;
+    fn shape(it: &c::MirrorState) { match it {
+        c::MirrorState::Promoted => {  }
+        c::MirrorState::Orphaned => {  }
+        c::MirrorState::CaughtUp => {  }
+        c::MirrorState::Copying => {  }
+        c::MirrorState::Promoting => {  }
+        c::MirrorState::Unknown => {  }
+        c::MirrorState::Paused => {  }
+        c::MirrorState::Waiting => {  }
+        c::MirrorState::Stopped => {  }
+        _ => {}
+    } }
+    const _: () = assert!(c::MirrorState::Promoted as i64 == 0);
+    const _: () = assert!(c::MirrorState::Orphaned as i64 == 1);
+    const _: () = assert!(c::MirrorState::CaughtUp as i64 == 2);
+    const _: () = assert!(c::MirrorState::Copying as i64 == 3);
+    const _: () = assert!(c::MirrorState::Promoting as i64 == 4);
+    const _: () = assert!(c::MirrorState::Unknown as i64 == 5);
+    const _: () = assert!(c::MirrorState::Paused as i64 == 6);
+    const _: () = assert!(c::MirrorState::Waiting as i64 == 7);
+    const _: () = assert!(c::MirrorState::Stopped as i64 == 8);
+    fn traits_0(it: c::MirrorState) -> impl Clone + Eq + Ord + PartialEq + PartialOrd + std::fmt::Debug + std::fmt::Display + Copy + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
+mod mirror_verification {
+    use super::*;
+    fn shape(it: &c::MirrorVerification) { let c::MirrorVerification { equal, compacted, difference, .. } = it; let _: Is<(&u64, &u64, &Option<String>,)> = of((equal, compacted, difference,)); }
+    fn traits_0(it: c::MirrorVerification) -> impl Clone + Eq + PartialEq + Default + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
+mod mirrored_group {
+    use super::*;
+    fn shape(it: &c::MirroredGroup) { let c::MirroredGroup { name, exact, lowered, moved, has_members_at_source, .. } = it; let _: Is<(&String, &u32, &u32, &u32, &bool,)> = of((name, exact, lowered, moved, has_members_at_source,)); }
+    fn traits_0(it: c::MirroredGroup) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
+mod mirrored_partition {
+    use super::*;
+    fn shape(it: &c::MirroredPartition) { let c::MirroredPartition { topic, partition, state, end_offset, source_end_offset, behind, problem, .. } = it; let _: Is<(&String, &u32, &c::MirrorState, &Option<u64>, &Option<u64>, &Option<std::time::Duration>, &Option<String>,)> = of((topic, partition, state, end_offset, source_end_offset, behind, problem,)); }
+    fn call_lag<'this>(a0: &'this c::MirroredPartition) -> Option<u64> { <c::MirroredPartition>::lag(a0) }
+    fn traits_0(it: c::MirroredPartition) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
+mod mirrored_topic {
+    use super::*;
+    fn shape(it: &c::MirroredTopic) { let c::MirroredTopic { name, is_promoted, origins, .. } = it; let _: Is<(&String, &bool, &Vec<String>,)> = of((name, is_promoted, origins,)); }
+    fn traits_0(it: c::MirroredTopic) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
 }
 
 mod name {
@@ -1274,6 +1479,12 @@ mod partition_id {
     fn traits_0(it: c::PartitionId) -> impl Clone + Eq + Ord + PartialEq + PartialOrd + std::fmt::Debug + std::fmt::Display + std::hash::Hash + Copy + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
 }
 
+mod partition_move {
+    use super::*;
+    fn shape(it: &c::PartitionMove) { let c::PartitionMove { partition, joining, leaving, .. } = it; let _: Is<(&c::PartitionId, &Vec<c::BrokerId>, &Vec<c::BrokerId>,)> = of((partition, joining, leaving,)); }
+    fn traits_0(it: c::PartitionMove) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
 mod partitioning {
     use super::*;
     fn shape(it: &c::Partitioning) { match it {
@@ -1360,6 +1571,22 @@ mod producer_config_error {
     fn traits_1(it: c::QueueError) -> impl From<c::ProducerConfigError> { it }
 }
 
+mod promotion {
+    use super::*;
+    fn shape(it: &c::Promotion) { let c::Promotion { .. } = it;  }
+    fn call_new(a0: impl Into<String>) -> c::Promotion { <c::Promotion>::new(a0) }
+    fn call_topic(a0: c::Promotion, a1: impl Into<String>) -> c::Promotion { <c::Promotion>::topic(a0, a1) }
+    const fn call_force(a0: c::Promotion, a1: bool) -> c::Promotion { <c::Promotion>::force(a0, a1) }
+    fn call_idle_for(a0: c::Promotion, a1: std::time::Duration) -> c::Promotion { <c::Promotion>::idle_for(a0, a1) }
+    fn traits_0(it: c::Promotion) -> impl Clone + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
+mod promotion_step {
+    use super::*;
+    fn shape(it: &c::PromotionStep) { let c::PromotionStep { waiting_for, has_begun, partitions, .. } = it; let _: Is<(&Vec<String>, &bool, &Vec<c::MirroredPartition>,)> = of((waiting_for, has_begun, partitions,)); }
+    fn traits_0(it: c::PromotionStep) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
 mod queue {
     use super::*;
     fn shape(it: &c::Queue) { let c::Queue { .. } = it;  }
@@ -1378,6 +1605,8 @@ mod queue {
     async fn call_describe<'this>(a0: &'this c::Queue) -> Result<c::QueueDescription, c::QueueError> { <c::Queue>::describe(a0).await }
     fn send_describe<'this>(a0: &'this c::Queue) { is_send(<c::Queue>::describe(a0)) }
     fn call_missing_partitions<'this>(a0: &'this c::Queue, a1: &c::QueueDescription) -> Result<Vec<u32>, c::QueueError> { <c::Queue>::missing_partitions(a0, a1) }
+    async fn call_reading<'this>(a0: &'this c::Queue) -> Result<c::QueueReading, c::QueueError> { <c::Queue>::reading(a0).await }
+    fn send_reading<'this>(a0: &'this c::Queue) { is_send(<c::Queue>::reading(a0)) }
     async fn call_owner<'this>(a0: &'this c::Queue) -> Result<Option<c::QueueOwner>, c::QueueError> { <c::Queue>::owner(a0).await }
     fn send_owner<'this>(a0: &'this c::Queue) { is_send(<c::Queue>::owner(a0)) }
     async fn call_set_owner<'this>(a0: &'this c::Queue, a1: &c::Name) -> Result<(), c::QueueError> { <c::Queue>::set_owner(a0, a1).await }
@@ -1440,6 +1669,7 @@ mod queue_consumer {
     fn call_member_id<'this>(a0: &'this c::QueueConsumer) -> &'this str { <c::QueueConsumer>::member_id(a0) }
     async fn call_next<'this>(a0: &'this mut c::QueueConsumer) -> Option<Result<c::Job, c::QueueError>> { <c::QueueConsumer>::next(a0).await }
     fn send_next<'this>(a0: &'this mut c::QueueConsumer) { is_send(<c::QueueConsumer>::next(a0)) }
+    fn call_stream<'this>(a0: &'this mut c::QueueConsumer) -> impl futures_util::Stream<Item = Result<c::Job, c::QueueError>> + Send + Unpin { <c::QueueConsumer>::stream(a0) }
     async fn call_next_batch<'this>(a0: &'this mut c::QueueConsumer, a1: usize, a2: std::time::Duration) -> Result<c::JobBatch, c::QueueError> { <c::QueueConsumer>::next_batch(a0, a1, a2).await }
     fn send_next_batch<'this>(a0: &'this mut c::QueueConsumer, a1: usize, a2: std::time::Duration) { is_send(<c::QueueConsumer>::next_batch(a0, a1, a2)) }
     async fn call_close(a0: c::QueueConsumer) { <c::QueueConsumer>::close(a0).await }
@@ -1522,6 +1752,12 @@ mod queue_partition {
     fn shape(it: &c::QueuePartition) { let c::QueuePartition { partition, undelivered, available, acquired, backoff, dead, dead_letters, delayed, blocked, unread, accepted, expired, cancelled, duplicates, missed, compacted, first_unsettled_offset, end_offset, oldest_age_ms, state_bytes, is_full, next_due_ms } = it; let _: Is<(&u32, &u64, &u64, &u64, &u64, &u64, &u64, &u64, &u64, &u64, &u64, &u64, &u64, &u64, &u64, &u64, &u64, &u64, &Option<u64>, &u64, &bool, &Option<i64>,)> = of((partition, undelivered, available, acquired, backoff, dead, dead_letters, delayed, blocked, unread, accepted, expired, cancelled, duplicates, missed, compacted, first_unsettled_offset, end_offset, oldest_age_ms, state_bytes, is_full, next_due_ms,)); }
     const fn call_ready<'this>(a0: &'this c::QueuePartition) -> u64 { <c::QueuePartition>::ready(a0) }
     fn traits_0(it: c::QueuePartition) -> impl Clone + Eq + PartialEq + From<tidelog_proto::api::v1::QueuePartition> + Default + std::fmt::Debug + Copy + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
+mod queue_reading {
+    use super::*;
+    fn shape(it: &c::QueueReading) { let c::QueueReading { is_in_progress, fault, .. } = it; let _: Is<(&bool, &Option<String>,)> = of((is_in_progress, fault,)); }
+    fn traits_0(it: c::QueueReading) -> impl Clone + Eq + PartialEq + Default + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
 }
 
 mod queue_record {
@@ -1635,6 +1871,7 @@ mod record_pages {
     fn call_resume_at(a0: c::RecordPages, a1: u32, a2: u64) -> c::RecordPages { <c::RecordPages>::resume_at(a0, a1, a2) }
     async fn call_next<'this>(a0: &'this mut c::RecordPages) -> Result<Option<Vec<c::QueueRecord>>, c::QueueError> { <c::RecordPages>::next(a0).await }
     fn send_next<'this>(a0: &'this mut c::RecordPages) { is_send(<c::RecordPages>::next(a0)) }
+    const fn call_unreadable_count<'this>(a0: &'this c::RecordPages) -> u64 { <c::RecordPages>::unreadable_count(a0) }
     async fn call_collect(a0: c::RecordPages, a1: usize) -> Result<Vec<c::QueueRecord>, c::QueueError> { <c::RecordPages>::collect(a0, a1).await }
     fn send_collect(a0: c::RecordPages, a1: usize) { is_send(<c::RecordPages>::collect(a0, a1)) }
     fn traits_0(it: c::RecordPages) -> impl std::fmt::Debug + Send + Sync + Unpin { it }
@@ -1736,6 +1973,30 @@ mod resource_pattern {
     fn traits_0(it: c::ResourcePattern) -> impl Clone + Eq + Ord + PartialEq + PartialOrd + std::fmt::Debug + std::fmt::Display + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe + std::str::FromStr<Err = tidelog_proto::security::ParseError> { it }
 }
 
+mod resting_queue {
+    use super::*;
+    fn shape(it: &c::RestingQueue) { let c::RestingQueue { name, topic, start_offsets, schedules, .. } = it; let _: Is<(&String, &String, &Vec<u64>, &Vec<String>,)> = of((name, topic, start_offsets, schedules,)); }
+    fn traits_0(it: c::RestingQueue) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
+mod restore_report {
+    use super::*;
+    fn shape(it: &c::RestoreReport) { let c::RestoreReport { is_check, cluster_id, saved_ms, topic_count, topics, groups, config_count, user_count, amqp_entry_count, warnings, .. } = it; let _: Is<(&bool, &String, &Option<i64>, &u32, &Vec<c::RestoredTopic>, &std::collections::BTreeMap<String, c::RestoredGroup>, &u32, &u32, &u32, &Vec<String>,)> = of((is_check, cluster_id, saved_ms, topic_count, topics, groups, config_count, user_count, amqp_entry_count, warnings,)); }
+    fn traits_0(it: c::RestoreReport) -> impl Clone + Eq + PartialEq + Default + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
+mod restored_group {
+    use super::*;
+    fn shape(it: &c::RestoredGroup) { let c::RestoredGroup { offset_count, lowered_count, kept_count, .. } = it; let _: Is<(&u64, &u64, &u64,)> = of((offset_count, lowered_count, kept_count,)); }
+    fn traits_0(it: c::RestoredGroup) -> impl Clone + Eq + PartialEq + Default + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
+mod restored_topic {
+    use super::*;
+    fn shape(it: &c::RestoredTopic) { let c::RestoredTopic { name, saved, existed, is_borrowed, former_retention, queues, schedule_count, .. } = it; let _: Is<(&String, &c::SavedTopic, &bool, &bool, &std::collections::BTreeMap<String, String>, &Vec<String>, &u32,)> = of((name, saved, existed, is_borrowed, former_retention, queues, schedule_count,)); }
+    fn traits_0(it: c::RestoredTopic) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
 mod retention_hold {
     use super::*;
     fn shape(it: &c::RetentionHold) { let c::RetentionHold { queue, owner, duration, is_suspended, duration_max, .. } = it; let _: Is<(&Option<String>, &Option<String>, &std::time::Duration, &bool, &std::time::Duration,)> = of((queue, owner, duration, is_suspended, duration_max,)); }
@@ -1765,11 +2026,29 @@ mod rule {
     fn traits_1(it: tidelog_proto::api::v1::Rule) -> impl for<'each> From<&'each c::Rule> { it }
 }
 
+mod saved_cluster {
+    use super::*;
+    fn shape(it: &c::SavedCluster) { let c::SavedCluster { cluster_id, is_own, saved_ms, topic_count, tiered_topic_count, fault, .. } = it; let _: Is<(&String, &bool, &Option<i64>, &u32, &u32, &Option<String>,)> = of((cluster_id, is_own, saved_ms, topic_count, tiered_topic_count, fault,)); }
+    fn traits_0(it: c::SavedCluster) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
+mod saved_partition {
+    use super::*;
+    fn shape(it: &c::SavedPartition) { let c::SavedPartition { partition, offsets, high_watermark, bytes, last_append_ms, .. } = it; let _: Is<(&c::PartitionId, &std::ops::Range<c::Offset>, &c::Offset, &u64, &Option<i64>,)> = of((partition, offsets, high_watermark, bytes, last_append_ms,)); }
+    fn traits_0(it: c::SavedPartition) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
 mod saved_record {
     use super::*;
     fn shape(it: &c::SavedRecord) { let c::SavedRecord { offset, is_settled, attempts, due_ms, is_reset, .. } = it; let _: Is<(&u64, &bool, &u32, &Option<i64>, &bool,)> = of((offset, is_settled, attempts, due_ms, is_reset,)); }
     fn traits_0(it: c::SavedRecord) -> impl serde::ser::Serialize + Clone + Eq + PartialEq + Default + std::fmt::Debug + Copy + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
     fn traits_1<'de>(it: c::SavedRecord) -> impl serde::de::Deserialize<'de> { it }
+}
+
+mod saved_topic {
+    use super::*;
+    fn shape(it: &c::SavedTopic) { let c::SavedTopic { name, topic_id, partition_count, is_tiered, is_deleted, purge_at_ms, partitions, fault, .. } = it; let _: Is<(&String, &c::TopicId, &u32, &bool, &bool, &Option<i64>, &Vec<c::SavedPartition>, &Option<String>,)> = of((name, topic_id, partition_count, is_tiered, is_deleted, purge_at_ms, partitions, fault,)); }
+    fn traits_0(it: c::SavedTopic) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
 }
 
 mod schedule {
@@ -1846,6 +2125,10 @@ mod table {
     use super::*;
     fn shape(it: &c::Table) { let c::Table { .. } = it;  }
     fn call_get<'this>(a0: &'this c::Table, a1: impl AsRef<[u8]>) -> Result<Option<bytes::Bytes>, c::TableError> { <c::Table>::get(a0, a1) }
+    fn call_get_json<'this, T: serde::de::DeserializeOwned>(a0: &'this c::Table, a1: impl AsRef<[u8]>) -> Result<Option<T>, c::TableError> { <c::Table>::get_json::<T>(a0, a1) }
+    fn call_len<'this>(a0: &'this c::Table) -> Result<usize, c::TableError> { <c::Table>::len(a0) }
+    fn call_is_empty<'this>(a0: &'this c::Table) -> Result<bool, c::TableError> { <c::Table>::is_empty(a0) }
+    fn call_position<'this>(a0: &'this c::Table, a1: u32) -> Result<c::Offset, c::TableError> { <c::Table>::position(a0, a1) }
     fn call_prefix<'this>(a0: &'this c::Table, a1: impl AsRef<[u8]>) -> Result<Vec<(bytes::Bytes, bytes::Bytes)>, c::TableError> { <c::Table>::prefix(a0, a1) }
     fn call_changes<'this>(a0: &'this c::Table) -> c::TableChanges { <c::Table>::changes(a0) }
     async fn call_sync<'this>(a0: &'this c::Table) -> Result<(), c::TableError> { <c::Table>::sync(a0).await }
@@ -1864,6 +2147,7 @@ mod table_changes {
     fn shape(it: &c::TableChanges) { let c::TableChanges { .. } = it;  }
     async fn call_next<'this>(a0: &'this mut c::TableChanges) -> Result<c::TableChange, c::TableError> { <c::TableChanges>::next(a0).await }
     fn send_next<'this>(a0: &'this mut c::TableChanges) { is_send(<c::TableChanges>::next(a0)) }
+    fn call_into_stream(a0: c::TableChanges) -> impl futures_util::Stream<Item = Result<c::TableChange, c::TableError>> + Send + Unpin { <c::TableChanges>::into_stream(a0) }
     fn traits_0(it: c::TableChanges) -> impl std::fmt::Debug + Send + Sync + Unpin { it }
 }
 
@@ -1877,6 +2161,7 @@ mod table_error {
         c::TableError::Stopped(f0) => { let _: Is<(&c::ConsumeError,)> = of((f0,)); }
         c::TableError::Deleted(f0) => { let _: Is<(&c::TopicName,)> = of((f0,)); }
         c::TableError::Expired(f0) => { let _: Is<(&c::TopicName,)> = of((f0,)); }
+        c::TableError::Value { key, reason, .. } => { let _: Is<(&bytes::Bytes, &String,)> = of((key, reason,)); }
         _ => {}
     } }
     fn call_is_retriable<'this>(a0: &'this c::TableError) -> bool { <c::TableError>::is_retriable(a0) }
@@ -1925,6 +2210,30 @@ mod task_status {
     use super::*;
     fn shape(it: &c::TaskStatus) { let c::TaskStatus { status, result } = it; let _: Is<(&c::RecordStatus, &Option<bytes::Bytes>,)> = of((status, result,)); }
     fn traits_0(it: c::TaskStatus) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
+mod tier_description {
+    use super::*;
+    fn shape(it: &c::TierDescription) { let c::TierDescription { partition, local_start_offset, uploaded_end_offset, stored_bytes, waiting_bytes, fault, .. } = it; let _: Is<(&c::PartitionId, &c::Offset, &c::Offset, &u64, &u64, &Option<String>,)> = of((partition, local_start_offset, uploaded_end_offset, stored_bytes, waiting_bytes, fault,)); }
+    fn traits_0(it: c::TierDescription) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
+mod tier_fault {
+    use super::*;
+    fn shape(it: &c::TierFault) { let c::TierFault { message, offsets, .. } = it; let _: Is<(&String, &Option<std::ops::Range<c::Offset>>,)> = of((message, offsets,)); }
+    fn traits_0(it: c::TierFault) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
+mod tier_restore {
+    use super::*;
+    fn shape(it: &c::TierRestore) { let c::TierRestore { cluster_id, topic, new_name, own, .. } = it; let _: Is<(&Option<String>, &Option<String>, &Option<String>, &bool,)> = of((cluster_id, topic, new_name, own,)); }
+    fn traits_0(it: c::TierRestore) -> impl Clone + Eq + PartialEq + Default + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
+mod tier_verification {
+    use super::*;
+    fn shape(it: &c::TierVerification) { let c::TierVerification { object_count, bytes, faults, .. } = it; let _: Is<(&u64, &u64, &Vec<c::TierFault>,)> = of((object_count, bytes, faults,)); }
+    fn traits_0(it: c::TierVerification) -> impl Clone + Eq + PartialEq + Default + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
 }
 
 mod timestamp_type {
@@ -2081,6 +2390,7 @@ mod transactional_producer {
     fn call_id<'this>(a0: &'this c::TransactionalProducer) -> &'this str { <c::TransactionalProducer>::id(a0) }
     async fn call_begin<'this>(a0: &'this mut c::TransactionalProducer) -> Result<c::Transaction<'this>, c::TransactionError> { <c::TransactionalProducer>::begin(a0).await }
     fn send_begin<'this>(a0: &'this mut c::TransactionalProducer) { is_send(<c::TransactionalProducer>::begin(a0)) }
+    fn call_begin_with_offsets<'a>(a0: &'a mut c::TransactionalProducer, a1: &c::Consumer) -> impl Future<Output = Result<c::Transaction<'a>, c::TransactionError>> { <c::TransactionalProducer>::begin_with_offsets(a0, a1) }
     async fn call_resolve<'this>(a0: &'this mut c::TransactionalProducer) -> Result<bool, c::TransactionError> { <c::TransactionalProducer>::resolve(a0).await }
     fn send_resolve<'this>(a0: &'this mut c::TransactionalProducer) { is_send(<c::TransactionalProducer>::resolve(a0)) }
     async fn call_close(a0: c::TransactionalProducer) -> Result<(), c::TransactionError> { <c::TransactionalProducer>::close(a0).await }
@@ -2095,6 +2405,27 @@ mod transactional_producer_builder {
     async fn call_build(a0: c::TransactionalProducerBuilder) -> Result<c::TransactionalProducer, c::TransactionError> { <c::TransactionalProducerBuilder>::build(a0).await }
     fn send_build(a0: c::TransactionalProducerBuilder) { is_send(<c::TransactionalProducerBuilder>::build(a0)) }
     fn traits_0(it: c::TransactionalProducerBuilder) -> impl std::fmt::Debug + Send + Unpin { it }
+}
+
+mod transactional_worker {
+    use super::*;
+    fn shape(it: &c::TransactionalWorker) { let c::TransactionalWorker { .. } = it;  }
+    fn call_add_producer(a0: c::TransactionalWorker, a1: c::TransactionalProducer) -> c::TransactionalWorker { <c::TransactionalWorker>::add_producer(a0, a1) }
+    async fn call_run<F, R, T>(a0: c::TransactionalWorker, a1: F) -> Result<(), c::TransactionalWorkerError> where F: Fn(c::JobContext) -> R, R: Future<Output = Result<T, c::Failure>> + Send + 'static, T: IntoIterator<Item = c::Record> + 'static { <c::TransactionalWorker>::run::<F, R, T>(a0, a1).await }
+    fn send_run<F: Send + Sync, R: Send + Sync, T: Send + Sync>(a0: c::TransactionalWorker, a1: F) where F: Fn(c::JobContext) -> R, R: Future<Output = Result<T, c::Failure>> + Send + 'static, T: IntoIterator<Item = c::Record> + 'static { is_send(<c::TransactionalWorker>::run::<F, R, T>(a0, a1)) }
+    async fn call_run_until<F, R, T>(a0: c::TransactionalWorker, a1: impl Future<Output = ()>, a2: F) -> Result<(), c::TransactionalWorkerError> where F: Fn(c::JobContext) -> R, R: Future<Output = Result<T, c::Failure>> + Send + 'static, T: IntoIterator<Item = c::Record> + 'static { <c::TransactionalWorker>::run_until::<F, R, T>(a0, a1, a2).await }
+    fn send_run_until<F: Send + Sync, R: Send + Sync, T: Send + Sync>(a0: c::TransactionalWorker, a1: impl Future<Output = ()> + Send + Sync, a2: F) where F: Fn(c::JobContext) -> R, R: Future<Output = Result<T, c::Failure>> + Send + 'static, T: IntoIterator<Item = c::Record> + 'static { is_send(<c::TransactionalWorker>::run_until::<F, R, T>(a0, a1, a2)) }
+    fn traits_0(it: c::TransactionalWorker) -> impl std::fmt::Debug + Send + Sync + Unpin { it }
+}
+
+mod transactional_worker_error {
+    use super::*;
+    fn shape(it: &c::TransactionalWorkerError) { match it {
+        c::TransactionalWorkerError::Queue(f0) => { let _: Is<(&c::QueueError,)> = of((f0,)); }
+        c::TransactionalWorkerError::Producer(f0) => { let _: Is<(&c::TransactionError,)> = of((f0,)); }
+        _ => {}
+    } }
+    fn traits_0(it: c::TransactionalWorkerError) -> impl std::error::Error + std::fmt::Debug + std::fmt::Display + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
 }
 
 mod troubled_partition {
@@ -2162,6 +2493,7 @@ mod worker {
     fn send_run<F: Send + Sync, R: Send + Sync, T: Send + Sync>(a0: c::Worker, a1: F) where F: Fn(c::JobContext) -> R, R: Future<Output = Result<T, c::Failure>> + Send + 'static, T: c::TaskResult + 'static { is_send(<c::Worker>::run::<F, R, T>(a0, a1)) }
     async fn call_run_until<F, R, T>(a0: c::Worker, a1: impl Future<Output = ()>, a2: F) -> Result<(), c::QueueError> where F: Fn(c::JobContext) -> R, R: Future<Output = Result<T, c::Failure>> + Send + 'static, T: c::TaskResult + 'static { <c::Worker>::run_until::<F, R, T>(a0, a1, a2).await }
     fn send_run_until<F: Send + Sync, R: Send + Sync, T: Send + Sync>(a0: c::Worker, a1: impl Future<Output = ()> + Send + Sync, a2: F) where F: Fn(c::JobContext) -> R, R: Future<Output = Result<T, c::Failure>> + Send + 'static, T: c::TaskResult + 'static { is_send(<c::Worker>::run_until::<F, R, T>(a0, a1, a2)) }
+    fn call_transactional(a0: c::Worker, a1: c::TransactionalProducer) -> c::TransactionalWorker { <c::Worker>::transactional(a0, a1) }
     fn traits_0(it: c::Worker) -> impl std::fmt::Debug + Send + Sync + Unpin { it }
 }
 
@@ -2186,6 +2518,7 @@ mod partitioner_partitioner {
     }
     fn bounds(it: impl c::partitioner::Partitioner) -> impl Sized + std::fmt::Debug + Send + 'static { it }
     fn call_partition<'this>(a0: &'this mut Own, a1: &c::partitioner::PartitionRequest<'_>) -> c::PartitionId { <Own as c::partitioner::Partitioner>::partition(a0, a1) }
+    fn call_forget<'this>(a0: &'this mut Own, a1: &c::TopicName) { <Own as c::partitioner::Partitioner>::forget(a0, a1) }
     fn object(_: &dyn c::partitioner::Partitioner) {}
 }
 

@@ -6,6 +6,7 @@
 
 fn paths() {
     let _ = tidelog_server::Broker::address;
+    let _ = tidelog_server::Broker::failed;
     let _ = tidelog_server::Broker::http_address;
     let _ = tidelog_server::Broker::latency_metrics;
     let _ = tidelog_server::Broker::local_link;
@@ -17,7 +18,9 @@ fn paths() {
     let _ = tidelog_server::Broker::start_on;
     let _ = tidelog_server::Broker::stop;
     let _ = tidelog_server::Broker::topology;
+    let _ = tidelog_server::Broker::web_address;
     let _ = tidelog_server::LocalLink::connect;
+    let _ = tidelog_server::LocalLink::connections;
     let _ = tidelog_server::LocalLink::monitor_token;
     let _ = tidelog_server::TestCluster::bootstrap;
     let _ = tidelog_server::TestCluster::broker;
@@ -32,6 +35,7 @@ fn paths() {
     let _ = tidelog_server::admin::AdminService::into_server;
     let _ = tidelog_server::admin::AdminService::new;
     let _ = tidelog_server::broker::Broker::address;
+    let _ = tidelog_server::broker::Broker::failed;
     let _ = tidelog_server::broker::Broker::http_address;
     let _ = tidelog_server::broker::Broker::latency_metrics;
     let _ = tidelog_server::broker::Broker::local_link;
@@ -43,6 +47,7 @@ fn paths() {
     let _ = tidelog_server::broker::Broker::start_on;
     let _ = tidelog_server::broker::Broker::stop;
     let _ = tidelog_server::broker::Broker::topology;
+    let _ = tidelog_server::broker::Broker::web_address;
     let _ = tidelog_server::broker::process::Ports::bind;
     let _ = tidelog_server::broker::process::Process::set_pages;
     let _ = tidelog_server::broker::process::Process::set_ready;
@@ -65,15 +70,19 @@ fn paths() {
     let _ = tidelog_server::config::BrokerConfigKey::unit;
     let _ = tidelog_server::config::JwtIssuer::config_key;
     let _ = tidelog_server::config::Settings::described;
+    let _ = tidelog_server::config::Settings::has_tier_url;
     let _ = tidelog_server::config::Settings::ignored_variables;
     let _ = tidelog_server::config::Settings::read_file;
     let _ = tidelog_server::config::Settings::read_file_bytes;
     let _ = tidelog_server::config::Settings::set_flag;
     let _ = tidelog_server::config::WebhookUrl::expose;
     let _ = tidelog_server::config::WebhookUrl::parse;
+    let _ = tidelog_server::partitions::hosted::HostedPartition::has_failed_download;
     let _ = tidelog_server::partitions::hosted::HostedPartition::is_removed;
+    let _ = tidelog_server::partitions::hosted::HostedPartition::local_start_offset;
     let _ = tidelog_server::partitions::hosted::HostedPartition::log;
     let _ = tidelog_server::partitions::hosted::HostedPartition::new;
+    let _ = tidelog_server::partitions::hosted::HostedPartition::prefetch;
     let _ = tidelog_server::partitions::hosted::HostedPartition::readable_end;
     let _ = tidelog_server::partitions::hosted::HostedPartition::set_settings;
     let _ = tidelog_server::partitions::hosted::HostedPartition::settings;
@@ -94,6 +103,7 @@ fn paths() {
     use tidelog_server::ByteStream as _;
     use tidelog_server::LocalLink as _;
     use tidelog_server::Machine as _;
+    use tidelog_server::OpenConnection as _;
     use tidelog_server::Platform as _;
     use tidelog_server::Port as _;
     use tidelog_server::TestCluster as _;
@@ -170,6 +180,9 @@ fn paths() {
     use tidelog_server::partitions::table::PartitionTable as _;
     use tidelog_server::partitions::table::Placement as _;
     use tidelog_server::partitions::table::Topic as _;
+    use tidelog_server::partitions::write_ids as _;
+    use tidelog_server::partitions::write_ids::HEADER as _;
+    use tidelog_server::partitions::write_ids::WriteId as _;
     use tidelog_server::produce as _;
     use tidelog_server::produce::plain_records as _;
     use tidelog_server::produce::plain_records::produce_records as _;
@@ -206,6 +219,7 @@ fn paths() {
     use tidelog_server::transport::request_limits::sizes::BATCH_BYTES_CEILING as _;
     use tidelog_server::transport::request_limits::sizes::ELEMENTS_MAX as _;
     use tidelog_server::transport::request_limits::sizes::MESSAGE_BYTES_MAX as _;
+    use tidelog_server::transport::request_limits::sizes::ORDINARY_MESSAGE_BYTES_MAX as _;
     use tidelog_server::transport::request_limits::sizes::PEER_ELEMENTS_MAX as _;
     use tidelog_server::transport::request_limits::sizes::USUAL_MESSAGE_BYTES_MAX as _;
 }

@@ -53,3 +53,23 @@ mod release_0_3_0 {
     mod transfer;
     mod worker_pool;
 }
+
+#[path = "../compat/examples/0.4.0"]
+mod release_0_4_0 {
+    mod admin;
+    mod consume;
+    mod database_commit;
+    mod documents;
+    mod exactly_once;
+    mod group;
+    mod notifications;
+    mod order_pipeline;
+    mod partitioner;
+    mod produce;
+    mod reminder;
+    mod replay_range;
+    mod service_registry;
+    mod time_windows;
+    mod transfer;
+    mod worker_pool;
+}

@@ -3,13 +3,17 @@
 use std::path::Path;
 use std::process::Command;
 
+use tidelog_testkit::lacks_tool;
+
 use crate::shell::Run;
 
 /// Runs a script of `tests/compat` on the program, and checks that it has reached its `last` directory.
 fn check(script: &str, arguments: &[&str], last: &str) {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/compat").join(script);
-    if Command::new("python3").arg("--version").output().is_err() {
-        return tidelog_testkit::not_run(&format!("{} needs python3", script.display()));
+    // Debian's `python3-minimal` lacks most of the standard library.
+    let probe = "import sys, tarfile, http.client; assert sys.version_info >= (3, 10), 'it needs Python 3.10 or later'";
+    if lacks_tool("python3", &["-c", probe]) {
+        return;
     }
     let mut command = Command::new("python3");
     let run = Run::of(command.arg(script).args(arguments).arg("--tidelog").arg(crate::shell::program()));
@@ -24,11 +28,17 @@ fn data_of_every_release_is_readable() {
 
 #[test]
 fn queues_users_and_codecs_of_every_release_are_readable() {
-    check("features", &["check"], "cluster-3 killed");
+    check("features", &["check"], "cluster-4 killed");
 }
 
 #[test]
 #[ignore = "slow; `just slow` runs it"]
 fn transactions_amqp_schedules_and_backups_of_every_release_continue() {
-    check("protocols", &["check"], "cluster-3 killed");
+    check("protocols", &["check"], "cluster-4 killed");
+}
+
+#[test]
+#[ignore = "slow; `just slow` runs it"]
+fn journals_object_stores_cluster_backups_and_mirrors_of_every_release_continue() {
+    check("storage", &["check"], "cluster-4 promoted");
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use tidelog_prove::{Accounts, persist, until};
+use tidelog_state::metadata::ClusterVersion;
 use tokio::time::sleep;
 
 use super::{Outcome, Run};
@@ -32,7 +33,9 @@ impl Run {
             let version = persist("the upgrade", || admin.upgrade_cluster()).await?.version;
             println!("upgraded from cluster version {released_version} to {version}");
             sleep(STEP_TIME).await;
-            if version > released_version { Ok(()) } else { Err("the upgrade has not raised the version".into()) }
+            // The release has the newest version already, until a feature needs a higher one.
+            let is_newest = version == ClusterVersion::NEWEST.get();
+            if is_newest { Ok(()) } else { Err("the upgrade has not reached the newest version".into()) }
         };
         self.load.during(&second, &producer, upgraded).await?;
         self.roll(&second, newest).await?;
