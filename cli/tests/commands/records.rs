@@ -199,7 +199,8 @@ fn a_closed_standard_output_ends_consume_without_an_error() {
 fn a_producer_sends_each_line_at_once_until_a_signal_ends_it() {
     let broker = Broker::start();
     broker.done("topic create t");
-    let mut producer = Process::spawn(broker.command("produce t").stdin(Stdio::piped()).stderr(Stdio::piped()));
+    let mut producer =
+        Process::spawn(broker.command("produce t").stdin(Stdio::piped()).stderr(Stdio::piped()).stdout(Stdio::null()));
     let mut stdin = producer.0.stdin.take().unwrap();
     stdin.write_all(b"first\nunfinished").unwrap();
     assert_eq!(broker.done("consume t -o start -n 1"), "first\n");

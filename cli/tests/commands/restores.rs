@@ -79,7 +79,9 @@ fn a_restore_reports_offsets_that_gaps_have_moved() {
     let broker = Broker::start();
     broker.done("topic create t");
     broker.produce("t", "first\n");
-    let mut open = Process::spawn(broker.command("produce t --atomic --transactional-id p").stdin(Stdio::piped()));
+    let mut open = Process::spawn(
+        broker.command("produce t --atomic --transactional-id p").stdin(Stdio::piped()).stdout(Stdio::null()),
+    );
     writeln!(open.0.stdin.as_mut().unwrap(), "aborted").unwrap();
     poll("the record is stored", || broker.run("consume t -o :end --read-uncommitted").stdout.find("aborted"));
     broker.done("transaction abort p");

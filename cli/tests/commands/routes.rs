@@ -199,7 +199,7 @@ fn the_advice_after_deleted_records_repeats_nothing() {
 #[test]
 fn a_route_exits_at_the_end_although_a_source_is_deleted() {
     let broker = with_topics(&["in.a -p 1", "in.b", "out"]);
-    let mut open = Process::spawn(broker.command("produce in.a --atomic").stdin(Stdio::piped()));
+    let mut open = Process::spawn(broker.command("produce in.a --atomic").stdin(Stdio::piped()).stdout(Stdio::null()));
     writeln!(open.0.stdin.as_mut().unwrap(), "held").unwrap();
     poll("the record is stored", || broker.run("consume in.a -o :end --read-uncommitted").stdout.pop());
     broker.produce("in.b", "one\n");

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
+use std::process::Stdio;
 
 use serde_json::json;
 use tidelog_client::{Client, Offset, OffsetCommit};
@@ -51,7 +52,8 @@ fn commands_name_the_partitions_that_a_lost_broker_blocks() {
     cluster.refuses("cluster recover --all --accept-loss", "no replica of t/0 answers");
 
     let notes = cluster.home.path().join("notes");
-    let mut removal = Process::spawn(cluster.command("cluster remove 3").stderr(File::create(&notes).unwrap()));
+    let mut removal =
+        Process::spawn(cluster.command("cluster remove 3").stderr(File::create(&notes).unwrap()).stdout(Stdio::null()));
     let is_noted = || fs::read_to_string(&notes).unwrap().contains("t/0 cannot move without a leader").then_some(());
     poll("the command names the obstacle", is_noted);
     cluster.recover("--all");

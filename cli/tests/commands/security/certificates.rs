@@ -49,7 +49,7 @@ fn certificates_are_replaced_while_a_client_produces() {
     old.done("topic create orders -p 1");
     poll("the near expiry is an alert", || old.done("alert list").contains("8 days left").then_some(()));
     broker.refuses("topic list", "requires TLS");
-    let mut producer = Process::spawn(old.command("produce orders").stdin(Stdio::piped()));
+    let mut producer = Process::spawn(old.command("produce orders").stdin(Stdio::piped()).stdout(Stdio::null()));
     let mut input = producer.0.stdin.take().unwrap();
     writeln!(input, "before").unwrap();
     old.done("consume orders -o start -n 1");
@@ -167,7 +167,7 @@ fn a_client_is_served_only_while_its_current_certificate_is_trusted() {
     admin.done("topic create orders -p 1");
     let file = broker.path("billing");
     let billing = broker.shell(&format!("ca_file={ca} cert_file={file}.pem key_file={file}.key"));
-    let mut producer = Process::spawn(billing.command("produce orders").stdin(Stdio::piped()));
+    let mut producer = Process::spawn(billing.command("produce orders").stdin(Stdio::piped()).stdout(Stdio::null()));
     let mut input = producer.0.stdin.take().unwrap();
     writeln!(input, "before").unwrap();
     admin.done("consume orders -o start -n 1");
@@ -269,7 +269,7 @@ fn jwts_are_checked_with_keys_from_an_https_address() {
     private(path, "keys", json!({ "keys": keys }).to_string());
     let mut server = Command::new("openssl");
     server.args(["s_server", "-quiet", "-WWW", "-cert", "ec.pem", "-key", "ec.key", "-accept", &issuer]);
-    let _server = Process::spawn(server.current_dir(path));
+    let _server = Process::spawn(server.current_dir(path).stdout(Stdio::null()).stderr(Stdio::piped()));
     poll("the issuer listens", || std::net::TcpStream::connect(&issuer).ok());
     let password = private(path, "password", super::PASSWORD);
     let configs = format!("jwt_issuer=me jwt_audience=tidelog jwt_keys=https://{issuer}/keys jwt_roles_claim=roles");

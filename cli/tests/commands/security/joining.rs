@@ -80,8 +80,9 @@ fn a_restarted_broker_without_a_majority_serves_its_metrics() {
     // Only a clean shutdown records at once that the token is committed.
     let dir = first.end(Signal::TERM).1;
     drop(others);
-    let _restarted =
-        Process::spawn(serve(&dir.path().join("data"), &format!("http_listen={http}")).stderr(Stdio::null()));
+    let _restarted = Process::spawn(
+        serve(&dir.path().join("data"), &format!("http_listen={http}")).stderr(Stdio::null()).stdout(Stdio::null()),
+    );
     poll("the port listens", || TcpStream::connect(&http).ok());
     poll("metrics are served", || {
         (ask(&http, &format!("GET /metrics HTTP/1.1\r\n{bearer}"), "").0 == 200).then_some(())

@@ -71,7 +71,9 @@ fn a_dry_run_counts_the_losses_and_changes_nothing() {
 fn a_dry_run_leaves_a_transaction_open() {
     let broker = Broker::start();
     broker.done("topic create t");
-    let mut open = Process::spawn(broker.command("produce t --atomic --transactional-id p").stdin(Stdio::piped()));
+    let mut open = Process::spawn(
+        broker.command("produce t --atomic --transactional-id p").stdin(Stdio::piped()).stdout(Stdio::null()),
+    );
     writeln!(open.0.stdin.as_mut().unwrap(), "held").unwrap();
     let loss = poll("the record is stored", || {
         broker
