@@ -4,7 +4,7 @@ use crate::tree::Manifest;
 
 /// Each crate's folder, its package name, and the crates of ours (without the prefix `tidelog-`) and `CONFINED`
 /// libraries that it may use.
-const LAYERS: [(&str, &str, &str); 25] = [
+const LAYERS: [(&str, &str, &str); 26] = [
     ("proto", "tidelog-proto", "tonic prost"),
     ("proto/generator", "tidelog-proto-generator", "prost tonic"),
     ("log", "tidelog-log", "proto"),
@@ -30,6 +30,7 @@ const LAYERS: [(&str, &str, &str); 25] = [
     // The checker depends on no crate of the product, so that it does not share their bugs.
     ("tests/checker", "tidelog-checker", ""),
     ("tests/log", "tidelog-log-tests", "proto log"),
+    ("tests/manual", "tidelog-manual", "client server tokio hyper"),
     ("tests/prove", "tidelog-prove", "checker client proto state testkit tokio tonic"),
     ("tests/simulation", "tidelog-simulation", EVERYTHING),
     ("tests/testkit", "tidelog-testkit", ""),
