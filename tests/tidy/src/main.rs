@@ -60,6 +60,17 @@ fn documents_name_only_files_that_exist() {
 }
 
 #[test]
+fn links_name_only_headings_that_exist() {
+    let documents: Vec<_> = TREE.texts.iter().filter(|(path, _)| path.ends_with(".md")).collect();
+    assert_tidy(&documents::dead_fragments(&documents));
+}
+
+#[test]
+fn the_index_leads_to_every_page_of_the_manual() {
+    assert_tidy(&documents::not_indexed(TREE.text(documents::INDEX), &TREE.paths));
+}
+
+#[test]
 fn every_invariant_names_the_code_that_keeps_it() {
     assert_tidy(&documents::unkept(TREE.text("docs/internals/architecture.md"), &TREE.sources));
 }
