@@ -476,9 +476,6 @@ fn a_queue_has_the_roles_of_a_linked_subject_only_while_the_link_lasts() {
 /// SIGHUP killed a broker without TLS, and systemd left it down.
 #[test]
 fn a_broker_with_nothing_to_reload_survives_sighup() {
-    if lacks_openssl() {
-        return;
-    }
     let broker = secured_in(TempDir::new().unwrap(), "log=info");
     broker.signal(Signal::HUP);
     poll("the signal is logged", || sh(broker.dir.path(), "grep 'nothing to reload' log || true").first().map(drop));
