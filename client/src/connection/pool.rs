@@ -57,6 +57,8 @@ pub(crate) struct Connections {
     pool: Mutex<Pool>,
     /// Maps advertised addresses to broker ids, for error messages. Bootstrap addresses are left out.
     advertised: Mutex<BTreeMap<Arc<str>, BrokerId>>,
+    /// The pool that this one was separated from, if any.
+    origin: Weak<Connections>,
 }
 
 #[derive(Debug, Default)]
@@ -88,14 +90,14 @@ pub(crate) struct Place(Arc<Connection>);
 
 impl Connections {
     pub(crate) fn new(settings: ConnectionSettings, connector: Connector) -> Self {
-        Self { settings, connector, pool: Mutex::default(), advertised: Mutex::default() }
+        Self { settings, connector, pool: Mutex::default(), advertised: Mutex::default(), origin: Weak::new() }
     }
 
     /// Returns an empty pool with the same settings, whose calls never wait for a task of this one.
-    pub(crate) fn separate(&self) -> Self {
+    pub(crate) fn separate(self: &Arc<Self>) -> Self {
         let mut connector = self.connector.clone();
         connector.credentials = connector.credentials.separate();
-        Self::new(self.settings, connector)
+        Self { origin: Arc::downgrade(self), ..Self::new(self.settings, connector) }
     }
 
     /// Checks whether this is a broker's own client.
@@ -155,10 +157,13 @@ impl Connections {
     }
 
     /// Closes the connections that have no call in flight and were not used for a keep-alive interval. Idle queue
-    /// consumers call this, because brokers ping every open connection.
+    /// consumers call this, because brokers ping every open connection. It includes the pool that this one came from.
     pub(crate) fn close_unused(&self) {
         let interval = self.settings.keep_alive_interval;
         self.pool.lock().first.retain(|_, (it, used_at)| it.channel.is_shared() || used_at.elapsed() < interval);
+        if let Some(origin) = self.origin.upgrade() {
+            origin.close_unused();
+        }
     }
 
     /// Gives no more places on a connection without pings, because it does not answer.
