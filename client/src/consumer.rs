@@ -8,6 +8,7 @@
 //! - `shared`: state that the consumer shares with its tasks
 //! - `builder`, `position`, `record`, `state` and `error` are the public types
 
+mod assigned_partition;
 mod builder;
 mod commit;
 mod commit_position;
@@ -33,6 +34,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+pub use assigned_partition::AssignedPartition;
 pub use builder::ConsumerBuilder;
 use commit_position::PartitionLease;
 pub use error::{CommitError, ConsumeError, ConsumerConfigError, NotAssigned};
@@ -43,7 +45,7 @@ use fetch::task::FetchTask;
 use futures_util::Stream;
 pub use group::membership::AutoCommit;
 use group::membership::GroupSettings;
-pub use group::rebalance_events::{AssignedPartition, Rebalance, Rebalances, Revocation};
+pub use group::rebalance_events::{Rebalance, Rebalances, Revocation};
 use group::task::MemberHandle;
 pub use position::{OutOfRange, Position};
 use read_ahead::ReadAhead;

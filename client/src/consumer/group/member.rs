@@ -11,12 +11,12 @@ use tokio::time::{Instant, sleep_until};
 
 use super::commands::{Command, Commits, PendingCommit};
 use super::membership::{AutoCommit, GroupSettings, Membership};
-use super::rebalance_events::{AssignedPartition, Rebalance, Revocation};
+use super::rebalance_events::{Rebalance, Revocation};
 use super::staged::StagedOffsets;
 use crate::consumer::commit_position::PartitionLease;
 use crate::consumer::shared::{ConsumerShared, wake_reader};
 use crate::session_thread::Stall;
-use crate::{BrokerError, CallError, CommitError, events};
+use crate::{AssignedPartition, BrokerError, CallError, CommitError, events};
 
 /// How long a member waits for the group to store its start offsets: before its first record, and when it closes. The
 /// fetcher leaves a silent leader within this time.

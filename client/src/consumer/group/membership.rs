@@ -10,12 +10,10 @@ use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{Offset, PartitionId, TopicId, TopicName};
 
 use super::ends::Ends;
-use super::rebalance_events::AssignedPartition;
-use crate::OffsetCommit;
-use crate::Position;
 use crate::consumer::commit_position::{CommitPosition, LostPosition};
 use crate::consumer::fetch::fetcher::Fetcher;
 use crate::consumer::fetch::partition::{Assignment, Phase, Slot};
+use crate::{AssignedPartition, OffsetCommit, Position};
 
 /// Selects which records a group member commits automatically.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

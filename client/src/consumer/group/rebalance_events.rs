@@ -1,30 +1,17 @@
 //! Rebalances as events for the application.
 
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures_util::Stream;
-use tidelog_proto::ids::{PartitionId, TopicName};
 use tokio::sync::mpsc;
 
 use super::commands::Commits;
-use crate::CommitError;
-use crate::OffsetCommit;
 use crate::consumer::commit_position::PartitionLease;
+use crate::{AssignedPartition, CommitError, OffsetCommit};
 
 /// How many rebalance events can be queued. While the queue is full, further events are dropped.
 const EVENTS_MAX: usize = 64;
-
-/// A partition that is assigned to a group member.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released, so its shape is fixed")]
-pub struct AssignedPartition {
-    /// The topic of the partition.
-    pub topic: Arc<TopicName>,
-    /// The number of the partition.
-    pub partition: PartitionId,
-}
 
 /// A change of the partitions that are assigned to a group member.
 #[derive(Debug)]
