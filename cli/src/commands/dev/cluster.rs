@@ -1,5 +1,6 @@
 //! The local cluster: its faults, and the ways to stop it.
 
+use std::env;
 use std::fs::{self, File, TryLockError};
 use std::path::Path;
 use std::time::Duration;
@@ -69,13 +70,13 @@ impl DevCluster {
         Ok(())
     }
 
-    /// Restarts a broker with a clean shutdown, or starts it if it is down. `overrides` apply to this start only.
-    /// Returns the state that the broker has reached.
+    /// Restarts a broker with a clean shutdown, or starts it if it is down. The shell's variables and `overrides` apply
+    /// to this start only. Returns the state that the broker has reached.
     pub(super) async fn restart(&mut self, id: u32, overrides: &[Assignment]) -> Result<BrokerState, CommandError> {
         let _turn = wait_for_turn(&self.state.data_dir).await?;
         self.state = DevState::load_from(&self.state.data_dir)?.ok_or(DevError::None)?;
         let node = self.find(id)?.clone();
-        let mut settings = self.state.settings.clone().map_or_else(settings_of_shell, Ok)?;
+        let mut settings = with_shell(self.state.settings.clone())?;
         overrides.iter().for_each(|assignment| assignment.apply(&mut settings.variables));
         // An invalid config must not cost a running broker.
         settings.setup(&self.state.data_dir)?;
@@ -233,15 +234,20 @@ pub(super) async fn wait_for_turn(data_dir: &Path) -> Result<File, CommandError>
     }
 }
 
-/// Returns the settings for a cluster of a release up to 0.4, which remembers none and takes them from the shell.
-fn settings_of_shell() -> Result<DevSettings, CommandError> {
-    let path = std::env::var_os(variables::CONFIG_FILE).filter(|path| !path.is_empty());
-    Ok(DevSettings {
-        config_file: path.map(|path| ConfigFile::read(Path::new(&path))).transpose()?,
-        variables: ShellVariables::read().configs,
-        working_dir: std::env::current_dir().ok(),
-        ..DevSettings::default()
-    })
+/// Adds the shell's config variables to the remembered settings. A cluster of a release up to 0.4 remembers none.
+fn with_shell(remembered: Option<DevSettings>) -> Result<DevSettings, CommandError> {
+    let mut settings =
+        remembered.unwrap_or_else(|| DevSettings { working_dir: env::current_dir().ok(), ..DevSettings::default() });
+    settings.variables.extend(ShellVariables::read().configs);
+    if let Some(path) = env::var_os(variables::CONFIG_FILE).filter(|path| !path.is_empty()) {
+        let file = ConfigFile::read(Path::new(&path))?;
+        // An edit of the cluster's own file must reach all brokers at once.
+        if settings.config_file.as_ref().is_none_or(|own| own.path != file.path) {
+            settings.config_file = Some(file);
+            settings.working_dir = env::current_dir().ok();
+        }
+    }
+    Ok(settings)
 }
 
 /// Deletes the data directory and the log of a broker.

@@ -143,21 +143,18 @@ pub(super) fn warn_of_lost_majority(
     output.line(&text, || json!({ "type": "dev", "event": "majority_lost", "warning": text }))
 }
 
-/// Says which changes of the shell's variables and of the config file a restart does not apply.
+/// Says where a restart leaves a broker with other configs than the rest, or than the config file has now.
 pub(super) fn note_unapplied_settings(state: &DevState) {
     let Some(settings) = &state.settings else { return };
-    let mut ignored = ShellVariables::read().configs;
-    ignored.retain(|name, value| settings.variables.get(name) != Some(value));
-    let mut ignored: Vec<String> = ignored.into_keys().collect();
+    let mut differing = ShellVariables::read().configs;
+    differing.retain(|name, value| settings.variables.get(name) != Some(value));
+    let mut differing: Vec<String> = differing.into_keys().collect();
     let of_shell = env::var_os(variables::CONFIG_FILE).and_then(|path| ConfigFile::read(Path::new(&path)).ok());
     if of_shell.is_some_and(|file| Some(&file.path) != settings.config_file.as_ref().map(|known| &known.path)) {
-        ignored.push(variables::CONFIG_FILE.to_owned());
+        differing.push(variables::CONFIG_FILE.to_owned());
     }
-    if !ignored.is_empty() {
-        note(format!(
-            "a restart ignores {}; to configure all brokers, run tidelog dev up; for one broker, add --set KEY=VALUE",
-            listed(ignored)
-        ));
+    if !differing.is_empty() {
+        note(format!("only this broker gets {}; to configure all brokers, run: tidelog dev up", listed(differing)));
     }
     if let Some(file) = &settings.config_file
         && ConfigFile::read(&file.path).is_ok_and(|now| now != *file)

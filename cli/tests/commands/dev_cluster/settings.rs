@@ -27,8 +27,8 @@ fn variables_of_dev_up_outlast_the_shell() {
     has_racks(&cluster, &json!(["first", "first"]));
 
     let restart = cluster.shell_with("rack=other").run("dev restart 2");
-    assert!(restart.code == 0 && restart.stderr.contains("a restart ignores TIDELOG_RACK"), "{restart:?}");
-    has_racks(&cluster, &json!(["first", "first"]));
+    assert!(restart.code == 0 && restart.stderr.contains("only this broker gets TIDELOG_RACK"), "{restart:?}");
+    has_racks(&cluster, &json!(["first", "other"]));
 
     plain.done("dev restart 2 --set rack=own");
     has_racks(&cluster, &json!(["first", "own"]));
