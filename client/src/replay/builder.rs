@@ -211,8 +211,10 @@ impl ReplayBuilder {
     /// Joins the application's filter with the times that bound the range.
     fn whole_filter(&self, cursor: &ReplayCursor) -> Option<String> {
         let mut conditions = Vec::new();
-        conditions.extend(cursor.from_ms.map(|from_ms| format!("timestamp >= {from_ms}")));
-        conditions.extend(cursor.to_ms.map(|to_ms| format!("timestamp < {to_ms}")));
+        // A filter takes a negative number for a relative time.
+        conditions
+            .extend(cursor.from_ms.filter(|from_ms| *from_ms >= 0).map(|from_ms| format!("timestamp >= {from_ms}")));
+        conditions.extend(cursor.to_ms.map(|to_ms| format!("timestamp < {}", to_ms.max(0))));
         if conditions.is_empty() {
             return self.filter.clone();
         }
