@@ -1,4 +1,4 @@
-//! The `tracing` events of the client, all with the target `tidelog_client`. They report what the client handles by
+//! The `tracing` events of the client, all under the target `tidelog_client`. They report what the client handles by
 //! itself, and the application would otherwise not see.
 
 use std::fmt::Display;
@@ -9,6 +9,9 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 const TARGET: &str = "tidelog_client";
+
+/// The target for records whose deliveries are not awaited. A program that counts them itself can turn it off.
+const DELIVERIES: &str = "tidelog_client::deliveries";
 
 /// How long failures must last to count as an outage. Clients leave a silent leader within this time.
 pub(crate) const OUTAGE_MIN: Duration = Duration::from_secs(10);
@@ -98,12 +101,12 @@ pub(crate) fn no_session_thread(error: &dyn Display) {
 
 /// Warns of records that a producer could not finish, because its runtime has shut down.
 pub(crate) fn records_abandoned(count: u64) {
-    warn!(target: TARGET, count, "producer stopped with unacknowledged records, which may be lost; call Producer::close");
+    warn!(target: DELIVERIES, count, "producer stopped with unacknowledged records, which may be lost; call Producer::close");
 }
 
 /// Warns of failed records that the application does not wait for.
 pub(crate) fn records_failed(count: u64, first_error: &dyn Display) {
-    warn!(target: TARGET, count, %first_error, "records failed after their deliveries were dropped");
+    warn!(target: DELIVERIES, count, %first_error, "records failed after their deliveries were dropped");
 }
 
 /// Warns that the oldest record of a producer has waited this long.
