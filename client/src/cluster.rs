@@ -13,6 +13,7 @@ use tidelog_proto::api::grpc::{Method, Payload};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::{COORDINATOR_TOPIC, GroupId};
 use tidelog_proto::ids::{BrokerId, PartitionId, TopicName};
+use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -109,6 +110,11 @@ impl Cluster {
 
     pub(crate) const fn has_own_thread(&self) -> bool {
         self.thread.is_some()
+    }
+
+    /// Returns the runtime on which the connections of this view run.
+    pub(crate) fn runtime(&self) -> Handle {
+        self.thread.as_ref().map_or_else(Handle::current, |thread| thread.runtime.clone())
     }
 
     /// Spawns a task where the connections of this view run.

@@ -74,6 +74,16 @@ pub(crate) fn partitions_stopped(count: usize, error: &dyn Display) {
     warn!(target: TARGET, count, %error, "partitions stopped, seek to read them again");
 }
 
+/// Warns that a partition is not read, because the application has not said where it starts.
+pub(crate) fn start_awaited(partition: &str, waited: Duration) {
+    warn!(target: TARGET, partition, seconds = waited.as_secs(), "waiting for start_with");
+}
+
+/// Warns that a member keeps a partition in which its application makes no progress.
+pub(crate) fn record_unfinished(partition: &str, waited: Duration) {
+    warn!(target: TARGET, partition, seconds = waited.as_secs(), "the application has not finished a record, and keeps its partition");
+}
+
 /// Warns that a member has lost its partitions.
 pub(crate) fn session_lost(group: &str, partitions: usize, cause: &dyn Display) {
     warn!(target: TARGET, group, partitions, %cause, "group session lost, uncommitted records are delivered again");

@@ -81,6 +81,7 @@ pub struct Producer {
     pub(crate) delivery_timeout: Duration,
     acks: Acks,
     is_idempotent: bool,
+    sending: SendSettings,
 }
 
 impl Producer {
@@ -95,7 +96,7 @@ impl Producer {
         let (batch_bytes, buffer_bytes) = (batches.batch_bytes as usize, batches.buffer_bytes);
         let gathering = Arc::new(ProducerShared::new(batches, partitioner, !cluster.connections.is_embedded()));
         let (commands, receiver) = mpsc::channel(COMMANDS_MAX);
-        tokio::spawn(SenderTask::new(Arc::clone(&cluster), Arc::clone(&gathering), receiver, sending).run());
+        cluster.spawn(SenderTask::new(Arc::clone(&cluster), Arc::clone(&gathering), receiver, sending).run());
         let SendSettings { delivery_timeout, acks, is_idempotent, .. } = sending;
         Self {
             cluster,
@@ -107,7 +108,18 @@ impl Producer {
             delivery_timeout,
             acks,
             is_idempotent,
+            sending,
         }
+    }
+
+    /// Replaces the producer by one with the same settings on another view of the cluster. It must have no clones, and
+    /// no records that are still wanted.
+    pub(crate) fn move_to(&mut self, cluster: Arc<Cluster>) {
+        let mut state = self.gathering.state.lock();
+        let batches = state.accumulator.settings();
+        let partitioner = state.partitioner.take();
+        drop(state);
+        *self = Self::start(cluster, batches, partitioner, self.sending, self.max_block);
     }
 
     /// Accepts a record as soon as the buffer has room. The returned [`Delivery`] resolves when the record is

@@ -5,6 +5,7 @@ pub(crate) mod credit;
 pub(crate) mod fetcher;
 pub(crate) mod monitor;
 pub(crate) mod partition;
+mod standstill;
 pub(crate) mod step;
 pub(crate) mod stream;
 pub(crate) mod task;

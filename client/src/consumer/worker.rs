@@ -1,5 +1,6 @@
 //! Processes the records of a consumer concurrently, and commits only what is finished.
 
+mod gate;
 mod intake;
 mod schedule;
 mod status;
@@ -11,8 +12,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use gate::Gate;
 use intake::Intake;
-use schedule::{Limits, Order, Schedule, Ticket};
+use schedule::{Limits, Order, Schedule, Started, Ticket};
 use status::StatusReporter;
 pub use status::WorkerStatus;
 use tidelog_proto::ids::{Offset, PartitionId, TopicName};
@@ -77,11 +79,19 @@ struct Pool<E> {
     schedule: Schedule,
     /// Tells the member's watchdog of each finished handler.
     activity: Activity,
-    running: JoinSet<Result<Ticket, GroupWorkerError<E>>>,
+    gate: Arc<Gate>,
+    running: JoinSet<Result<Ended, GroupWorkerError<E>>>,
     /// The first error. No handler starts after it.
     error: Option<GroupWorkerError<E>>,
     /// The first panic of a handler. No handler starts after it.
     panic: Option<Box<dyn Any + Send>>,
+}
+
+/// How the task of a record has ended without an error.
+enum Ended {
+    Processed(Ticket),
+    /// The handler has not begun, so the group delivers the record again.
+    Skipped(Ticket),
 }
 
 impl ConsumerBuilder {
@@ -169,6 +179,7 @@ impl GroupWorker {
         let mut pool = Pool {
             schedule: Schedule::new(self.order, Limits { records: prefetch, handlers: self.concurrency }),
             activity: consumer.member.as_ref().map(|member| member.activity.clone()).unwrap_or_default(),
+            gate: Arc::new(Gate::new(Arc::clone(&consumer.fetching))),
             running: JoinSet::new(),
             error: None,
             panic: None,
@@ -179,8 +190,10 @@ impl GroupWorker {
         revocations.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut has_more = true;
         while !pool.has_failed() && (has_more || !pool.schedule.is_empty()) {
+            let now = consumer.fetching.session_time();
+            pool.gate.note_loop(now);
             // After the session's deadline, another member may already process the waiting records.
-            if consumer.fetching.session_time() < consumer.fetching.alive_until() {
+            if now < consumer.fetching.alive_until() {
                 pool.start(self.concurrency, &handle);
             }
             let is_busy = !pool.schedule.is_empty() || !intake.is_empty();
@@ -203,6 +216,7 @@ impl GroupWorker {
                 },
             }
         }
+        pool.gate.note_end_of_loop();
         drop(self.status);
         drop(intake);
         pool.close(consumer, patience).await
@@ -220,23 +234,28 @@ impl<E: Send + 'static> Pool<E> {
         R: Future<Output = Result<(), E>> + Send + 'static,
     {
         while self.running.len() < concurrency
-            && let Some((ticket, record)) = self.schedule.start()
+            && let Some(Started { ticket, record, progress }) = self.schedule.start()
         {
             let topic = Arc::clone(&record.topic);
             let ConsumedRecord { partition, offset, .. } = record;
             let handler = handle(record);
             let activity = self.activity.clone();
+            let gate = Arc::clone(&self.gate);
             self.running.spawn(async move {
+                if !gate.admits(progress.as_deref()).await {
+                    return Ok(Ended::Skipped(ticket));
+                }
                 handler.await.map_err(|error| GroupWorkerError::Handler { topic, partition, offset, error })?;
                 activity.note();
-                Ok(ticket)
+                Ok(Ended::Processed(ticket))
             });
         }
     }
 
-    fn end(&mut self, ended: Result<Result<Ticket, GroupWorkerError<E>>, JoinError>) {
+    fn end(&mut self, ended: Result<Result<Ended, GroupWorkerError<E>>, JoinError>) {
         match ended.map_err(JoinError::try_into_panic) {
-            Ok(Ok(ticket)) => self.schedule.finish(ticket),
+            Ok(Ok(Ended::Processed(ticket))) => self.schedule.finish(ticket),
+            Ok(Ok(Ended::Skipped(ticket))) => self.schedule.skip(ticket),
             Ok(Err(error)) => _ = self.error.get_or_insert(error),
             Err(Ok(panic)) => _ = self.panic.get_or_insert(panic),
             // The runtime is shutting down.

@@ -384,6 +384,10 @@ impl<T: Default> Accumulator<T> {
         queues().filter(|it| total > free && bytes(it) > total / slots.len() / 4).map(|it| it.partition).collect()
     }
 
+    pub(super) const fn settings(&self) -> BatchSettings {
+        self.settings
+    }
+
     /// Releases room in the buffer.
     pub(super) fn release(&mut self, bytes: usize) {
         self.buffered_bytes = self.buffered_bytes.checked_sub(bytes).expect("released bytes were appended before");

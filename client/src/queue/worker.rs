@@ -11,7 +11,7 @@ use super::consumer::QueueConsumerBuilder;
 use super::definition::Queue;
 use super::error::QueueError;
 use super::job::Job;
-use super::job::context::JobContext;
+use super::job::context::{Interruption, JobContext};
 use super::job::outcome::{Failure, TaskResult, accept};
 use super::records::pace::RateLimiter;
 
@@ -191,6 +191,10 @@ async fn process<T, C: Future<Output = ()>>(
     complete: impl FnOnce(Job, T) -> C,
     aborts: bool,
 ) {
+    // Other handlers may have blocked the runtime since this task was spawned, and another member may have the job.
+    if job.interruption() == Some(Interruption::Revoked) {
+        return;
+    }
     let handler = AssertUnwindSafe(handler).catch_unwind();
     let handled = tokio::select! {
         biased;

@@ -193,6 +193,14 @@ impl TransactionalProducer {
         self.resolve().await.map(drop)
     }
 
+    /// Moves the producer to the client's thread, if it has one. From then on, only tasks of its `cluster` may use it.
+    pub(super) fn move_to_session_thread(&mut self) {
+        let sessions = self.records.cluster.for_sessions(&self.coordinator.0);
+        if sessions.has_own_thread() {
+            self.records.move_to(sessions);
+        }
+    }
+
     pub(super) const fn is_fenced(&self) -> bool {
         matches!(self.state, State::Fenced(_))
     }

@@ -1,21 +1,25 @@
 //! A worker pool that accepts each job in the transaction that stores its results.
 
+use std::panic::resume_unwind;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use tidelog_proto::error_code::ErrorCode;
 use tokio::sync::{Notify, Semaphore};
+use tokio::task::{JoinError, JoinSet};
 use tokio::time::timeout;
 
 use super::Transaction;
 use super::error::{AbortCause, TransactionError};
 use super::producer::TransactionalProducer;
-use crate::{BrokerError, Failure, Job, JobContext, QueueError, Record, Worker};
+use crate::cluster::Cluster;
+use crate::{BrokerError, CallError, Failure, Job, JobContext, QueueError, Record, Worker};
 
 /// A [`Worker`] whose handler returns records. They are stored exactly once for each job, however often it runs.
 ///
-/// The transaction begins after the handler has returned, so a slow handler holds back no reader.
+/// The transaction begins after the handler has returned, so a slow handler holds back no reader. It runs on the
+/// client's thread, so that the next handler cannot hold it open by blocking the runtime.
 #[derive(Debug)]
 #[must_use = "nothing is started before `run`"]
 pub struct TransactionalWorker {
@@ -37,6 +41,8 @@ pub enum TransactionalWorkerError {
 
 /// The producers, which the tasks of the jobs share.
 struct Producers {
+    /// The view of the first producer. The transactions run where its tasks do.
+    cluster: Arc<Cluster>,
     /// Those without a transaction. `turns` has one permit for each.
     idle: Mutex<Vec<TransactionalProducer>>,
     turns: Semaphore,
@@ -79,7 +85,7 @@ impl TransactionalWorker {
     /// # Errors
     /// See [`TransactionalWorker::run`]; also if the last outcomes are unknown.
     pub async fn run_until<F, R, T>(
-        self,
+        mut self,
         shutdown: impl Future<Output = ()>,
         handle: F,
     ) -> Result<(), TransactionalWorkerError>
@@ -88,7 +94,9 @@ impl TransactionalWorker {
         R: Future<Output = Result<T, Failure>> + Send + 'static,
         T: IntoIterator<Item = Record> + 'static,
     {
+        self.producers.iter_mut().for_each(TransactionalProducer::move_to_session_thread);
         let producers = Arc::new(Producers {
+            cluster: Arc::clone(&self.producers[0].records.cluster),
             turns: Semaphore::new(self.producers.len()),
             idle: Mutex::new(self.producers),
             failure: Mutex::default(),
@@ -102,7 +110,11 @@ impl TransactionalWorker {
         };
         let handle = move |job| handle(job).map(|handled| handled.map(Vec::from_iter));
         let shared = Arc::clone(&producers);
-        let ended = self.worker.drive(stop, handle, move |job, records| shared.complete(job, records)).await;
+        let complete = move |job, records| async move {
+            let cluster = Arc::clone(&shared.cluster);
+            run_on(&cluster, shared.complete(job, records)).await;
+        };
+        let ended = self.worker.drive(stop, handle, complete).await;
         producers.close().await.map_err(TransactionalWorkerError::Producer)?;
         ended.map_err(TransactionalWorkerError::Queue)
     }
@@ -134,9 +146,21 @@ impl Producers {
         let mut closed = self.failure.lock().take().map_or(Ok(()), Err);
         let idle = std::mem::take(&mut *self.idle.lock());
         for producer in idle {
-            closed = closed.and(producer.close().await);
+            let stopped = Err(TransactionError::Call(CallError::Closed));
+            closed = closed.and(run_on(&self.cluster, producer.close()).await.unwrap_or(stopped));
         }
         closed
+    }
+}
+
+/// Runs `work` where the tasks of `cluster` run. Dropping this future aborts it. Returns `None` if that runtime has ended.
+async fn run_on<T: Send + 'static>(cluster: &Cluster, work: impl Future<Output = T> + Send + 'static) -> Option<T> {
+    let mut task = JoinSet::new();
+    task.spawn_on(work, &cluster.runtime());
+    match task.join_next().await?.map_err(JoinError::try_into_panic) {
+        Ok(result) => Some(result),
+        Err(Ok(panic)) => resume_unwind(panic),
+        Err(Err(_)) => None,
     }
 }
 

@@ -2,13 +2,16 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tidelog_client::{AutoCommit, Client, ClientBuilder, ConsumerBuilder, Position, Record};
+use tidelog_client::{
+    AutoCommit, Client, ClientBuilder, ConsumerBuilder, JobContext, NewTopic, Position, Record, RecordRef,
+};
 use tokio::runtime::Builder;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::queues::steps::{self, until};
@@ -49,7 +52,7 @@ fn block(duration: Duration) {
 #[tokio::test]
 async fn sessions_locks_and_transactions_outlast_a_blocked_runtime() {
     let (running, client, _queue) = steps::start(&[("lock_ms", "9000")]).await;
-    client.admin().create_topic(tidelog_client::NewTopic::new("results")).await.unwrap();
+    client.admin().create_topic(NewTopic::new("results")).await.unwrap();
     send(&client, [Record::to("orders"), Record::to("orders")]).await;
     let warnings = Warnings::default();
 
@@ -131,4 +134,68 @@ async fn a_deadlocked_application_loses_its_partitions_and_locks_and_recovers() 
     send(&client, [Record::to("orders").value("later")]).await;
     unlock.send(()).unwrap();
     deadlocked.await.unwrap();
+}
+
+/// Regression: all spawned handlers ran before the worker saw its shutdown or committed a record.
+#[tokio::test]
+async fn handlers_that_wait_for_a_thread_do_not_begin_after_a_shutdown() {
+    let (running, client) = Running::with_topic("orders", 1).await;
+    let producer = client.producer().build().await.unwrap();
+    producer.send_all("orders", &[RecordRef::new(); 8]).await.unwrap().await.unwrap();
+    let begun = application(builder(&running), &Warnings::default(), async |client| {
+        let begun = Arc::new(watch::Sender::new(0));
+        let mut seen = begun.subscribe();
+        let shutdown = async { drop(seen.wait_for(|count| *count > 0).await) };
+        let handle = |_| {
+            let begun = Arc::clone(&begun);
+            async move {
+                begun.send_modify(|count| *count += 1);
+                block(Duration::from_secs(1));
+                Ok::<_, Infallible>(())
+            }
+        };
+        member(&client, "g").worker().concurrency(8).run_until(shutdown, handle).await.unwrap();
+        *begun.borrow()
+    });
+    assert_eq!(begun.await.unwrap(), 1);
+}
+
+/// Regression: the next handler blocked the open transaction of a job until its timeout, which failed the job.
+#[tokio::test]
+async fn a_transaction_of_a_worker_commits_while_the_next_handler_blocks() {
+    let (running, client, _queue) = steps::start(&[]).await;
+    client.admin().create_topic(NewTopic::new("results")).await.unwrap();
+    send(&client, [Record::to("orders"), Record::to("orders")]).await;
+    let (unblock, blocked) = sync_channel(1);
+    let (stop, stopped) = oneshot::channel();
+    let worker = application(builder(&running), &Warnings::default(), async move |client| {
+        let producer = client.producer().transactional("w").build().await.unwrap();
+        let worker = client.queue("emails").open().await.unwrap().worker().concurrency(2).transactional(producer);
+        let second_has_begun = Arc::new(Notify::new());
+        let first_has_ended = Arc::new(Notify::new());
+        let blocked = Arc::new(Mutex::new(blocked));
+        let handle = |job: JobContext| {
+            let second_has_begun = Arc::clone(&second_has_begun);
+            let first_has_ended = Arc::clone(&first_has_ended);
+            let blocked = Arc::clone(&blocked);
+            async move {
+                if job.record().offset.get() == 0 {
+                    second_has_begun.notified().await;
+                    first_has_ended.notify_one();
+                } else {
+                    second_has_begun.notify_one();
+                    first_has_ended.notified().await;
+                    blocked.lock().recv().unwrap();
+                }
+                Ok([Record::to("results")])
+            }
+        };
+        worker.run_until(async { stopped.await.unwrap() }, handle).await.unwrap();
+    });
+    let mut results = client.consumer().follow("results", Position::Start).build().await.unwrap();
+    next(&mut results).await;
+    unblock.send(()).unwrap();
+    next(&mut results).await;
+    stop.send(()).unwrap();
+    worker.await.unwrap();
 }

@@ -133,3 +133,16 @@ async fn a_consumer_warns_if_it_creates_its_topic() {
     running.client().await.consumer().assign([("ordres", 0, Position::Start)]).build().await.unwrap();
     assert_eq!(warnings.text().matches("assigned topic did not exist").count(), 1);
 }
+
+#[tokio::test]
+async fn a_member_warns_of_a_record_that_its_application_does_not_finish() {
+    let warnings = Warnings::default();
+    let _collecting = warnings.collect();
+    let (running, client) = Running::with_topic("t", 1).await;
+    send(&client, [Record::to("t")]).await;
+    let client = Client::builder(running.broker.address().to_string()).stall_timeout(std::time::Duration::from_secs(2));
+    let member = client.connect().await.unwrap().consumer().group("g").subscribe(["t"]).start(Position::Start);
+    let mut member = member.build().await.unwrap();
+    next(&mut member).await;
+    warnings.wait_for("the application has not finished a record").await;
+}

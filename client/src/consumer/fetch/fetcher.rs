@@ -298,7 +298,6 @@ impl Fetcher {
             return assignment.fail(|topic, partition| ConsumeError::TopicRecreated { topic, partition });
         }
         let Some(stream) = streams.stream(&route) else { return };
-        assignment.is_yielding = false;
         self.credit.open(stream);
         let fetch_id = self.next_fetch_id;
         self.next_fetch_id = self.next_fetch_id.wrapping_add(1);
@@ -364,6 +363,7 @@ impl Fetcher {
                 assignment.progress.iter().for_each(|progress| progress.reset(Some(position)));
             }
         }
+        assignment.is_yielding = false;
         assignment.note_opened(high_watermark);
         if assignment.is_paused {
             self.stop(slot, Phase::Closed);

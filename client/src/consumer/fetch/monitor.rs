@@ -10,6 +10,7 @@ use tidelog_proto::ids::{PartitionId, TopicName};
 use tokio::time::{sleep, timeout};
 
 use super::partition::{Assignment, Phase};
+use super::standstill::Standstills;
 use crate::BrokerError;
 use crate::cluster::Cluster;
 use crate::consumer::shared::{ConsumerShared, wake_reader};
@@ -47,9 +48,11 @@ impl Monitor {
     pub(crate) async fn run(self) {
         let mut outage = Outage::default();
         let mut stopped = Reminder::default();
+        let mut standstills = Standstills::default();
         loop {
             sleep(CHECK_INTERVAL).await;
             self.report_stopped(&mut stopped);
+            self.report_standstill(&mut standstills);
             let topics = self.to_look_up();
             if let Ok(Ok(errors)) = timeout(LOOKUP_TIMEOUT, self.cluster.metadata.find_all(&topics)).await {
                 self.report_missing(&topics, &errors);
@@ -75,6 +78,16 @@ impl Monitor {
             Some(error) if reminder.is_due() => events::partitions_stopped(count, &error),
             Some(_) => {}
             None => *reminder = Reminder::default(),
+        }
+    }
+
+    fn report_standstill(&self, standstills: &mut Standstills) {
+        let state = self.fetching.state.lock();
+        let found =
+            standstills.check(state.fetcher.assignments(), self.fetching.now(), self.cluster.settings.stall_timeout);
+        drop(state);
+        if let Some(standstill) = found {
+            standstill.warn();
         }
     }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use tidelog_proto::ids::Offset;
 
 use crate::ConsumedRecord;
-use crate::consumer::commit_position::PartitionLease;
+use crate::consumer::commit_position::{CommitPosition, PartitionLease};
 use crate::consumer::fetch::partition::Slot;
 
 /// The size of the waiting records at which a worker stops reading ahead.
@@ -47,6 +47,14 @@ pub(super) struct Schedule {
     ready: BTreeSet<Ticket>,
     waiting_bytes: usize,
     next_ticket: u64,
+}
+
+/// A record whose handler is spawned.
+pub(super) struct Started {
+    pub(super) ticket: Ticket,
+    pub(super) record: ConsumedRecord,
+    /// Tells whether the partition is revoked; `None` without a group.
+    pub(super) progress: Option<Arc<CommitPosition>>,
 }
 
 /// What one assignment has in the schedule.
@@ -154,7 +162,7 @@ impl Schedule {
     }
 
     /// Starts the oldest record whose key is free.
-    pub(super) fn start(&mut self) -> Option<(Ticket, ConsumedRecord)> {
+    pub(super) fn start(&mut self) -> Option<Started> {
         if self.records.get(self.ready.first()?)?.is_revoked() {
             self.drop_revoked();
         }
@@ -163,7 +171,20 @@ impl Schedule {
         let record = scheduled.waiting.take()?;
         self.assignments.get_mut(&scheduled.assignment())?.waiting_bytes -= bytes_of(&record);
         self.waiting_bytes -= bytes_of(&record);
-        Some((ticket, record))
+        let progress = scheduled.lease.as_ref().map(|lease| Arc::clone(&lease.progress));
+        Some(Started { ticket, record, progress })
+    }
+
+    /// Drops a started record whose handler has not run. Its ticket stays, so that no later record is marked.
+    ///
+    /// Requires that its partition is revoked, or that no further record starts.
+    pub(super) fn skip(&mut self, ticket: Ticket) {
+        let Some(skipped) = self.records.remove(&ticket) else { return };
+        let assignment = skipped.assignment();
+        self.free(skipped.key);
+        if !self.records.values().any(|it| it.assignment() == assignment) {
+            self.assignments.remove(&assignment);
+        }
     }
 
     /// Notes that a record is processed. Marks it as soon as all earlier records of its partition are.
@@ -248,7 +269,6 @@ mod tests {
     use tidelog_proto::ids::TopicName;
 
     use super::*;
-    use crate::consumer::commit_position::CommitPosition;
 
     /// A worker with one partition, whose records have three keys or none.
     struct Model {
@@ -293,7 +313,7 @@ mod tests {
         }
 
         fn start(&mut self) -> bool {
-            let Some((ticket, record)) = self.schedule.start() else { return false };
+            let Some(Started { ticket, record, .. }) = self.schedule.start() else { return false };
             let assignment = self.assignments.len() - 1;
             let earlier = self.assignments[assignment].unfinished.range(..record.offset.get()).map(|(_, key)| key);
             let mut busy = earlier.chain(self.running.iter().map(|it| &it.record.key));
