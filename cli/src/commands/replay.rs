@@ -124,6 +124,11 @@ impl Replay {
         if self.state.is_some() && matches!(self.into, Into::Stdout) {
             return Err(UsageError::StateWithStdout.into());
         }
+        if let Into::File(path) = &self.into
+            && self.state.as_ref() == Some(path)
+        {
+            return Err(ReplayError::StateIsTarget { path: path.clone() }.into());
+        }
         output_record(self.format.as_ref(), false, options.output)?;
         let bounds = self.bounds().map_err(UsageError::Range)?;
         if let Some(Rate::WithoutUnit(rate)) = self.rate {
@@ -153,7 +158,9 @@ impl Replay {
         let interrupted = || ReplayError::Interrupted { records: 0, state: None };
         let selector = async { self.decoding.selector(self.filter.as_ref()).await.map_err(CommandError::from) };
         let selector = interrupt.cancels(interrupted(), selector).await?;
-        let start = self.start(bounds, selector, options, state_path.as_ref());
+        let connect = async { self.connection.connect().await.map_err(CommandError::from) };
+        let client = interrupt.cancels(interrupted(), connect).await?;
+        let start = self.start(&client, bounds, selector, options, state_path.as_ref());
         let mut replaying = interrupt.cancels(interrupted(), start).await?;
         let progress = Progress::records(replaying.state.left(), options.quiet);
         loop {
@@ -183,6 +190,7 @@ impl Replay {
             note(&mut target, &mut state, state_path.as_ref()).await?;
             return Err(ReplayError::Interrupted { records: state.totals.records, state: state_path }.into());
         }
+        self.into.check_same(&client, &mut state).await?;
         if let Some(path) = &state_path {
             state_file::remove(path)?;
         }
@@ -192,21 +200,22 @@ impl Replay {
     /// Opens the source and the target of the replay.
     async fn start(
         &self,
+        client: &Client,
         bounds: &Bounds,
         selector: Selector,
         options: Options,
         state_path: Option<&PathBuf>,
     ) -> Result<Replaying, CommandError> {
-        let client = self.connection.connect().await?;
-        let mut state = self.initial_state(&client, bounds, &selector, options, state_path).await?;
+        let mut state = self.initial_state(client, bounds, &selector, options, state_path).await?;
         let format = output_record(self.format.as_ref(), false, options.output)?;
         let partition_count = client.admin().describe_topic(&self.topic).await?.partitions.len();
-        let source = self.source(&client, &state, &selector).await?;
+        let source = self.source(client, &state, &selector).await?;
         if let Some(path) = state_path.filter(|_| source.progress().offsets_left < state.left()) {
             return Err(ReplayError::SourceCut { topic: self.topic.clone(), path: path.clone() }.into());
         }
         // Open the target after the source, so that a failure to open the source leaves no empty output file behind.
-        let mut target = self.into.open(format, &client, partition_count, &state).await?;
+        let mut target = self.into.open(format, client, partition_count, &state).await?;
+        self.into.check_same(client, &mut state).await?;
         note(&mut target, &mut state, state_path).await?;
         Ok(Replaying {
             shown_left: source.progress().offsets_left,
@@ -310,7 +319,15 @@ impl Replay {
             tell_times(range);
         }
         let filter = range.time_filter();
-        Ok(ReplayState { identity, filter, bytes: 0, totals: Totals::default(), partitions, is_resumed: false })
+        Ok(ReplayState {
+            identity,
+            filter,
+            bytes: 0,
+            target_id: None,
+            totals: Totals::default(),
+            partitions,
+            is_resumed: false,
+        })
     }
 
     fn report(&self, totals: Totals, options: Options) -> Result<Outcome, CommandError> {

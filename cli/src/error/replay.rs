@@ -16,6 +16,13 @@ pub(crate) enum ReplayError {
     FileCut { path: PathBuf },
     #[error("topic {topic} ends before the range in {path} does; remove that file to start over")]
     SourceCut { topic: String, path: PathBuf },
+    #[error(
+        "topic {topic} was deleted and created again, and lacks replayed records; to start over, delete it and the \
+         state file, if there is one"
+    )]
+    TargetRecreated { topic: String },
+    #[error("{path} cannot be both the target and the state; name another file with --state")]
+    StateIsTarget { path: PathBuf },
     #[error("group {group} has no committed offsets in topic {topic}; see: tidelog group describe {group}")]
     GroupWithoutOffsets { group: String, topic: String },
     #[error(

@@ -35,6 +35,16 @@ impl Into {
         Some(name.into())
     }
 
+    /// Notes the id of a target topic in `state`. Fails if it has changed, because the records so far are then gone.
+    pub(super) async fn check_same(&self, client: &Client, state: &mut ReplayState) -> Result<(), CommandError> {
+        let Self::Topic(topic) = self else { return Ok(()) };
+        let id = client.admin().describe_topic(topic).await?.id.to_string();
+        if *state.target_id.get_or_insert_with(|| id.clone()) != id {
+            return Err(ReplayError::TargetRecreated { topic: topic.clone() }.into());
+        }
+        Ok(())
+    }
+
     /// Opens the target. A resumed replay continues where the earlier run stopped.
     pub(super) async fn open(
         &self,

@@ -33,7 +33,8 @@ fn read(value: &Value) -> Option<ReplayState> {
     let identity = value["replay"].as_str()?.to_owned();
     let filter = value["filter"].as_str().map(str::to_owned);
     let (bytes, totals) = (value["bytes"].as_u64()?, Totals::deserialize(&value["totals"]).ok()?);
-    Some(ReplayState { identity, filter, bytes, totals, partitions, is_resumed: true })
+    let target_id = value["target_id"].as_str().map(str::to_owned);
+    Some(ReplayState { identity, filter, bytes, target_id, totals, partitions, is_resumed: true })
 }
 
 /// Replaces the file atomically.
@@ -47,6 +48,7 @@ pub(super) fn store(replay: &ReplayState, path: &Path) -> Result<(), CommandErro
         "replay": replay.identity,
         "filter": replay.filter,
         "bytes": replay.bytes,
+        "target_id": replay.target_id,
         "totals": replay.totals,
         "partitions": partitions,
     });
@@ -67,7 +69,15 @@ mod tests {
         let totals = Totals { records: 2, bytes: 5, checksum: u32::MAX };
         let identity = "a b".to_owned();
         let filter = Some("timestamp >= 5".to_owned());
-        let state = ReplayState { identity, filter, bytes: 7, totals, partitions: vec![partition], is_resumed: true };
+        let state = ReplayState {
+            identity,
+            filter,
+            bytes: 7,
+            target_id: Some("id".to_owned()),
+            totals,
+            partitions: vec![partition],
+            is_resumed: true,
+        };
         store(&state, &path).unwrap();
         assert_eq!(load(&path).unwrap(), Some(state.clone()));
         assert_eq!(state.left(), 4);

@@ -14,6 +14,8 @@ pub(crate) struct ReplayState {
     pub filter: Option<String>,
     /// The length of the target file; 0 for other targets.
     pub bytes: u64,
+    /// The id of the target topic; `None` for other targets, and in a state of release 0.4 or earlier.
+    pub target_id: Option<String>,
     /// The totals of the records replayed so far.
     pub totals: Totals,
     /// The partitions to replay, in ascending order.
