@@ -14,6 +14,8 @@ mod start;
 mod survey;
 mod up;
 
+use std::path::Path;
+
 use clap::{Args, Subcommand};
 use serde_json::json;
 
@@ -168,7 +170,12 @@ impl DevCommand {
                     return Err(UsageError::PurgeUnconfirmed { data_dir }.into());
                 }
                 cluster.purge().await?;
-                say(format!("the cluster is down, and {data_dir} is deleted"), None, "purged")?;
+                let deleted = if Path::new(&data_dir).exists() {
+                    format!("its files in {data_dir} are deleted")
+                } else {
+                    format!("{data_dir} is deleted")
+                };
+                say(format!("the cluster is down, and {deleted}"), None, "purged")?;
             }
         }
         if checks_majority {

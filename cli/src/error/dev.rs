@@ -19,6 +19,11 @@ pub(crate) enum DevError {
         Counted((*.known).into(), "broker", "brokers")
     )]
     Fewer { known: u32, wanted: u32 },
+    #[error(
+        "the new {key} also applies to existing topics that do not set it, and may delete their records; to apply it, \
+         add --yes"
+    )]
+    Deletes { key: &'static str },
     #[error("there is no broker {id}; the cluster has brokers {}", listed(.known))]
     UnknownNode { id: u32, known: Vec<u32> },
     #[error("broker {id} was removed from the cluster; to add a new broker, run: tidelog dev up -n {count}")]

@@ -114,7 +114,7 @@ fn a_broker_with_a_full_disk_hands_over_its_leaderships() {
         return not_run("more space is free than the largest reserve");
     }
     cluster.done("topic create t -p 3 -r 3");
-    Shell::with(&format!("disk_reserve_bytes={RESERVE_MAX}")).in_home(cluster.home.path()).done("dev restart 2");
+    cluster.done(&format!("dev restart 2 --set disk_reserve_bytes={RESERVE_MAX}"));
     // The broker accepts a leadership until the others know of its disk.
     cluster.run("cluster transfer-leader t/0 2");
     poll("broker 2 leads nothing", || {
@@ -130,7 +130,7 @@ fn a_broker_with_a_full_disk_hands_over_its_leaderships() {
     assert!(cluster.run("cluster ok-to-stop 3").stdout.contains("wait for broker 2"));
 
     // Regression: the leader went on until both followers were so full that no deletion could commit.
-    Shell::with(&format!("disk_reserve_bytes={RESERVE_MAX}")).in_home(cluster.home.path()).done("dev restart 3");
+    cluster.done(&format!("dev restart 3 --set disk_reserve_bytes={RESERVE_MAX}"));
     let address = cluster.bootstrap().split(',').next().unwrap().to_owned();
     let runtime = tokio::runtime::Runtime::new().unwrap();
     poll("the leader rejects records", || {

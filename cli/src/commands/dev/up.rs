@@ -5,6 +5,7 @@ use std::{env, fs};
 
 use clap::Args;
 use serde_json::json;
+use tidelog_server::config::BrokerConfig;
 use tokio::time::{Instant, sleep};
 
 use super::cluster::{self, DevCluster};
@@ -38,7 +39,7 @@ pub(crate) struct Up {
     /// Set a config of all brokers, which overrides the file; repeat it for several. `KEY=` removes it.
     #[arg(long, value_name = "KEY=VALUE", value_parser = Assignment::parse)]
     set: Vec<Assignment>,
-    /// Forget the config file and all configs that were set. The data, the ports and --secure stay.
+    /// Forget the config file and all configs that were set. The ports and --secure stay.
     #[arg(long)]
     reset: bool,
     /// Port of broker 1. The other brokers follow, and each console is 1000 higher [default: the ports used last time,
@@ -49,6 +50,9 @@ pub(crate) struct Up {
     /// secure until `tidelog dev purge`.
     #[arg(long)]
     secure: bool,
+    /// Apply new defaults of topics even if they make the brokers delete records that they have kept so far.
+    #[arg(short, long)]
+    yes: bool,
 }
 
 impl Up {
@@ -67,11 +71,19 @@ impl Up {
     }
 
     async fn start(&self, state: DevState, output: &mut Output) -> Result<DevState, CommandError> {
-        let settings = self.settings(&state)?;
-        settings.setup(&state.data_dir)?;
-        let has_config_flags = self.config.is_some() || !self.set.is_empty() || self.reset;
+        let current = current_settings(&state);
+        let settings = self.settings(&state, current.clone().unwrap_or_default())?;
+        let setup = settings.setup(&state.data_dir)?;
+        if let Some(before) = current.as_ref().and_then(|current| current.setup(&state.data_dir).ok())
+            && let Some(key) = stricter_retention(&before.config, &setup.config)
+            && has_any_data(&state)
+            && !self.yes
+        {
+            return Err(DevError::Deletes { key }.into());
+        }
+        let has_new_configs = self.config.is_some() || current.is_none_or(|it| it.checksum() != settings.checksum());
         let mut launch =
-            Launch { before: state.clone(), state, settings, has_config_flags, started: Vec::new(), output };
+            Launch { before: state.clone(), state, settings, has_new_configs, started: Vec::new(), output };
         match launch.run(self.nodes).await {
             Ok(()) => Ok(launch.state),
             Err(cause) => Err(launch.clean_up(cause).await?),
@@ -94,8 +106,7 @@ impl Up {
     }
 
     /// Returns the remembered settings, changed by the shell's variables and then by the flags.
-    fn settings(&self, state: &DevState) -> Result<DevSettings, CommandError> {
-        let mut settings = state.settings();
+    fn settings(&self, state: &DevState, mut settings: DevSettings) -> Result<DevSettings, CommandError> {
         if self.secure && !settings.is_secure && has_any_data(state) {
             return Err(DevError::NotNew { data_dir: state.data_dir.clone() }.into());
         }
@@ -150,7 +161,8 @@ struct Launch<'a> {
     before: DevState,
     state: DevState,
     settings: DevSettings,
-    has_config_flags: bool,
+    /// Whether this run changes the configs.
+    has_new_configs: bool,
     /// The brokers that this run has started.
     started: Vec<u32>,
     output: &'a mut Output,
@@ -227,8 +239,8 @@ impl Launch<'_> {
             let occupied = if self.settings.first_port.is_some() { &self.state } else { &planned };
             let ports = ports::choose(occupied, self.settings.first_port, node.id)?;
             ports.assign_to(&mut planned.nodes[place]);
-            // The configs of a broker that an earlier release has started are unknown.
-            let has_other_configs = node.checksum.map_or(self.has_config_flags, |own| own != checksum);
+            // A broker that an earlier release has started has no checksum.
+            let has_other_configs = node.checksum.map_or(self.has_new_configs, |own| own != checksum);
             if node.process_state() != ProcessState::Down && (has_other_configs || ports != Ports::of(node)) {
                 outdated.push(node.clone());
             }
@@ -387,6 +399,31 @@ fn copy_ports(from: &DevState, to: &mut DevState) {
         if let Some(source) = from.node(node.id) {
             Ports::of(source).assign_to(node);
         }
+    }
+}
+
+/// Returns the remembered settings. A release up to 0.4 remembers none, so they are taken from a broker that still runs.
+fn current_settings(state: &DevState) -> Option<DevSettings> {
+    state.settings.clone().or_else(|| {
+        let pid = state.running().find_map(|node| node.process)?.pid;
+        let mut variables = ShellVariables::of_process(pid)?.configs;
+        // `dev` has added its own defaults to the variables of the shell.
+        let defaults = DevSettings::default().setup(&state.data_dir).ok()?.variables;
+        variables.retain(|name, value| defaults.get(name) != Some(value));
+        Some(DevSettings { variables, ..DevSettings::default() })
+    })
+}
+
+/// Returns a default of topics by which `new` removes records that `old` keeps. Defaults also apply to existing topics.
+fn stricter_retention(old: &BrokerConfig, new: &BrokerConfig) -> Option<&'static str> {
+    let [old, new] = [old, new].map(|config| config.topic.settings(&config.topic));
+    let is_lower = |old: Option<u64>, new: Option<u64>| new.unwrap_or(u64::MAX) < old.unwrap_or(u64::MAX);
+    if is_lower(old.retention_ms, new.retention_ms) {
+        Some("topic.retention_ms")
+    } else if is_lower(old.retention_bytes, new.retention_bytes) {
+        Some("topic.retention_bytes")
+    } else {
+        (old.cleanup_policy != new.cleanup_policy).then_some("topic.cleanup_policy")
     }
 }
 

@@ -148,4 +148,26 @@ fn a_cluster_of_an_earlier_release_keeps_running_and_takes_its_configs_from_the_
     fs::write(&path, &released).unwrap();
     cluster.shell_with("rack=shell").done("dev restart 1");
     has_racks(&cluster, &json!(["shell"]));
+
+    // Regression: the first change dropped the variables with which the brokers were running.
+    let mut state: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+    state.as_object_mut().unwrap().remove("settings");
+    fs::write(&path, state.to_string()).unwrap();
+    assert!(cluster.shell_with("").done("dev up --set num_partitions=2").contains("restarted"));
+    assert!(cluster.done("dev status").contains("--set rack=shell"));
+}
+
+/// Regression: the restart applied a shorter retention to the existing topics, whose records were then deleted.
+#[test]
+fn a_shorter_retention_needs_a_confirmation() {
+    let cluster = DevCluster::up_with(1, "topic_retention_ms=none");
+    let plain = cluster.shell_with("");
+    let pids = cluster.column("pid");
+    for line in ["dev up --set topic.retention_ms=2s", "dev up --set topic.retention_bytes=1MB", "dev up --reset"] {
+        let refused = plain.run(line);
+        assert!(refused.code != 0 && refused.stderr.contains("may delete their records"), "{refused:?}");
+    }
+    assert_eq!(cluster.column("pid"), pids);
+    assert!(plain.done("dev up --set topic.retention_ms=1h --yes").contains("restarted"));
+    plain.done("dev up --set topic.retention_ms=2h");
 }
