@@ -10,7 +10,7 @@ use super::builder::{Assigned, lookup_failed, topic_name};
 use super::fetch::monitor::assign_added;
 use crate::cluster::Cluster;
 use crate::cluster::metadata_cache::MetadataError;
-use crate::{Admin, AdminError, Consumer, ConsumerConfigError, OffsetSpec, Position};
+use crate::{Admin, AdminError, CallError, Consumer, ConsumerConfigError, OffsetSpec, Position};
 
 #[derive(Debug)]
 pub(super) struct WholeTopic {
@@ -40,7 +40,12 @@ impl WholeTopic {
         let topic = topic_name(&self.topic)?;
         let failed = |error| lookup_failed(&topic, error);
         // The cache may lack partitions that were added lately.
-        cluster.metadata.find(topic.clone()).await.map_err(|error| failed(MetadataError::Call(error)))?;
+        while let Err(error) = cluster.metadata.find(topic.clone()).await {
+            // One try waits only briefly for each broker, which is too short at a peak of load.
+            if !matches!(error, CallError::TimedOut { .. }) || Instant::now() >= deadline {
+                return Err(failed(MetadataError::Call(error)));
+            }
+        }
         let count = cluster.metadata.look_up(&topic, false, deadline).await.map_err(failed)?.partitions.len();
         let numbers = (0_u32..).take(count);
         let mut assigned: Vec<Assigned> =

@@ -20,9 +20,19 @@ async fn followers(client: &Client, count: usize) -> Vec<Consumer> {
 
 /// Regression: the 128th consumer filled the only connection, and all further calls waited without an error.
 #[tokio::test(flavor = "multi_thread")]
+async fn one_client_serves_more_consumers_than_fit_on_a_connection() {
+    serve_consumers_and_a_producer(300).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; `just slow` runs it"]
 async fn one_client_serves_5000_consumers_and_a_producer() {
+    serve_consumers_and_a_producer(5_000).await;
+}
+
+async fn serve_consumers_and_a_producer(count: usize) {
     let (_running, client) = Running::with_topic("t", 1).await;
-    let mut consumers = followers(&client, 5_000).await;
+    let mut consumers = followers(&client, count).await;
     send(&client, [Record::to("t").value("to all")]).await;
     for consumer in &mut consumers {
         assert_eq!(next(consumer).await.value.unwrap(), "to all");
