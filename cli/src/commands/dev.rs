@@ -170,12 +170,7 @@ impl DevCommand {
                     return Err(UsageError::PurgeUnconfirmed { data_dir }.into());
                 }
                 cluster.purge().await?;
-                let deleted = if Path::new(&data_dir).exists() {
-                    format!("its files in {data_dir} are deleted")
-                } else {
-                    format!("{data_dir} is deleted")
-                };
-                say(format!("the cluster is down, and {deleted}"), None, "purged")?;
+                say(purged(&data_dir), None, "purged")?;
             }
         }
         if checks_majority {
@@ -184,5 +179,14 @@ impl DevCommand {
         }
         output.finish()?;
         Ok(Outcome::Done)
+    }
+}
+
+/// Describes the result of `dev purge`, which keeps a directory that has other files.
+fn purged(data_dir: &str) -> String {
+    if Path::new(data_dir).exists() {
+        format!("the cluster is down, and its files in {data_dir} are deleted")
+    } else {
+        format!("the cluster is down, and {data_dir} is deleted")
     }
 }

@@ -158,8 +158,7 @@ impl Replay {
         let interrupted = || ReplayError::Interrupted { records: 0, state: None };
         let selector = async { self.decoding.selector(self.filter.as_ref()).await.map_err(CommandError::from) };
         let selector = interrupt.cancels(interrupted(), selector).await?;
-        let connect = async { self.connection.connect().await.map_err(CommandError::from) };
-        let client = interrupt.cancels(interrupted(), connect).await?;
+        let client = interrupt.cancels(interrupted(), self.connection.connect()).await?;
         let start = self.start(&client, bounds, selector, options, state_path.as_ref());
         let mut replaying = interrupt.cancels(interrupted(), start).await?;
         let progress = Progress::records(replaying.state.left(), options.quiet);

@@ -127,6 +127,23 @@ fn an_interrupted_replay_into_a_file_is_resumed() {
     assert!(!fs::exists(broker.path("out.replay")).unwrap());
 }
 
+/// Regression: the resumed replay reported all records, although the first ones were gone with the old topic.
+#[test]
+fn a_replay_does_not_resume_into_a_topic_that_was_created_again() {
+    let broker = broker();
+    broker.done("topic create copy -p 3");
+    let state = broker.path("state");
+    let line = format!("{WHOLE} topic:copy --state {state}");
+    let mut replay = broker.spawn(&format!("{line} --rate 1B"));
+    poll("the state is stored", || fs::exists(&state).unwrap().then_some(()));
+    replay.signal(Signal::INT);
+    assert_eq!(replay.wait(), 1);
+    broker.done("topic delete copy --yes");
+    broker.done("topic create copy -p 3");
+    broker.refuses(&line, "was deleted and created again");
+    broker.refuses(&format!("{WHOLE} file:{state} --state {state}"), "both the target and the state");
+}
+
 /// Starts a broker and produces 1 MB to two partitions. Many of the records are identical.
 fn larger_broker() -> Broker {
     let value = "v".repeat(99);
