@@ -55,6 +55,7 @@ class Broker:
             self.address = f"127.0.0.1:{probe.getsockname()[1]}"
         serve = [program, "serve", "--data-dir", directory, "--listen", self.address, "--http", "127.0.0.1:0"]
         self.process = subprocess.Popen(serve, env=self.environment | {"TIDELOG_LOG": "error"}, stdout=subprocess.PIPE)
+        assert self.process.stdout
         if not self.process.stdout.readline():
             sys.exit("the broker did not start")
 
@@ -133,7 +134,7 @@ def row(broker, load, rounds):
         load.name,
         cell([megabytes / seconds for seconds, _ in consumes]),
         cell([megabytes / seconds for seconds, _ in replays]),
-        cell([consume[0] / replay[0] for consume, replay in zip(consumes, replays)], 2),
+        cell([consume[0] / replay[0] for consume, replay in zip(consumes, replays, strict=True)], 2),
         f"{peak_mib:.0f}",
     ]
     print(f"| {' | '.join(cells)} |", flush=True)
