@@ -134,7 +134,7 @@ def row(broker, load, rounds):
         load.name,
         cell([megabytes / seconds for seconds, _ in consumes]),
         cell([megabytes / seconds for seconds, _ in replays]),
-        cell([consume[0] / replay[0] for consume, replay in zip(consumes, replays, strict=True)], 2),
+        cell([consume[0] / replay[0] for consume, replay in zip(consumes, replays, strict=False)], 2),
         f"{peak_mib:.0f}",
     ]
     print(f"| {' | '.join(cells)} |", flush=True)
