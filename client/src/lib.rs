@@ -56,6 +56,7 @@ mod consumer;
 pub mod embedded;
 mod error;
 mod events;
+mod handler_gate;
 #[cfg(feature = "encryption")]
 mod keyring;
 mod metadata;

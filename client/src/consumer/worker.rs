@@ -1,6 +1,5 @@
 //! Processes the records of a consumer concurrently, and commits only what is finished.
 
-mod gate;
 mod intake;
 mod schedule;
 mod status;
@@ -12,7 +11,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use gate::Gate;
 use intake::Intake;
 use schedule::{Limits, Order, Schedule, Started, Ticket};
 use status::StatusReporter;
@@ -21,8 +19,11 @@ use tidelog_proto::ids::{Offset, PartitionId, TopicName};
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
+use super::commit_position::CommitPosition;
+use super::shared::ConsumerShared;
 use super::{ConsumeError, ConsumedRecord, Consumer, ConsumerBuilder, ConsumerConfigError};
 use crate::CallError;
+use crate::handler_gate::{Gate, Ownership};
 use crate::session_thread::Activity;
 
 /// How often a busy worker looks for revoked partitions, and for idle handlers.
@@ -80,6 +81,7 @@ struct Pool<E> {
     /// Tells the member's watchdog of each finished handler.
     activity: Activity,
     gate: Arc<Gate>,
+    fetching: Arc<ConsumerShared>,
     running: JoinSet<Result<Ended, GroupWorkerError<E>>>,
     /// The first error. No handler starts after it.
     error: Option<GroupWorkerError<E>>,
@@ -179,21 +181,22 @@ impl GroupWorker {
         let mut pool = Pool {
             schedule: Schedule::new(self.order, Limits { records: prefetch, handlers: self.concurrency }),
             activity: consumer.member.as_ref().map(|member| member.activity.clone()).unwrap_or_default(),
-            gate: Arc::new(Gate::new(Arc::clone(&consumer.fetching))),
+            gate: Gate::new(),
+            fetching: Arc::clone(&consumer.fetching),
             running: JoinSet::new(),
             error: None,
             panic: None,
         };
         let mut intake = Intake::new(self.concurrency);
         let mut shutdown = pin!(shutdown);
+        let gate = Arc::clone(&pool.gate);
+        let mut late_handlers = pin!(gate.serve());
         let mut revocations = interval(REVOCATION_INTERVAL);
         revocations.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut has_more = true;
         while !pool.has_failed() && (has_more || !pool.schedule.is_empty()) {
-            let now = consumer.fetching.session_time();
-            pool.gate.note_loop(now);
             // After the session's deadline, another member may already process the waiting records.
-            if now < consumer.fetching.alive_until() {
+            if consumer.fetching.session_time() < consumer.fetching.alive_until() {
                 pool.start(self.concurrency, &handle);
             }
             let is_busy = !pool.schedule.is_empty() || !intake.is_empty();
@@ -201,6 +204,7 @@ impl GroupWorker {
             tokio::select! {
                 biased;
                 () = &mut shutdown => break,
+                never = &mut late_handlers => match never {},
                 _ = revocations.tick(), if is_busy => {
                     intake.drop_revoked();
                     pool.schedule.drop_revoked();
@@ -216,7 +220,7 @@ impl GroupWorker {
                 },
             }
         }
-        pool.gate.note_end_of_loop();
+        pool.gate.close();
         drop(self.status);
         drop(intake);
         pool.close(consumer, patience).await
@@ -240,9 +244,10 @@ impl<E: Send + 'static> Pool<E> {
             let ConsumedRecord { partition, offset, .. } = record;
             let handler = handle(record);
             let activity = self.activity.clone();
-            let gate = Arc::clone(&self.gate);
+            let turn = self.gate.next_turn();
+            let fetching = Arc::clone(&self.fetching);
             self.running.spawn(async move {
-                if !gate.admits(progress.as_deref()).await {
+                if !turn.may_begin(|| ownership(&fetching, progress.as_deref())).await {
                     return Ok(Ended::Skipped(ticket));
                 }
                 handler.await.map_err(|error| GroupWorkerError::Handler { topic, partition, offset, error })?;
@@ -284,5 +289,18 @@ impl<E: Send + 'static> Pool<E> {
             resume_unwind(panic);
         }
         self.error.map_or(closed, Err)
+    }
+}
+
+/// Returns whether the member still has a partition. `progress` is `None` without a group.
+fn ownership(fetching: &ConsumerShared, progress: Option<&CommitPosition>) -> Ownership {
+    // The member revokes its partitions before it clears the deadline, so the deadline is read first.
+    let is_alive = fetching.session_time() < fetching.alive_until();
+    if progress.is_some_and(CommitPosition::is_revoked) {
+        Ownership::Lost
+    } else if is_alive {
+        Ownership::Held
+    } else {
+        Ownership::Unknown
     }
 }

@@ -14,6 +14,7 @@ use super::job::Job;
 use super::job::context::{Interruption, JobContext};
 use super::job::outcome::{Failure, TaskResult, accept};
 use super::records::pace::RateLimiter;
+use crate::handler_gate::{Gate, Ownership, Turn};
 
 /// A worker pool: runs a handler for each record of a queue, renews the lock meanwhile, and settles the record.
 #[derive(Debug)]
@@ -151,6 +152,8 @@ impl Worker {
         let prefetch = self.prefetch.unwrap_or(self.concurrency.saturating_add(self.concurrency.div_ceil(4)));
         let mut consumer = self.consumer.prefetch(prefetch).build();
         let (mut running, mut shutdown) = (JoinSet::new(), pin!(shutdown));
+        let gate = Gate::new();
+        let mut late_handlers = pin!(gate.serve());
         let ended = loop {
             let next = async {
                 while running.try_join_next().is_some() {}
@@ -163,6 +166,7 @@ impl Worker {
             let next = tokio::select! {
                 biased;
                 () = &mut shutdown => None,
+                never = &mut late_handlers => match never {},
                 next = next => next,
             };
             let mut job = match next {
@@ -174,10 +178,13 @@ impl Worker {
             job.returned_at = None;
             limiter.count(1);
             match catch_unwind(AssertUnwindSafe(|| handle(JobContext::clone(&job)))) {
-                Ok(handler) => drop(running.spawn(process(job, handler, complete.clone(), self.aborts))),
+                Ok(handler) => {
+                    drop(running.spawn(process(job, gate.next_turn(), handler, complete.clone(), self.aborts)))
+                }
                 Err(panic) => job.settle_nowait(panicked(&*panic).outcome()),
             }
         };
+        gate.close();
         consumer.stop();
         while running.join_next().await.is_some() {}
         ended.and(consumer.close_checked().await)
@@ -187,12 +194,14 @@ impl Worker {
 /// Runs a handler, and settles its job.
 async fn process<T, C: Future<Output = ()>>(
     job: Job,
+    turn: Turn,
     handler: impl Future<Output = Result<T, Failure>>,
     complete: impl FnOnce(Job, T) -> C,
     aborts: bool,
 ) {
-    // Other handlers may have blocked the runtime since this task was spawned, and another member may have the job.
-    if job.interruption() == Some(Interruption::Revoked) {
+    let ownership =
+        || if job.interruption() == Some(Interruption::Revoked) { Ownership::Lost } else { Ownership::Held };
+    if !turn.may_begin(ownership).await {
         return;
     }
     let handler = AssertUnwindSafe(handler).catch_unwind();

@@ -124,7 +124,8 @@ impl Producers {
     /// Runs the transaction of a job with the next free producer.
     async fn complete(self: Arc<Self>, job: Job, records: Vec<Record>) {
         let _turn = self.turns.acquire().await;
-        let mut producer = self.idle.lock().pop().expect("each permit stands for an idle producer");
+        // A permit lacks its producer only if the worker was dropped, which has aborted a transaction.
+        let Some(mut producer) = self.idle.lock().pop() else { return };
         let ended = match transact(&mut producer, job, records).await {
             // Readers and the job wait until the transaction has ended.
             Err(error) if error.is_aborted() => producer.resolve().await.map(drop),

@@ -199,3 +199,29 @@ async fn a_transaction_of_a_worker_commits_while_the_next_handler_blocks() {
     stop.send(()).unwrap();
     worker.await.unwrap();
 }
+
+/// Regression: a queue's worker ran all its spawned handlers before it saw the shutdown.
+#[tokio::test]
+async fn jobs_that_wait_for_a_thread_are_released_at_a_shutdown() {
+    let (running, client, queue) = steps::start(&[]).await;
+    let producer = client.producer().build().await.unwrap();
+    producer.send_all("orders", &[RecordRef::new().value("v"); 8]).await.unwrap().await.unwrap();
+    let begun = application(builder(&running), &Warnings::default(), async |client| {
+        let begun = Arc::new(watch::Sender::new(0));
+        let mut seen = begun.subscribe();
+        let shutdown = async { drop(seen.wait_for(|count| *count > 0).await) };
+        let handle = |_| {
+            let begun = Arc::clone(&begun);
+            async move {
+                begun.send_modify(|count| *count += 1);
+                block(Duration::from_secs(1));
+                Ok(())
+            }
+        };
+        let worker = client.queue("emails").open().await.unwrap().worker();
+        worker.concurrency(8).run_until(shutdown, handle).await.unwrap();
+        *begun.borrow()
+    });
+    assert_eq!(begun.await.unwrap(), 1);
+    steps::accept(&mut queue.consumer().build(), 7).await;
+}
