@@ -18,6 +18,7 @@ use crate::session::dev_cluster::settings::{ConfigFile, DevSettings};
 use crate::session::dev_cluster::variables::{self, Assignment, ShellVariables};
 use crate::session::dev_cluster::{DevNode, DevState, secrets, store};
 use crate::session::{Trust, sessions, state_file};
+use crate::terminal::warn;
 
 /// How long a clean shutdown may take before the brokers are killed.
 const DOWN_TIMEOUT: Duration = Duration::from_secs(20);
@@ -80,6 +81,9 @@ impl DevCluster {
         overrides.iter().for_each(|assignment| assignment.apply(&mut settings.variables));
         // An invalid config must not cost a running broker.
         settings.setup(&self.state.data_dir)?;
+        if let Some(key) = settings.stricter_retention(&self.state.settings(), &self.state.data_dir) {
+            warn_of_retention(key);
+        }
 
         end(std::slice::from_ref(&node)).await;
         ports::wait_until_free(&self.state, &node).await?;
@@ -171,6 +175,7 @@ impl DevCluster {
 
     /// Stops all brokers with a clean shutdown.
     pub(crate) async fn down(&mut self) -> Result<(), CommandError> {
+        self.state.take_over_settings()?;
         end(&self.state.nodes).await;
         self.state.change(|state| state.cuts.clear())
     }
@@ -232,6 +237,12 @@ pub(super) async fn wait_for_turn(data_dir: &Path) -> Result<File, CommandError>
             Err(TryLockError::Error(error)) => return Err(CommandError::at(data_dir)(error)),
         }
     }
+}
+
+pub(super) fn warn_of_retention(key: &str) {
+    warn(format_args!(
+        "the new {key} also applies to existing topics that do not set it, and may delete their records"
+    ));
 }
 
 /// Adds the shell's config variables to the remembered settings. A cluster of a release up to 0.4 remembers none.

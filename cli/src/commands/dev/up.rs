@@ -5,7 +5,6 @@ use std::{env, fs};
 
 use clap::Args;
 use serde_json::json;
-use tidelog_server::config::BrokerConfig;
 use tokio::time::{Instant, sleep};
 
 use super::cluster::{self, DevCluster};
@@ -70,18 +69,22 @@ impl Up {
         started
     }
 
-    async fn start(&self, state: DevState, output: &mut Output) -> Result<DevState, CommandError> {
-        let current = current_settings(&state);
-        let settings = self.settings(&state, current.clone().unwrap_or_default())?;
-        let setup = settings.setup(&state.data_dir)?;
-        if let Some(before) = current.as_ref().and_then(|current| current.setup(&state.data_dir).ok())
-            && let Some(key) = stricter_retention(&before.config, &setup.config)
-            && has_any_data(&state)
-            && !self.yes
+    async fn start(&self, mut state: DevState, output: &mut Output) -> Result<DevState, CommandError> {
+        state.take_over_settings()?;
+        let current = state.settings();
+        let settings = self.settings(&state, current.clone())?;
+        settings.setup(&state.data_dir)?;
+        if let Some(key) =
+            settings.stricter_retention(&current, &state.data_dir).filter(|_| has_any_data(&state) && !self.yes)
         {
-            return Err(DevError::Deletes { key }.into());
+            // Scripts for release 0.4 start a stopped cluster with a variable, and must keep working.
+            let has_flags = self.config.is_some() || !self.set.is_empty() || self.reset;
+            if has_flags || state.running().next().is_some() || !names_configs() {
+                return Err(DevError::Deletes { key }.into());
+            }
+            cluster::warn_of_retention(key);
         }
-        let has_new_configs = self.config.is_some() || current.is_none_or(|it| it.checksum() != settings.checksum());
+        let has_new_configs = current.checksum() != settings.checksum();
         let mut launch =
             Launch { before: state.clone(), state, settings, has_new_configs, started: Vec::new(), output };
         match launch.run(self.nodes).await {
@@ -402,29 +405,9 @@ fn copy_ports(from: &DevState, to: &mut DevState) {
     }
 }
 
-/// Returns the remembered settings. A release up to 0.4 remembers none, so they are taken from a broker that still runs.
-fn current_settings(state: &DevState) -> Option<DevSettings> {
-    state.settings.clone().or_else(|| {
-        let pid = state.running().find_map(|node| node.process)?.pid;
-        let mut variables = ShellVariables::of_process(pid)?.configs;
-        // `dev` has added its own defaults to the variables of the shell.
-        let defaults = DevSettings::default().setup(&state.data_dir).ok()?.variables;
-        variables.retain(|name, value| defaults.get(name) != Some(value));
-        Some(DevSettings { variables, ..DevSettings::default() })
-    })
-}
-
-/// Returns a default of topics by which `new` removes records that `old` keeps. Defaults also apply to existing topics.
-fn stricter_retention(old: &BrokerConfig, new: &BrokerConfig) -> Option<&'static str> {
-    let [old, new] = [old, new].map(|config| config.topic.settings(&config.topic));
-    let is_lower = |old: Option<u64>, new: Option<u64>| new.unwrap_or(u64::MAX) < old.unwrap_or(u64::MAX);
-    if is_lower(old.retention_ms, new.retention_ms) {
-        Some("topic.retention_ms")
-    } else if is_lower(old.retention_bytes, new.retention_bytes) {
-        Some("topic.retention_bytes")
-    } else {
-        (old.cleanup_policy != new.cleanup_policy).then_some("topic.cleanup_policy")
-    }
+/// Checks whether the shell has a variable that configures the brokers.
+fn names_configs() -> bool {
+    env::var_os(variables::CONFIG_FILE).is_some() || !ShellVariables::read().configs.is_empty()
 }
 
 fn has_any_data(state: &DevState) -> bool {

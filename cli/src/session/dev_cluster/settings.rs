@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde::{Deserialize, Serialize};
 use tidelog_server::config::{BrokerConfig, Settings};
 
-use super::variables::{self, Variables};
+use super::variables::{self, ShellVariables, Variables};
 use super::{secrets, store};
 use crate::error::{CommandError, DevError};
 
@@ -69,6 +69,43 @@ impl ConfigFile {
 }
 
 impl DevSettings {
+    /// Reads the settings of a running broker that a release up to 0.4 has started with the variables of its shell.
+    pub(crate) fn of_process(pid: i32, data_dir: &Path) -> Option<Self> {
+        let working_dir = fs::read_link(format!("/proc/{pid}/cwd")).ok()?;
+        let bytes = fs::read(format!("/proc/{pid}/environ")).ok()?;
+        let text = String::from_utf8_lossy(&bytes);
+        let pairs = text.split('\0').filter_map(|variable| variable.split_once('='));
+        let mut variables: Variables = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        let config_path = variables.get(variables::CONFIG_FILE).map(|path| working_dir.join(path));
+        let config_file = config_path.and_then(|path| ConfigFile::read(&path).ok());
+
+        // `dev` has added its own defaults to the variables of the shell.
+        let defaults = Self::default().setup(data_dir).ok()?.variables;
+        let configs = ShellVariables::of(variables.clone().into_iter()).configs;
+        variables.retain(|name, value| configs.contains_key(name) && defaults.get(name) != Some(value));
+        let working_dir = Some(working_dir).filter(|dir| dir.is_dir());
+        Some(Self { config_file, variables, working_dir, ..Self::default() })
+    }
+
+    /// Returns a default of topics by which these settings remove records that `old` keeps. Defaults also apply to
+    /// existing topics.
+    pub(crate) fn stricter_retention(&self, old: &Self, data_dir: &Path) -> Option<&'static str> {
+        let of_topics =
+            |settings: &Self| settings.setup(data_dir).ok().map(|it| it.config.topic.settings(&it.config.topic));
+        let old = of_topics(old)?;
+        let new = of_topics(self)?;
+        let is_lower = |old: Option<u64>, new: Option<u64>| new.unwrap_or(u64::MAX) < old.unwrap_or(u64::MAX);
+        let removes_more = (new.cleanup_policy.deletes() && !old.cleanup_policy.deletes())
+            || (new.cleanup_policy.compacts() && !old.cleanup_policy.compacts());
+        if is_lower(old.retention_ms, new.retention_ms) {
+            Some("topic.retention_ms")
+        } else if is_lower(old.retention_bytes, new.retention_bytes) {
+            Some("topic.retention_bytes")
+        } else {
+            removes_more.then_some("topic.cleanup_policy")
+        }
+    }
+
     /// Returns a checksum of the configs, which shows whether a running broker has the current ones.
     pub(crate) fn checksum(&self) -> u32 {
         let content = self.config_file.as_ref().map(|file| &file.content);

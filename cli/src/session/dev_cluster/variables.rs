@@ -51,15 +51,7 @@ impl ShellVariables {
         Self::of(variables.flatten())
     }
 
-    /// Reads the variables with which a process was started.
-    pub(crate) fn of_process(pid: i32) -> Option<Self> {
-        let bytes = std::fs::read(format!("/proc/{pid}/environ")).ok()?;
-        let text = String::from_utf8_lossy(&bytes);
-        let variables = text.split('\0').filter_map(|variable| variable.split_once('='));
-        Some(Self::of(variables.map(|(name, value)| (name.to_owned(), value.to_owned()))))
-    }
-
-    fn of(variables: impl Iterator<Item = (String, String)>) -> Self {
+    pub(super) fn of(variables: impl Iterator<Item = (String, String)>) -> Self {
         let mut shell = Self::default();
         for (name, value) in variables {
             if !is_read_by_brokers(&name) || value.is_empty() {

@@ -170,4 +170,12 @@ fn a_shorter_retention_needs_a_confirmation() {
     assert_eq!(cluster.column("pid"), pids);
     assert!(plain.done("dev up --set topic.retention_ms=1h --yes").contains("restarted"));
     plain.done("dev up --set topic.retention_ms=2h");
+
+    // These two worked in release 0.4, so they only warn.
+    let shorter = cluster.shell_with("topic_retention_ms=1h");
+    let restart = shorter.run("dev restart 1");
+    plain.done("dev down");
+    for run in [restart, shorter.run("dev up")] {
+        assert!(run.code == 0 && run.stderr.contains("may delete their records"), "{run:?}");
+    }
 }
