@@ -179,7 +179,7 @@ impl Worker {
             limiter.count(1);
             match catch_unwind(AssertUnwindSafe(|| handle(JobContext::clone(&job)))) {
                 Ok(handler) => {
-                    drop(running.spawn(process(job, gate.next_turn(), handler, complete.clone(), self.aborts)))
+                    drop(running.spawn(process(job, gate.next_turn(), handler, complete.clone(), self.aborts)));
                 }
                 Err(panic) => job.settle_nowait(panicked(&*panic).outcome()),
             }
