@@ -1,8 +1,9 @@
 //! Decides, when the runtime first runs the task of a worker's handler, whether the handler may still begin.
 //!
 //! If handlers block, that can be minutes after the task was spawned. The record may belong to another member by then,
-//! or the worker may have to stop. So a late task first lets the worker's loop run. Late tasks begin in the order in
-//! which they were spawned, because a group can commit nothing beyond its oldest record.
+//! or the worker may have stopped. On a runtime with one thread, the worker's loop cannot run beside the handlers, so a
+//! late task first lets it run. Such tasks begin in the order in which they were spawned, because a group can commit
+//! nothing beyond its oldest record.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -10,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
@@ -25,6 +27,8 @@ pub(crate) struct Gate {
     state: Mutex<State>,
     /// Asks the loop to run.
     wake_loop: Notify,
+    /// With more threads, no task waits for the loop or for another task, because that would leave threads idle.
+    has_one_thread: bool,
 }
 
 #[derive(Debug)]
@@ -55,7 +59,8 @@ impl Gate {
     pub(crate) fn new() -> Arc<Self> {
         let state =
             State { loop_ran_at: Instant::now(), has_loop_ended: false, next_number: 0, waiting: BTreeSet::new() };
-        Arc::new(Self { state: Mutex::new(state), wake_loop: Notify::new() })
+        let has_one_thread = Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread;
+        Arc::new(Self { state: Mutex::new(state), wake_loop: Notify::new(), has_one_thread })
     }
 
     /// Returns the turn for a task that the loop spawns now.
@@ -101,7 +106,8 @@ impl Turn {
         if ownership == Ownership::Lost || (state.has_loop_ended && (is_late || has_waited)) {
             return Some(false);
         }
-        if ownership == Ownership::Held && is_first && !is_late {
+        let waits_for_turn = self.gate.has_one_thread && (is_late || !is_first);
+        if ownership == Ownership::Held && !waits_for_turn {
             return Some(true);
         }
         state.waiting.insert(self.number);
@@ -129,5 +135,14 @@ mod tests {
         assert_eq!(third.decide(Ownership::Held), Some(true));
         gate.close();
         assert_eq!(fourth.decide(Ownership::Held), Some(false));
+    }
+
+    /// Regression: after one long block, all tasks began one by one, at a tenth of the worker's rate.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn no_task_waits_for_another_on_several_threads() {
+        let gate = Gate::new();
+        let [first, second] = [gate.next_turn(), gate.next_turn()];
+        assert_eq!(first.decide(Ownership::Unknown), None);
+        assert_eq!(second.decide(Ownership::Held), Some(true));
     }
 }
