@@ -151,8 +151,9 @@ impl<'a> User<'a> {
         if let Some((variables, rest)) = line.split_once("tidelog serve ") {
             return self.serve(&format!("env {variables}tidelog serve {rest}"));
         }
-        let is_endless =
-            ENDLESS.iter().any(|endless| command.starts_with(endless)) && !ENDS.iter().any(|end| command.contains(end));
+        // Whole words are compared, because `tidelog top` is also the start of `tidelog topic`.
+        let is_named = |name: &str| format!("{command} ").starts_with(&format!("{name} "));
+        let is_endless = ENDLESS.into_iter().any(is_named) && !ENDS.iter().any(|end| command.contains(end));
         let limit = if is_endless { "timeout --foreground --preserve-status -s INT 1" } else { "timeout 120" };
         let limited = line.replacen("tidelog ", &format!("{limit} tidelog "), 1);
         let run = Run::of(&mut self.shell(&limited));
