@@ -27,7 +27,7 @@ pub(crate) fn note(text: impl fmt::Display) {
     drop(writeln!(io::stderr(), "note: {text}"));
 }
 
-/// Writes a warning to the standard error: the command goes on, but may not do what the user expects.
+/// Writes a warning to the standard error: the command continues, but may not do what the user expects.
 pub(crate) fn warn(text: impl fmt::Display) {
     drop(writeln!(io::stderr(), "warning: {text}"));
 }

@@ -25,7 +25,7 @@ type Answer = Result<Option<Position>, Box<dyn Error + Send + Sync>>;
 #[derive(Clone)]
 pub(super) struct StartHook(Arc<dyn Fn(AssignedPartition) -> BoxFuture<'static, Answer> + Send + Sync>);
 
-/// The calls of a consumer's hook. They are tasks, so that they go on while the application processes the records of
+/// The calls of a consumer's hook. They are tasks, so that they continue while the application processes the records of
 /// other partitions: a suspended call might hold a lock or a connection that those need.
 #[derive(Debug)]
 pub(super) struct StartCalls {

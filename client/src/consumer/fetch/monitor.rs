@@ -67,7 +67,7 @@ impl Monitor {
         }
     }
 
-    /// Warns of partitions that an error has stopped while the consumer goes on.
+    /// Warns of partitions that an error has stopped while the consumer continues.
     fn report_stopped(&self, reminder: &mut Reminder) {
         let state = self.fetching.state.lock();
         let mut errors = state.fetcher.assignments().iter().filter_map(Assignment::stopped_by);

@@ -55,7 +55,7 @@ struct Session {
     assignment: watch::Sender<Option<SentAssignment>>,
     /// What the member last reported: the number of the newest assignment it had received, and the partitions it read.
     reads: Option<(u64, BTreeSet<LogIdentity>)>,
-    /// Whether the member has begun anew, and has been sent no assignment since. It reads none of the partitions that
+    /// Whether the member has restarted, and has been sent no assignment since. It reads none of the partitions that
     /// it owns, so they can move without its report.
     reads_nothing: bool,
     /// When the rebalance timeout started. It starts when a partition is revoked, and restarts whenever the member
