@@ -14,7 +14,7 @@ pub(crate) mod state_file;
 mod trust;
 
 pub(crate) use self::confirmation::Confirmation;
-pub(crate) use self::connection::{ChosenBy, Cluster, Connection};
+pub(crate) use self::connection::{ChosenBy, Cluster, Connection, as_operator};
 pub(crate) use self::contexts::{Contexts, contexts_path};
 pub(crate) use self::producer_options::ProducerOptions;
 pub(crate) use self::trust::Trust;

@@ -59,6 +59,14 @@ impl Cleanup {
         Self::parse(|key| config(topic, key))
     }
 
+    /// Returns how long a compacted topic keeps a tombstone; `None` if for ever.
+    pub(crate) const fn tombstones_kept(self) -> Option<Duration> {
+        match self.delete_retention_ms {
+            Limit::At(ms) => Some(Duration::from_millis(ms)),
+            Limit::Unlimited => None,
+        }
+    }
+
     /// Returns `None` if a config is missing or invalid.
     pub(crate) fn parse<'a>(value: impl Fn(&str) -> Option<&'a str>) -> Option<Self> {
         let policy = value("cleanup_policy")?.to_lowercase();

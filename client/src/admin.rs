@@ -25,7 +25,7 @@ use std::sync::Arc;
 
 pub use cluster::{
     Alert, BrokerDescription, BrokerRemoval, BrokerStatus, ClusterDescription, ClusterUpgrade, DataDirStatus,
-    DiskCheck, Election, Traffic, TroubledPartition,
+    DiskCheck, Election, ReplicaDamage, ReplicaState, Traffic, TroubledPartition,
 };
 pub use cluster_configs::ClusterConfig;
 pub use configs::{ConfigChange, ConfigEntry, ConfigSource};

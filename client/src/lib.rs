@@ -93,8 +93,8 @@ pub use admin::{
     Admin, AdminError, Alert, BrokerDescription, BrokerRemoval, BrokerStatus, CheckedOffset, ClusterConfig,
     ClusterDescription, ClusterUpgrade, CommittedOffset, ConfigChange, ConfigEntry, ConfigSource, CreatedTopic,
     DataDirStatus, DiskCheck, Election, GroupDescription, GroupLag, GroupListing, GroupMember, GroupPartition, Lag,
-    ListedOffset, NewTopic, OffsetCommit, OffsetSpec, PartitionDescription, ReaderPlace, ReplicaDescription, Subject,
-    TopicDescription, TopicListing, Traffic, TroubledPartition,
+    ListedOffset, NewTopic, OffsetCommit, OffsetSpec, PartitionDescription, ReaderPlace, ReplicaDamage,
+    ReplicaDescription, ReplicaState, Subject, TopicDescription, TopicListing, Traffic, TroubledPartition,
 };
 pub use client::{Client, ClientBuilder};
 pub use connection::backoff::Backoff;

@@ -56,6 +56,7 @@ pub struct AppendJournal {
 struct Shared {
     environment: Arc<dyn Environment>,
     data_dir: PathBuf,
+    was_missing: bool,
     is_enabled: AtomicBool,
     /// The logs without a writer whose segments may lack acknowledged entries. No file of the journal is overwritten or
     /// removed while there is one.
@@ -84,6 +85,7 @@ impl AppendJournal {
         let records = replay::read_records(environment.as_ref(), data_dir)?;
         let failures = replay::complete_logs(environment.as_ref(), data_dir, &records);
         let shared = Shared {
+            was_missing: files::are_missing(environment.as_ref(), data_dir),
             environment,
             data_dir: data_dir.to_owned(),
             is_enabled: AtomicBool::new(false),
@@ -93,6 +95,12 @@ impl AppendJournal {
             written_bytes: Counter::default(),
         };
         Ok(Self { shared: Arc::new(shared) })
+    }
+
+    /// Checks whether the journal of the previous run had been deleted. After a power loss, it had the newest entries.
+    #[must_use]
+    pub fn was_missing(&self) -> bool {
+        self.shared.was_missing
     }
 
     /// Lets logs use the journal, each from its next checkpoint on. Releases before 0.4.0 cannot open such a log until

@@ -2,7 +2,8 @@
 //!
 //! A round reads the keys of the dirty segments into a [`KeyTable`] of fixed size ([`CompactionPlan::run`]), writes the
 //! remaining records of all older segments to new files ([`rewrite`]), and installs each rewritten segment with one
-//! durable manifest ([`LogWriter::install_compaction`]). Reads and appends continue meanwhile.
+//! durable manifest ([`LogWriter::install_compaction`]). Reads and appends continue meanwhile. A [`CompactionRound`]
+//! returns each rewritten segment before it writes the next, so that a round needs room for only one.
 //!
 //! A round keeps:
 //! - the last record of each key below the offset that the round covers, and every record from there on
@@ -22,6 +23,7 @@ mod key_table;
 pub(crate) mod manifest;
 pub(crate) mod rewrite;
 
+use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
 
@@ -51,6 +53,19 @@ pub struct CompactionPlan {
     now_ms: i64,
     turn: CompactionTurn,
     aborted: Aborted,
+    /// The round fails instead of leaving the disk less free space than this.
+    free_bytes_min: u64,
+}
+
+/// A round of compaction that has read the keys, and rewrites the segments part by part.
+#[derive(Debug)]
+pub struct CompactionRound {
+    /// Has no segments, so that those which were replaced free their space at once.
+    plan: CompactionPlan,
+    /// The segments that are still to be rewritten, oldest first.
+    waiting: VecDeque<Arc<Segment>>,
+    table: KeyTable,
+    covered_to: Offset,
 }
 
 /// Recognizes the batches of aborted transactions.
@@ -62,7 +77,7 @@ impl fmt::Debug for Aborted {
     }
 }
 
-/// The segments that a round has rewritten. They are durable but not installed yet.
+/// The segments that a round, or a part of it, has rewritten. They are durable but not installed yet.
 #[derive(Debug)]
 pub struct Compaction {
     outputs: Vec<Output>,
@@ -102,8 +117,19 @@ impl LogWriter {
         now_ms: i64,
         decode_limits: DecodeLimits,
     ) -> Option<CompactionPlan> {
+        self.plan_compaction_by(self.config().clone(), last_stable_offset, now_ms, decode_limits)
+    }
+
+    /// Plans like [`LogWriter::plan_compaction_below`], by `config` instead of the log's own.
+    #[must_use]
+    pub fn plan_compaction_by(
+        &mut self,
+        config: LogConfig,
+        last_stable_offset: Offset,
+        now_ms: i64,
+        decode_limits: DecodeLimits,
+    ) -> Option<CompactionPlan> {
         let turn = self.compaction_turns.start()?;
-        let config = self.config().clone();
         let lag_ms = i64::try_from(config.min_compaction_lag_ms).unwrap_or(i64::MAX);
         let mut segments = self.segments_below_start(now_ms, lag_ms);
         segments.retain(|segment| segment.summary.is_some_and(|summary| summary.end_offset <= last_stable_offset));
@@ -120,7 +146,16 @@ impl LogWriter {
         let is_late = dirty_since_ms.is_some_and(|since_ms| is_late(since_ms, now_ms, all_bytes, &config));
         let is_due = dirty_bytes > 0 && (dirty_ratio >= config.min_cleanable_dirty_ratio || is_late);
         let aborted = Aborted(Box::new(|_| false));
-        is_due.then_some(CompactionPlan { segments, compacted_to, config, decode_limits, now_ms, turn, aborted })
+        is_due.then_some(CompactionPlan {
+            segments,
+            compacted_to,
+            config,
+            decode_limits,
+            now_ms,
+            turn,
+            aborted,
+            free_bytes_min: 0,
+        })
     }
 }
 
@@ -144,6 +179,29 @@ impl CompactionPlan {
         Self { aborted: Aborted(Box::new(is_aborted)), ..self }
     }
 
+    /// Makes the round fail before the disk has less free space than this, so that the broker can still work.
+    #[must_use]
+    pub fn leaving_free(self, free_bytes_min: u64) -> Self {
+        Self { free_bytes_min, ..self }
+    }
+
+    /// Reads the keys of the dirty segments. Needs the same memory as [`CompactionPlan::run`].
+    ///
+    /// # Errors
+    /// Damage, or an unreadable batch.
+    pub fn start(mut self) -> Result<CompactionRound, CompactionError> {
+        let end_offset = self.segments.iter().rev().find_map(|segment| Some(segment.summary?.end_offset));
+        let dirty_records = end_offset.and_then(|end| end.distance_from(self.compacted_to)).unwrap_or(0);
+        let environment = self.segments[0].context.environment.as_ref();
+        let mut table = KeyTable::new(environment, dirty_records, self.config.compaction_buffer_bytes);
+        let covered_to = self.read_keys(&mut table)?;
+        let mut waiting = VecDeque::from(std::mem::take(&mut self.segments));
+        waiting.retain(|segment| segment.base_offset() < covered_to);
+        Ok(CompactionRound { plan: self, waiting, table, covered_to })
+    }
+
+    /// Runs a whole round, which needs room for all rewritten segments.
+    ///
     /// Reads the segments and writes the remaining records to new files. Needs memory for one decompressed batch, plus
     /// up to `compaction_buffer_bytes` for the key table. The table grows beyond that only if the keys of a single batch
     /// do not fit.
@@ -152,26 +210,9 @@ impl CompactionPlan {
     /// Damage, an unreadable batch, or a file that could not be written. The log is unchanged. The new files are
     /// removed now or when the log is opened again.
     pub fn run(self) -> Result<Compaction, CompactionError> {
-        let outcome = self.rewrite();
-        if outcome.is_err() {
-            remove_all_waiting(&self.segments[0].context, self.segments.iter().map(|segment| segment.name));
-        }
-        outcome
-    }
-
-    fn rewrite(&self) -> Result<Compaction, CompactionError> {
-        let end_offset = self.segments.iter().rev().find_map(|segment| Some(segment.summary?.end_offset));
-        let dirty_records = end_offset.and_then(|end| end.distance_from(self.compacted_to)).unwrap_or(0);
-        let environment = self.segments[0].context.environment.as_ref();
-        let mut table = KeyTable::new(environment, dirty_records, self.config.compaction_buffer_bytes);
-        let covered_to = self.read_keys(&mut table)?;
-        let mut rewrite = Rewrite::new(self, &table, covered_to);
-        let mut number = 0;
-        while number < self.segments.len() && self.segments[number].base_offset() < covered_to {
-            number += rewrite.next_group(&self.segments[number..])?;
-        }
-        let (outputs, stats) = rewrite.finish();
-        Ok(Compaction { outputs, compacted_to: covered_to, stats, turn: self.turn.clone() })
+        let mut round = self.start()?;
+        let count = round.waiting.len();
+        round.rewrite(count)
     }
 
     /// Reads the dirty segments and stores each key's last offset in `table`, until the table is full. Returns the
@@ -207,5 +248,35 @@ impl CompactionPlan {
             covered_to = covered_to.max(summary.end_offset);
         }
         Ok(covered_to)
+    }
+}
+
+impl CompactionRound {
+    /// Rewrites the next segments into one; `None` if the round is complete. Install each part with
+    /// [`LogWriter::install_compaction_part`] before the next, and give the round up if that returns `false`.
+    ///
+    /// # Errors
+    /// See [`CompactionPlan::run`]. The parts that are installed stay.
+    pub fn next_part(&mut self) -> Result<Option<Compaction>, CompactionError> {
+        if self.waiting.is_empty() { Ok(None) } else { self.rewrite(1).map(Some) }
+    }
+
+    /// Writes up to `count` segments.
+    fn rewrite(&mut self, count: usize) -> Result<Compaction, CompactionError> {
+        let segments = self.waiting.make_contiguous();
+        let mut rewrite = Rewrite::new(&self.plan, &self.table, self.covered_to);
+        let mut done = 0;
+        for _ in 0..count {
+            if done == segments.len() {
+                break;
+            }
+            done += rewrite.next_group(&segments[done..]).inspect_err(|_| {
+                remove_all_waiting(&segments[0].context, segments[..=done].iter().map(|segment| segment.name));
+            })?;
+        }
+        let (outputs, stats) = rewrite.finish();
+        self.waiting.drain(..done);
+        let compacted_to = if self.waiting.is_empty() { self.covered_to } else { self.plan.compacted_to };
+        Ok(Compaction { outputs, compacted_to, stats, turn: self.plan.turn.clone() })
     }
 }

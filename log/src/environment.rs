@@ -165,7 +165,10 @@ pub(crate) fn map_together<T: Send, R: Send>(environment: &dyn Environment, item
 }
 
 /// Opens a file if it exists.
-pub(crate) fn open_if_there(
+///
+/// # Errors
+/// Any I/O error but that of a missing file.
+pub fn open_if_there(
     environment: &dyn Environment,
     path: &Path,
     mode: OpenMode,
@@ -177,7 +180,10 @@ pub(crate) fn open_if_there(
 }
 
 /// Removes a file name if it exists.
-pub(crate) fn remove_if_there(environment: &dyn Environment, path: &Path) -> io::Result<()> {
+///
+/// # Errors
+/// Any I/O error but that of a missing file.
+pub fn remove_if_there(environment: &dyn Environment, path: &Path) -> io::Result<()> {
     match environment.remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
@@ -218,6 +224,11 @@ pub trait StorageFile: fmt::Debug + Send + Sync {
     /// # Errors
     /// I/O errors.
     fn len_bytes(&self) -> io::Result<u64>;
+
+    /// Identifies the file system of the file, like [`Filesystem::device`].
+    fn device(&self) -> Option<u64> {
+        Some(0)
+    }
 
     /// Fills `buffer` from `position_bytes` on.
     ///
@@ -292,6 +303,11 @@ pub trait Directory: fmt::Debug + Send + Sync {
 
 /// A whole file system that can be synced in one call.
 pub trait Filesystem: fmt::Debug + Send + Sync {
+    /// Identifies the file system; `None` if that fails. The default suits an environment that has only one.
+    fn device(&self) -> Option<u64> {
+        Some(0)
+    }
+
     /// Returns whether [`Filesystem::sync_all`] always flushes the drive's cache.
     fn flushes_drive(&self) -> bool;
 

@@ -78,7 +78,7 @@ mod log_tests;
 #[cfg(test)]
 mod sample_log;
 
-pub use compaction::{Compaction, CompactionError, CompactionPlan, CompactionStats};
+pub use compaction::{Compaction, CompactionError, CompactionPlan, CompactionRound, CompactionStats};
 pub use config::{CleanupPolicy, ConfigError, LogConfig, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 pub use continuity::{ChainError, SEAL_PAYLOAD};
 pub use damage::{Damage, Fault};
@@ -87,7 +87,7 @@ pub use former_names::{BeginningHeld, NewBeginning};
 pub use identity::{LogIdentity, SegmentName};
 pub use index::header::SegmentSummary;
 pub use reader::{LogReader, ReadBatches, ReadError, ReadPlace, SegmentInfo, TimestampOffset};
-pub use recovery::{Log, OpenError, OpenReport};
+pub use recovery::{Log, OpenError, OpenReport, Salvage};
 pub use repair::log_export::{LogPart, LogSource};
 pub use repair::scrub::{ScrubError, ScrubStep, Scrubbed, Scrubber};
 pub use repair::segment_import::{ImportGuard, SegmentImport};

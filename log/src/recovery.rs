@@ -4,6 +4,7 @@
 mod active_segment;
 mod error;
 mod interrupted_install;
+mod salvage;
 
 use std::io;
 use std::path::Path;
@@ -13,6 +14,7 @@ use tidelog_proto::ids::RaftIndex;
 use tidelog_proto::segment_header::SEGMENT_HEADER_BYTES;
 
 pub use error::OpenError;
+pub use salvage::Salvage;
 
 use self::interrupted_install::finish_install;
 use crate::append_journal::{AppendJournal, complete_log_in};
@@ -200,7 +202,8 @@ impl Opening {
             }
             checkpoint => checkpoint,
         };
-        let (checkpoint, names) = self.or_create(checkpoint, names, start, &mut journal_use)?;
+        let (checkpoint, mut names) = self.or_create(checkpoint, names, start, &mut journal_use)?;
+        let deleted: Vec<_> = names.drain(..deleted_count(&names, &checkpoint)).collect();
         self.check_start(&checkpoint, names[0])?;
         let mut segments = Vec::with_capacity(names.len());
         let mut previous = FrameChain::starting_at(names[0].base_offset, names[0].base_index);
@@ -214,6 +217,7 @@ impl Opening {
             Some(active) => active,
             None => self.recover(&checkpoint, last, previous)?,
         };
+        self.remove_deleted(&deleted)?;
         self.remove_left_over(&names)?;
         segments.push(active.for_readers(&self.context, last, &config));
         // Until the caller calls `advance_committed`, only entries below the Raft start index are known to be
@@ -255,6 +259,12 @@ impl Opening {
         // Some of the files may have been replaced or renamed since.
         let mut paths = self.files.iter().filter(is_left_over).map(|file| self.context.dir.join(file));
         paths.try_for_each(|path| remove_if_there(environment, &path)).map_err(|error| self.io_error(error))
+    }
+
+    /// Removes segments that lie below the log start.
+    fn remove_deleted(&self, deleted: &[SegmentName]) -> Result<(), OpenError> {
+        let remove = |name: &SegmentName| remove_files(self.context.environment.as_ref(), &self.context.dir, *name);
+        deleted.iter().try_for_each(remove).map_err(|error| self.io_error(error))
     }
 
     /// Finishes a reset of the log that a crash interrupted.
@@ -367,6 +377,15 @@ impl Opening {
     fn io_error(&self, error: io::Error) -> OpenError {
         OpenError::Io { path: self.context.dir.clone(), error }
     }
+}
+
+/// Returns how many of the first segments lie below the log start. A crash leaves them behind, and so does a copy onto
+/// an earlier copy. They are not checked, because those after them may be gone.
+fn deleted_count(names: &[SegmentName], checkpoint: &Checkpoint) -> usize {
+    let starts_in_time = |name: &SegmentName| {
+        name.base_index <= checkpoint.raft_start && name.base_offset <= checkpoint.log_start_offset
+    };
+    names.iter().rposition(starts_in_time).unwrap_or(0)
 }
 
 /// Returns the segment that an index file belongs to. Returns `None` for any other kind of file.

@@ -46,6 +46,8 @@ pub enum SmallFileKind {
     DirectoryMarks = 9,
     /// The latest periods in which a broker could not use its object store.
     StoreOutages = 10,
+    /// The periods in which the cluster did not run.
+    LostTime = 11,
 }
 
 /// Replaces the file at `path`. When it returns `Ok`, the new content is durable. After an error or a crash, the file

@@ -92,6 +92,11 @@ pub struct PendingSync {
 }
 
 impl PendingSync {
+    /// Identifies the file system of the segment.
+    pub(crate) fn device(&self) -> Option<u64> {
+        self.file.device()
+    }
+
     /// Syncs everything written before [`LogWriter::begin_sync`]. Call it once: a failed sync is never retried.
     ///
     /// # Errors

@@ -272,7 +272,7 @@ error_codes! {
 
     /// The free space is below `disk_reserve_bytes`. The broker accepts no records until there is more.
     DiskFull = 1000, "DISK_FULL", RETRIABLE, RESOURCE_EXHAUSTED,
-        "Free some space, see [Operations](../operate/operations.md#the-disk-is-full). Producers resume automatically.";
+        "Free some space, see [Troubleshooting](../operate/troubleshoot.md#the-disk-is-full). Producers resume automatically.";
     /// The requested records are corrupt on this replica. Another replica has them.
     CorruptLog = 1001, "CORRUPT_LOG", RETRIABLE, DATA_LOSS,
         "Read from another replica. The brokers repair corrupt records automatically from an intact replica.";
@@ -330,7 +330,7 @@ error_codes! {
         "Read the records that others have appended, then decide again.";
     /// The records are damaged on all replicas. The message names their offsets.
     RecordsDamaged = 1007, "RECORDS_DAMAGED", FINAL, DATA_LOSS,
-        "Continue after these offsets, see [Operations](../operate/operations.md#damaged-files).";
+        "Continue after these offsets, see [Troubleshooting](../operate/troubleshoot.md#records-are-damaged).";
 }
 
 /// Whether a produced batch or record is stored despite an error.

@@ -1,17 +1,29 @@
-//! The guarded clock: the time of the cluster, which one wrong wall clock cannot move.
+//! The time of the cluster, which one wrong wall clock cannot move.
 //!
-//! The clock runs on the monotonic clock, and regularly compares itself with the wall clocks of all brokers. It keeps
-//! the earliest and the latest time that it could be; both are equal unless clocks disagree. Records are stamped with the
-//! latest, and deleted by the earliest, so that doubt only ever keeps them longer.
+//! - The cluster's time is what the clocks of a majority show now. While no majority agrees, the clock that is nearest
+//!   to the last agreed time counts. This time stamps records, and fires delays and schedules.
+//! - Age counts only while the cluster runs, see [`RunningTime`].
 //!
 //! A clock is described by its *origin*: what it read when this machine's monotonic clock was zero. An origin changes
 //! only when its clock drifts or jumps.
 
-use std::sync::{Arc, OnceLock};
+mod lost_time;
+mod periods;
+#[cfg(test)]
+mod simulation_tests;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::RwLock;
 use tidelog_log::environment::Environment;
+use tokio::sync::watch;
+
+pub(crate) use self::lost_time::LostTime;
+pub use self::lost_time::RunningTime;
+pub use self::periods::Periods;
 
 /// The local wall clock is read directly while it is this close. Heartbeats cannot compare clocks more exactly.
 const PRECISION_MS: u64 = 500;
@@ -19,17 +31,13 @@ const PRECISION_MS: u64 = 500;
 /// A larger change of the majority's time is a jump, and clocks that are further apart disagree.
 pub(crate) const STEP_MAX_MS: u64 = 2_000;
 
-/// How long a jump of the majority's time must last until the clock follows it: ten times its size, up to this.
-const DOUBT: Duration = Duration::from_secs(10 * 60);
+/// How long a jump is reported.
+const JUMP_REPORTED: Duration = Duration::from_secs(10 * 60);
 
-/// A broker whose own clock is further off stores the trusted time, as others may start with the same error. The
-/// correction of a smaller error would be hard to tell from downtime.
-const UNSTORED_DEVIATION_MAX_MS: u64 = 30 * 60_000;
+/// Releases before 0.5.0 stored no lost time. The first broker that is upgraded takes this much for the time it was down.
+const UPGRADE_DOWNTIME_MS: i64 = 60 * 60_000;
 
-/// How long clocks that have disagreed must agree, if there is no further one. No reading of a live broker is that old.
-const SETTLING: Duration = Duration::from_secs(2);
-
-/// A time that has passed according to a majority of the brokers. Whatever deletes or expires by time takes this type.
+/// A time that has passed according to a majority of the brokers. Deletions by age need a [`RunningTime`] instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConfirmedTime(i64);
 
@@ -52,9 +60,9 @@ impl ConfirmedTime {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ClockDoubt {
-    /// This broker has not heard the clocks of a majority since it started.
+    /// This broker does not hear the clocks of a majority.
     NoMajority,
-    /// The clocks of a majority have not agreed since this broker started.
+    /// No majority of the clocks agrees.
     Disagreement {
         /// How far they are apart.
         by_ms: u64,
@@ -66,106 +74,127 @@ pub enum ClockDoubt {
     },
 }
 
-/// The local wall clock and the trusted time at one moment.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ClockReading {
-    pub(crate) wall_ms: i64,
-    pub(crate) trusted_ms: i64,
-}
-
-impl ClockReading {
-    /// Checks whether a wall clock that now reads `wall_ms` has returned to the trusted time.
-    fn is_corrected_at(self, wall_ms: i64) -> bool {
-        let tolerated_ms = self.trusted_ms.saturating_sub_unsigned(STEP_MAX_MS);
-        if self.wall_ms < tolerated_ms {
-            wall_ms >= tolerated_ms
-        } else {
-            wall_ms < self.wall_ms && wall_ms.abs_diff(self.trusted_ms) < wall_ms.abs_diff(self.wall_ms)
-        }
-    }
+/// What a broker knows when it compares the clocks.
+#[derive(Debug)]
+pub(crate) struct Comparison {
+    /// The origins of the clocks of the other brokers that are up.
+    pub(crate) origins: Vec<i64>,
+    /// The lists of lost time that other brokers have sent since the last comparison.
+    pub(crate) lists: Vec<LostTime>,
+    /// The number of registered brokers.
+    pub(crate) broker_count: usize,
+    /// Whether this broker serves clients. The time that it needs to open its partitions is lost.
+    pub(crate) is_serving: bool,
+    /// Whether the cluster version requires that all brokers store their lost time.
+    pub(crate) requires_lost_time: bool,
 }
 
 /// The time of the cluster, as one broker knows it. Clones share it.
 #[derive(Clone, Debug)]
 pub struct ClusterClock {
     environment: Arc<dyn Environment>,
-    /// `None` until the first comparison.
-    estimate: Arc<RwLock<Option<Estimate>>>,
-    /// The origin that this broker trusted when it stopped, if it doubted a jump then.
-    recalled: Arc<OnceLock<i64>>,
+    state: Arc<RwLock<State>>,
+    jumps: watch::Sender<()>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// The origin of the cluster's time; `None` until the first comparison. It stays true while other brokers are down,
+    /// because the monotonic clock runs on.
+    origin: Option<i64>,
+    /// The monotonic time of the last comparison with a majority.
+    confirmed_at: Option<Duration>,
+    /// How far the clocks were apart then.
+    spread_ms: u64,
+    /// The monotonic time and the size of the last jump.
+    jump: Option<(Duration, i64)>,
+    lost: LostTime,
+    /// Whether the data directory has been used before, but has no list of lost time.
+    may_be_upgraded: bool,
 }
 
 impl ClusterClock {
     /// Creates a clock that reads the wall clock of `environment`, and confirms no time yet.
     pub(crate) fn new(environment: Arc<dyn Environment>) -> Self {
-        Self { environment, estimate: Arc::default(), recalled: Arc::default() }
+        Self { environment, state: Arc::default(), jumps: watch::Sender::new(()) }
     }
 
-    /// Returns the time to store or show, in milliseconds since the Unix epoch. In doubt, it is the later one.
+    /// Returns the time to store or show, in milliseconds since the Unix epoch.
     #[must_use]
     pub fn now_ms(&self) -> i64 {
-        self.read(self.estimate.read().map(|estimate| estimate.latest))
+        self.read(self.state.read().origin)
     }
 
-    /// Returns the time by which data may be deleted. With `None`, the caller must keep the data.
+    /// The former name of [`ClusterClock::now_ms`] for the start of a delay.
+    #[deprecated(since = "0.5.0", note = "use `now_ms`")]
+    #[must_use]
+    pub fn earliest_ms(&self) -> i64 {
+        self.now_ms()
+    }
+
+    /// Returns the time, once this broker has heard the clocks of a majority.
     #[must_use]
     pub fn confirmed(&self) -> Option<ConfirmedTime> {
-        let estimate = self.estimate.read().filter(|estimate| estimate.doubt != Some(ClockDoubt::NoMajority))?;
-        Some(ConfirmedTime(self.read(Some(estimate.earliest))))
+        self.confirmed_in(&self.state.read())
+    }
+
+    /// Returns the time by which data may be deleted for its age. With `None`, the caller must keep the data.
+    #[must_use]
+    pub fn running(&self) -> Option<RunningTime> {
+        let state = self.state.read();
+        Some(state.lost.at(self.confirmed_in(&state)?))
     }
 
     /// Returns why the time is uncertain, if it is.
     #[must_use]
     pub fn doubt(&self) -> Option<ClockDoubt> {
-        self.estimate.read().map_or(Some(ClockDoubt::NoMajority), |estimate| estimate.doubt)
+        let state = self.state.read();
+        let since = |at: Duration| self.environment.monotonic().saturating_sub(at);
+        if state.confirmed_at.is_none_or(|at| since(at) > Duration::from_millis(STEP_MAX_MS)) {
+            return Some(ClockDoubt::NoMajority);
+        }
+        if state.spread_ms > STEP_MAX_MS {
+            return Some(ClockDoubt::Disagreement { by_ms: state.spread_ms });
+        }
+        state.jump.filter(|(at, _)| since(*at) < JUMP_REPORTED).map(|(_, by_ms)| ClockDoubt::Jump { by_ms })
     }
 
-    /// Returns how far the local wall clock is ahead of the cluster's time; 0 while that is uncertain.
+    /// Returns how far the local wall clock is ahead of the cluster's time; 0 until that is confirmed.
     #[must_use]
     pub fn local_deviation_ms(&self) -> i64 {
-        let certain = self.estimate.read().filter(|estimate| estimate.doubt.is_none());
-        certain.map_or(0, |estimate| self.local_origin().saturating_sub(estimate.latest))
+        let state = self.state.read();
+        state.confirmed_at.and(state.origin).map_or(0, |origin| self.local_origin().saturating_sub(origin))
     }
 
-    /// Like [`ClusterClock::now_ms`], but in doubt it is the earlier time. It suits the start of a delay, and the
-    /// timestamp of a client's record: leaders reject timestamps in the future.
-    #[must_use]
-    pub fn earliest_ms(&self) -> i64 {
-        self.read(self.estimate.read().map(|estimate| estimate.earliest))
-    }
-
-    /// Returns the time that a starting broker may take over. It excludes a jump that is in doubt.
-    pub(crate) fn trusted_ms(&self) -> Option<i64> {
-        let estimate = *self.estimate.read();
-        let Some(Estimate { trusted: Some(trusted), is_local, .. }) = estimate else {
-            return self.recalled.get().map(|origin| self.read(Some(*origin)));
-        };
-        // The clock of a single broker binds no other one, but a jump that this broker has seen does.
-        let has_jumped = trusted.abs_diff(self.local_origin()) > STEP_MAX_MS;
-        (!is_local || has_jumped).then(|| self.read(Some(trusted)))
-    }
-
-    /// Checks whether the majority's time or the local wall clock has jumped, so that the next start must know of it.
+    /// Checks whether the cluster's time has jumped in the last ten minutes.
     #[must_use]
     pub fn has_jumped(&self) -> bool {
-        self.during_jump().is_some()
+        matches!(self.doubt(), Some(ClockDoubt::Jump { .. }))
     }
 
-    /// Returns what the next start needs to doubt the same jump, if there is one.
-    pub(crate) fn during_jump(&self) -> Option<ClockReading> {
-        let reading = ClockReading { wall_ms: self.environment.now_ms(), trusted_ms: self.trusted_ms()? };
-        let is_far_off = reading.wall_ms.abs_diff(reading.trusted_ms) > UNSTORED_DEVIATION_MAX_MS;
-        (is_far_off || matches!(self.doubt(), Some(ClockDoubt::Jump { .. }))).then_some(reading)
+    /// Returns a watch that fires at each jump. Timers run on the monotonic clock, and must be set again then.
+    #[must_use]
+    pub fn jumps(&self) -> watch::Receiver<()> {
+        self.jumps.subscribe()
     }
 
-    /// Takes over the trusted time from before a restart. Only the wall clock can tell how long ago that was, so the
-    /// reading is ignored if that clock has been corrected since, or has advanced beyond the longest wait.
-    pub(crate) fn recall(&self, reading: ClockReading) {
-        let wall_ms = self.environment.now_ms();
-        let elapsed_ms = wall_ms.saturating_sub(reading.wall_ms).max(0);
-        if !reading.is_corrected_at(wall_ms) && Duration::from_millis(elapsed_ms.unsigned_abs()) < DOUBT {
-            self.recalled.get_or_init(|| self.origin_of(reading.trusted_ms.saturating_add(elapsed_ms)));
-        }
+    /// Returns a checksum that changes with the lost periods; `None` until the time is confirmed.
+    #[must_use]
+    pub fn lost_time_digest(&self) -> Option<u32> {
+        let state = self.state.read();
+        state.confirmed_at.map(|_| state.lost.digest())
+    }
+
+    /// Returns the list to store, and to send to other brokers.
+    pub(crate) fn lost_time(&self) -> LostTime {
+        self.state.read().lost.clone()
+    }
+
+    /// Continues with the list of the previous run; `None` if that run has stored none.
+    pub(crate) fn recall(&self, stored: Option<LostTime>) {
+        let mut state = self.state.write();
+        state.may_be_upgraded = stored.is_none();
+        state.lost = stored.unwrap_or_default();
     }
 
     /// Returns the origin of a clock that reads `time_ms` now.
@@ -177,19 +206,63 @@ impl ClusterClock {
         self.origin_of(self.environment.now_ms())
     }
 
-    /// Compares the clock with the local wall clock and the `origins` of other brokers, in a cluster of `broker_count`.
-    /// `trusted` are the origins of their [`ClusterClock::trusted_ms`].
-    pub(crate) fn compare(&self, mut origins: Vec<i64>, trusted: &[i64], broker_count: usize) {
+    /// Sets the time by the local wall clock and those of the other brokers, and updates the lost time.
+    pub(crate) fn compare(&self, comparison: Comparison) {
+        let Comparison { mut origins, lists, broker_count, is_serving, requires_lost_time } = comparison;
         origins.push(self.local_origin());
         origins.sort_unstable();
         let majority = broker_count / 2 + 1;
-        let trusted: Vec<i64> = trusted.iter().chain(self.recalled.get()).copied().collect();
-        let mut estimate = self.estimate.write();
-        let next = Estimate::next(*estimate, &origins, &trusted, majority, self.environment.monotonic());
-        let agrees = |origin: &&i64| next.trusted.is_some_and(|trusted| trusted.abs_diff(**origin) <= STEP_MAX_MS);
-        let was_local = estimate.is_some_and(|last| last.is_local);
-        let is_local = majority == 1 || was_local && origins.iter().filter(agrees).count() < majority;
-        *estimate = Some(Estimate { is_local, ..next });
+
+        let mut state = self.state.write();
+        let agreed = state.confirmed_at.and(state.origin);
+        if agreed.is_none() {
+            // Starting brokers combine their lists first, so that they choose the same one of two clocks.
+            for list in &lists {
+                state.lost.merge(list);
+            }
+        }
+        let last = agreed.or(state.lost.until_ms().map(|ms| self.origin_of(ms)));
+        let Some(spare) = origins.len().checked_sub(majority) else {
+            // Without a majority, no step back can be noted. So stamps must not go back.
+            let nearest = nearest(origins[0], origins[origins.len() - 1], last);
+            state.origin = agreed.or(last.max(Some(nearest)));
+            return;
+        };
+
+        // A majority of the clocks reads at least `earliest`, and a majority at most `latest`.
+        let earliest = origins[spare];
+        let latest = origins[majority - 1].max(earliest);
+        let origin = nearest(earliest, latest, last);
+        state.origin = Some(origin);
+        state.spread_ms = latest.abs_diff(earliest);
+        state.confirmed_at = Some(self.environment.monotonic());
+
+        let now_ms = self.read(Some(origin));
+        if state.may_be_upgraded && !requires_lost_time && state.lost.until_ms().is_none() {
+            state.lost = LostTime::none_until(now_ms.saturating_sub(UPGRADE_DOWNTIME_MS));
+        }
+        for list in &lists {
+            // A list that is ahead comes from a broker that is about to step back, or that has seen a jump first.
+            if !list.is_ahead_of(now_ms) || list.replaces(&state.lost) {
+                state.lost.merge(list);
+            }
+        }
+        if is_serving {
+            state.lost.note_running(now_ms);
+        } else {
+            state.lost.go_back_to(now_ms);
+        }
+
+        let by_ms = agreed.map_or(0, |agreed| origin.saturating_sub(agreed));
+        if by_ms.unsigned_abs() > STEP_MAX_MS {
+            state.jump = Some((self.environment.monotonic(), by_ms));
+            drop(state);
+            self.jumps.send_replace(());
+        }
+    }
+
+    fn confirmed_in(&self, state: &State) -> Option<ConfirmedTime> {
+        state.confirmed_at.map(|_| ConfirmedTime(self.read(state.origin)))
     }
 
     /// Reads the clock with this origin, or else the local wall clock.
@@ -200,88 +273,7 @@ impl ClusterClock {
     }
 }
 
-/// The origins between which that of the true time lies.
-#[derive(Clone, Copy, Debug)]
-struct Estimate {
-    earliest: i64,
-    latest: i64,
-    /// The origin that a majority last agreed on. It stays true while brokers are down, as the monotonic clock runs on.
-    trusted: Option<i64>,
-    /// Whether `trusted` stems from a cluster of one broker, and no larger majority has agreed with it.
-    is_local: bool,
-    doubt: Option<ClockDoubt>,
-    /// The monotonic time of the jump that `doubt` describes, or that has ended the disagreement.
-    jumped_at: Option<Duration>,
+/// Returns the origin that is nearer to `last`. In a tie it is the earlier one, because append times never go back.
+fn nearest(earlier: i64, later: i64, last: Option<i64>) -> i64 {
+    if last.is_some_and(|last| later.abs_diff(last) < earlier.abs_diff(last)) { later } else { earlier }
 }
-
-impl Estimate {
-    fn certain(origin: i64) -> Self {
-        Self { earliest: origin, latest: origin, trusted: Some(origin), is_local: false, doubt: None, jumped_at: None }
-    }
-
-    fn untrusted(earliest: i64, latest: i64, doubt: ClockDoubt) -> Self {
-        Self { earliest, latest, trusted: None, is_local: false, doubt: Some(doubt), jumped_at: None }
-    }
-
-    /// Returns the estimate after a comparison. `origins` is sorted, and not empty.
-    fn next(last: Option<Self>, origins: &[i64], trusted_by_others: &[i64], majority: usize, now: Duration) -> Self {
-        let Some(spare) = origins.len().checked_sub(majority) else {
-            let confirmed = last.filter(|last| last.doubt != Some(ClockDoubt::NoMajority));
-            return confirmed.unwrap_or(Self::untrusted(
-                origins[0],
-                origins[origins.len() - 1],
-                ClockDoubt::NoMajority,
-            ));
-        };
-        // A majority of the clocks reads at least `earliest`, and a majority at most `latest`.
-        let earliest = origins[spare];
-        let latest = origins[majority - 1].max(earliest);
-        // A broker that starts after a jump has not seen it, and so takes over the time that the others still trust.
-        let is_contradicted = |origin: &i64| origin.abs_diff((*origin).clamp(earliest, latest)) > STEP_MAX_MS;
-        let inherited = trusted_by_others.iter().copied().filter(is_contradicted).min();
-        // A time beyond both of two clocks that disagree would confirm the later one.
-        let is_undecided = latest.abs_diff(earliest) > STEP_MAX_MS;
-        let inherited = inherited.filter(|origin| !is_undecided || *origin < earliest);
-        let Some(trusted) = last.and_then(|last| last.trusted).or(inherited) else {
-            let by_ms = latest.abs_diff(earliest);
-            if by_ms > STEP_MAX_MS {
-                return Self::untrusted(earliest, latest, ClockDoubt::Disagreement { by_ms });
-            }
-            // One clock has jumped to the last reading of another, which may have jumped too.
-            if let Some(last @ Self { doubt: Some(ClockDoubt::Disagreement { .. }), .. }) = last {
-                let jumped_at = last.jumped_at.unwrap_or(now);
-                if spare == 0 && now.saturating_sub(jumped_at) < SETTLING {
-                    return Self { jumped_at: Some(jumped_at), ..last };
-                }
-            }
-            return Self::certain(latest);
-        };
-        // A majority has contradicted the trusted time, and one clock against another does not restore it.
-        if let Some(last) = last.filter(|last| is_undecided && matches!(last.doubt, Some(ClockDoubt::Jump { .. }))) {
-            return last;
-        }
-        let claimed = trusted.clamp(earliest, latest);
-        let by_ms = claimed.saturating_sub(trusted);
-        // A second jump starts the wait again.
-        let is_same_jump = |last: &Self| match last.doubt {
-            Some(ClockDoubt::Jump { by_ms: before_ms }) => before_ms.abs_diff(by_ms) <= STEP_MAX_MS,
-            _ => false,
-        };
-        let jumped_at = last.filter(is_same_jump).and_then(|last| last.jumped_at).unwrap_or(now);
-        let doubt = Duration::from_millis(by_ms.unsigned_abs().saturating_mul(10)).min(DOUBT);
-        if by_ms.unsigned_abs() <= STEP_MAX_MS || now.saturating_sub(jumped_at) >= doubt {
-            return Self::certain(claimed);
-        }
-        Self {
-            earliest: trusted.min(claimed),
-            latest: trusted.max(claimed),
-            trusted: Some(trusted),
-            is_local: false,
-            doubt: Some(ClockDoubt::Jump { by_ms }),
-            jumped_at: Some(jumped_at),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests;

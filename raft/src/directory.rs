@@ -1,5 +1,6 @@
 //! Identity of a data directory: written once, checked at every start.
 
+pub(crate) mod fork;
 pub(crate) mod marks;
 mod twin_file;
 
@@ -12,9 +13,12 @@ use tidelog_log::small_file::{SmallFileError, SmallFileKind};
 use tidelog_proto::ids::BrokerId;
 use tidelog_state::metadata::{ClusterId, DirectoryId};
 
+use self::fork::Fork;
+
 const FILE: &str = "identity";
 
 /// Payload of the identity file: `cluster_id [16] | directory_id [16] | broker_id u32 | is_founder u32`, little-endian.
+/// A [`Fork`] follows in a forked directory, which earlier releases then refuse to open.
 const PAYLOAD_BYTES: usize = 40;
 
 const BOOT_FILE: &str = "boot";
@@ -31,6 +35,8 @@ pub struct DirectoryIdentity {
     pub broker_id: BrokerId,
     /// Whether this broker created the cluster. All others joined it.
     pub is_founder: bool,
+    /// The fork of the cluster that the directory belongs to.
+    pub fork: Fork,
 }
 
 impl DirectoryIdentity {
@@ -42,7 +48,7 @@ impl DirectoryIdentity {
         let path = dir.join(FILE);
         let payload = twin_file::read(environment, &path, SmallFileKind::DirectoryIdentity);
         let Some(payload) = payload.map_err(DirectoryError::File)? else { return Ok(None) };
-        let Ok(payload) = <[u8; PAYLOAD_BYTES]>::try_from(payload.as_slice()) else {
+        let Some(fork) = payload.get(PAYLOAD_BYTES..).and_then(Fork::decode) else {
             return Err(DirectoryError::Length { path, len_bytes: payload.len() });
         };
         let id_at = |start: usize| std::array::from_fn(|at| payload[start + at]);
@@ -52,7 +58,19 @@ impl DirectoryIdentity {
             directory_id: DirectoryId::new(id_at(16)),
             broker_id: BrokerId::new(number_at(32)),
             is_founder: number_at(36) != 0,
+            fork,
         }))
+    }
+
+    /// Returns what this cluster adds to the producer IDs that it counts, so that no ID means something in two clusters.
+    /// A producer that reaches a standby under the same name is then not taken for another producer.
+    ///
+    /// Kafka and earlier releases count from 0. All IDs stay below 2^53, which JavaScript holds exactly.
+    #[must_use]
+    pub fn producer_id_base(&self) -> u64 {
+        let bytes = self.cluster_id.get();
+        let random = u64::from_le_bytes(std::array::from_fn(|at| bytes[at])) ^ self.fork.id().unwrap_or(0);
+        (1 << 40) + random % (1 << 52)
     }
 
     /// Creates an identity for the given cluster, or for a new one if `cluster_id` is `None`.
@@ -62,6 +80,7 @@ impl DirectoryIdentity {
             directory_id: DirectoryId::new(random_id(environment)),
             broker_id,
             is_founder: cluster_id.is_none(),
+            fork: Fork::default(),
         }
     }
 
@@ -72,6 +91,7 @@ impl DirectoryIdentity {
         payload.extend_from_slice(&self.directory_id.get());
         payload.extend_from_slice(&self.broker_id.get().to_le_bytes());
         payload.extend_from_slice(&u32::from(self.is_founder).to_le_bytes());
+        self.fork.encode(&mut payload);
         twin_file::write(environment, &dir.join(FILE), SmallFileKind::DirectoryIdentity, &payload)
     }
 
@@ -103,18 +123,22 @@ impl DirectoryIdentity {
 /// # Errors
 /// Fails if the file cannot be read or written, or is damaged.
 pub(crate) fn count_boot(environment: &dyn Environment, dir: &Path) -> Result<u64, DirectoryError> {
+    let counter = read_boot(environment, dir)?.saturating_add(1);
+    write_boot(environment, dir, counter)
+        .map_err(|error| DirectoryError::File(SmallFileError::Io { path: dir.join(BOOT_FILE), error }))?;
+    Ok(counter)
+}
+
+pub(crate) fn read_boot(environment: &dyn Environment, dir: &Path) -> Result<u64, DirectoryError> {
     let path = dir.join(BOOT_FILE);
     let payload = twin_file::read(environment, &path, SmallFileKind::BootCounter).map_err(DirectoryError::File)?;
-    let counter = match payload.as_deref() {
-        None => 0,
-        Some(payload) => u64::from_le_bytes(
-            payload.try_into().map_err(|_| DirectoryError::Length { path: path.clone(), len_bytes: payload.len() })?,
-        ),
-    };
-    let counter = counter.saturating_add(1);
-    twin_file::write(environment, &path, SmallFileKind::BootCounter, &counter.to_le_bytes())
-        .map_err(|error| DirectoryError::File(SmallFileError::Io { path, error }))?;
-    Ok(counter)
+    let Some(payload) = payload else { return Ok(0) };
+    let bytes = payload.as_slice().try_into().map_err(|_| DirectoryError::Length { path, len_bytes: payload.len() })?;
+    Ok(u64::from_le_bytes(bytes))
+}
+
+pub(crate) fn write_boot(environment: &dyn Environment, dir: &Path, counter: u64) -> io::Result<()> {
+    twin_file::write(environment, &dir.join(BOOT_FILE), SmallFileKind::BootCounter, &counter.to_le_bytes())
 }
 
 /// Undoes the increment of [`count_boot`] after the cluster has rejected the broker. Otherwise, repeated starts from an
@@ -123,8 +147,7 @@ pub(crate) fn count_boot(environment: &dyn Environment, dir: &Path) -> Result<u6
 /// # Errors
 /// Fails if the file cannot be written.
 pub(crate) fn uncount_boot(environment: &dyn Environment, dir: &Path, counted: u64) -> io::Result<()> {
-    let path = dir.join(BOOT_FILE);
-    twin_file::write(environment, &path, SmallFileKind::BootCounter, &counted.saturating_sub(1).to_le_bytes())
+    write_boot(environment, dir, counted.saturating_sub(1))
 }
 
 pub(crate) fn random_id(environment: &dyn Environment) -> [u8; 16] {

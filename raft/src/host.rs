@@ -3,10 +3,12 @@
 mod ballast;
 #[cfg(test)]
 mod clean_up_tests;
-mod clock_jump;
 mod error;
+mod fork;
 mod lone_cluster;
+mod lost_time;
 mod old_replicas;
+mod salvage;
 mod seed;
 mod superseded_metadata;
 mod truncated;
@@ -32,10 +34,13 @@ use tokio::sync::{oneshot, watch};
 
 pub use self::ballast::adjust_ballast;
 pub use self::error::HostError;
+pub use self::fork::fork_directory;
 pub use self::lone_cluster::{advertised_address, lone_founder};
 pub use self::old_replicas::OldReplica;
+pub use self::salvage::{Survey, discard_votes, survey};
 use crate::consensus::entry_cache::TailBudget;
 use crate::consensus::storage_requests::end_log;
+use crate::directory::fork::Fork;
 use crate::directory::marks::Marks;
 use crate::directory::{DirectoryError, DirectoryIdentity, count_boot, random_id, uncount_boot};
 use crate::journal::hard_state::HardStates;
@@ -62,6 +67,10 @@ pub struct HostConfig {
     pub reassignment_rate_bytes: Option<u64>,
     /// The cluster to join if the data directory is new; `None` creates a new cluster.
     pub cluster_id: Option<ClusterId>,
+    /// The fork of the cluster to join.
+    pub fork: Fork,
+    /// The address that this broker advertises. Other brokers check it in the handshake.
+    pub address: Option<Address>,
     /// Addresses of brokers in the cluster to join. They override the addresses stored in the data directory.
     pub known_brokers: BTreeMap<BrokerId, Address>,
     /// Connects to the other brokers.
@@ -75,6 +84,8 @@ impl Default for HostConfig {
             tail_cache_bytes: 48 * 1024 * 1024,
             reassignment_rate_bytes: None,
             cluster_id: None,
+            fork: Fork::default(),
+            address: None,
             known_brokers: BTreeMap::new(),
             connector: Connector::default(),
         }
@@ -121,28 +132,32 @@ impl Host {
         let dir = DataDir::open(environment.as_ref(), path).map_err(HostError::DataDir)?;
         let io_error = |error| HostError::Io { path: path.to_owned(), error };
         adjust_ballast(environment.as_ref(), path, 0).map_err(io_error)?;
-        let identity = match DirectoryIdentity::read(environment.as_ref(), path).map_err(HostError::Directory)? {
+        let stored = DirectoryIdentity::read(environment.as_ref(), path).map_err(HostError::Directory)?;
+        let is_new = stored.is_none();
+        let identity = match stored {
             Some(found) => found.of(broker_id, path).map_err(HostError::Directory)?,
             None => {
                 let new = DirectoryIdentity::new(environment.as_ref(), broker_id, config.cluster_id);
+                let new = DirectoryIdentity { fork: config.fork, ..new };
                 begin_directory(environment.as_ref(), path, &new)?;
                 new
             }
         };
         identity.repair(environment.as_ref(), path).map_err(io_error)?;
+        fork::enter(environment.as_ref(), path, identity.fork)?;
         let boot_counter = count_boot(environment.as_ref(), path).map_err(HostError::Directory)?;
         let boot_id = BootId::new(random_id(environment.as_ref()));
         let addresses = AddressBook::open(Arc::clone(&environment), path, config.known_brokers);
         let addresses = addresses.map_err(|error| HostError::Directory(DirectoryError::File(error)))?;
         let marks = Marks::open(Arc::clone(&environment), path, broker_id);
         let marks = marks.map_err(|error| HostError::Directory(DirectoryError::File(error)))?;
-        let jump = clock_jump::read(environment.as_ref(), path).map_err(io_error)?;
         let me = BrokerStart { identity, boot_counter, boot_id };
         let (journal, hard_states) = Journal::open(Arc::clone(&environment), path).map_err(HostError::Journal)?;
         let storage = Storage::start(Arc::clone(&environment), path, config.storage).map_err(HostError::Storage)?;
-        let peers = Peers::new(me, addresses, config.connector, Pace::new(config.reassignment_rate_bytes), marks);
-        if let Some(reading) = jump {
-            peers.clock().recall(reading);
+        let pace = Pace::new(config.reassignment_rate_bytes);
+        let peers = Peers::new(me, config.address, addresses, config.connector, pace, marks);
+        if !is_new {
+            lost_time::recall(environment.as_ref(), path, peers.clock()).map_err(io_error)?;
         }
         Ok(Self {
             environment,

@@ -116,6 +116,17 @@ pub fn create(environment: &dyn Environment, dir: &Path) -> io::Result<()> {
     environment.sync_dir(dir)
 }
 
+/// Renames the files of a damaged journal, and creates an empty one. Every vote is lost.
+///
+/// # Errors
+/// An I/O error. The call can be repeated.
+pub(crate) fn replace(environment: &dyn Environment, dir: &Path) -> io::Result<()> {
+    for name in environment.list_files(dir)?.iter().filter(|name| FILES.contains(&name.as_str())) {
+        environment.rename(&dir.join(name), &dir.join(format!("{name}.lost")))?;
+    }
+    create(environment, dir)
+}
+
 /// The journal of one data directory. The caller holds the directory's lock.
 ///
 /// Dropping it rejects new requests and does not wait. Accepted requests still complete, unless the process exits

@@ -87,10 +87,14 @@ mod whole_log;
 #[cfg(test)]
 mod cluster_tests;
 
-pub use clock::{ClockDoubt, ClusterClock, ConfirmedTime};
+pub use clock::{ClockDoubt, ClusterClock, ConfirmedTime, Periods, RunningTime};
 pub use consensus::membership::MembershipError;
+pub use directory::fork::Fork;
 pub use directory::{DirectoryError, DirectoryIdentity};
-pub use host::{Host, HostConfig, HostError, OldReplica, adjust_ballast, advertised_address, lone_founder};
+pub use host::{
+    Host, HostConfig, HostError, OldReplica, Survey, adjust_ballast, advertised_address, discard_votes, fork_directory,
+    lone_founder, survey,
+};
 pub use journal::hard_state::{HardState, PurgeMark, Vote};
 pub use metadata_group::{MetadataGroup, ProposeError};
 pub use metrics::ReplicationMetrics;

@@ -31,6 +31,7 @@ use tonic::Status;
 use crate::consensus::apply_result::{Applied, Outcome};
 use crate::consensus::entry::Proposal;
 use crate::consensus::replica_log::ReplicaLog;
+use crate::directory::DirectoryIdentity;
 use crate::metadata_group::voters::{ABSENCE_MAX, Candidate, Presence, choose_voters};
 use crate::peers::{AddressBook, MAY_BE_STALE, MetadataReplica, Peers};
 use crate::replica::health::GroupHealth;
@@ -120,6 +121,12 @@ impl MetadataGroup {
         self.local.view.security.subscribe()
     }
 
+    /// Returns the identity of this broker's data directory.
+    #[must_use]
+    pub fn identity(&self) -> DirectoryIdentity {
+        self.peers.me().identity
+    }
+
     /// Watches the leadership of the group.
     #[must_use]
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
@@ -155,11 +162,16 @@ impl MetadataGroup {
                 } else if let Some(other) = ask.take().or_else(|| self.leader_elsewhere(leadership)) {
                     match self.propose_to(other, bytes.clone()).await? {
                         Asked::Applied(index) => return self.outcome_of(index, deadline).await,
-                        Asked::Elsewhere(leader) => ask = leader.filter(|leader| *leader != other),
-                        Asked::Refused(reason) => refusal = Some(ProposeError::Unwelcome(reason)),
+                        Asked::Elsewhere(leader) => {
+                            // A refusal ends if its broker no longer hears an earlier process of this one.
+                            refusal.take_if(|(refuser, _)| *refuser == other);
+                            ask = leader.filter(|leader| *leader != other);
+                        }
+                        Asked::Refused(reason) => refusal = Some((other, reason)),
                     }
                 }
                 if Instant::now() >= deadline {
+                    let refusal = refusal.map(|(_, reason)| ProposeError::Unwelcome(reason));
                     return Err(refusal.unwrap_or(ProposeError::Group(ProduceError::NotLeader(leadership))));
                 }
                 if ask.is_none() {
@@ -437,7 +449,7 @@ async fn follow_addresses(peers: Peers, mut state: watch::Receiver<MetadataState
         let now = state.borrow_and_update().clone();
         if now.brokers().len() > 0 {
             let peers = peers.clone();
-            let learned = blocking(move || peers.addresses().learn(&now)).await;
+            let learned = blocking(move || peers.addresses().learn(&now, peers.me().identity.fork.first_boot())).await;
             if let Ok(Err(error)) = learned {
                 tracing::warn!(%error, "failed to save broker addresses");
             }

@@ -5,6 +5,8 @@
 //! | Module | Contents |
 //! |---|---|
 //! | `connector` | opens connections |
+//! | `resolver` | resolves the names of brokers |
+//! | `link_failures` | reports links that keep failing |
 //! | `rpc_stream` | streams of requests and heartbeats to a broker, and its responses |
 //! | `network` | openraft's network, over streams that all groups share |
 //! | `service` | answers requests of other brokers |
@@ -29,9 +31,11 @@ mod groups;
 mod handshake;
 mod heartbeat;
 mod led_groups;
+mod link_failures;
 mod link_faults;
 mod network;
 mod replication;
+mod resolver;
 mod rpc_stream;
 #[cfg(test)]
 mod scale_tests;
@@ -54,7 +58,7 @@ use tidelog_proto::api::peer::peer_client::PeerClient;
 use tidelog_proto::ids::{BrokerId, LeaderEpoch};
 use tidelog_state::ReplicaId;
 use tidelog_state::metadata::METADATA_LOG;
-use tidelog_state::metadata::{ClusterId, MetadataState};
+use tidelog_state::metadata::{Address, ClusterId, ClusterVersion, MetadataState};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
@@ -63,13 +67,18 @@ use tonic::transport::Channel;
 
 pub(crate) use self::address_book::AddressBook;
 use self::connector::is_refused;
-pub use self::connector::{Connector, Found, KnownBroker, PEER_MESSAGE_BYTES_MAX, PEER_WINDOW_BYTES};
+pub use self::connector::{
+    Connector, Found, KnownBroker, OPERATOR_WINDOW_BYTES, PEER_MESSAGE_BYTES_MAX, PEER_WINDOW_BYTES,
+};
 pub use self::discovery::Stranger;
 use self::disk_space::DiskSpace;
 pub(crate) use self::groups::{Groups, Open};
+use self::handshake::Processes;
+use self::link_failures::LinkFailures;
 pub(crate) use self::network::GroupNetwork;
+pub use self::resolver::connect_tcp;
 pub use self::service::{PeerService, Untrusted};
-use crate::clock::ClusterClock;
+use crate::clock::{ClusterClock, Comparison};
 use crate::directory::marks::Marks;
 use crate::metrics::ReplicationMetrics;
 pub use crate::peers::handshake::BrokerStart;
@@ -98,7 +107,8 @@ pub(crate) trait MetadataReplica: Send + Sync {
     ) -> Result<peer::propose_response::Result, Status>;
 }
 
-/// Marks a refusal by a broker that does not lead the metadata group, and may have missed a replacement.
+/// Marks a refusal that may end: the broker does not lead the metadata group and may have missed a replacement, or it
+/// still hears an earlier process of the caller.
 pub(crate) const MAY_BE_STALE: &str = "tidelog-may-be-stale";
 
 /// How long a call of another cluster is remembered. Its brokers call again twice a second.
@@ -110,8 +120,12 @@ pub struct Peers(Arc<Shared>);
 
 struct Shared {
     me: BrokerStart,
+    /// The address that this broker advertises, if it serves.
+    address: Option<Address>,
     addresses: AddressBook,
     connector: Connector,
+    processes: Processes,
+    link_failures: LinkFailures,
     /// The link to each other broker. A link is opened on first use and then kept.
     links: Mutex<BTreeMap<BrokerId, Arc<Link>>>,
     groups: Groups,
@@ -137,12 +151,22 @@ struct Shared {
 }
 
 impl Peers {
-    pub(crate) fn new(me: BrokerStart, addresses: AddressBook, connector: Connector, pace: Pace, marks: Marks) -> Self {
+    pub(crate) fn new(
+        me: BrokerStart,
+        address: Option<Address>,
+        addresses: AddressBook,
+        connector: Connector,
+        pace: Pace,
+        marks: Marks,
+    ) -> Self {
         Self(Arc::new(Shared {
             me,
             liveness: Heartbeats::new(Arc::clone(addresses.environment())),
+            address,
             addresses,
             connector,
+            processes: Processes::default(),
+            link_failures: LinkFailures::default(),
             links: Mutex::default(),
             groups: Groups::new(),
             cuts: Cuts::new(),
@@ -333,21 +357,34 @@ impl Peers {
         origins.into_iter().map(|(broker, origin)| (broker, origin.saturating_sub(local))).collect()
     }
 
-    /// Returns the guarded clock.
+    /// Returns the cluster's clock.
     #[must_use]
     pub fn clock(&self) -> &ClusterClock {
         &self.0.liveness.clock
     }
 
-    /// Compares the guarded clock with the wall clocks of the brokers in `metadata`, which must be current. The clock
-    /// confirms no time until then.
+    /// Sets the cluster's clock by the wall clocks of the brokers in `metadata`, which must be current. The clock
+    /// confirms no time until then. Call it several times a second: a longer pause between two calls is lost time.
     pub fn compare_clocks(&self, metadata: &MetadataState) {
-        let heard = self.0.liveness.heard();
+        self.clock().compare(self.comparison(metadata));
+    }
+
+    /// Like [`Peers::compare_clocks`], for a broker that does not serve clients yet. The time until then is lost.
+    pub fn compare_clocks_while_starting(&self, metadata: &MetadataState) {
+        self.clock().compare(Comparison { is_serving: false, ..self.comparison(metadata) });
+    }
+
+    fn comparison(&self, metadata: &MetadataState) -> Comparison {
+        let mut heard = self.0.liveness.heard();
         let mut origins = heard.clock_origins();
         origins.retain(|broker, _| metadata.broker(*broker).is_some());
-        let trusted: Vec<i64> = origins.keys().filter_map(|broker| heard.trusted_origin(*broker)).collect();
-        drop(heard);
-        self.clock().compare(origins.into_values().collect(), &trusted, metadata.brokers().len());
+        Comparison {
+            lists: origins.keys().filter_map(|broker| heard.take_lost_time(*broker)).collect(),
+            origins: origins.into_values().collect(),
+            broker_count: metadata.brokers().len(),
+            is_serving: true,
+            requires_lost_time: metadata.cluster_version() >= Some(ClusterVersion::FIFTH),
+        }
     }
 
     /// Removes and returns the followers that have lost acknowledged entries and must be replaced. Covers the
@@ -401,6 +438,8 @@ impl Peers {
     pub(crate) fn introduction(&self, to: BrokerId) -> peer::Introduction {
         peer::Introduction {
             mark: self.0.marks.to_check(),
+            current_mark: Some(self.0.marks.own()),
+            address: self.0.address.as_ref().map(ToString::to_string).unwrap_or_default(),
             ..self.0.me.introduction(to, self.known_metadata().as_ref())
         }
     }
@@ -413,16 +452,21 @@ impl Peers {
     pub(crate) fn judge(&self, introduction: Option<&peer::Introduction>) -> Result<BrokerId, Status> {
         introduction.inspect(|introduction| self.note_if_foreign(introduction));
         let may_be_stale = self.may_be_stale();
-        let judged = self.0.me.judge(introduction, self.known_metadata().as_ref());
-        let caller = judged.map_err(|reason| match introduction {
+        let metadata = self.known_metadata();
+        let refusal = |reason: String, may_end: bool| {
+            let mut status = Status::failed_precondition(reason);
+            may_end.then(|| status.metadata_mut().insert(MAY_BE_STALE, 1_u32.into()));
+            status
+        };
+        let caller = self.0.me.judge(introduction, metadata.as_ref()).map_err(|reason| match introduction {
             Some(introduction) if self.0.me.is_for_another(introduction) => Status::not_found(reason),
-            _ => {
-                let mut status = Status::failed_precondition(reason);
-                may_be_stale.then(|| status.metadata_mut().insert(MAY_BE_STALE, 1_u32.into()));
-                status
-            }
+            _ => refusal(reason, may_be_stale),
         })?;
-        self.check_mark(caller, introduction.and_then(|introduction| introduction.mark))?;
+        if let Some(introduction) = introduction {
+            self.check_not_running(caller, introduction, metadata.as_ref()).map_err(|reason| refusal(reason, true))?;
+            self.check_mark(caller, introduction.mark)?;
+            self.check_move(caller, introduction, metadata.as_ref()).map_err(|reason| refusal(reason, may_be_stale))?;
+        }
         Ok(caller)
     }
 
@@ -452,15 +496,24 @@ impl Peers {
     /// Records that a broker answered.
     pub(crate) fn note_reached(&self, to: BrokerId) {
         tracing::debug!(broker = %to, "connected to peer");
+        self.0.link_failures.note_success(to);
         self.0.liveness.note_linked(to);
+    }
+
+    /// Returns the address and the cause for each broker to which connections keep failing, unless it is simply down.
+    #[must_use]
+    pub fn failing_links(&self) -> BTreeMap<BrokerId, String> {
+        self.0.link_failures.lasting()
     }
 
     /// Records that a broker was unreachable.
     pub(crate) fn note_unreached(&self, to: BrokerId, error: &Status) {
-        if matches!(error.code(), tonic::Code::FailedPrecondition | tonic::Code::Unauthenticated) {
-            tracing::error!(broker = %to, reason = error.message(), "peer rejected the handshake");
-        } else {
-            tracing::debug!(broker = %to, %error, "peer unreachable");
+        tracing::debug!(broker = %to, %error, "peer unreachable");
+        // A removed broker has no address, and a broker of a fork has none until it has started.
+        if let Some(address) = self.0.addresses.all().get(&to).map(ToString::to_string) {
+            let silent =
+                resolver::is_awaited(&address).then(|| Status::unavailable("the name server has not answered"));
+            self.0.link_failures.note(to, &address, silent.as_ref().unwrap_or(error));
         }
         if is_refused(error) {
             self.0.liveness.note_gone(to);

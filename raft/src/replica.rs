@@ -4,12 +4,12 @@ mod error;
 pub(crate) mod health;
 pub(crate) mod leadership_transfer;
 pub(crate) mod reconfiguration;
-mod release;
+pub(crate) mod release;
 pub(crate) mod repair;
 mod sole_copy;
 mod tail;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
 use std::path::PathBuf;
@@ -124,6 +124,7 @@ pub(crate) struct Replica {
     pub(crate) progress: Arc<Progress>,
     pub(crate) peers: Peers,
     pub(crate) recent_ends: Mutex<RecentEnds>,
+    follower_ends: Mutex<BTreeMap<ReplicaId, release::FollowerEnd>>,
     verified: Mutex<Option<sole_copy::Verified>>,
     /// The subscribers to notify before the next planned leadership transfer.
     pub(crate) before_transfer: Mutex<Vec<oneshot::Sender<leadership_transfer::TransferDelay>>>,
@@ -263,6 +264,7 @@ impl Replica {
             progress,
             peers,
             recent_ends: Mutex::default(),
+            follower_ends: Mutex::default(),
             verified: Mutex::default(),
             before_transfer: Mutex::default(),
             files,

@@ -11,7 +11,7 @@ mod tests;
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
@@ -31,18 +31,16 @@ use tidelog_grpc::services::security::SecurityService;
 use tidelog_grpc::services::trust::TrustService;
 use tidelog_kafka::KafkaServer;
 use tidelog_link::Running;
-use tidelog_log::environment::{Environment, RealEnvironment};
 use tidelog_port::platform::Platform;
 use tidelog_port::tls::dialer::Dialer;
-use tidelog_proto::ids::BrokerId;
 use tidelog_raft::metadata::{Address, AddressError, ListenerAddresses, RackError};
-use tidelog_raft::{DirectoryIdentity, Host, HostConfig, HostError, blocking};
 use tidelog_tier::Store;
 
 use crate::alerts::{AlertGauges, rules};
 use crate::broker::advertised_address::advertised;
 use crate::broker::local_link::LocalLink;
 use crate::broker::process::{BindError, Ended, Ports, Process};
+pub use crate::offline::recover_metadata;
 use crate::security::startup::{self, Prepared};
 use crate::security::upkeep;
 use crate::trace_exporter::Exporter;
@@ -255,29 +253,6 @@ impl Broker {
         }
         .boxed()
     }
-}
-
-/// Makes the broker that owns `data_dir` the only voter of the metadata group, and returns its ID. Use it after a
-/// majority of the voters is permanently lost. The broker must be stopped. Metadata changes that had not reached this
-/// broker are lost, and the lost voters must never be started again.
-///
-/// # Errors
-/// The directory is in use, does not belong to a broker, or its metadata cannot be read.
-pub fn recover_metadata(data_dir: &Path) -> BoxFuture<'_, Result<BrokerId, BrokerError>> {
-    async move {
-        let host_error = |error| BrokerError::Start(StartError::Host(error));
-        let environment: Arc<dyn Environment> = Arc::new(RealEnvironment::new());
-        let identity = DirectoryIdentity::read(environment.as_ref(), data_dir);
-        let identity = identity.map_err(|error| host_error(HostError::Directory(error)))?;
-        let broker_id = identity.ok_or_else(|| BrokerError::NotABroker { dir: data_dir.to_owned() })?.broker_id;
-        let host = Host::open(environment, data_dir, broker_id, HostConfig::default()).map_err(host_error)?;
-        let recovered = host.recover_metadata().await;
-        let stopped = blocking(move || host.shutdown()).await;
-        recovered.map_err(host_error)?;
-        stopped.map_err(|_| BrokerError::Start(StartError::Stopped))?.map_err(host_error)?;
-        Ok(broker_id)
-    }
-    .boxed()
 }
 
 fn data_plane(config: &Arc<BrokerConfig>, store: Option<Arc<dyn Store>>) -> Result<Arc<DataPlane>, BrokerError> {

@@ -31,6 +31,7 @@
 
 pub mod alerts;
 pub mod broker;
+mod offline;
 mod released;
 pub mod security;
 #[cfg(any(test, feature = "test-cluster"))]
@@ -56,6 +57,9 @@ pub use tidelog_raft::metadata::{RESTORING, is_restoring};
 /// The former name of [`Platform`].
 #[deprecated = "use `Platform`"]
 pub type Machine = Platform;
-pub use broker::{Broker, BrokerError, recover_metadata};
+pub use broker::{Broker, BrokerError};
+pub use offline::{fork_directory, recover_metadata, survey_metadata};
 #[cfg(feature = "test-cluster")]
 pub use testing::cluster::{TestCluster, TestClusterError};
+#[doc(hidden)]
+pub use tidelog_raft::peers::OPERATOR_WINDOW_BYTES;

@@ -7,6 +7,7 @@
 mod cluster;
 mod groups;
 mod manifest;
+mod partition_copy;
 mod partition_files;
 mod queues;
 mod restore;

@@ -2,6 +2,7 @@
 
 mod bundle;
 mod config;
+mod fork;
 mod health;
 mod kept_defaults;
 mod leaders;
@@ -9,6 +10,7 @@ mod members;
 mod moves;
 mod ok_to_stop;
 mod outage;
+mod owner;
 mod recover;
 pub(crate) mod targets;
 mod upgrade;
@@ -17,6 +19,7 @@ use clap::Subcommand;
 
 use self::bundle::Bundle;
 use self::config::ConfigCommand;
+use self::fork::Fork;
 use self::health::Health;
 use self::leaders::TransferLeader;
 use self::moves::{Broker, Reassign};
@@ -84,6 +87,13 @@ pub(crate) enum ClusterCommand {
 If the metadata group has no leader, run this first:
   tidelog cluster recover --data-dir DIR --accept-loss")]
     Recover(Recover),
+    /// Turn a copy of a broker's data directory into a broker of a separate cluster, for a restore or a drill.
+    ///
+    /// Run it on each copy before its first start. A fork never talks to the brokers that it came from. If the copies
+    /// are of different moments, records from after the oldest one may be lost.
+    #[command(after_help = "Example, with the copy of each broker:
+  tidelog cluster fork --data-dir DIR --name may-3")]
+    Fork(Fork),
     /// Finalize an upgrade: enable new features once all brokers run the new version. This cannot be undone.
     ///
     /// Until you run this command, brokers can be downgraded to the old version. Afterwards, a broker with the old
@@ -121,6 +131,7 @@ impl ClusterCommand {
                 leaders::rebalance(&connection.admin().await?, options, leaders::Offline::Report).await
             }),
             Self::Recover(recover) => running::run(recover.run(options)),
+            Self::Fork(fork) => fork.run(options),
             Self::Upgrade(connection) => running::run(upgrade::finalize(connection, options)),
             Self::Access(command) => command.run(options),
             Self::Bundle(bundle) => running::run(bundle.run(options)),

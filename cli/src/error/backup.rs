@@ -68,6 +68,13 @@ pub(crate) enum BackupError {
     NotAdmin,
     #[error("topic {topic} was deleted and created again during the backup")]
     Replaced { topic: String },
+    #[error("records have been unreadable for a minute: {cause}; see tidelog cluster health")]
+    Unreadable { cause: String },
+    #[error(
+        "topic {topic} has changed during a copy that took longer than its delete_retention_ms, so deleted keys could \
+         come back; raise that config"
+    )]
+    Overtaken { topic: String },
     #[error(
         "nothing was restored, because the cluster has {found}; restore into a new cluster, or one topic at a time"
     )]

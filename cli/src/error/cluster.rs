@@ -46,6 +46,11 @@ pub(crate) enum ClusterError {
     )]
     ReplicaClosed { partition: String, broker: BrokerId },
     #[error(
+        "broker {broker} has the newest records of {partition}, but its replica is damaged, and an intact one has \
+         fewer; choose one with --from-broker"
+    )]
+    NewestIsDamaged { partition: String, broker: BrokerId },
+    #[error(
         "no replica of {partitions} answers, and nothing else needs a recovery; start every broker that still has its \
          data directory, also one that has just exited, and repeat this command; only for a broker whose disk is lost, \
          see tidelog cluster replace --help"

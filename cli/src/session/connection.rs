@@ -7,6 +7,7 @@ use std::io::{self, IsTerminal as _};
 
 use clap::Args;
 use tidelog_client::{Admin, CallError, Client, ClientBuilder, Credentials, Queue};
+use tidelog_server::OPERATOR_WINDOW_BYTES;
 
 use crate::error::{CommandError, DevError};
 use crate::session::contexts::{Contexts, contexts_path};
@@ -156,6 +157,11 @@ fn local_cluster() -> Result<Option<String>, CommandError> {
     Ok(DevState::load()?.and_then(|cluster| cluster.bootstrap()))
 }
 
+/// Sets the flow control window for which brokers reserve connections.
+pub(crate) const fn as_operator(builder: ClientBuilder) -> ClientBuilder {
+    builder.window_bytes(OPERATOR_WINDOW_BYTES, 4 * OPERATOR_WINDOW_BYTES)
+}
+
 /// Checks whether two lists of addresses have a broker in common.
 pub(crate) fn shares_broker(one: &str, other: &str) -> bool {
     let addresses = |text: &str| -> BTreeSet<String> {
@@ -222,9 +228,9 @@ impl Connection {
         Ok(trust)
     }
 
-    /// Connects to the selected cluster, to describe and manage it.
+    /// Connects to the selected cluster, to describe and manage it. That also works while clients hold all connections.
     pub(crate) async fn admin(&self) -> Result<Admin, CommandError> {
-        Ok(self.connect().await?.admin())
+        Ok(self.connect_with(as_operator).await?.admin())
     }
 
     /// Connects to the selected cluster, and opens an existing queue.

@@ -2,9 +2,13 @@
 
 mod cluster;
 
+use std::collections::BTreeSet;
 use std::fs;
+use std::path::Path;
 
+use rustix::process::Signal;
 use serde_json::json;
+use tidelog_testkit::poll;
 
 use crate::broker::{Broker, serve};
 use crate::topics::config;
@@ -74,4 +78,32 @@ fn a_restored_topic_keeps_what_the_defaults_of_its_old_cluster_kept() {
         ["retention_ms", "retention_bytes", "cleanup_policy"].map(|key| config(&to, "t", key)),
         ["none", "none", "delete"]
     );
+}
+
+/// Regression: compaction had replaced the keys by later values, which lay beyond the end that the backup had chosen.
+#[test]
+fn a_backup_has_the_keys_that_change_while_it_runs() {
+    let (from, to) = (Broker::with("cleanup_interval_ms=200"), Broker::start());
+    from.done("topic create events -p 1");
+    from.produce("events -z none", format!("{}\n", "x".repeat(10_000)).repeat(3000));
+    from.done("topic create prices -p 1 -c cleanup_policy=compact -c max_compaction_lag_ms=500");
+    let prices = |age: &str| (0..100).map(|key| format!("{key}={age}\n")).collect::<String>();
+    from.produce("prices -f %k=%v", prices("old"));
+
+    let path = from.path("backup");
+    let mut backup = from.spawn(&format!("backup --cluster {path}"));
+    // The copy of the first topic takes long enough for this.
+    while !Path::new(&path).join("topics").exists() {
+        assert!(backup.0.try_wait().unwrap().is_none(), "the backup has failed");
+        std::thread::yield_now();
+    }
+    backup.signal(Signal::STOP);
+    from.produce("prices -f %k=%v", prices("new"));
+    poll("the old values are removed", || (!from.done("consume prices -o :end").contains("old")).then_some(()));
+    backup.signal(Signal::CONT);
+    assert_eq!(backup.wait(), 0);
+
+    assert_eq!(to.run(&format!("restore --cluster {path}")).code, 0);
+    let keys: BTreeSet<_> = to.done("consume prices -o :end -f %k\\n").lines().map(str::to_owned).collect();
+    assert_eq!(keys.len(), 100);
 }

@@ -3,6 +3,7 @@
 mod moves;
 mod old_copies;
 mod recovery;
+mod salvage;
 mod unrepaired;
 
 use std::fs;
@@ -122,7 +123,7 @@ fn wait_for_alert(shell: &Shell, text: &str) {
 }
 
 /// Copies a directory with all its files.
-fn copy_dir(from: &Path, to: &Path) {
+pub(crate) fn copy_dir(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {
         let path = entry.unwrap().path();

@@ -69,9 +69,10 @@ const BEFORE: [(&str, &str); 25] = [
     ("tidelog dev up", "tidelog dev purge --yes"),
 ];
 
-/// These commands are allowed to fail here, because they need brokers that are lost for good, an open connection,
+/// These commands are allowed to fail here, because they need brokers that are lost or copied, an open connection,
 /// uploaded objects or another cluster. A usage error still fails the test.
-const MAY_BE_REFUSED: [&str; 7] = [
+const MAY_BE_REFUSED: [&str; 8] = [
+    "tidelog cluster fork",
     "tidelog cluster recover",
     "tidelog mirror",
     "tidelog transaction end",
@@ -276,7 +277,8 @@ fn every_procedure_of_the_operations_manual_works() {
     let documented = (1..=5).map(|host| format!("10.0.0.{host}:7420"));
     let documented = documented.chain(["127.0.0.1:7430", "127.0.0.1:7431"].map(str::to_owned));
     let mut user = User::new(home.path(), documented.zip(free_addresses::<7>()).collect());
-    let commands = commands("docs/operate/operations.md");
+    let pages = ["operations", "monitor", "troubleshoot", "size"];
+    let commands: Vec<_> = pages.iter().flat_map(|page| commands(&format!("docs/operate/{page}.md"))).collect();
     assert!(commands.len() > 30, "{commands:?}");
     // This consumer group must still work after all procedures in the manual have run.
     let consume = "tidelog consume orders --group billing -o start -n 1";

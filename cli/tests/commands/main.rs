@@ -21,6 +21,7 @@ mod documents;
 mod dump;
 mod export;
 mod faults;
+mod forks;
 mod group_offsets;
 mod groups;
 mod http;

@@ -1,8 +1,11 @@
-//! The memory of a broker whose partitions have been in use.
+//! The memory of a broker whose partitions have been in use, and at its start.
 
 use std::fs;
+use std::process::Command;
 
-use crate::broker::Broker;
+use rustix::process::Signal;
+
+use crate::broker::{Broker, serve};
 use crate::http::ask;
 
 fn anonymous_kib(broker: &Broker) -> u64 {
@@ -36,4 +39,23 @@ fn a_replica_stays_small_after_many_writes() {
     use_topic(&broker, "measured", 12);
     let each = anonymous_kib(&broker).saturating_sub(before) / 12;
     assert!(each <= 400, "a replica takes {each} KiB");
+}
+
+/// Regression: each partition read all records since its last snapshot into memory at once.
+#[test]
+#[ignore = "slow; `just slow` runs it"]
+fn a_start_after_a_kill_does_not_hold_the_records_that_it_replays() {
+    let broker = Broker::start();
+    broker.done("topic create t -p 4");
+    let records = format!("{}\n", "x".repeat(500_000)).repeat(120);
+    for partition in 0..4 {
+        broker.produce(&format!("t -z none --partition {partition}"), &records);
+    }
+    let (_, dir) = broker.end(Signal::KILL);
+    let command = serve(&dir.path().join("data"), "");
+    let mut limited = Command::new("prlimit");
+    limited.arg("--data=200000000").arg(command.get_program()).args(command.get_args());
+    limited.envs(command.get_envs().filter_map(|(key, value)| Some((key, value?))));
+    let broker = Broker::start_by(limited, dir);
+    assert_eq!(broker.done("consume t -o -1:end").lines().count(), 4);
 }

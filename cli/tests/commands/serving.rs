@@ -11,7 +11,9 @@ use rustix::process::Signal;
 use tidelog_testkit::{Lines, Process, lacks_tool, pass, poll};
 
 use crate::broker::{Broker, serve};
+use crate::dev_cluster::DevCluster;
 use crate::http::get;
+use crate::sample_log::files;
 use crate::shell::{Run, Shell, run};
 
 #[test]
@@ -295,4 +297,34 @@ fn health_names_the_limit_of_open_files_if_partitions_cannot_open() {
         Some(broker.run("cluster health").stdout).filter(|health| health.contains("has opened"))
     });
     assert!(health.contains("its limit is"), "{health}");
+}
+
+/// Regression: a producer that followed a name to a standby had the ID of one there, and its records passed for repeats.
+#[test]
+fn producer_ids_differ_between_clusters() {
+    let first_id = || {
+        let cluster = DevCluster::up(1);
+        cluster.done("topic create t -p 1");
+        cluster.done("produce t --value x");
+        let segment = files(&cluster.log_dir(1, 0), "log").remove(0);
+        let dump = cluster.run(&format!("log dump {} --output json", segment.display()));
+        let id = dump.objects().iter().find_map(|frame| frame["batch"]["producer"]["id"].as_i64());
+        id.unwrap_or_else(|| panic!("{dump:?}"))
+    };
+    assert_ne!(first_id(), first_id());
+}
+
+/// Regression: the log had the whole command of the metadata, and so the task.
+#[test]
+fn the_task_of_a_schedule_is_not_logged() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = dir.path().join("log");
+    let mut command = serve(&dir.path().join("data"), "log=info");
+    command.stderr(fs::File::create(&log).unwrap());
+    let broker = Broker::start_by(command, dir);
+    broker.done("topic create jobs -p 1");
+    broker.done("queue create work --topic jobs");
+    broker.done("queue schedule create work nightly @daily -v api-key-4711");
+    let logged = poll("the schedule is logged", || fs::read_to_string(&log).ok().filter(|it| it.contains("nightly")));
+    assert!(!logged.contains("api-key-4711"), "{logged}");
 }

@@ -371,6 +371,19 @@ impl Admin {
         partition: u32,
         broker: BrokerId,
     ) -> Result<(LeaderEpoch, Offset), AdminError> {
+        self.replica_state(topic, partition, broker).await.map(|state| (state.last_epoch, state.end))
+    }
+
+    /// Like [`Admin::log_end`], and also says what a recovery from a damaged replica would lose.
+    ///
+    /// # Errors
+    /// If the broker does not answer, or has no usable replica of the partition.
+    pub async fn replica_state(
+        &self,
+        topic: &str,
+        partition: u32,
+        broker: BrokerId,
+    ) -> Result<ReplicaState, AdminError> {
         self.recover(topic, partition, broker, false).await
     }
 
@@ -383,7 +396,7 @@ impl Admin {
     /// # Errors
     /// If the broker does not answer, or has no replica of the partition.
     pub async fn recover_partition(&self, topic: &str, partition: u32, broker: BrokerId) -> Result<Offset, AdminError> {
-        self.recover(topic, partition, broker, true).await.map(|(_, end)| end)
+        self.recover(topic, partition, broker, true).await.map(|state| state.end)
     }
 
     async fn recover(
@@ -392,13 +405,18 @@ impl Admin {
         partition: u32,
         broker: BrokerId,
         accept_loss: bool,
-    ) -> Result<(LeaderEpoch, Offset), AdminError> {
+    ) -> Result<ReplicaState, AdminError> {
         let name = topic_name(topic)?;
         let request = v1::RecoverPartitionRequest { topic: Some(topic_ref(&name)), partition, accept_loss };
         let subject = Subject::Partition(name.clone(), PartitionId::new(partition));
         self.about(subject, Target::Broker(broker), admin_client::RECOVER_PARTITION, request, |answer| {
             done(answer.error)?;
-            Ok((LeaderEpoch::new(answer.last_epoch), Offset::new(answer.log_end_offset)))
+            let start = Offset::new(answer.log_start_offset);
+            Ok(ReplicaState {
+                last_epoch: LeaderEpoch::new(answer.last_epoch),
+                end: Offset::new(answer.log_end_offset),
+                damage: Some(ReplicaDamage { start, loss: answer.loss }).filter(|damage| !damage.loss.is_empty()),
+            })
         })
         .await
     }
@@ -413,6 +431,28 @@ impl Admin {
         let subject = Subject::Broker(broker);
         self.about(subject, Target::Broker(broker), admin_client::SET_LINK_CUTS, request, |_| Ok(())).await
     }
+}
+
+/// What a replica has, for the choice of the one to recover a partition from.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ReplicaState {
+    /// The leader epoch of the last entry.
+    pub last_epoch: LeaderEpoch,
+    /// The log end offset, including uncommitted records.
+    pub end: Offset,
+    /// Present if the replica cannot open.
+    pub damage: Option<ReplicaDamage>,
+}
+
+/// What a recovery from a damaged replica keeps and loses.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ReplicaDamage {
+    /// The first offset that is kept.
+    pub start: Offset,
+    /// What is lost, in words.
+    pub loss: String,
 }
 
 impl From<v1::BrokerAddress> for BrokerDescription {

@@ -27,6 +27,10 @@ pub struct SavedCluster {
     pub tiered_topic_count: u32,
     /// Why its newest metadata cannot be read.
     pub fault: Option<String>,
+    /// The IDs of the clusters whose objects it reads after a restore without `own`, as a drill does.
+    pub copy_of: Vec<String>,
+    /// The IDs of the clusters that have taken its topics over.
+    pub taken_over_by: Vec<String>,
 }
 
 /// What the object store has of a topic.
@@ -188,8 +192,17 @@ impl Admin {
 }
 
 fn saved_cluster(cluster: v1::SavedCluster) -> SavedCluster {
-    let v1::SavedCluster { cluster_id, is_own, saved_ms, topic_count, tiered_topic_count, fault } = cluster;
-    SavedCluster { cluster_id, is_own, saved_ms, topic_count, tiered_topic_count, fault }
+    let v1::SavedCluster {
+        cluster_id,
+        is_own,
+        saved_ms,
+        topic_count,
+        tiered_topic_count,
+        fault,
+        copy_of,
+        taken_over_by,
+    } = cluster;
+    SavedCluster { cluster_id, is_own, saved_ms, topic_count, tiered_topic_count, fault, copy_of, taken_over_by }
 }
 
 fn saved_topic(topic: v1::SavedTopic) -> Result<SavedTopic, FieldError> {

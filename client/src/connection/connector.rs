@@ -27,6 +27,10 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
 /// Opens a connection to `host:port`.
 type Open = Arc<dyn Fn(String) -> BoxFuture<'static, io::Result<Box<dyn ByteStream>>> + Send + Sync>;
 
+/// Runs the TLS handshake on a connection to `host:port`.
+type Encrypt =
+    Arc<dyn Fn(String, Box<dyn ByteStream>) -> BoxFuture<'static, io::Result<Box<dyn ByteStream>>> + Send + Sync>;
+
 /// Returns the link of a broker's own client to an endpoint.
 pub type Links = Arc<dyn Fn(&Endpoint) -> Arc<dyn Link> + Send + Sync>;
 
@@ -34,6 +38,7 @@ pub type Links = Arc<dyn Fn(&Endpoint) -> Arc<dyn Link> + Send + Sync>;
 #[derive(Clone, Default)]
 pub(crate) struct Connector {
     open: Option<Open>,
+    encrypt: Option<Encrypt>,
     pub(crate) links: Option<Links>,
     pub(crate) credentials: Credentials,
     limit: StreamLimit,
@@ -51,7 +56,7 @@ impl Connector {
 
     /// Checks whether connections are plain TCP, which works on any runtime.
     pub(crate) const fn is_tcp(&self) -> bool {
-        self.open.is_none() && self.links.is_none()
+        self.open.is_none() && self.encrypt.is_none() && self.links.is_none()
     }
 
     /// Returns how many long calls may share a connection. The link of a broker's own client finds room by itself.
@@ -62,19 +67,10 @@ impl Connector {
     /// Adds TLS to the connections.
     #[cfg(feature = "tls")]
     pub(crate) fn encrypt(&mut self, tls: crate::security::tls::Tls) {
-        let open = self.open.take();
-        self.open_by(move |address| {
-            let (open, tls) = (open.clone(), tls.clone());
-            async move {
-                let stream: Box<dyn ByteStream> = if let Some(open) = open {
-                    open(address.clone()).await?
-                } else {
-                    let stream = tokio::net::TcpStream::connect(&address).await?;
-                    stream.set_nodelay(true).map(|()| Box::new(stream))?
-                };
-                tls.encrypt(&address, stream, "h2").await
-            }
-        });
+        self.encrypt = Some(Arc::new(move |address, stream| {
+            let tls = tls.clone();
+            async move { Ok(Box::new(tls.encrypt(&address, stream, "h2").await?) as _) }.boxed()
+        }));
     }
 
     pub(crate) fn channel(&self, endpoint: &Endpoint) -> Channel {
@@ -87,10 +83,11 @@ impl Connector {
         tcp.set_keepalive(endpoint.get_tcp_keepalive());
         tcp.set_connect_timeout(endpoint.get_connect_timeout());
         let open = self.open.clone();
+        let encrypt = self.encrypt.clone();
         let limit = self.limit.clone();
         let connect = service_fn(move |uri| {
             let limit = limit.clone();
-            connect(open.clone(), tcp.clone(), uri, connect_timeout)
+            connect(open.clone(), encrypt.clone(), tcp.clone(), uri, connect_timeout)
                 .map_ok(move |stream| TokioIo::new(limit.watch(stream)))
                 .map_err(ConnectError)
         });
@@ -100,16 +97,22 @@ impl Connector {
     }
 }
 
-/// Opens a connection by `open` if there is one, and otherwise over TCP.
+/// Opens a connection by `open` if there is one, and otherwise over TCP. The lookup of a name does not count towards
+/// the timeout, because it takes 5 s for each name server that is down.
 async fn connect(
     open: Option<Open>,
+    encrypt: Option<Encrypt>,
     tcp: HttpConnector,
     uri: Uri,
     connect_timeout: Duration,
 ) -> Result<Box<dyn ByteStream>, StdError> {
-    let Some(open) = open else { return Ok(Box::new(tcp.oneshot(uri).await?.into_inner())) };
     let address = uri.authority().map(ToString::to_string).unwrap_or_default();
-    Ok(timeout(connect_timeout, open(address)).await.map_err(io::Error::from)??)
+    let stream = match open {
+        Some(open) => timeout(connect_timeout, open(address.clone())).await.map_err(io::Error::from)??,
+        None => Box::new(tcp.oneshot(uri).await?.into_inner()),
+    };
+    let Some(encrypt) = encrypt else { return Ok(stream) };
+    Ok(timeout(connect_timeout, encrypt(address, stream)).await.map_err(io::Error::from)??)
 }
 
 impl fmt::Debug for Connector {

@@ -1,6 +1,7 @@
 //! Writes the append journal. Its two files take turns, and each turn overwrites a file from its start.
 
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 
 use crc32fast::Hasher;
@@ -9,13 +10,22 @@ use tidelog_proto::ids::RaftIndex;
 use super::AppendJournal;
 use super::record::{HEADER_BYTES, Marker, RecordHeader};
 use crate::checkpoint::JournalKey;
-use crate::environment::{OpenMode, StorageFile, remove_if_there};
+use crate::environment::{Environment, OpenMode, StorageFile, remove_if_there};
 use crate::identity::LogIdentity;
 use crate::segment::tail::SegmentMark;
 use crate::segment::write_buffer::PAGE_BYTES;
 
 /// A file grows by this many zeros at a time, so that few syncs have to store its length and its blocks.
 const GROWTH_BYTES: u64 = 256 * 1024;
+
+/// This empty file exists only while a file of the journal does. Alone, it shows that those were deleted.
+const WITNESS_FILE: &str = "has-append-journal";
+
+/// Checks whether the files of a journal are gone, although their broker did not remove them.
+pub(super) fn are_missing(environment: &dyn Environment, data_dir: &Path) -> bool {
+    let names = environment.list_files(data_dir).unwrap_or_default();
+    names.iter().any(|name| name == WITNESS_FILE) && names.iter().all(|name| Marker::of_file(name).is_none())
+}
 
 /// Counts the turns of the files. The records of a generation are overwritten by the second generation after it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -173,6 +183,10 @@ impl JournalFiles {
         let marker = Marker(environment.random_u64());
         let file = environment.open_file(&self.journal.data_dir().join(marker.file_name()), OpenMode::CreateNew)?;
         environment.sync_dir(self.journal.data_dir())?;
+        if self.live.is_none() {
+            environment.open_file(&self.journal.data_dir().join(WITNESS_FILE), OpenMode::CreateEmpty)?;
+            environment.sync_dir(self.journal.data_dir())?;
+        }
         Ok(JournalFile { marker, file, generation, end_bytes: 0, allocated_bytes: 0, has_failed: false })
     }
 
@@ -181,7 +195,12 @@ impl JournalFiles {
     fn remove_all_but_live(&self) -> io::Result<()> {
         let environment = self.journal.environment().as_ref();
         let live = self.live.as_ref().map(|live| live.marker);
-        for name in environment.list_files(self.journal.data_dir())? {
+        let names = environment.list_files(self.journal.data_dir())?;
+        if live.is_none() && names.iter().any(|name| name == WITNESS_FILE) {
+            remove_if_there(environment, &self.journal.data_dir().join(WITNESS_FILE))?;
+            environment.sync_dir(self.journal.data_dir())?;
+        }
+        for name in names {
             if Marker::of_file(&name).is_some_and(|marker| Some(marker) != live) {
                 remove_if_there(environment, &self.journal.data_dir().join(name))?;
             }

@@ -35,8 +35,18 @@ impl LogWriter {
     /// the log stays usable. If a file cannot be renamed or removed, the log is poisoned (it rejects further writes),
     /// and recovery finishes the installation when the log is next opened.
     pub fn install_compaction(&mut self, compaction: Compaction) -> Result<CompactionStats, WriteError> {
+        let stats = compaction.stats;
+        Ok(if self.install_compaction_part(compaction)? { stats } else { CompactionStats::default() })
+    }
+
+    /// Like [`LogWriter::install_compaction`]. Returns `false` if the part was discarded, and no later one of its round
+    /// may be installed.
+    ///
+    /// # Errors
+    /// See [`LogWriter::install_compaction`].
+    pub fn install_compaction_part(&mut self, part: Compaction) -> Result<bool, WriteError> {
         self.usable()?;
-        let Compaction { outputs, compacted_to, stats, turn: _turn } = compaction;
+        let Compaction { outputs, compacted_to, turn: _turn, .. } = part;
         let mut outputs = outputs.into_iter();
         while let Some(output) = outputs.next() {
             let outcome = match self.find(&output.sources) {
@@ -47,7 +57,7 @@ impl LogWriter {
                 }
                 Sources::PartlyGone => {
                     remove_all_waiting(&self.context, outputs_left(output, outputs));
-                    return Ok(CompactionStats::default());
+                    return Ok(false);
                 }
             };
             if let Err(error) = outcome {
@@ -60,7 +70,7 @@ impl LogWriter {
             }
         }
         self.note_compacted_to(compacted_to)?;
-        Ok(stats)
+        Ok(true)
     }
 
     fn find(&self, sources: &[Arc<Segment>]) -> Sources {
@@ -108,7 +118,9 @@ impl LogWriter {
     }
 
     fn note_compacted_to(&mut self, compacted_to: Offset) -> Result<(), WriteError> {
-        let compacted_to = self.checkpoint.compacted_to.max(compacted_to);
+        if compacted_to <= self.checkpoint.compacted_to {
+            return Ok(());
+        }
         self.replace_checkpoint(Checkpoint { compacted_to, ..self.checkpoint })?;
         self.publish();
         Ok(())

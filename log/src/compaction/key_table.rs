@@ -1,6 +1,7 @@
 //! A fixed-size hash table that maps each key to its last offset.
 
 use siphasher::sip128::{Hasher128, SipHasher13};
+use std::fmt;
 use std::hash::Hasher;
 
 use tidelog_proto::ids::Offset;
@@ -22,6 +23,12 @@ pub(super) struct KeyTable {
     slots: Vec<Slot>,
     used: usize,
     hash_key: [u8; 16],
+}
+
+impl fmt::Debug for KeyTable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("KeyTable").field("used", &self.used).finish_non_exhaustive()
+    }
 }
 
 #[derive(Clone, Copy)]

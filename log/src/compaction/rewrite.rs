@@ -1,5 +1,6 @@
 //! Writes the records that survive compaction to new segment files.
 
+use std::io;
 use std::sync::Arc;
 
 use tidelog_proto::batch::{BatchError, DecodeLimits, Retained, emptied, retain_records};
@@ -22,6 +23,9 @@ use crate::segment::{Segment, SegmentContext};
 
 /// Bytes per read.
 const READ_BYTES: u64 = 1024 * 1024;
+
+/// The free space of the disk is checked each time that this much was written.
+const SPACE_CHECK_BYTES: u64 = 256 * 1024;
 
 /// Statistics of a round of compaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -68,6 +72,7 @@ pub(super) struct Rewrite<'a> {
     outputs: Vec<Output>,
     stats: CompactionStats,
     aborted: &'a Aborted,
+    free_bytes_min: u64,
 }
 
 impl<'a> Rewrite<'a> {
@@ -75,7 +80,18 @@ impl<'a> Rewrite<'a> {
         let CompactionPlan { config, decode_limits, now_ms, aborted, .. } = plan;
         let (decode_limits, now_ms) = (*decode_limits, *now_ms);
         let (staging, outputs, stats) = (Staging::new(), Vec::new(), CompactionStats::default());
-        Self { config, decode_limits, now_ms, table, covered_to, staging, outputs, stats, aborted }
+        Self {
+            config,
+            decode_limits,
+            now_ms,
+            table,
+            covered_to,
+            staging,
+            outputs,
+            stats,
+            aborted,
+            free_bytes_min: plan.free_bytes_min,
+        }
     }
 
     pub(super) fn finish(self) -> (Vec<Output>, CompactionStats) {
@@ -158,6 +174,7 @@ impl<'a> Rewrite<'a> {
             let unreadable = |error| CompactionError::Batch { position_bytes, base_offset: meta.base_offset, error };
             let kept = self.kept_of(&frame, expire).map_err(unreadable)?;
             writing.add(&mut self.staging, frame, kept)?;
+            writing.check_space(self.free_bytes_min)?;
         }
         Ok(())
     }
@@ -206,11 +223,13 @@ struct Writing {
     /// The most recent frame, if compaction dropped it entirely. If it turns out to be the segment's last frame, it is
     /// written without records to preserve the end offset.
     dropped: Option<Frame>,
+    /// The length of the file at the last check of the free space.
+    checked_bytes: u64,
 }
 
 impl Writing {
     fn create(context: &Arc<SegmentContext>, name: SegmentName) -> Result<Self, CompactionError> {
-        Ok(Self { segment: NewSegment::create(context, name, Density::Rising)?, dropped: None })
+        Ok(Self { segment: NewSegment::create(context, name, Density::Rising)?, dropped: None, checked_bytes: 0 })
     }
 
     fn add(&mut self, staging: &mut Staging, frame: Frame, kept: Retained) -> Result<(), CompactionError> {
@@ -224,6 +243,19 @@ impl Writing {
         };
         self.dropped = None;
         Ok(self.segment.write(staging, &frame)?)
+    }
+
+    fn check_space(&mut self, free_bytes_min: u64) -> Result<(), CompactionError> {
+        if free_bytes_min == 0 || self.segment.end_bytes() < self.checked_bytes + SPACE_CHECK_BYTES {
+            return Ok(());
+        }
+        self.checked_bytes = self.segment.end_bytes();
+        let context = &self.segment.context;
+        let failed = |error| CompactionError::Io { path: context.dir.clone(), error };
+        if context.environment.free_bytes(&context.dir).map_err(failed)? >= free_bytes_min {
+            return Ok(());
+        }
+        Err(failed(io::Error::new(io::ErrorKind::StorageFull, "the disk has no room for one rewritten segment")))
     }
 
     /// Makes the rewritten segment durable. If its last frame was dropped, first writes that frame without records to

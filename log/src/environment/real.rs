@@ -160,7 +160,13 @@ impl Environment for RealEnvironment {
     }
 
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
+        /// A file system with fewer free inodes counts as full, because a segment roll needs several files.
+        const FREE_INODES_MIN: u64 = 256;
         let statistics = rustix::fs::statvfs(path)?;
+        // A file system without a fixed number of inodes reports 0 for both.
+        if statistics.f_favail < FREE_INODES_MIN.min(statistics.f_files / 20) {
+            return Ok(0);
+        }
         Ok(statistics.f_bavail.saturating_mul(statistics.f_frsize))
     }
 
@@ -242,6 +248,10 @@ fn dirty_bytes_of_all() -> Option<u64> {
 }
 
 impl Filesystem for RealFilesystem {
+    fn device(&self) -> Option<u64> {
+        file::device_of(&self.dir)
+    }
+
     fn flushes_drive(&self) -> bool {
         // Only on these file systems is `syncfs` known to flush the drive's cache. XFS, for example, flushes the cache
         // only on a journal write, and overwriting existing blocks needs no journal write.

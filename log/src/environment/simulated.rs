@@ -219,6 +219,12 @@ impl SimulatedEnvironment {
         self.machine.lock().is_syncfs_silent = true;
     }
 
+    /// Simulates files that are linked from another file system, which `syncfs` does not reach.
+    #[cfg(test)]
+    pub(crate) fn link_files_elsewhere(&self) {
+        self.machine.lock().are_files_elsewhere = true;
+    }
+
     // Methods that access the disk directly. They do not count as operations, ignore injected faults, and also work
     // after a power loss.
 

@@ -35,7 +35,7 @@ impl FileWindow {
     ///
     /// # Errors
     /// I/O errors.
-    pub(super) fn open(environment: &dyn Environment, path: &Path) -> io::Result<Self> {
+    pub(crate) fn open(environment: &dyn Environment, path: &Path) -> io::Result<Self> {
         Self::of_file(environment.open_file(path, OpenMode::Read)?, u64::MAX)
     }
 

@@ -63,6 +63,18 @@ impl LogReader {
         segments
     }
 
+    /// Returns the append time of the last entry. No entry has a later one.
+    #[must_use]
+    pub fn last_append_time_ms(&self) -> i64 {
+        self.shared.view.load().end.last_append_time_ms
+    }
+
+    /// Checks whether the append times are so far in the future that segments age from when they were sealed.
+    #[must_use]
+    pub fn is_ahead(&self, now_ms: i64) -> bool {
+        is_far_ahead(self.last_append_time_ms(), now_ms)
+    }
+
     /// Returns the state of the active segment at `now_ms`.
     #[must_use]
     pub fn active_segment(&self, now_ms: i64) -> ActiveSegment {

@@ -165,6 +165,19 @@ fn logs_are_synced_together_unless_other_processes_have_many_dirty_bytes() {
     }
 }
 
+/// Regression: the `syncfs` of the data directory counted for a topic that was linked from a second disk.
+#[test]
+fn logs_on_another_file_system_are_synced_there() {
+    let machine = SimulatedEnvironment::new(9);
+    machine.link_files_elsewhere();
+    let (_storage, logs) = start(&machine, &StorageConfig { syncfs_files_min: Some(2), ..config() }, 3, SEGMENT_BYTES);
+    assert_eq!(syncs_of_two(&machine, &logs, 0).1, 2);
+    for seed in 0..10 {
+        let log = open(Arc::new(machine.crash(seed)), 0, SEGMENT_BYTES);
+        assert_eq!(values(&log.reader), (0, vec![0]));
+    }
+}
+
 #[test]
 fn logs_are_synced_one_by_one_if_syncfs_does_not_report_failures() {
     let machine = SimulatedEnvironment::new(9);

@@ -114,6 +114,7 @@ pub(super) struct SyncRound {
     pub(super) has_journal_failed: bool,
     /// Set if a single `syncfs` was used for all these logs, and it failed.
     pub(super) has_filesystem_failed: bool,
+    has_synced_filesystem: bool,
 }
 
 /// The new frames of a log, and the sync that makes them durable if the journal does not.
@@ -177,7 +178,8 @@ impl SyncRound {
 
     fn run_next(&mut self, disk: &Disk<'_>) -> bool {
         let is_begun = !self.done.is_empty() || !self.journaled.is_empty();
-        if !is_begun && self.prefers_syncfs(disk) {
+        if !is_begun && !self.has_synced_filesystem && self.prefers_syncfs(disk) {
+            self.has_synced_filesystem = true;
             self.sync_filesystem(disk.filesystem);
         } else if !self.small.is_empty() {
             self.write_journal(&mut disk.journal.lock());
@@ -223,7 +225,9 @@ impl SyncRound {
         self.skip_journal();
         let outcome = filesystem.sync_all();
         self.has_filesystem_failed = outcome.is_err();
-        for (key, pending) in std::mem::take(&mut self.waiting) {
+        // A log that is linked or mounted from another file system still waits for a sync of its own.
+        let device = filesystem.device();
+        for (key, pending) in self.waiting.extract_if(.., |_, pending| device.is_some() && pending.device() == device) {
             let outcome = outcome.as_ref().copied().map_err(same_error);
             self.done.push(LogSync { key, pending, outcome });
         }

@@ -370,6 +370,22 @@ pub struct DescribeResponse {
     /// Whether `brokers` may be stale, because the responder does not lead the metadata group. Never set before 0.3.0.
     #[prost(bool, tag = "5")]
     pub may_be_stale: bool,
+    /// The fork that the responder belongs to. Absent if it belongs to the original cluster.
+    #[prost(message, optional, tag = "6")]
+    pub fork: ::core::option::Option<Fork>,
+}
+/// A cluster that was made from copies of the data directories of another. Both have the same cluster ID.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Fork {
+    /// Tells the fork from the original, and from other forks.
+    #[prost(fixed64, tag = "1")]
+    pub id: u64,
+    /// The number of forks from the original to this one.
+    #[prost(uint32, tag = "2")]
+    pub depth: u32,
+    /// Whether the fork may write to the object store.
+    #[prost(bool, tag = "3")]
+    pub owns_store: bool,
 }
 /// A broker, as another broker knows it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -412,6 +428,15 @@ pub struct Introduction {
     /// The mark of the sender's data directory. Absent once the sender has registered in this run, and before 0.4.0.
     #[prost(message, optional, tag = "8")]
     pub mark: ::core::option::Option<DirectoryMark>,
+    /// The address that the sender advertises. Empty before 0.5.0.
+    #[prost(string, tag = "9")]
+    pub address: ::prost::alloc::string::String,
+    /// Like `mark`, but also present once the sender has registered. It is checked if `address` is not the registered one.
+    #[prost(message, optional, tag = "10")]
+    pub current_mark: ::core::option::Option<DirectoryMark>,
+    /// The ID of the sender's fork; 0 in the original cluster.
+    #[prost(fixed64, tag = "11")]
+    pub fork_id: u64,
 }
 /// A counter in a data directory that rises while its broker runs. An older copy of the directory has a lower count.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -546,7 +571,7 @@ pub struct Heartbeat {
     /// Whether the caller rejects records for lack of disk space, and so should not lead.
     #[prost(bool, tag = "5")]
     pub is_full: bool,
-    /// The time that the caller has counted on since a majority agreed with it. It excludes a jump that is in doubt.
+    /// Only release 0.4.0 uses it: the time that the caller has counted on since a majority agreed with it.
     #[prost(int64, optional, tag = "6")]
     pub trusted_time_ms: ::core::option::Option<i64>,
     /// Whether the caller is close to rejecting records, so that tiered partitions should free their uploaded segments.
@@ -555,6 +580,9 @@ pub struct Heartbeat {
     /// Whether the caller cannot read from the object store. A successor of its leaderships counts that time as lost.
     #[prost(bool, tag = "8")]
     pub is_store_down: bool,
+    /// The periods in which the cluster did not run, as in the file `lost-time`. Empty if the receiver has the same ones.
+    #[prost(bytes = "bytes", tag = "9")]
+    pub lost_time: ::prost::bytes::Bytes,
 }
 /// The difference between two versions of the groups that a broker leads.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -734,6 +762,9 @@ pub struct HeartbeatAnswer {
     /// Whether the receiver accepts `changes` in place of all `leaderships`. Brokers of earlier releases do not.
     #[prost(bool, tag = "2")]
     pub accepts_changes: bool,
+    /// A checksum of the periods in which the cluster did not run. Absent until the receiver has confirmed the time.
+    #[prost(fixed32, optional, tag = "3")]
+    pub lost_time_digest: ::core::option::Option<u32>,
 }
 /// The follower's log matches the leader's up to an entry.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

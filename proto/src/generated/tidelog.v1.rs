@@ -802,6 +802,12 @@ pub struct SavedCluster {
     /// Why its newest metadata cannot be read.
     #[prost(string, optional, tag = "6")]
     pub fault: ::core::option::Option<::prost::alloc::string::String>,
+    /// The clusters whose objects it reads after a restore without `own`, as a drill does.
+    #[prost(string, repeated, tag = "7")]
+    pub copy_of: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The clusters that have taken its topics over.
+    #[prost(string, repeated, tag = "8")]
+    pub taken_over_by: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// What the object store has of a topic.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1755,6 +1761,12 @@ pub struct RecoverPartitionResponse {
     /// higher epoch has the acknowledged records, even if another one is longer.
     #[prost(uint32, tag = "3")]
     pub last_epoch: u32,
+    /// Empty if the replica is open. Otherwise it is damaged, and this describes what a recovery from it loses.
+    #[prost(string, tag = "4")]
+    pub loss: ::prost::alloc::string::String,
+    /// For a damaged replica, the first offset that a recovery keeps.
+    #[prost(uint64, tag = "5")]
+    pub log_start_offset: u64,
 }
 /// Generated client implementations.
 #[cfg(feature = "client")]

@@ -1,12 +1,14 @@
-//! Followers without disk space: they stop no deletion, neither on their leader nor on their own disk.
+//! Followers whose disk is full, failed or stalled: they stop no deletion on their leader.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use tidelog_log::LogConfig;
-use tidelog_log::environment::simulated::SimulatedEnvironment;
+use tidelog_log::environment::simulated::{FaultTarget, SimulatedEnvironment};
 use tidelog_proto::ids::Offset;
 
 use super::machines::{Machines, fill, leader, open_on, reaches, replicas, until};
+use crate::consensus::progress::STALL_MAX;
 use crate::partition::full_disk_tests::RunningMachine;
 use crate::partition::group::Group;
 use crate::partition::group_tests::clean_up;
@@ -63,4 +65,40 @@ async fn full_follower_stops_no_deletion_and_deletes_without_taking_records() {
     }
     peers.set_space_budget(u64::MAX);
     reaches(&follower, 100).await;
+}
+
+/// Checks that the leader deletes segments which a follower lacks, after `fault` has hit the follower's disk.
+async fn deletes_despite(fault: impl FnOnce(&RunningMachine)) {
+    let machines = Machines::new(3);
+    let disk = RunningMachine::new(SimulatedEnvironment::new(1));
+    let first = machines.start(1, None);
+    let cluster = Some(first.host.me().identity.cluster_id);
+    let brokers = [first, machines.start(2, cluster), machines.start_on(Arc::new(disk.machine.clone()), 3, cluster)];
+    let groups = open_on(&brokers).await;
+    fill(&groups, 0..40).await;
+    reaches(&groups[2], 40).await;
+    groups[2].transfer_leadership(None).await.ok();
+    let others = &groups[..2];
+
+    fault(&disk);
+    fill(others, 40..100).await;
+    delete_before(others, 90).await;
+    // The leader first waits for the follower.
+    clean_up(leader(others).await, &LogConfig::default()).await;
+    tokio::time::sleep(STALL_MAX).await;
+    for group in others {
+        frees(group, 70).await;
+    }
+    disk.is_stalled.store(false, Ordering::Relaxed);
+}
+
+/// Regression: only followers with a full disk were excused, so the leader kept all entries for this one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn follower_with_a_failed_disk_stops_no_deletion() {
+    deletes_despite(|disk| disk.machine.fail(FaultTarget::Write, 0..u64::MAX / 2)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn follower_whose_syncs_hang_stops_no_deletion() {
+    deletes_despite(|disk| disk.is_stalled.store(true, Ordering::Relaxed)).await;
 }

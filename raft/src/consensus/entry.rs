@@ -110,16 +110,9 @@ impl LogEntry {
         }
     }
 
-    /// Returns the time to stamp the entry with. Append times never decrease, so while clocks disagree, only entries
-    /// whose age matters get the later time.
+    /// Returns the time to stamp the entry with.
     pub(crate) fn time_ms(&self, clock: &ClusterClock) -> i64 {
-        match &self.body {
-            Body::Framed(frame, _) => frame.stamp().append_time_ms,
-            Body::New(Payload::Proposal(Proposal::Batch(..) | Proposal::Copy(..) | Proposal::Transaction(_))) => {
-                clock.now_ms()
-            }
-            Body::New(_) => clock.earliest_ms(),
-        }
+        self.frame().map_or_else(|| clock.now_ms(), |frame| frame.stamp().append_time_ms)
     }
 
     /// Checks whether the entry makes every replica start a new segment, as a [`Proposal::Seal`] does.
@@ -180,16 +173,19 @@ impl LogEntry {
         }
         let (frame, membership) = match body {
             Body::Framed(frame, membership) => (frame.with_commit_lag(seed, commit_lag), membership),
-            Body::New(payload) => frame_new(seed, stamp, place.next_offset, payload)?,
+            Body::New(payload) => frame_new(seed, stamp, place, payload)?,
         };
         Ok(Self { leader_id: self.leader_id, index: self.index, body: Body::Framed(frame, membership), watcher })
     }
 }
 
+/// Records get the append time of their entry as their timestamp while it is at most this far in the future.
+const APPEND_TIME_AHEAD_MAX_MS: i64 = 60_000;
+
 fn frame_new(
     seed: FrameSeed,
     stamp: FrameStamp,
-    next_offset: Offset,
+    Place { next_offset, now_ms, .. }: Place,
     payload: Payload,
 ) -> Result<(Frame, Option<Membership>), PlaceError> {
     let internal = |frame_type, bytes: &[u8]| {
@@ -218,8 +214,9 @@ fn frame_new(
             let mut batch = assigned(batch)?;
             if batch.header().attributes().timestamp_type() == TimestampType::LogAppendTime {
                 // Stamp the records with the entry's append time, which replaces the time set when the batch was
-                // validated.
-                let timed = batch.with_log_append_time(stamp.append_time_ms);
+                // validated. Append times never decrease, so those of a log that a wrong clock has marked are no use.
+                let is_ahead = stamp.append_time_ms.saturating_sub(now_ms) > APPEND_TIME_AHEAD_MAX_MS;
+                let timed = batch.with_log_append_time(if is_ahead { now_ms } else { stamp.append_time_ms });
                 batch = timed.map_err(|error| PlaceError::Batch(AssignError::Batch(error)))?;
             }
             (Frame::data(seed, stamp, batch), None)

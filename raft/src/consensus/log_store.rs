@@ -13,10 +13,11 @@ pub(crate) mod truncated;
 
 use std::fmt;
 use std::io;
-use std::ops::{Bound, RangeBounds};
+use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use futures_util::{Stream, StreamExt as _, stream};
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use parking_lot::Mutex;
@@ -30,7 +31,8 @@ use tokio::sync::oneshot;
 use self::truncated::TruncatedRecords;
 use crate::clock::ClusterClock;
 use crate::consensus::disk_full::Stalled;
-use crate::consensus::entry::{LogEntry, Place};
+use crate::consensus::entry::{LogEntry, Payload, Place};
+use crate::consensus::progress::end_of;
 use crate::consensus::replica_log::ReplicaLog;
 use crate::consensus::storage_requests::{ask_writer, submit};
 use crate::consensus::type_config::{CommittedLeaderId, LogId, TypeConfig, Vote};
@@ -76,6 +78,8 @@ struct SharedStore {
     durable_end: AtomicU64,
     /// Every entry below this index is committed. Never decreases.
     committed_end: AtomicU64,
+    /// The index after the entries that were known to be committed when the log was opened.
+    reapplied_end: AtomicU64,
 }
 
 /// The end of the log, including entries that are not written yet.
@@ -112,6 +116,7 @@ impl LogStore {
             purged: Mutex::new(purged),
             durable_end: AtomicU64::new(end_index.get()),
             committed_end: AtomicU64::new(0),
+            reapplied_end: AtomicU64::new(0),
         };
         let mut end = LogEnd {
             next_index: end_index.get(),
@@ -134,6 +139,7 @@ impl LogStore {
         };
         shared.log.history.note_vote(*shared.vote.lock());
         shared.log.history.note_committed(committed);
+        shared.reapplied_end.store(end_of(committed), Ordering::Relaxed);
         let store = Self { shared: Arc::new(shared), end, committed, truncated: None };
         // Damage is repaired later, and the state machine then notes the terms.
         if let Err(error) = store.find_term_starts() {
@@ -351,29 +357,39 @@ impl RaftLogReader<TypeConfig> for LogStoreReader {
     where
         RB: RangeBounds<u64> + Clone + fmt::Debug + Send,
     {
-        let from = match range.start_bound() {
-            Bound::Included(from) => *from,
-            Bound::Excluded(before) => before + 1,
-            Bound::Unbounded => 0,
-        };
-        let to = match range.end_bound() {
-            Bound::Included(last) => last.saturating_add(1),
-            Bound::Excluded(to) => *to,
-            Bound::Unbounded => u64::MAX,
-        };
+        let Range { start: from, end: to } = indexes(&range);
         let mut next = from.max(self.shared.first_index().get());
         if next + 1 == to && self.shared.log.repair.is_opening() && self.shared.is_in_snapshot(next) {
             let shared = Arc::clone(&self.shared);
             return Ok(vec![blocking(move || shared.read_at_start(next)).await??]);
         }
+        let Some(committed_end) = self.shared.committed_at_opening() else {
+            return self.shared.read_all(next..to).await;
+        };
+        if to <= committed_end {
+            return self.shared.read_committed(next..to).await;
+        }
+        // A start applies only the committed entries. It searches the others for memberships, 64 at a time.
         let mut entries = Vec::new();
         while next < to {
             let read = self.shared.read(next, to, READ_BYTES_MAX).await?;
             let Some(last) = read.last() else { break };
             next = last.index() + 1;
-            entries.extend(read);
+            entries.extend(read.into_iter().map(|entry| without_batch(entry, committed_end)));
         }
         Ok(entries)
+    }
+
+    /// openraft calls this only for the entries that it applies.
+    async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<LogEntry>> + Send
+    where
+        RB: RangeBounds<u64> + Clone + fmt::Debug + Send,
+    {
+        let Range { start, end } = indexes(&range);
+        match self.shared.read_committed(start.max(self.shared.first_index().get())..end).await {
+            Ok(entries) => stream::iter(entries).map(Ok).left_stream(),
+            Err(error) => stream::iter([Err(error)]).right_stream(),
+        }
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<LogEntry>> {
@@ -395,6 +411,36 @@ impl SharedStore {
     fn first_index(&self) -> RaftIndex {
         let purged_to = self.purged.lock().map_or(0, |purged| purged.index() + 1);
         self.log.reader.raft_start().max(RaftIndex::new(purged_to))
+    }
+
+    /// Returns the index after the entries that the start of the group applies; `None` once the group runs.
+    fn committed_at_opening(&self) -> Option<u64> {
+        self.log.repair.is_opening().then(|| self.reapplied_end.load(Ordering::Relaxed))
+    }
+
+    /// Reads committed entries. openraft holds all of them at once, which after a crash can be hundreds of megabytes for
+    /// each partition. So the log learns of their commit first: it then maps them, instead of copying them.
+    async fn read_committed(self: &Arc<Self>, indexes: Range<u64>) -> io::Result<Vec<LogEntry>> {
+        let cached = self.log.tail.lock().read(indexes.start, indexes.end, u64::MAX);
+        if let Some(entries) = cached.filter(|entries| entries.len() as u64 + indexes.start == indexes.end) {
+            return Ok(entries);
+        }
+        let reader = self.log.reader.clone();
+        // If this fails, the read finds the cause too, and deals with it.
+        drop(blocking(move || reader.advance_committed(RaftIndex::new(indexes.end))).await?);
+        self.read_all(indexes).await
+    }
+
+    /// Reads all entries of a range, as far as the log has them.
+    async fn read_all(self: &Arc<Self>, mut indexes: Range<u64>) -> io::Result<Vec<LogEntry>> {
+        let mut entries = Vec::new();
+        while !indexes.is_empty() {
+            let read = self.read(indexes.start, indexes.end, READ_BYTES_MAX).await?;
+            let Some(last) = read.last() else { break };
+            indexes.start = last.index() + 1;
+            entries.extend(read);
+        }
+        Ok(entries)
     }
 
     async fn read_at(self: &Arc<Self>, index: u64) -> io::Result<LogEntry> {
@@ -461,6 +507,26 @@ impl fmt::Debug for SharedStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SharedStore").field("identity", &self.log.identity).finish_non_exhaustive()
     }
+}
+
+fn indexes(range: &impl RangeBounds<u64>) -> Range<u64> {
+    let start = match range.start_bound() {
+        Bound::Included(from) => *from,
+        Bound::Excluded(before) => before + 1,
+        Bound::Unbounded => 0,
+    };
+    let end = match range.end_bound() {
+        Bound::Included(last) => last.saturating_add(1),
+        Bound::Excluded(to) => *to,
+        Bound::Unbounded => u64::MAX,
+    };
+    start..end
+}
+
+/// Replaces an entry from `committed_end` on by an empty one with its ID, unless it is a membership.
+fn without_batch(entry: LogEntry, committed_end: u64) -> LogEntry {
+    let is_needed = entry.index() < committed_end || entry.get_membership().is_some();
+    if is_needed { entry } else { LogEntry::new(entry.log_id(), Payload::Blank) }
 }
 
 /// Checks whether a read failed because of damage on the disk.

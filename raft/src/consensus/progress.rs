@@ -1,10 +1,14 @@
 //! Whether a replica runs and commits, and which entries its followers should have by now.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use tokio::sync::watch;
 
 use crate::consensus::type_config::LogId;
+
+/// How long a follower may lag without any progress, and still keep its leader from compacting or deleting entries.
+pub(crate) const STALL_MAX: Duration = Duration::from_secs(15);
 
 /// The progress of a replica. Written by the replica's task.
 #[derive(Debug, Default)]

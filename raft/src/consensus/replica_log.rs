@@ -64,6 +64,10 @@ pub(crate) struct ReplicaLog {
     pub(crate) proposed_end: AtomicU64,
     /// Where the log reports that it is in use. Set when the replica is open.
     pub(crate) active: OnceLock<Arc<GroupQueue>>,
+    /// When another replica has last received a part of this log's segments.
+    pub(crate) copied_at: Mutex<Option<Instant>>,
+    /// The index below which this replica wants to delete its entries. It is only a hint, so its ordering is relaxed.
+    pub(crate) released_end: AtomicU64,
     /// Notified after each append.
     appends: Notify,
     /// Not set for the metadata, which every broker reads all the time.
@@ -150,6 +154,8 @@ impl ReplicaLog {
             voted_term: AtomicU64::new(0),
             proposed_end: AtomicU64::new(0),
             active: OnceLock::new(),
+            copied_at: Mutex::default(),
+            released_end: AtomicU64::new(0),
             appends: Notify::new(),
             readers: OnceLock::new(),
         })

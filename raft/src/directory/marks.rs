@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut};
 use parking_lot::Mutex;
-use tidelog_log::environment::Environment;
+use tidelog_log::environment::{Environment, remove_if_there};
 use tidelog_log::small_file::{self, SmallFileError, SmallFileKind};
 use tidelog_proto::api::peer::DirectoryMark;
 use tidelog_proto::ids::BrokerId;
@@ -87,6 +87,22 @@ impl Marks {
         let has_ever_met_restored = restored.remove(&me);
         let known = Mutex::new(Known { own, others, restored, has_ever_met_restored, ..Known::default() });
         Ok(Self { environment, path, me, known, writing: Mutex::default() })
+    }
+
+    /// Deletes the marks of a data directory, if it has any.
+    pub(crate) fn remove(environment: &dyn Environment, dir: &Path) -> io::Result<()> {
+        remove_if_there(environment, &dir.join(FILE))
+    }
+
+    /// Returns the mark of this broker.
+    pub(crate) fn own(&self) -> DirectoryMark {
+        self.known.lock().own
+    }
+
+    /// Checks whether `mark` continues what this broker has seen of `broker`, if it has seen anything.
+    pub(crate) fn is_continued_by(&self, broker: BrokerId, mark: DirectoryMark) -> bool {
+        let is_other_series = self.known.lock().others.get(&broker).is_some_and(|seen| seen.series != mark.series);
+        !is_other_series && !self.is_outdated(broker, mark)
     }
 
     /// Records that this broker has registered.

@@ -11,6 +11,7 @@ use tidelog_proto::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, RaftInd
 use tidelog_state::metadata::{ClusterId, Home};
 use tidelog_state::tier::{ObjectBuilder, ObjectName, Row, TierEntry};
 
+use crate::cluster_tests::machines::until;
 use crate::partition::full_disk_tests::start;
 use crate::partition::group::Group;
 use crate::partition::group_tests::{append, batch, keyed, values};
@@ -299,4 +300,27 @@ async fn a_segment_without_records_stays_until_its_upload() {
     // The log handles requests in order, so the purge is done once a later append is.
     append(&group, batch(&["c"], None)).await.expect("the append succeeds");
     assert_eq!(group.reader().raft_start(), uploaded.index, "only uploaded entries are released");
+}
+
+/// Regression: a round kept all rewritten segments until its end, so it needed room for the whole partition again.
+#[tokio::test]
+async fn compaction_needs_room_for_about_one_segment() {
+    const SEGMENT_BYTES: u64 = 64 * 1024;
+    let (machine, host, group) = start(SimulatedEnvironment::new(7)).await;
+    let config =
+        LogConfig { segment_bytes: SEGMENT_BYTES, cleanup_policy: CleanupPolicy::Compact, ..LogConfig::default() };
+    group.set_config(config.clone(), Durability::Synced).await.expect("the config is valid");
+    // Each segment has a value that a later one replaces, so all are rewritten.
+    for key in (0..200).chain((0..200).step_by(5)) {
+        append(&group, keyed(&format!("key-{key}"), &"x".repeat(8000))).await.expect("the append succeeds");
+    }
+    let before = log_bytes(&group);
+    let disk = &machine.machine;
+    let used_bytes = disk.total_bytes(host.path()).expect("it runs") - disk.free_bytes(host.path()).expect("it runs");
+    disk.set_capacity_bytes(used_bytes + 3 * SEGMENT_BYTES);
+    until("the log is compacted", async || {
+        clean_up(&group, &config, disk.now_ms()).await;
+        log_bytes(&group) < before - 30 * 8000
+    })
+    .await;
 }

@@ -5,9 +5,9 @@ use tidelog_proto::ids::TopicId;
 
 use super::old_replicas::or_none;
 use super::{Host, HostError};
-use crate::ConfirmedTime;
 use crate::consensus::log_store::truncated;
 use crate::snapshot::files::state_dir;
+use crate::{ConfirmedTime, RunningTime};
 
 /// In this folder of the data directory, the name of each file starts with `{topic_id}_{partition}_`.
 const DIR: &str = "truncated";
@@ -47,10 +47,20 @@ impl Host {
     /// # Errors
     /// Fails on an I/O error.
     pub async fn expire_truncated_records(&self, now: ConfirmedTime) -> Result<u64, HostError> {
-        self.remove_detached(move |name| {
-            name.rsplit_once('_').is_some_and(|(_, name)| truncated::is_old(name, now.ms()))
-        })
-        .await
+        self.remove_old_detached(now.ms()).await
+    }
+
+    /// Like [`Host::expire_truncated_records`], but lost time does not count towards the week.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub async fn expire_aged_truncated_records(&self, now: &RunningTime) -> Result<u64, HostError> {
+        self.remove_old_detached(truncated::counted_now_ms(now)).await
+    }
+
+    async fn remove_old_detached(&self, now_ms: i64) -> Result<u64, HostError> {
+        let is_old = move |name: &str| name.rsplit_once('_').is_some_and(|(_, name)| truncated::is_old(name, now_ms));
+        self.remove_detached(is_old).await
     }
 
     pub(super) async fn remove_truncated_records(&self, topic_id: TopicId) -> Result<(), HostError> {

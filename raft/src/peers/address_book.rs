@@ -129,11 +129,13 @@ impl AddressBook {
     }
 
     /// Copies the registered addresses from the metadata, and persists them. Blocks on the disk if something changed.
+    /// Registrations below `first_boot` are those of the cluster that this one was forked from, and do not count.
     ///
     /// # Errors
     /// The file could not be written. The new addresses are used nevertheless.
-    pub(crate) fn learn(&self, metadata: &MetadataState) -> io::Result<()> {
-        let now: BTreeMap<_, _> = metadata.brokers().map(|(id, broker)| (id, broker.address.clone())).collect();
+    pub(crate) fn learn(&self, metadata: &MetadataState, first_boot: u64) -> io::Result<()> {
+        let of_this_fork = metadata.brokers().filter(|(_, broker)| broker.boot_counter >= first_boot);
+        let now: BTreeMap<_, _> = of_this_fork.map(|(id, broker)| (id, broker.address.clone())).collect();
         let before = std::mem::replace(&mut *self.registered.lock(), now.clone());
         let mut brokers = BTreeMap::new();
         let is_news = self.known.send_if_modified(|known| {
@@ -143,9 +145,10 @@ impl AddressBook {
             };
             brokers = now.into_iter().map(current).collect();
             // Keep a removed broker's address until this broker restarts. The removed broker may still be a member of
-            // the metadata group.
-            let removed = known.iter().filter(|(broker, _)| metadata.was_removed(**broker));
-            brokers.extend(removed.map(|(broker, address)| (*broker, address.clone())));
+            // the metadata group. Until a broker has registered in a fork, only discovery knows its address.
+            let is_unregistered = |broker| metadata.broker(broker).is_some_and(|it| it.boot_counter < first_boot);
+            let kept = known.iter().filter(|(broker, _)| metadata.was_removed(**broker) || is_unregistered(**broker));
+            brokers.extend(kept.map(|(broker, address)| (*broker, address.clone())));
             std::mem::replace(known, brokers.clone()) != brokers
         });
         if !is_news {
@@ -202,15 +205,15 @@ mod tests {
         let (cluster_id, cluster_version) = (ClusterId::new([1; 16]), ClusterVersion::NEWEST);
         apply(&mut metadata, &MetadataCommand::FormatCluster { cluster_id, cluster_version });
         register(&mut metadata, broker, 1000, 1);
-        book.learn(&metadata).unwrap();
+        book.learn(&metadata, 0).unwrap();
 
         drop(book);
         let book = open();
         assert!(book.move_to(broker, &address(2000)) && !book.move_to(broker, &address(2000)));
-        book.learn(&metadata).unwrap();
+        book.learn(&metadata, 0).unwrap();
         assert_eq!(book.all()[&broker], address(2000), "the registration has not changed");
         register(&mut metadata, broker, 3000, 2);
-        book.learn(&metadata).unwrap();
+        book.learn(&metadata, 0).unwrap();
         assert_eq!(book.all()[&broker], address(3000));
     }
 }

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, ready};
 use futures_util::{FutureExt, TryFutureExt};
-use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
 use tidelog_proto::api::peer;
 use tidelog_proto::api::peer::peer_client::PeerClient;
@@ -17,7 +16,10 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint, Error, Uri};
 use tonic::{Code, ConnectError, Status};
-use tower::{BoxError, ServiceExt, service_fn};
+use tower::{BoxError, service_fn};
+
+use super::resolver::connect_tcp;
+use crate::directory::fork::Fork;
 
 /// The maximum size of a message between brokers. A message bundles several requests. Even when it is almost full, the
 /// largest possible batch must still fit.
@@ -29,6 +31,10 @@ pub const PEER_MESSAGE_BYTES_MAX: usize = 80 * 1024 * 1024;
 /// The value is odd on purpose. A broker recognises such a connection by this value in the caller's first `SETTINGS`
 /// frame, before it has to announce its own window.
 pub const PEER_WINDOW_BYTES: u32 = 16 * 1024 * 1024 + 7419;
+
+/// The flow control window of a stream by which a broker recognises an operator's command, or another broker that
+/// calls its client API. Such a connection gets a reserved place while clients hold all others.
+pub const OPERATOR_WINDOW_BYTES: u32 = 4 * 1024 * 1024 + 7419;
 
 /// The timeout for opening a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -61,6 +67,8 @@ pub struct Connector(Arc<dyn Fn(Endpoint, Option<BrokerId>) -> Connecting<Status
 pub struct Found {
     /// The cluster it belongs to.
     pub cluster_id: ClusterId,
+    /// The fork of that cluster.
+    pub fork: Fork,
     /// Its broker id.
     pub broker_id: BrokerId,
     /// The members of the cluster, as known to the broker that answered. Empty if it does not report them.
@@ -185,6 +193,7 @@ impl Connector {
             .keep_alive_timeout(KEEP_ALIVE.1)
             .keep_alive_while_idle(true)
             .http2_adaptive_window(false)
+            .initial_stream_window_size(OPERATOR_WINDOW_BYTES)
             .max_frame_size(FRAME_BYTES_MAX))
     }
 }
@@ -213,6 +222,7 @@ async fn described(
     };
     Ok(Found {
         cluster_id: ClusterId::new(id),
+        fork: Fork::of_message(described.fork),
         broker_id: BrokerId::new(described.broker_id),
         brokers: described.brokers.into_iter().filter_map(known).collect(),
         requires_authentication: described.requires_authentication,
@@ -223,15 +233,7 @@ async fn described(
 impl Default for Connector {
     /// Opens connections over TCP.
     fn default() -> Self {
-        Self::new(|endpoint| {
-            let mut tcp = HttpConnector::new();
-            tcp.set_nodelay(endpoint.get_tcp_nodelay());
-            tcp.set_keepalive(endpoint.get_tcp_keepalive());
-            tcp.set_connect_timeout(endpoint.get_connect_timeout());
-            let open =
-                move |uri| tcp.clone().oneshot(uri).map_ok(|it| Box::new(it.into_inner()) as _).err_into().boxed();
-            connect(&endpoint, Arc::new(open), None)
-        })
+        Self::over(|address| async move { connect_tcp(&address).await }.boxed())
     }
 }
 

@@ -17,7 +17,7 @@ use super::{Found, Peers};
 /// The maximum number of addresses to probe in one search. No cluster has this many brokers.
 const ADDRESSES_MAX: usize = 1000;
 
-/// A broker that answered at a configured address but belongs to another cluster.
+/// A broker that answered at a configured address but belongs to another cluster, or to another fork of this one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stranger {
     /// The configured address.
@@ -40,7 +40,7 @@ impl Peers {
             asked.extend(here.iter().cloned());
             for (address, found) in here.into_iter().zip(answers) {
                 let Some(found) = found else { continue };
-                if found.cluster_id != self.me().identity.cluster_id {
+                if !self.is_own(&found) {
                     if addresses.contains(&address) {
                         strangers.push(Stranger { address, found });
                     }
@@ -69,13 +69,18 @@ impl Peers {
     async fn introduce(&self, address: &Address, me: &Address) -> Option<Found> {
         let found = self.0.connector.ask_who_is_at(address).await.ok()?;
         let identity = self.me().identity;
-        if found.cluster_id != identity.cluster_id || found.broker_id == identity.broker_id {
+        if !self.is_own(&found) || found.broker_id == identity.broker_id {
             return Some(found);
         }
         let introduction = Some(self.introduction(found.broker_id));
         let request = peer::DescribeRequest { introduction, address: me.to_string() };
         // Ignore a rejected handshake here: this broker learns the reason when it tries to register.
         Some(self.0.connector.describe(address, Some(found.broker_id), request).await.unwrap_or(found))
+    }
+
+    fn is_own(&self, found: &Found) -> bool {
+        let me = self.me().identity;
+        found.cluster_id == me.cluster_id && found.fork.id() == me.fork.id()
     }
 
     /// Updates the address of a broker that announces a new one.
@@ -112,6 +117,7 @@ impl Peers {
             brokers: self.addresses().all().into_iter().map(known).collect(),
             requires_authentication: false,
             may_be_stale: self.may_be_stale(),
+            fork: me.fork.message(),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Peer handshake: rejects brokers whose data directory was wiped or restored from an old copy.
 
 mod marks;
+mod processes;
 
 use bytes::Bytes;
 use tidelog_proto::api::peer;
@@ -10,6 +11,7 @@ use tidelog_state::metadata::{
     RegisterBroker,
 };
 
+pub(super) use self::processes::{Process, Processes};
 use crate::directory::DirectoryIdentity;
 
 /// Identifies a running broker process and its data directory. The peer handshake sends these values.
@@ -50,7 +52,8 @@ impl BrokerStart {
             boot_id: Bytes::copy_from_slice(&self.boot_id.get()),
             to_broker_id: to.get(),
             registered_version: registered.map_or(0, |metadata| metadata.metadata_version().get()),
-            mark: None,
+            fork_id: self.identity.fork.id().unwrap_or(0),
+            ..peer::Introduction::default()
         }
     }
 
@@ -74,6 +77,12 @@ impl BrokerStart {
         let (me, caller) = (self.identity.broker_id, BrokerId::new(introduction.broker_id));
         if id(&introduction.cluster_id)? != self.identity.cluster_id.get() {
             return Err(format!("broker {me} belongs to cluster {}, the caller to another", self.identity.cluster_id));
+        }
+        if introduction.fork_id != self.identity.fork.id().unwrap_or(0) {
+            return Err(format!(
+                "brokers {me} and {caller} belong to different forks of their cluster; all copies of a fork need \
+                 tidelog cluster fork with the same --name and --own, and --join must name only them"
+            ));
         }
         if introduction.to_broker_id != me.get() {
             return Err(format!("this is broker {me}, not {}", introduction.to_broker_id));
@@ -107,8 +116,13 @@ mod tests {
 
     fn start(broker_id: u32, directory: u8, boot_counter: u64) -> BrokerStart {
         let (cluster_id, directory_id) = (ClusterId::new([1; 16]), DirectoryId::new([directory; 16]));
-        let identity =
-            DirectoryIdentity { cluster_id, broker_id: BrokerId::new(broker_id), directory_id, is_founder: false };
+        let identity = DirectoryIdentity {
+            cluster_id,
+            broker_id: BrokerId::new(broker_id),
+            directory_id,
+            is_founder: false,
+            fork: crate::Fork::default(),
+        };
         BrokerStart { identity, boot_counter, boot_id: BootId::new([9; 16]) }
     }
 

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::led_groups::{LeaderClaim, LedGroups, read_claim};
-use crate::clock::{ClusterClock, STEP_MAX_MS};
+use crate::clock::{ClusterClock, LostTime, STEP_MAX_MS};
 
 /// A broker counts as down if this broker has listened for this long, and no request has arrived from it.
 pub(super) const SILENCE: Duration = Duration::from_millis(1000);
@@ -79,8 +79,8 @@ struct Broker {
     leads: BTreeMap<LogIdentity, LeaderClaim>,
     /// Recent readings of the origin of this peer's clock, newest last.
     clock_origins: VecDeque<i64>,
-    /// How far the time that this peer trusts is ahead of its clock. A delayed heartbeat does not distort a difference.
-    trusted_ahead_ms: Option<i64>,
+    /// The list that this peer has sent since the last comparison of the clocks.
+    lost_time: Option<LostTime>,
 }
 
 impl Broker {
@@ -163,8 +163,8 @@ impl Heartbeats {
             broker.is_store_down = heartbeat.is_store_down;
             if let Some(time_ms) = heartbeat.time_ms {
                 broker.note_clock(self.clock.origin_of(time_ms));
-                broker.trusted_ahead_ms = heartbeat.trusted_time_ms.map(|ms| ms.saturating_sub(time_ms));
             }
+            broker.lost_time = LostTime::decode(&heartbeat.lost_time);
             let changed = broker.update_claims(heartbeat);
             news.groups.extend(&changed);
             rerouted.extend(&changed);
@@ -178,7 +178,8 @@ impl Heartbeats {
         if is_news {
             self.tell();
         }
-        Reply::Heartbeat(peer::HeartbeatAnswer { version, accepts_changes: true })
+        let lost_time_digest = self.clock.lost_time_digest();
+        Reply::Heartbeat(peer::HeartbeatAnswer { version, accepts_changes: true, lost_time_digest })
     }
 
     /// Records that requests have arrived from a broker. They keep it up as a heartbeat does, so a heartbeat that waits
@@ -211,9 +212,11 @@ impl Heartbeats {
 
     /// Creates a heartbeat that brings the receiver's copy of `led` up to date. `known` is its last answer.
     pub(super) fn message(&self, led: &LedGroups, known: peer::HeartbeatAnswer) -> peer::Heartbeat {
+        let is_known = known.lost_time_digest.is_some() && known.lost_time_digest == self.clock.lost_time_digest();
+        let lost_time = if is_known { Vec::new() } else { self.clock.lost_time().encode() };
         peer::Heartbeat {
             time_ms: Some(self.environment.now_ms()),
-            trusted_time_ms: self.clock.trusted_ms(),
+            lost_time: lost_time.into(),
             is_full: self.is_full.load(Ordering::Relaxed),
             is_low: self.is_low.load(Ordering::Relaxed),
             is_store_down: self.is_store_down.load(Ordering::Relaxed),
@@ -265,10 +268,9 @@ impl PeerHeartbeats {
         up.filter_map(|(id, broker)| Some((*id, broker.clock_origin()?))).collect()
     }
 
-    /// Returns the origin of the time that a broker trusts.
-    pub(super) fn trusted_origin(&self, broker: BrokerId) -> Option<i64> {
-        let broker = self.brokers.get(&broker)?;
-        Some(broker.clock_origin()?.saturating_add(broker.trusted_ahead_ms?))
+    /// Returns the list of lost time that a broker has sent since the last call.
+    pub(super) fn take_lost_time(&mut self, broker: BrokerId) -> Option<LostTime> {
+        self.brokers.get_mut(&broker)?.lost_time.take()
     }
 
     /// Checks whether a broker has fallen silent or refuses connections. One that has just joined is neither up nor down.

@@ -32,6 +32,7 @@ use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use super::{Peers, wire};
 use crate::consensus::entry::LogEntry;
+use crate::consensus::progress::STALL_MAX;
 use crate::consensus::progress::end_of;
 use crate::consensus::replica_log::ReplicaLog;
 use crate::consensus::term_starts::TermStarts;
@@ -49,8 +50,8 @@ const COMMIT_DELAY: Duration = Duration::from_millis(250);
 /// A follower caches entries until it learns of their commit. After this many bytes, it gets the current commit index.
 const UNANNOUNCED_BYTES_MAX: u64 = 64 * 1024;
 
-/// A follower that answers nothing for this long counts as unreachable. Otherwise a hung disk would stop the leader's
-/// retention, which spares entries in flight.
+/// A follower that answers nothing for this long counts as unreachable. Retention spares entries in flight, so the leader
+/// gives those that it wants to delete only [`STALL_MAX`].
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long a leader waits for a full follower to say whether it takes records.
@@ -73,8 +74,10 @@ pub(super) struct Replication {
     backlog_end: u64,
     has_sent: bool,
     in_flight: VecDeque<Sent>,
-    /// When the oldest request in flight is given up.
+    /// When the leader next checks whether to give up the requests in flight.
     deadline: Pin<Box<Sleep>>,
+    /// The last answer, or the first request after it.
+    waiting_since: Instant,
 }
 
 /// The requests that openraft offers, without those that a later one makes needless.
@@ -106,6 +109,7 @@ struct Announced {
 struct Sent {
     reply: oneshot::Receiver<Reply>,
     has_entries: bool,
+    first_index: u64,
     at: Instant,
     /// The observers of its batches, if they have any.
     watched: Option<ObservedBatch>,
@@ -123,7 +127,8 @@ impl Replication {
             backlog_end,
             has_sent: false,
             in_flight: VecDeque::new(),
-            deadline: Box::pin(sleep(ANSWER_TIMEOUT)),
+            deadline: Box::pin(sleep(STALL_MAX)),
+            waiting_since: Instant::now(),
         }
     }
 
@@ -159,10 +164,27 @@ impl Replication {
                     Some(slot) => self.send(slot),
                     None => return Some(Err(unreachable(self.to).into())),
                 },
-                () = &mut self.deadline, if !is_idle => return Some(Err(unreachable(self.to).into())),
+                () = &mut self.deadline, if !is_idle => {
+                    if !self.waits_longer() {
+                        return Some(Err(unreachable(self.to).into()));
+                    }
+                }
                 else => return None,
             }
         }
+    }
+
+    fn start_waiting(&mut self) {
+        self.waiting_since = Instant::now();
+        self.deadline.as_mut().reset(self.waiting_since + STALL_MAX);
+    }
+
+    /// Checks whether a silent follower gets more time, and sets the next check.
+    fn waits_longer(&mut self) -> bool {
+        self.deadline.as_mut().reset(Instant::now() + PROBE_TIMEOUT);
+        let released_end = self.requests.log.released_end.load(Ordering::Relaxed);
+        let blocks_deletion = self.in_flight.front().is_some_and(|sent| sent.first_index < released_end);
+        !blocks_deletion && self.waiting_since.elapsed() < ANSWER_TIMEOUT
     }
 
     /// Sends the first request without its records, to ask a full follower whether they are worth sending.
@@ -211,6 +233,7 @@ impl Replication {
         let Some(append) = self.requests.ready.take() else { return };
         let (has_entries, is_backlog) = (!append.entries.is_empty(), end_of(append.prev_log_id) < self.backlog_end);
         let watched = ObservedBatch::begin(append.entries.iter().filter_map(LogEntry::watcher).cloned().collect());
+        let first_index = end_of(append.prev_log_id);
         let request = self.request(&append);
         self.peers.metrics().sent_bytes.inc_by(bytes_of(&request) as u64);
         // The first request may be a probe, which the follower rejects.
@@ -219,15 +242,21 @@ impl Replication {
         }
         self.has_sent = true;
         if self.in_flight.is_empty() {
-            self.deadline.as_mut().reset(Instant::now() + ANSWER_TIMEOUT);
+            self.start_waiting();
         }
-        self.in_flight.push_back(Sent { reply: slot.send(request), has_entries, at: Instant::now(), watched });
+        self.in_flight.push_back(Sent {
+            reply: slot.send(request),
+            has_entries,
+            first_index,
+            at: Instant::now(),
+            watched,
+        });
     }
 
     /// Takes the reply to the oldest request. Returns `None` if the follower must count as unreachable.
     async fn answered(&mut self, reply: Option<Reply>) -> Option<AppendResult<TypeConfig>> {
         let sent = self.in_flight.pop_front()?;
-        self.deadline.as_mut().reset(Instant::now() + ANSWER_TIMEOUT);
+        self.start_waiting();
         if matches!(reply, Some(Reply::Contradicted(_))) {
             self.requests.log.history.note_dissent(self.to);
         } else if self.requests.log.identity == METADATA_LOG && matches!(reply, Some(Reply::Matched(_))) {

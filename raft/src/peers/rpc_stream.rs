@@ -214,7 +214,7 @@ async fn keep_open(peers: Peers, to: BrokerId, sender: watch::Sender<Option<Arc<
                 tracing::debug!(broker = %to, error = ?broken, "connection to peer lost");
             }
             Ok(Err(error)) => peers.note_unreached(to, &error),
-            Err(_) => tracing::debug!(broker = %to, "connection to peer timed out"),
+            Err(_) => peers.note_unreached(to, &Status::deadline_exceeded("no answer in time")),
         }
         sleep(delay).await;
         delay = (delay * 2).min(RETRY.1);

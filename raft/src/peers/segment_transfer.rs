@@ -91,10 +91,15 @@ impl Peers {
         let log = log.ok_or_else(|| Status::not_found("this broker has no replica of the partition"))?;
         let source = log.reader.source(RaftIndex::new(request.from_index)..RaftIndex::new(request.to_index));
         let peers = self.clone();
+        let log = std::sync::Arc::downgrade(&log);
         let parts = stream::unfold(Some(source), move |source| {
             let peers = peers.clone();
+            let log = log.clone();
             async move {
                 peers.pace().ready().await;
+                if let Some(log) = log.upgrade() {
+                    *log.copied_at.lock() = Some(tokio::time::Instant::now());
+                }
                 match next_part(source?).await {
                     Ok((part, source)) => {
                         let part = part?;

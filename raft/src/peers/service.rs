@@ -27,6 +27,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::handshake::Process;
 use super::{Open, PEER_MESSAGE_BYTES_MAX, Peers, wire};
 use crate::consensus::history::has_missed_recovery;
 use crate::consensus::type_config::TypeConfig;
@@ -119,8 +120,10 @@ impl Peer for PeerService {
         };
         let first = timeout(INTRODUCTION_TIMEOUT, requests.try_next()).await;
         let first = first.map_err(|_| Status::deadline_exceeded("no handshake from the caller"))??;
-        let caller = self.peers.judge(first.as_ref().and_then(|first| first.introduction.as_ref()))?;
+        let introduction = first.and_then(|first| first.introduction);
+        let caller = self.peers.judge(introduction.as_ref())?;
         let session = Session {
+            _process: self.peers.note_process(caller, &introduction.unwrap_or_default()),
             peers: self.peers.clone(),
             caller,
             requests,
@@ -249,6 +252,7 @@ async fn receive_state(mut parts: Streaming<peer::StatePart>, state_bytes: u64) 
 struct Session {
     peers: Peers,
     caller: BrokerId,
+    _process: Arc<Process>,
     requests: BoxStream<'static, Result<peer::Requests, Status>>,
     /// Requests in progress, each with its size in bytes.
     at_work: FuturesUnordered<BoxFuture<'static, (peer::Answer, usize)>>,

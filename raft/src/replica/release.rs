@@ -1,18 +1,27 @@
 //! Deletes the oldest segments of a replica, once an intact snapshot covers them.
 
 use std::io;
+use std::sync::atomic::Ordering;
 
 use futures_util::FutureExt;
 use openraft::async_runtime::WatchReceiver;
 use tidelog_log::LogWriter;
 use tidelog_proto::ids::RaftIndex;
+use tokio::time::Instant;
 
 use super::{Release, Replica};
-use crate::consensus::progress::end_of;
+use crate::consensus::progress::{STALL_MAX, end_of};
 use crate::consensus::storage_requests::with_writer;
 use crate::consensus::type_config::LogId;
 use crate::state_machine::advance_snapshot;
 use crate::tasks::blocking;
+
+/// How far a follower's log has matched when the leader last looked, and since when it has lagged there.
+#[derive(Debug)]
+pub(super) struct FollowerEnd {
+    end: u64,
+    since: Instant,
+}
 
 impl Replica {
     /// Deletes the segments that `release` selects, if a snapshot covers them. Keeps entries from index `held` on.
@@ -57,6 +66,7 @@ impl Replica {
         if snapshot.wait_until(is_reached).await.is_err() {
             return Err(io::ErrorKind::BrokenPipe.into());
         }
+        self.log.released_end.store(last.get() + 1, Ordering::Relaxed);
         trigger.purge_log(last.get()).await.map_err(io::Error::other)
     }
 
@@ -81,17 +91,30 @@ impl Replica {
     }
 
     /// On the leader, returns the first entry that a live follower still lacks. If the leader deleted that entry, the
-    /// follower would have to copy the whole log. A follower that lags with a full disk must not fill this one too.
+    /// follower would have to copy the whole log. A follower that makes no progress, for whatever reason, must not fill
+    /// this disk too.
     fn needed_by_others(&self) -> Option<RaftIndex> {
         let heard = self.peers.liveness().heard();
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let followers = metrics.replication.iter().flatten().filter(|(id, matched)| {
-            let is_stuck = heard.is_full(id.broker()) && self.progress.lags(**matched);
-            **id != self.id && heard.is_up(id.broker()) && !is_stuck
-        });
-        // Keep everything for a follower that has acknowledged nothing yet. It may be installing a snapshot, which is
-        // slow, and it will then need all entries after that snapshot.
-        followers.map(|(_, matched)| RaftIndex::new(end_of(*matched))).min()
+        let followers = metrics.replication.iter().flatten();
+        let live = followers.filter(|(id, _)| **id != self.id && heard.is_up(id.broker()));
+        // A follower that copies segments acknowledges nothing meanwhile, and then needs all entries after them.
+        let is_copied = self.log.copied_at.lock().is_some_and(|at| at.elapsed() < STALL_MAX);
+
+        let mut known = self.follower_ends.lock();
+        let before = std::mem::take(&mut *known);
+        let mut needed = None;
+        for (id, matched) in live {
+            let end = end_of(*matched);
+            let lags = self.progress.lags(*matched);
+            let stalled = before.get(id).filter(|last| lags && last.end == end && !is_copied);
+            let since = stalled.map_or_else(Instant::now, |last| last.since);
+            known.insert(*id, FollowerEnd { end, since });
+            if since.elapsed() < STALL_MAX && !(lags && heard.is_full(id.broker())) {
+                needed = needed.into_iter().chain([RaftIndex::new(end)]).min();
+            }
+        }
+        needed
     }
 }

@@ -94,6 +94,15 @@ impl StateFiles {
         outcome
     }
 
+    /// Removes the snapshots at `indexes`, durably.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be removed.
+    pub(crate) fn remove(&self, indexes: impl IntoIterator<Item = RaftIndex>) -> io::Result<()> {
+        indexes.into_iter().try_for_each(|index| self.environment.remove_file(&self.path(index)))?;
+        self.environment.sync_dir(&self.dir)
+    }
+
     fn path(&self, index: RaftIndex) -> PathBuf {
         self.dir.join(format!("{:020}.{ENDING}", index.get()))
     }

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use parking_lot::Mutex;
 use tidelog_broker::metrics::Removals;
 use tidelog_broker::removal::Removal;
 use tidelog_broker::replicas::Node;
-use tidelog_raft::{ClusterClock, ConfirmedTime};
+use tidelog_raft::{ClusterClock, Periods, RunningTime};
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 
@@ -59,10 +60,20 @@ pub(crate) struct Item {
     pub(crate) is_redelivered: bool,
     /// The negated priority, and the number of the message.
     place: (i64, u64),
-    expires_ms: Option<i64>,
+    /// When the time to live starts, and when it ends if no time is lost.
+    lifetime: Option<Range<i64>>,
     /// Whether the queue had a dead-letter exchange when the message got its time to live.
     had_route: bool,
     _charge: Charge,
+}
+
+impl Item {
+    /// Returns when the message expires. Lost time counts only if it then becomes a dead letter, as a timer does.
+    fn expires_ms(&self, now: &RunningTime) -> Option<i64> {
+        let Range { start, end } = self.lifetime.clone()?;
+        let lost: Periods = now.lost_between(start, now.now_ms()).filter(|_| !self.had_route).collect();
+        Some(lost.after(start, Duration::from_millis(end.abs_diff(start))))
+    }
 }
 
 #[derive(Debug, Default)]
@@ -153,7 +164,7 @@ impl ExclusiveQueue {
             message: message.detached(),
             is_redelivered: false,
             place: (-i64::from(Message::priority(&properties, options.priority_max)), number),
-            expires_ms: Message::expires_ms(&properties, options.ttl_ms, due_ms),
+            lifetime: Message::expires_ms(&properties, options.ttl_ms, due_ms).map(|end_ms| due_ms..end_ms),
             had_route: options.next_exchange.is_some(),
             _charge: self.meter.charge(message.bytes()),
         };
@@ -251,8 +262,9 @@ impl ExclusiveQueue {
     }
 
     pub(crate) fn has_expired(&self) -> bool {
-        let is_unused = |ms, state: &State| {
-            state.consumers.is_empty() && self.clock.confirmed().is_some_and(|now| state.used_ms + ms < now.ms())
+        let is_unused = |ms: i64, state: &State| {
+            let age = Duration::from_millis(ms.unsigned_abs());
+            state.consumers.is_empty() && self.clock.running().is_some_and(|now| state.used_ms < now.before(age))
         };
         self.declared.options().expires_ms.is_some_and(|ms| is_unused(ms, &self.state.lock()))
     }
@@ -264,7 +276,7 @@ impl ExclusiveQueue {
         self.session.exclusive_queues.lock().remove(&self.declared.id);
         let now_ms = self.clock.now_ms();
         for item in state.ready.into_values().chain(state.delayed.into_values()) {
-            if item.expires_ms.is_some_and(|at| at <= now_ms) {
+            if item.lifetime.as_ref().is_some_and(|lifetime| lifetime.end <= now_ms) {
                 self.discard(item, death::EXPIRED);
             } else {
                 self.removals.count(Removal::AmqpQueueDeleted, 1);
@@ -279,7 +291,7 @@ impl ExclusiveQueue {
         }
         let options = self.declared.options();
         let now_ms = self.clock.now_ms();
-        let confirmed_ms = self.clock.confirmed().map(ConfirmedTime::ms);
+        let running = self.clock.running().unwrap_or_else(RunningTime::unknown);
         while let Some(due) = state.delayed.first_entry().filter(|first| first.key().0 <= now_ms) {
             let item = due.remove();
             state.add(item);
@@ -287,7 +299,7 @@ impl ExclusiveQueue {
         loop {
             let is_too_long = options.is_exceeded_by(state.ready.len() as u64, state.ready_bytes);
             let Some(first) = state.take() else { break };
-            if first.expires_ms.zip(confirmed_ms).is_some_and(|(at, confirmed_ms)| at <= confirmed_ms) {
+            if first.expires_ms(&running).is_some_and(|at| at <= running.now_ms()) {
                 self.discard(first, death::EXPIRED);
             } else if let Some(turn) = state.turn(options.has_single_consumer) {
                 state.consumers[turn].credit -= 1;
@@ -304,8 +316,8 @@ impl ExclusiveQueue {
                 break;
             }
         }
-        let expiry = state.ready.values().next().and_then(|first| first.expires_ms);
-        let expiry = expiry.map(|at| confirmed_ms.map_or(i64::MAX, |confirmed_ms| now_ms + (at - confirmed_ms)));
+        let expiry = state.ready.values().next().and_then(|first| first.expires_ms(&running));
+        let expiry = expiry.map(|at| now_ms.saturating_add(at - running.now_ms()));
         let next = expiry.into_iter().chain(state.delayed.keys().next().map(|(due_ms, _)| *due_ms)).min();
         let next = next.map(|at| at.min(now_ms + SLEEP_MS_MAX));
         if let Some(at) = next.filter(|at| state.timer.as_ref().is_none_or(|(armed, _)| at < armed)) {

@@ -237,10 +237,6 @@ impl Hub {
         self.node().clock().now_ms()
     }
 
-    fn timestamp_ms(&self) -> i64 {
-        self.node().clock().earliest_ms()
-    }
-
     fn metadata(&self) -> MetadataState {
         self.metadata.borrow().clone()
     }

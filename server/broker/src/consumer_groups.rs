@@ -415,7 +415,7 @@ impl Groups {
                 earlier.push_back(now);
             }
             sleep(TIDY_INTERVAL).await;
-            let Some(confirmed) = self.clock.confirmed() else { continue };
+            let Some(running) = self.clock.running() else { continue };
             let Some(retention) = self.defaults.borrow().offsets_retention() else { continue };
             let mirrors = Arc::clone(self.metadata.borrow().mirrors());
             let at_sources = self.at_sources.lock().clone();
@@ -423,7 +423,7 @@ impl Groups {
                 let idle = groups.groups().filter(|(_, group)| group.member_count() == 0);
                 let idle = idle.filter(|(id, group)| !at_sources.may_have(&mirrors, id, group));
                 let idle = idle.map(|(id, group)| (id.clone(), group.last_active_ms(), group.offsets().len() > 0));
-                idle_groups.expired(idle, retention, confirmed, Instant::now())
+                idle_groups.expired(idle, retention, &running, Instant::now())
             });
             for (group_id, last_active_ms) in expired {
                 // The deletion is rejected if the group becomes active in the meantime.

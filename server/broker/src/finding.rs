@@ -7,6 +7,7 @@ pub enum AlertRule {
     CleanUpPaused,
     ClockSkew,
     ClusterLimit,
+    CompactionFailed,
     ConfigMismatch,
     DamagedLog,
     DiskSpace,
@@ -70,6 +71,7 @@ impl AlertRule {
             self,
             Self::CleanUpPaused
                 | Self::ClockSkew
+                | Self::CompactionFailed
                 | Self::DamagedLog
                 | Self::LogConflict
                 | Self::ForeignCluster
@@ -91,6 +93,7 @@ impl AlertRule {
             Self::CleanUpPaused => "clean-up-paused",
             Self::ClockSkew => "clock-skew",
             Self::ClusterLimit => "cluster-limit",
+            Self::CompactionFailed => "compaction-failed",
             Self::ConfigMismatch => "config-mismatch",
             Self::DamagedLog => "damaged-log",
             Self::DiskSpace => "disk-space",

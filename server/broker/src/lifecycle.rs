@@ -25,8 +25,8 @@ use crate::lifecycle::start_error::StartError;
 use crate::mirrors::MirrorHolds;
 use crate::queues::retention::QueueHolds;
 use crate::replicas::{
-    Node, clock_skew, defaults, directory_marks, maintenance, metadata_voters, preferred_leaders, reconcile, routing,
-    scrub,
+    Node, clock_skew, defaults, directory_marks, findings, maintenance, metadata_voters, preferred_leaders, reconcile,
+    routing, scrub,
 };
 use crate::tier::tail::UploadHolds;
 use crate::transactions::{self, TransactionCoordinators};
@@ -63,6 +63,7 @@ impl Node {
                     tracing::warn!(%error, "other users can access the data directory; failed to restrict it");
                 }
             }
+            plane.cold.bucket.allow_writes(host.me().identity.fork.id().is_none());
             let metadata = host.open_metadata().await.map_err(|error| StartError::of_host(broker_id, error))?;
             let node = Arc::new(Self::new(
                 plane,
@@ -73,6 +74,9 @@ impl Node {
                 &[&ConsumerGroups, &QueueHolds, &TransactionCoordinators, &UploadHolds, &MirrorHolds],
             ));
             cluster::register(&node.plane.metrics, &node);
+            if let Some(warning) = findings::missing_journal(&node) {
+                tracing::error!("{warning}");
+            }
             Ok(node)
         })
     }

@@ -15,7 +15,7 @@ use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::ids::{BrokerId, Offset};
 use tidelog_proto::security::Name;
 use tidelog_raft::metadata::MetadataState;
-use tidelog_raft::{ConfirmedTime, Group, Hold, ReplicatedLog as _};
+use tidelog_raft::{Group, Hold, ReplicatedLog as _, RunningTime};
 use tokio::time::timeout;
 
 pub use self::changes::{Changes, SourceQueue, SourceSchedule, SourceTopic};
@@ -42,7 +42,7 @@ impl Feature for MirrorHolds {
         node: &'a Node,
         group: &'a Group,
         _: &'a LogConfig,
-        _: Option<ConfirmedTime>,
+        _: Option<&'a RunningTime>,
     ) -> Option<BoxFuture<'a, Hold>> {
         let metadata = node.metadata.state();
         let state = metadata.borrow();

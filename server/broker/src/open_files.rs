@@ -31,6 +31,11 @@ impl OpenFiles {
         Some(Self { open: open_descriptors()?, limit: limit()? })
     }
 
+    /// Returns whether the descriptors that are left must be kept for connections.
+    pub(crate) const fn is_exhausted(self) -> bool {
+        self.open.saturating_add(2 * CONNECTIONS_MIN) >= self.limit
+    }
+
     /// Returns whether the process is about to reach the limit.
     pub const fn is_short(self) -> bool {
         self.open.saturating_mul(100) >= self.limit.saturating_mul(SHORT_PERCENT)

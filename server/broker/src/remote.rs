@@ -65,6 +65,13 @@ pub trait OtherBrokers: fmt::Debug + Send + Sync {
         request: v1::DescribeConfigsRequest,
     ) -> Answer<'a, v1::DescribeConfigsResponse>;
 
+    fn restore_from_tier<'a>(
+        &self,
+        peers: &'a Peers,
+        broker: BrokerId,
+        request: v1::RestoreFromTierRequest,
+    ) -> Answer<'a, v1::RestoreFromTierResponse>;
+
     fn describe_broker<'a>(
         &self,
         peers: &'a Peers,

@@ -26,7 +26,7 @@
 //! - `health`: under-replicated and offline partitions, for metrics and alerts
 
 pub mod append;
-mod clean_up;
+pub(crate) mod clean_up;
 pub mod clock_skew;
 pub mod defaults;
 pub(crate) mod directory_marks;
@@ -53,6 +53,6 @@ pub(crate) mod scrub;
 pub(crate) mod seed;
 pub(crate) mod standstills;
 pub mod status;
-mod unopened;
+pub(crate) mod unopened;
 
 pub use node::Node;

@@ -13,6 +13,7 @@
 
 mod amqp;
 mod error;
+pub(crate) mod fork;
 mod gaps;
 mod heartbeat;
 pub mod list;

@@ -28,5 +28,9 @@ use crate::replicas::Node;
 
 /// Runs all work of tiered storage. None of it waits for another, because the store may hang.
 pub(crate) async fn run(node: Arc<Node>) {
-    tokio::join!(store_id::run(&node), rounds::run(&node), tail::run(&node), purge::run(&node), monitor::run(&node));
+    let writers = async {
+        node.plane.cold.bucket.writable().await;
+        tokio::join!(rounds::run(&node), purge::run(&node));
+    };
+    tokio::join!(store_id::run(&node), writers, tail::run(&node), monitor::run(&node));
 }

@@ -143,6 +143,18 @@ impl OtherBrokers for Forwarder {
         })
     }
 
+    fn restore_from_tier<'a>(
+        &self,
+        peers: &'a Peers,
+        broker: BrokerId,
+        request: v1::RestoreFromTierRequest,
+    ) -> Answer<'a, v1::RestoreFromTierResponse> {
+        Box::pin(async move {
+            let mut client = AdminClient::new(peers.channel(broker).await.map_err(reason)?);
+            Ok(client.restore_from_tier(request).await.map_err(reason)?.into_inner())
+        })
+    }
+
     fn describe_broker<'a>(
         &self,
         peers: &'a Peers,

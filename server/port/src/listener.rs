@@ -1,4 +1,7 @@
 //! Accepts connections to the gRPC port, and enforces their limits.
+//!
+//! Clients at a limit must not lock out other brokers or an operator. So a connection beyond a limit first gets a
+//! reserved place, and is closed unless its first bytes show that it is one of theirs.
 
 pub mod peer_connection;
 pub mod rewound;
@@ -9,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt, stream};
+use prometheus_client::metrics::gauge::Gauge;
 use tidelog_broker::access::gate::Requirement;
 use tidelog_broker::connections::directory::Directory;
 use tidelog_broker::connections::origin::Origin;
@@ -21,7 +25,7 @@ use tokio::io::AsyncReadExt;
 use tokio::time::{sleep, timeout};
 use tonic::transport::server::Connected;
 
-use crate::listener::peer_connection::read_settings;
+use crate::listener::peer_connection::{claim, read_settings};
 use crate::listener::rewound::Rewound;
 use crate::platform::{Entrance, Port};
 use crate::tls::acceptor::{Acceptor, Service};
@@ -38,11 +42,28 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Stands for the limit of file descriptors among the configs that limit connections.
 const OPEN_FILES: &str = "open_files";
 
+/// The number of reserved places. Each broker needs three. The reserve of file descriptors covers them.
+const RESERVED_PLACES: usize = 64;
+
+/// How long a connection in a reserved place may take for its first bytes.
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// A connection of a client. Its first bytes are read again.
 pub type Connection = Rewound<Caller>;
 
-/// An accepted connection, which counts towards the limits until its stream is dropped, its address and its port.
-type Accepted = ((Box<dyn ByteStream>, Arc<Socket>), SocketAddr, Entrance);
+/// An accepted connection, which counts towards the limits until its stream is dropped.
+struct Accepted {
+    stream: Box<dyn ByteStream>,
+    socket: Arc<Socket>,
+    client: SocketAddr,
+    entrance: Entrance,
+    /// The limit that has left only a reserved place for the connection, if any.
+    exceeded: Option<&'static str>,
+}
+
+/// The connections that were closed at a limit.
+#[derive(Debug, Default)]
+struct Refused(Attempts);
 
 /// The connections that have given way to new ones.
 #[derive(Debug, Default)]
@@ -62,7 +83,7 @@ pub fn connections(
     places: Arc<Places>,
 ) -> impl Stream<Item = io::Result<Connection>> + Send {
     // One more than the limit, so that the port accepts a connection even if all others are in their handshakes.
-    let connections_max = plane.config.connections_max.max(1) + 1;
+    let connections_max = plane.config.connections_max.max(1) + RESERVED_PLACES + 1;
     accepted(port, Arc::clone(&plane), places)
         .map(move |accepted| recognise(accepted, Arc::clone(&plane)))
         .buffer_unordered(connections_max)
@@ -71,7 +92,8 @@ pub fn connections(
 
 /// Reads the preface of a connection, after the TLS handshake if there is one. Returns the connection if its protocol
 /// is HTTP/2, and otherwise hands it to its listener.
-async fn recognise(((mut stream, socket), client, entrance): Accepted, plane: Arc<DataPlane>) -> Option<Connection> {
+async fn recognise(accepted: Accepted, plane: Arc<DataPlane>) -> Option<Connection> {
+    let Accepted { mut stream, socket, client, entrance, exceeded } = accepted;
     let tls_failure = || plane.extensions.get_or_init(TlsFailures::default).0.count();
     let is_page_port = matches!(entrance, Entrance::Pages);
     let service = if is_page_port { Service::Pages } else { Service::Grpc };
@@ -108,7 +130,16 @@ async fn recognise(((mut stream, socket), client, entrance): Accepted, plane: Ar
         Some((listener, head, stream, origin))
     };
     // The connection closes if the client disconnects or stays silent.
-    let (listener, head, stream, mut origin) = timeout(plane.config.handshake_timeout, greeting).await.ok()??;
+    let patience = plane.config.handshake_timeout.min(exceeded.map_or(Duration::MAX, |_| CLAIM_TIMEOUT));
+    let greeted = timeout(patience, greeting).await.ok().flatten();
+    if let Some(limit) = exceeded {
+        let Some(claim) = greeted.as_ref().and_then(|(_, head, ..)| claim(head)) else {
+            note_refusal(&plane, client, limit);
+            return None;
+        };
+        socket.claim.get_or_init(|| claim);
+    }
+    let (listener, head, stream, mut origin) = greeted?;
     origin.is_of_page_port = is_page_port;
     if let Entrance::Extra(extra) = entrance {
         origin.listener = Some(extra);
@@ -128,33 +159,48 @@ pub fn places(plane: &DataPlane) -> Arc<Places> {
 }
 
 fn accepted(port: Box<dyn Port>, plane: Arc<DataPlane>, places: Arc<Places>) -> impl Stream<Item = Accepted> + Send {
-    stream::unfold((port, plane, places), move |(port, plane, places)| async move {
-        let connection = accept(port.as_ref(), &plane, &places).await;
-        Some((connection, (port, plane, places)))
+    let reserve = Places::new(RESERVED_PLACES, RESERVED_PLACES, Gauge::default());
+    stream::unfold((port, plane, places, reserve), move |(port, plane, places, reserve)| async move {
+        let connection = accept(port.as_ref(), &plane, &places, &reserve).await;
+        Some((connection, (port, plane, places, reserve)))
     })
 }
 
-async fn accept(port: &dyn Port, plane: &Arc<DataPlane>, places: &Arc<Places>) -> Accepted {
+async fn accept(port: &dyn Port, plane: &Arc<DataPlane>, places: &Arc<Places>, reserve: &Arc<Places>) -> Accepted {
     loop {
         match port.accept_any().await {
-            Ok((stream, peer, entrance)) => match make_room(plane, places, peer.ip()) {
-                Ok(()) => return (places.take(stream, peer.ip()), peer, entrance),
-                Err(limit) => {
-                    plane.metrics.connection_refused(limit);
-                    match limit {
-                        OPEN_FILES => tracing::warn!(
-                            %peer, "connection closed: partitions need the remaining open files; raise their limit"
-                        ),
-                        _ => tracing::warn!(%peer, "connection closed: limit {limit} reached"),
-                    }
+            Ok((stream, client, entrance)) => {
+                let exceeded = make_room(plane, places, client.ip()).err();
+                if let Some(limit) = exceeded
+                    && !make_room_in_reserve(plane, reserve, client.ip())
+                {
+                    note_refusal(plane, client, limit);
+                    continue;
                 }
-            },
+                let (stream, socket) = exceeded.map_or(places, |_| reserve).take(stream, client.ip());
+                return Accepted { stream, socket, client, entrance, exceeded };
+            }
             Err(error) if is_about_one_connection(&error) => {}
             Err(error) => {
                 tracing::error!(%error, "failed to accept connection");
                 sleep(ACCEPT_PAUSE).await;
             }
         }
+    }
+}
+
+/// Returns whether a reserved place is free, if necessary after a connection with a weaker claim was closed.
+fn make_room_in_reserve(plane: &DataPlane, reserve: &Places, ip: IpAddr) -> bool {
+    reserve.limit_for(ip).is_none() || reserve.close_weakest(plane.gate.requirement() == Requirement::Login).is_some()
+}
+
+fn note_refusal(plane: &DataPlane, peer: SocketAddr, limit: &'static str) {
+    plane.metrics.connection_refused(limit);
+    let Some(connections) = plane.extensions.get_or_init(Refused::default).0.count() else { return };
+    if limit == OPEN_FILES {
+        tracing::warn!(%peer, connections, "connection closed: partitions need the remaining open files; raise their limit");
+    } else {
+        tracing::warn!(%peer, connections, "connection closed: limit {limit} reached");
     }
 }
 
@@ -200,6 +246,7 @@ impl Connected for Connection {
 mod tests {
     use futures_util::StreamExt;
     use tidelog_broker::config::BrokerConfig;
+    use tidelog_raft::peers::{OPERATOR_WINDOW_BYTES, PEER_WINDOW_BYTES};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
@@ -244,6 +291,31 @@ mod tests {
         waiting.await.unwrap();
     }
 
+    /// Regression: idle clients held all connections, and a restarted broker could not rejoin.
+    #[tokio::test]
+    async fn brokers_and_operators_connect_while_clients_hold_all_places_and_keep_trying() {
+        let (address, incoming, _plane) = listening(1, 1).await;
+        let mut incoming = Box::pin(incoming);
+        let _client = connect(address).await;
+        let mut open = vec![incoming.next().await.unwrap().unwrap()];
+        let mut others = Vec::new();
+        for window_bytes in [OPERATOR_WINDOW_BYTES, PEER_WINDOW_BYTES, PEER_WINDOW_BYTES] {
+            for _ in 0..=RESERVED_PLACES {
+                others.push(TcpStream::connect(address).await.unwrap());
+            }
+            others.push(connect(address).await);
+            let mut caller = TcpStream::connect(address).await.unwrap();
+            let settings = [&[0, 0, 6, 4, 0, 0, 0, 0, 0, 0, 4][..], &window_bytes.to_be_bytes()].concat();
+            caller.write_all(&[&HTTP2_PREFACE[..], &settings].concat()).await.unwrap();
+            open.push(incoming.next().await.unwrap().unwrap());
+            assert!(claim(&open.last().unwrap().head).is_some());
+            others.push(caller);
+        }
+        for connection in &mut open {
+            connection.write_all(b"still open").await.unwrap();
+        }
+    }
+
     #[tokio::test]
     async fn one_ip_address_cannot_use_all_connections() {
         let (address, incoming, plane) = listening(10, 2).await;
@@ -255,7 +327,10 @@ mod tests {
         other.bind("127.0.0.2:0".parse().unwrap()).unwrap();
         let _other = greeted(other.connect(address).await.unwrap()).await;
         open.push(incoming.next().await.unwrap().unwrap());
-        assert_eq!(third.read(&mut [0; 1]).await.unwrap(), 0, "closed");
+        tokio::select! {
+            read = third.read_u8() => assert!(read.is_err(), "closed"),
+            _ = incoming.next() => panic!("accepted"),
+        }
         assert!(
             plane.metrics_text().contains("tidelog_connections_refused_total{config=\"connections_per_ip_max\"} 1\n")
         );

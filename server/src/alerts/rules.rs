@@ -84,7 +84,7 @@ fn check_rules(node: &Node, sync_p99: Option<Duration>) -> Vec<Finding> {
         (AlertRule::OpenAccess, node.plane.gate.exposure()),
         (AlertRule::Certificate, Acceptor::of(&node.plane).and_then(near_expiry)),
         (AlertRule::JwtKeys, node.plane.gate.jwt.problem()),
-        (AlertRule::ClockSkew, clock_skew::problem(node)),
+        (AlertRule::ClockSkew, clock_skew::problem(node).or_else(|| clock_skew::jump(node))),
         (AlertRule::ClusterLimit, limits::problem(node)),
     ];
     for (rule, problem) in problems {

@@ -13,7 +13,7 @@ use tidelog_proto::api::v1::queues_client::QueuesClient;
 use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::batch::{BatchBuilder, Compression, NewRecord};
 use tidelog_proto::ids::{Offset, PartitionId, TopicName};
-use tidelog_raft::ConfirmedTime;
+use tidelog_raft::RunningTime;
 use tonic::transport::Endpoint;
 
 use crate::testing::cluster::TestCluster;
@@ -45,10 +45,10 @@ async fn a_hold_ends_an_hour_after_it_is_found_overdue_even_if_dead_letters_fail
 
     let open = node.partitions().get(&LogIdentity { topic_id, partition }).cloned().unwrap();
     let config = LogConfig { retention_ms: Some(1000), ..LogConfig::default() };
-    // The broker was down from the 6th to the 30th day, so the queue had no time to write dead letters.
+    // Retention did not run from the 6th to the 30th day, so the queue had no time to write dead letters.
     for (day, minute, start) in [(6, 0, 0), (6, 61, 0), (30, 0, 0), (30, 59, 0), (30, 61, 1)] {
         let now_ms = after(now_ms(), Duration::from_secs((day * 24 * 60 + minute) * 60));
-        let held = hold(node, &open.group, &config, Some(ConfirmedTime::assumed(now_ms))).await;
+        let held = hold(node, &open.group, &config, Some(&RunningTime::assumed(now_ms, []))).await;
         assert_eq!(held.offset, Some(Offset::new(start)), "day {day}, minute {minute}");
     }
     cluster.stop().await.unwrap();
@@ -79,7 +79,7 @@ async fn only_a_queue_with_on_disk_low_hold_keeps_its_records_on_a_low_or_full_d
     }
     let config = LogConfig { retention_ms: Some(1000), ..LogConfig::default() };
     let held = async |place: usize| {
-        hold(node, &partitions[place].group, &config, Some(ConfirmedTime::assumed(now_ms() + 60_000))).await.offset
+        hold(node, &partitions[place].group, &config, Some(&RunningTime::assumed(now_ms() + 60_000, []))).await.offset
     };
     let (full, deadline) = (DiskShortage { free_bytes: 0, reserve_bytes: 4096 }, Instant::now() + PATIENCE);
     for (shortage, of_evicting) in [(None, Some(Offset::new(1))), (Some(full), None)] {

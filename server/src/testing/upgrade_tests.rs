@@ -61,7 +61,7 @@ async fn cluster_keeps_its_version_until_it_is_upgraded() {
     let broker = start(dir.path()).await;
     let endpoint = Endpoint::from_shared(format!("http://{}", broker.address())).unwrap();
     let mut admin = AdminClient::new(endpoint.connect().await.unwrap());
-    assert_eq!(versions(&mut admin).await, (1, 4));
+    assert_eq!(versions(&mut admin).await, (1, 5));
     // Brokers of the first release may hold replicas of the topic, so its metadata must not use newer fields.
     let topic = v1::NewTopic { name: "t".to_owned(), ..Default::default() };
     let request = v1::CreateTopicsRequest { topics: vec![topic], validate_only: false };
@@ -77,11 +77,11 @@ async fn cluster_keeps_its_version_until_it_is_upgraded() {
     let refused = admin.upgrade_cluster(v1::UpgradeClusterRequest {}).await.unwrap().into_inner();
     let error = refused.error.unwrap();
     assert_eq!((refused.cluster_version, error.known_code()), (1, Some(ErrorCode::UnsupportedVersion)));
-    assert!(error.message.starts_with("broker 2 supports cluster versions up to 1, not 4"), "{}", error.message);
+    assert!(error.message.starts_with("broker 2 supports cluster versions up to 1, not 5"), "{}", error.message);
 
     metadata.propose(&other(2, ClusterVersion::NEWEST)).await.unwrap();
     let upgraded = admin.upgrade_cluster(v1::UpgradeClusterRequest {}).await.unwrap().into_inner();
-    assert_eq!((upgraded.previous_cluster_version, upgraded.cluster_version, upgraded.error), (1, 4, None));
+    assert_eq!((upgraded.previous_cluster_version, upgraded.cluster_version, upgraded.error), (1, 5, None));
     let mut state = metadata.state();
     let published = state.wait_for(|state| state.brokers().any(|(_, broker)| !broker.listeners.is_empty()));
     drop(tokio::time::timeout(Duration::from_secs(30), published).await.unwrap());

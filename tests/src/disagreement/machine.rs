@@ -4,7 +4,7 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tempfile::TempDir;
@@ -39,7 +39,11 @@ impl Machine {
                 address: socket.local_addr().unwrap().to_string(),
                 dir: TempDir::new().unwrap(),
                 join: machines.first().map(|first| first.address.clone()),
-                environment: Arc::new(Skewed { real: RealEnvironment::new(), ahead_ms: AtomicI64::new(0) }),
+                environment: Arc::new(Skewed {
+                    real: RealEnvironment::new(),
+                    ahead_ms: AtomicI64::new(0),
+                    skipped_ms: AtomicU64::new(0),
+                }),
                 _reserved: cfg!(target_os = "linux").then_some(socket),
             });
         }
@@ -48,6 +52,12 @@ impl Machine {
 
     pub(super) fn set_clock(&self, ahead_ms: i64) {
         self.environment.ahead_ms.store(ahead_ms, Ordering::Relaxed);
+    }
+
+    /// Lets time pass at once on both clocks. Timers do not notice it.
+    pub(super) fn skip(&self, ms: u32) {
+        self.environment.ahead_ms.fetch_add(ms.into(), Ordering::Relaxed);
+        self.environment.skipped_ms.fetch_add(ms.into(), Ordering::Relaxed);
     }
 
     pub(super) async fn start(&self, configs: &[(&str, &str)]) -> Broker {
@@ -76,6 +86,7 @@ impl Machine {
 struct Skewed {
     real: RealEnvironment,
     ahead_ms: AtomicI64,
+    skipped_ms: AtomicU64,
 }
 
 impl Environment for Skewed {
@@ -84,7 +95,7 @@ impl Environment for Skewed {
     }
 
     fn monotonic(&self) -> Duration {
-        self.real.monotonic()
+        self.real.monotonic() + Duration::from_millis(self.skipped_ms.load(Ordering::Relaxed))
     }
 
     fn random_u64(&self) -> u64 {

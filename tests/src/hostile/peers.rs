@@ -35,8 +35,7 @@ async fn introduction(host: &Host) -> Result<peer::Introduction, Status> {
         boot_counter: 1,
         boot_id: Bytes::from_static(&[8; 16]),
         to_broker_id: described.broker_id,
-        registered_version: 0,
-        mark: None,
+        ..Default::default()
     })
 }
 

@@ -40,7 +40,7 @@ pub(crate) fn complaints(sources: &[Source]) -> Vec<String> {
             if reads_defaults && !is_among(&OWN_DEFAULTS) {
                 complain("reads this broker's own defaults; use Node::defaults");
             }
-            if code.contains("ConfirmedTime::assumed") {
+            if code.contains("ConfirmedTime::assumed") || code.contains("RunningTime::assumed") {
                 complain("makes up a confirmed time");
             }
         }

@@ -15,10 +15,11 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
-use tidelog_client::{Client, IsolationLevel, Offset, OutOfRange, Position, TopicDescription};
+use tidelog_client::{Client, IsolationLevel, Offset, TopicDescription};
 
-use super::manifest::{AMQP_NOTE, BackedUpPartition, GroupOffsets, Manifest};
-use super::partition_files::{Layout, PartitionFiles};
+use super::manifest::{AMQP_NOTE, GroupOffsets, Manifest};
+use super::partition_copy::PartitionCopy;
+use super::partition_files::Layout;
 use super::queues::{self, SavedQueues};
 use crate::error::{BackupError, CommandError, Interrupted};
 use crate::options::{Options, Outcome};
@@ -128,7 +129,8 @@ impl TopicBackup {
         let mut partitions = Vec::new();
         let numbers: Vec<u32> = (0..).take(source.ends.len()).collect();
         for (numbers, ends) in numbers.chunks(PARTITIONS_AT_ONCE).zip(source.ends.chunks(PARTITIONS_AT_ONCE)) {
-            partitions.extend(self.copy(client, numbers, ends, copied).await?);
+            let copy = PartitionCopy { backup: self, client, cleanup: Cleanup::of(&source.topic), copied };
+            partitions.extend(copy.run(numbers, ends).await?);
         }
         let manifest = Manifest {
             topic: self.topic.clone(),
@@ -177,42 +179,13 @@ impl TopicBackup {
         Ok(Source { topic, groups, queues, omits_amqp, ends })
     }
 
-    async fn offsets(&self, client: &Client, partitions: &[u32], place: Place) -> Result<Vec<Offset>, CommandError> {
-        Ok(offsets_at(&client.admin(), &self.topic, partitions, place, IsolationLevel::ReadCommitted).await?)
-    }
-
-    /// Copies consecutive partitions up to their `ends` (exclusive) into their files, and makes these durable.
-    async fn copy(
+    pub(super) async fn offsets(
         &self,
         client: &Client,
-        numbers: &[u32],
-        ends: &[Offset],
-        copied: &mut Copied,
-    ) -> Result<Vec<BackedUpPartition>, CommandError> {
-        let starts = self.offsets(client, numbers, Place::Start).await?;
-        let ranges: Vec<_> = starts.into_iter().zip(ends).map(|(start, end)| start.min(*end)..*end).collect();
-        let mut files = Vec::new();
-        // Retention may delete records during the backup. The backup then continues at the new log start offset.
-        let mut builder = client.consumer().out_of_range(OutOfRange::Earliest);
-        for (number, range) in numbers.iter().zip(&ranges) {
-            files.push(PartitionFiles::create(&self.dir, *number, self.file_size)?);
-            builder = builder.assign_until(&self.topic, *number, Position::Offset(range.start), range.end);
-        }
-        let mut consumer = builder.build().await?;
-        while let Some(batch) = consumer.next_batch().await.transpose()? {
-            copied.totals.add_batch(&batch)?;
-            let stored = batch.stored().bytes();
-            let place = (batch.partition().get() - numbers[0]) as usize;
-            files[place].write(batch.stored().header().base_offset(), stored)?;
-            copied.layout.add(batch.partition().get(), stored);
-            copied.bytes += stored.len() as u64;
-            copied.progress.advance(stored.len() as u64);
-        }
-        drop(consumer.close().await);
-        let partitions = ranges.into_iter().zip(files).map(|(range, files)| {
-            Ok(BackedUpPartition { start: range.start.get(), end: range.end.get(), next_files: files.finish()? })
-        });
-        partitions.collect()
+        partitions: &[u32],
+        place: Place,
+    ) -> Result<Vec<Offset>, CommandError> {
+        Ok(offsets_at(&client.admin(), &self.topic, partitions, place, IsolationLevel::ReadCommitted).await?)
     }
 }
 

@@ -25,7 +25,7 @@ use crate::error::CommandError;
 use crate::flags::values;
 use crate::options::{Options, Outcome};
 use crate::records::clock::now_ms;
-use crate::session::{ANSWER_TIMEOUT, Connection, state_file};
+use crate::session::{ANSWER_TIMEOUT, Connection, as_operator, state_file};
 use crate::terminal::{ByteCount, Counted, Table};
 
 #[derive(Clone, Debug, Args)]
@@ -50,8 +50,10 @@ impl Bundle {
         let set = |builder: ClientBuilder| builder.request_timeout(ANSWER_TIMEOUT).retries_max(1);
         // The client shares these credentials, so the requests for metrics can send the token that it has read.
         let trust = self.connection.trust(&self.connection.cluster()?)?;
-        let client =
-            self.connection.connect_with(|builder| set(builder.credentials(trust.credentials.clone()))).await?;
+        let client = self
+            .connection
+            .connect_with(|builder| set(as_operator(builder).credentials(trust.credentials.clone())))
+            .await?;
         let snapshot = Snapshot::take(&client, &trust, taken_ms).await;
 
         let mut archive = Builder::new(GzEncoder::new(Vec::new(), Compression::default()));

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use tidelog_client::{CallError, Client};
 
 use crate::error::CommandError;
-use crate::session::{ANSWER_TIMEOUT, Connection, Trust};
+use crate::session::{ANSWER_TIMEOUT, Connection, Trust, as_operator};
 
 /// The addresses of a cluster, split into those that answer and those that do not.
 pub(super) struct Reachable {
@@ -81,5 +81,5 @@ impl Reachable {
 }
 
 async fn connect(trust: &Trust, addresses: String) -> Result<Client, CallError> {
-    trust.client(addresses).request_timeout(ANSWER_TIMEOUT).retries_max(1).connect().await
+    as_operator(trust.client(addresses)).request_timeout(ANSWER_TIMEOUT).retries_max(1).connect().await
 }

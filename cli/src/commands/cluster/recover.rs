@@ -1,4 +1,4 @@
-//! `tidelog cluster recover`: recovers after a majority of the replicas is permanently lost.
+//! `tidelog cluster recover`: recovers after a majority of the replicas is permanently lost or damaged.
 
 mod groups;
 mod metadata_end;
@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use self::groups::{Committed, Ends};
 use self::plan::Plan;
+use super::owner::give_files_back;
 use super::targets::{describe, named_partition};
 use crate::error::{ClusterError, CommandError};
 use crate::flags::values;
@@ -45,7 +46,8 @@ pub(crate) struct Recover {
     #[arg(long, conflicts_with_all = ["partition", "data_dir"])]
     all: bool,
     /// Recover the cluster's metadata from a stopped broker's data directory. That broker becomes the only voter of the
-    /// metadata Raft group. This group needs a leader before any partition can be recovered.
+    /// metadata Raft group. This group needs a leader before any partition can be recovered. It also repairs a single
+    /// broker that does not start because its metadata or votes are damaged.
     #[arg(long, value_name = "DIR", value_parser = values::path())]
     data_dir: Option<PathBuf>,
     /// Confirm that you accept data loss: records stored only on the missing brokers are lost, even if they were
@@ -67,9 +69,12 @@ impl Recover {
     pub(super) async fn run(&self, options: Options) -> Result<Outcome, CommandError> {
         let mut output = Output::new(options.output);
         if let Some(dir) = self.data_dir.as_ref().filter(|_| self.dry_run) {
-            metadata_end::show(dir, &mut output)?;
+            let shown = metadata_end::show(dir, &mut output);
+            give_files_back(dir).and(shown)?;
         } else if let Some(dir) = &self.data_dir {
-            let broker = recover_metadata(dir).await.map_err(|error| CommandError::Broker(Box::new(error)))?;
+            let recovered = recover_metadata(dir).await;
+            give_files_back(dir)?;
+            let broker = recovered.map_err(|error| CommandError::Broker(Box::new(error)))?;
             output.line(
                 format_args!(
                     "broker {broker} is now the only voter of the metadata group; start it, then run tidelog cluster \

@@ -51,7 +51,7 @@ fn print_clusters(clusters: &[SavedCluster], output: &mut Output) -> Result<(), 
             or_dash(cluster.saved_ms.map(LocalTimestamp)),
             cluster.topic_count.to_string(),
             cluster.tiered_topic_count.to_string(),
-            or_dash(cluster.fault.as_deref().or(cluster.is_own.then_some("this cluster"))),
+            or_dash(cluster.fault.clone().or_else(|| origin(cluster))),
         ];
         let object = json!({
             "type": "cluster",
@@ -61,10 +61,20 @@ fn print_clusters(clusters: &[SavedCluster], output: &mut Output) -> Result<(), 
             "topic_count": cluster.topic_count,
             "tiered_topic_count": cluster.tiered_topic_count,
             "fault": cluster.fault,
+            "copy_of": cluster.copy_of,
+            "taken_over_by": cluster.taken_over_by,
         });
         table.row(cells, object);
     }
     table.write(output)
+}
+
+/// Tells a drill, and a cluster that has a successor, from the one to restore.
+fn origin(cluster: &SavedCluster) -> Option<String> {
+    let named = |what: &str, ids: &[String]| (!ids.is_empty()).then(|| format!("{what} {}", ids.join(", ")));
+    let own = cluster.is_own.then(|| "this cluster".to_owned());
+    let notes = [own, named("a copy of", &cluster.copy_of), named("taken over by", &cluster.taken_over_by)];
+    notes.into_iter().flatten().reduce(|all, note| format!("{all}, {note}"))
 }
 
 fn print_topics(topics: &[SavedTopic], output: &mut Output) -> Result<(), CommandError> {

@@ -88,12 +88,11 @@ impl DevSettings {
     }
 
     /// Returns a default of topics by which these settings remove records that `old` keeps. Defaults also apply to
-    /// existing topics.
+    /// existing topics. A key that is left out removes nothing, because the brokers remember its value.
     pub(crate) fn stricter_retention(&self, old: &Self, data_dir: &Path) -> Option<&'static str> {
-        let of_topics =
-            |settings: &Self| settings.setup(data_dir).ok().map(|it| it.config.topic.settings(&it.config.topic));
-        let old = of_topics(old)?;
-        let new = of_topics(self)?;
+        let old = old.setup(data_dir).ok()?.config.topic;
+        let new = self.setup(data_dir).ok()?.config.topic.settings(&old);
+        let old = old.settings(&old);
         let is_lower = |old: Option<u64>, new: Option<u64>| new.unwrap_or(u64::MAX) < old.unwrap_or(u64::MAX);
         let removes_more = (new.cleanup_policy.deletes() && !old.cleanup_policy.deletes())
             || (new.cleanup_policy.compacts() && !old.cleanup_policy.compacts());

@@ -62,7 +62,7 @@ fn a_broker_from_a_snapshot_is_rejected_by_one_that_has_seen_it_later() {
     let _second = start(&cluster, 2);
     assert_eq!(start(&cluster, 3).wait(), 1);
     assert!(log_of(&cluster, 3).contains("is an older copy"));
-    assert!(log_of(&cluster, 3).contains("delete the file marks"));
+    assert!(log_of(&cluster, 3).contains("tidelog cluster fork"));
     let _first = start(&cluster, 1);
     assert_eq!(eventually(&Shell::at(&cluster.bootstrap()), "consume t -o :end").lines().count(), 6);
 }

@@ -7,7 +7,7 @@ use crate::dev_cluster::DevCluster;
 use crate::sample_log::{files, flip};
 
 /// Starts one broker with 12 records in several segments.
-fn lone_replica() -> DevCluster {
+pub(super) fn lone_replica() -> DevCluster {
     let cluster = DevCluster::up_with(1, "cleanup_interval_ms=1000 alert_after_ms=1000");
     cluster.done("topic create t -p 1 -r 1 -c segment_bytes=16384");
     for number in 0..12 {

@@ -163,7 +163,7 @@ fn a_shorter_retention_needs_a_confirmation() {
     let cluster = DevCluster::up_with(1, "topic_retention_ms=none");
     let plain = cluster.shell_with("");
     let pids = cluster.column("pid");
-    for line in ["dev up --set topic.retention_ms=2s", "dev up --set topic.retention_bytes=1MB", "dev up --reset"] {
+    for line in ["dev up --set topic.retention_ms=2s", "dev up --set topic.retention_bytes=1MB"] {
         let refused = plain.run(line);
         assert!(refused.code != 0 && refused.stderr.contains("may delete their records"), "{refused:?}");
     }

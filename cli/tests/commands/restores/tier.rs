@@ -1,6 +1,7 @@
 //! `tier restore`, `tier list` and `tier verify`.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 
 use rustix::process::Signal;
@@ -8,7 +9,7 @@ use serde_json::json;
 use tempfile::TempDir;
 use tidelog_testkit::poll;
 
-use crate::broker::Broker;
+use crate::broker::{Broker, serve};
 use crate::http::get;
 
 const PASSWORD: &str = "sesame-of-the-user-ana";
@@ -519,5 +520,73 @@ fn a_compacted_topic_is_tiered_again_after_the_restore_of_a_backup() {
         let described = new.done(&format!("topic describe {topic}"));
         let words = described.split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(words.contains("tiered true") && words.contains("cleanup_policy compact"), "{described}");
+    }
+}
+
+/// Uploads a record, which only the store then has.
+fn upload_cold(broker: &Broker, end: u64) {
+    broker.produce("orders", "cold\n");
+    broker.done("topic alter orders -c local_retention_bytes=0");
+    poll("the record has left the broker", || {
+        let tiers = broker.run("topic describe orders --output json").objects_of("tier");
+        tiers.into_iter().find(|tier| tier["local_start_offset"] == end)
+    });
+}
+
+/// Regression: only a reader noticed a missing object.
+#[test]
+fn a_store_that_lacks_objects_is_reported_without_a_reader() {
+    let store = Store::new();
+    let broker = store.cluster();
+    create_orders(&broker);
+    upload_cold(&broker, 1);
+    let (_, dir) = broker.end(Signal::TERM);
+    store.ending_at(1).for_each(|object| fs::remove_file(object).unwrap());
+    let configs = format!("tier_url={} tier_save_interval_ms=100 alert_after_ms=1000", store.0.path().display());
+    let broker = Broker::start_by(serve(&dir.path().join("data"), &configs), dir);
+    poll("the loss is reported", || broker.run("alert list").stdout.contains("orders/0").then_some(()));
+    assert_ne!(broker.run("cluster health").code, 0);
+}
+
+/// Regression: the backup waited for ever.
+#[test]
+#[ignore = "slow; `just slow` runs it"]
+fn a_backup_fails_if_records_stay_unreadable() {
+    let store = Store::new();
+    let broker = store.cluster();
+    create_orders(&broker);
+    upload_cold(&broker, 1);
+    store.ending_at(1).for_each(|object| fs::remove_file(object).unwrap());
+    broker.refuses(&format!("backup orders {}", broker.path("backup")), "unreadable for a minute");
+}
+
+/// Regression: the drill had saved last, and passed for the cluster to restore.
+#[test]
+fn the_list_of_clusters_tells_a_drill_from_its_original() {
+    let store = Store::new();
+    let original = store.cluster();
+    create_orders(&original);
+    upload_cold(&original, 1);
+    store.wait_until_saved("cluster", "orders");
+    let own_id = |broker: &Broker| {
+        poll("it has saved", || broker.json("tier list", "cluster").into_iter().find(|it| it["is_own"] == true))
+    };
+    let original_id = own_id(&original)["cluster_id"].clone();
+    let drill = store.cluster();
+    drill.done("tier restore");
+    // The restore has saved the drill before it ended.
+    assert_eq!(own_id(&drill)["copy_of"], json!([original_id]));
+}
+
+/// Regression: every local user could read the records, and the hashes of passwords.
+#[test]
+fn a_store_in_a_directory_is_private() {
+    let store = Store::new();
+    let broker = store.cluster();
+    create_orders(&broker);
+    upload_cold(&broker, 1);
+    let object = store.objects("data").remove(0);
+    for path in object.ancestors().take_while(|path| *path != store.0.path()) {
+        assert_eq!(fs::metadata(path).unwrap().permissions().mode() & 0o077, 0, "{}", path.display());
     }
 }

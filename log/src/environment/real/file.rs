@@ -5,7 +5,7 @@ use std::io;
 use std::num::NonZeroU64;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, fstatfs};
 use rustix::io::{Errno, retry_on_intr};
@@ -26,11 +26,13 @@ pub(super) struct RealFile {
     /// The open file. If a mapping is longer than the file, the mapping shares this handle to look up the current file
     /// length.
     file: Arc<File>,
+    /// Looked up at its first use.
+    device: OnceLock<Option<u64>>,
 }
 
 impl RealFile {
     pub(super) fn new(file: File) -> Self {
-        Self { file: Arc::new(file) }
+        Self { file: Arc::new(file), device: OnceLock::new() }
     }
 
     /// Allocates `range` on a file system without `fallocate`: rewrites the existing bytes and fills the rest with
@@ -50,7 +52,15 @@ impl RealFile {
     }
 }
 
+pub(super) fn device_of(file: &File) -> Option<u64> {
+    file.metadata().ok().as_ref().map(std::os::unix::fs::MetadataExt::dev)
+}
+
 impl StorageFile for RealFile {
+    fn device(&self) -> Option<u64> {
+        *self.device.get_or_init(|| device_of(&self.file))
+    }
+
     fn len_bytes(&self) -> io::Result<u64> {
         Ok(self.file.metadata()?.len())
     }

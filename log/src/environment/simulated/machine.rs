@@ -40,6 +40,8 @@ pub(super) struct State {
     pub(super) dirty_elsewhere_bytes: u64,
     /// Whether `syncfs` succeeds after a failed write, as on old kernels.
     pub(super) is_syncfs_silent: bool,
+    /// Whether the files are on another file system than their data directory.
+    pub(super) are_files_elsewhere: bool,
     pub(super) now_ms: i64,
     pub(super) monotonic: Duration,
     /// How far the sync of a file advances `monotonic`.
@@ -65,6 +67,7 @@ impl Machine {
             locks: BTreeSet::new(),
             dirty_elsewhere_bytes: 0,
             is_syncfs_silent: false,
+            are_files_elsewhere: false,
             now_ms,
             monotonic: Duration::ZERO,
             sync_time: Duration::ZERO,

@@ -188,6 +188,10 @@ struct SimulatedFilesystem {
 }
 
 impl Filesystem for SimulatedFilesystem {
+    fn device(&self) -> Option<u64> {
+        Some(self.machine.lock().are_files_elsewhere.into())
+    }
+
     fn flushes_drive(&self) -> bool {
         true
     }
@@ -205,7 +209,9 @@ impl Filesystem for SimulatedFilesystem {
             FaultTarget::Sync,
             || "sync all".to_owned(),
             |state| {
-                state.disk.sync_all();
+                if !state.are_files_elsewhere {
+                    state.disk.sync_all();
+                }
                 Ok(())
             },
             |State { disk, fault_rng, .. }| disk.fail_sync_all(fault_rng),

@@ -78,7 +78,7 @@ impl LogStore {
         self.save_vote(&Vote::new(term, me)).await?;
         let members = Membership::new_with_defaults(vec![BTreeSet::from([me])], []);
         let place = log_id(RaftTerm::new(term), RaftIndex::new(self.end.next_index));
-        let entry = self.place(LogEntry::new(place, Payload::Membership(members)), self.shared.clock.earliest_ms())?;
+        let entry = self.place(LogEntry::new(place, Payload::Membership(members)), self.shared.clock.now_ms())?;
         self.append_own(&entry).await
     }
 

@@ -6,6 +6,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use prometheus_client::metrics::counter::Counter;
 use tidelog_log::LogReader;
@@ -14,7 +15,7 @@ use tidelog_proto::frame::Frame;
 use tidelog_proto::ids::{Offset, RaftIndex};
 
 use super::READ_BYTES_MAX;
-use crate::clock::ClusterClock;
+use crate::clock::{ClusterClock, RunningTime};
 
 /// The files are named `{base_offset:020}-{term}-{saved_ms}.truncated`, and hold record batches as a Kafka log does.
 const ENDING: &str = ".truncated";
@@ -68,16 +69,22 @@ impl TruncatedRecords {
 
     /// Deletes the files that are a week old, and begin below the log start offset. Blocks on the disk.
     pub(crate) fn remove_below(&self, log_start_offset: Offset) -> io::Result<()> {
-        let Some(now) = self.clock.confirmed() else { return Ok(()) };
+        let Some(now) = self.clock.running() else { return Ok(()) };
+        let now_ms = counted_now_ms(&now);
         let mut old = list(self.environment.as_ref(), &self.dir)?
             .into_iter()
-            .filter(|name| is_due(name, log_start_offset, now.ms()));
+            .filter(|name| is_due(name, log_start_offset, now_ms));
         old.try_for_each(|name| self.environment.remove_file(&self.dir.join(name)))
     }
 }
 
 fn is_due(name: &str, log_start_offset: Offset, now_ms: i64) -> bool {
     *name < *format!("{:020}", log_start_offset.get()) && is_old(name, now_ms)
+}
+
+/// Returns the time for [`is_old`] by which a file is old once the cluster has run for a week.
+pub(crate) fn counted_now_ms(now: &RunningTime) -> i64 {
+    now.before(Duration::from_millis(KEPT_MS.unsigned_abs())).saturating_add(KEPT_MS)
 }
 
 /// Checks whether a file was saved over a week ago.

@@ -6,7 +6,7 @@ use std::io;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use tidelog_log::{CompactionError, LogConfig, LogWriter};
+use tidelog_log::{CompactionError, CompactionPlan, LogConfig, LogWriter};
 use tidelog_proto::batch::DecodeLimits;
 use tidelog_proto::ids::Offset;
 
@@ -112,8 +112,25 @@ impl Group {
         now_ms: i64,
         limits: DecodeLimits,
     ) -> BoxFuture<'_, Result<(), CleanUpError>> {
-        let (reader, handle) = (&self.replica.log.reader, &self.replica.log.handle);
+        self.compact_leaving(0, kept_from, config, now_ms, limits)
+    }
+
+    /// Like [`Group::compact_below`], but the round fails before the disk has less than `free_bytes_min` of free space.
+    /// A round needs room for one segment.
+    ///
+    /// # Errors
+    /// The log has stopped or is damaged, or a file operation failed.
+    pub fn compact_leaving(
+        &self,
+        free_bytes_min: u64,
+        kept_from: Option<Offset>,
+        config: &LogConfig,
+        now_ms: i64,
+        limits: DecodeLimits,
+    ) -> BoxFuture<'_, Result<(), CleanUpError>> {
+        let reader = &self.replica.log.reader;
         let compacts = self.coordinator.is_none() && config.cleanup_policy.compacts();
+        let LogConfig { delete_retention_ms, min_compaction_lag_ms, min_cleanable_dirty_ratio, .. } = *config;
         async move {
             if !compacts || !reader.may_need_compaction() {
                 return Ok(());
@@ -121,39 +138,52 @@ impl Group {
             let start = reader.log_start_offset();
             let stable = *self.partition.last_stable_offset.borrow();
             let end = kept_from.map_or(stable, |offset| offset.min(stable));
-            let plan = ask_writer(handle, move |writer| writer.plan_compaction_below(end, now_ms, limits)).await;
-            let Some(plan) = plan.map_err(CleanUpError::Io)? else { return Ok(()) };
+            let plan = move |writer: &mut LogWriter| {
+                let own = writer.config().clone();
+                let config = LogConfig { delete_retention_ms, min_compaction_lag_ms, min_cleanable_dirty_ratio, ..own };
+                writer.plan_compaction_by(config, end, now_ms, limits)
+            };
+            let Some(plan) = ask_writer(&self.replica.log.handle, plan).await.map_err(CleanUpError::Io)? else {
+                return Ok(());
+            };
             let aborted = self.partition.ledger().aborted.clone();
-            let plan = plan.without(move |header| aborted.has_batch(header));
-            let compaction = match blocking(move || plan.run()).await.map_err(CleanUpError::Io)? {
-                Ok(compaction) => compaction,
+            let plan = plan.without(move |header| aborted.has_batch(header)).leaving_free(free_bytes_min);
+            let outcome = self.run_compaction(plan).await;
+            match &outcome {
                 // Retention has deleted a segment of the plan meanwhile. The next round plans without it.
-                Err(CompactionError::Io { error, .. })
+                Err(CleanUpError::Compaction(CompactionError::Io { error, .. }))
                     if error.kind() == io::ErrorKind::NotFound && reader.log_start_offset() > start =>
                 {
                     return Ok(());
                 }
-                Err(error) => {
-                    if let CompactionError::Damaged(damage) = &error {
-                        reader.report_damage(damage);
-                    }
-                    return Err(CleanUpError::Compaction(error));
-                }
+                Err(CleanUpError::Compaction(CompactionError::Damaged(damage))) => reader.report_damage(damage),
+                _ => {}
+            }
+            outcome
+        }
+        .boxed()
+    }
+
+    /// Installs each rewritten segment before it writes the next.
+    async fn run_compaction(&self, plan: CompactionPlan) -> Result<(), CleanUpError> {
+        let started = blocking(move || plan.start()).await.map_err(CleanUpError::Io)?;
+        let mut round = started.map_err(CleanUpError::Compaction)?;
+        loop {
+            let part;
+            (part, round) = blocking(move || (round.next_part(), round)).await.map_err(CleanUpError::Io)?;
+            let Some(part) = part.map_err(CleanUpError::Compaction)? else { return Ok(()) };
+            let stats = part.stats();
+            let install = move |writer: &mut LogWriter| {
+                let is_installed = writer.install_compaction_part(part).map_err(io::Error::other)?;
+                Ok(is_installed.then(|| writer.compacted_to()))
             };
-            let stats = compaction.stats();
-            let install =
-                move |writer: &mut LogWriter| writer.install_compaction(compaction).map(|_| writer.compacted_to());
-            let compacted_to = ask_writer(handle, install)
-                .await
-                .and_then(|it| it.map_err(io::Error::other))
-                .map_err(CleanUpError::Io)?;
+            let installed = ask_writer(&self.replica.log.handle, install).await.flatten();
+            let Some(compacted_to) = installed.map_err(CleanUpError::Io)? else { return Ok(()) };
             self.partition.drop_ranges(|ranges| ranges.drop_compacted(compacted_to));
             if self.replica.serving().is_ok() {
                 self.removed.lock().by_compaction += stats.superseded_records + stats.expired_tombstones;
             }
-            Ok(())
         }
-        .boxed()
     }
 
     /// Returns the number of idempotent producers whose state this replica holds.

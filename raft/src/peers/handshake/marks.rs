@@ -13,6 +13,7 @@ use tidelog_proto::ids::BrokerId;
 use tokio::time::timeout;
 use tonic::Status;
 
+use super::processes::FORK_ADVICE;
 use crate::peers::Peers;
 use crate::tasks::blocking;
 
@@ -91,8 +92,7 @@ impl Peers {
         }
         let mut status = Status::failed_precondition(format!(
             "the data directory of broker {caller} is an older copy, which may lack votes and acknowledged records; \
-             run tidelog cluster replace {caller}, then start it with an empty directory; if all brokers were \
-             restored from copies, delete the file marks in each directory instead"
+             run tidelog cluster replace {caller}, then start it with an empty directory; {FORK_ADVICE}"
         ));
         status.metadata_mut().insert(OUTDATED, 1_u32.into());
         Err(status)

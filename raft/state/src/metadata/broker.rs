@@ -6,6 +6,10 @@ use crate::metadata::{Address, BootId, ClusterVersion, DirectoryId, ListenerAddr
 /// the broker's replica of the metadata group, which exists before any command.
 pub const FIRST_INCARNATION: u32 = 1;
 
+/// A fork of the cluster raises the boot counters of its directories to the next multiple of this number. So a
+/// registration shows in which fork it was made.
+pub const BOOTS_PER_FORK: u64 = 1 << 32;
+
 /// What the metadata remembers about a removed broker. Kept until its ID is registered with a new data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RemovedBroker {

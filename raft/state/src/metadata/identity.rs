@@ -69,11 +69,14 @@ impl ClusterVersion {
     /// The version of release 0.3.0. Enables transactions, schedules, and the state of the other protocols.
     pub const THIRD: Self = Self(3);
 
-    /// Enables every entry that a broker of release 0.3.0 cannot read.
+    /// The version of release 0.4.0. Enables every entry that a broker of release 0.3.0 cannot read.
     pub const FOURTH: Self = Self(4);
 
+    /// Enables forks, and requires that brokers store their lost time.
+    pub const FIFTH: Self = Self(5);
+
     /// Newest version that this release supports. New clusters start with it.
-    pub const NEWEST: Self = Self::FOURTH;
+    pub const NEWEST: Self = Self::FIFTH;
 
     /// Creates a version from its number.
     #[must_use]

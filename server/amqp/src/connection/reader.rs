@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::future::poll_fn;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use tidelog_broker::access::quota::Rate;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -146,8 +148,11 @@ impl Reader {
         ensure!(number <= max, NotAllowed, "channel {number} exceeds the negotiated channel_max ({max})");
         let ((commands, inputs), running) = (mpsc::unbounded_channel(), self.tasks.0.clone());
         let channel = Channel::new(number, Arc::clone(&self.hub), Arc::clone(&self.session));
-        self.hub.home.spawn(async move {
-            channel.run(inputs).await;
+        let session = Arc::clone(&self.session);
+        self.hub.home.spawn_for_client(async move {
+            if AssertUnwindSafe(channel.run(inputs)).catch_unwind().await.is_err() {
+                session.fail(fault!(Unavailable, "channel {number} has failed; the broker's log has the cause"));
+            }
             drop(running);
         });
         self.channels.insert(number, Slot { commands, publish: None });

@@ -132,7 +132,7 @@ impl Hub {
             if !holds(&self.topology.read()) {
                 break;
             }
-            let record = record(&key, value.as_deref(), self.timestamp_ms());
+            let record = record(&key, value.as_deref(), self.now_ms());
             match self.log.conditional.append_at(&permit, expected, &[record]).await {
                 Ok(end) => return self.announce(end.get()).await.map(|()| true),
                 Err(AppendError::Mismatch { end, .. }) => self.read_to(end.get()).await?,
@@ -152,7 +152,7 @@ impl Hub {
         let mut deliveries = Vec::new();
         for change in changes {
             let (key, value) = self.encode(change);
-            let record = record(&key, value.as_deref(), self.timestamp_ms());
+            let record = record(&key, value.as_deref(), self.now_ms());
             let sent = self.log.producer.send(&permit, &record);
             deliveries.push(sent.ok_or_else(|| unavailable("too many changes wait"))?.map_err(unavailable)?);
         }
@@ -172,8 +172,7 @@ impl Hub {
             entry.is_continued = true;
         }
         let encoded: Vec<_> = changes.into_iter().map(|change| self.encode(change)).collect();
-        let records: Vec<_> =
-            encoded.iter().map(|(key, value)| record(key, value.as_deref(), self.timestamp_ms())).collect();
+        let records: Vec<_> = encoded.iter().map(|(key, value)| record(key, value.as_deref(), self.now_ms())).collect();
         let permit = on_topic(&self.own_access, &name())?;
         let mut expected = Offset::new(*self.log.applied.borrow());
         let began = Instant::now();

@@ -97,13 +97,12 @@ impl Hub {
         let _counted = queue.storage.get().map(|storage| storage.reserve(&message.body));
         let headers = record_headers(queue, message, self.node().clock());
         let headers = headers.borrowed();
-        let failure =
-            match self.producer.send_routed(permit, queue.topic(), &message.record(&headers, self.timestamp_ms())) {
-                Some(Ok(delivery)) => return Sending::Stored { delivery, queue: Arc::clone(queue), _counted },
-                Some(Err(error)) => error.to_string(),
-                None if self.is_deleted(queue) => return Sending::Ended(self.missed(queue)),
-                None => "its topic was replaced, or too many messages wait".to_owned(),
-            };
+        let failure = match self.producer.send_routed(permit, queue.topic(), &message.record(&headers, self.now_ms())) {
+            Some(Ok(delivery)) => return Sending::Stored { delivery, queue: Arc::clone(queue), _counted },
+            Some(Err(error)) => error.to_string(),
+            None if self.is_deleted(queue) => return Sending::Ended(self.missed(queue)),
+            None => "its topic was replaced, or too many messages wait".to_owned(),
+        };
         Sending::Ended(Outcome::Failed(format!("{queue} has not stored a message: {failure}")))
     }
 
@@ -225,14 +224,13 @@ pub(crate) fn reply_queue(name: &str) -> Option<Arc<Declared>> {
 
 pub(super) fn record_headers<'a>(queue: &'a Declared, message: &'a Message, clock: &ClusterClock) -> Headers<'a> {
     let now_ms = clock.now_ms();
-    let doubt_ms = if message.delay_ms > 0 { (now_ms - clock.earliest_ms()).max(0) } else { 0 };
     let only_for = (*queue.topic() != queue.native).then(|| queue.native.as_str());
     let ttl_ms = queue.options().ttl_ms;
     let priority_max = queue.own_options.priority_max;
     let has_two_priorities = queue.creates_topic && queue.own_options.has_two_priorities();
     let needs_seal = message.barred_keys.is_some() && message.keys_beyond(&queue.name).next().is_some();
     let seal_id = needs_seal.then_some(queue.id);
-    message.record_headers(&Terms { seal_id, ttl_ms, priority_max, has_two_priorities, only_for, now_ms, doubt_ms })
+    message.record_headers(&Terms { seal_id, ttl_ms, priority_max, has_two_priorities, only_for, now_ms })
 }
 
 /// Checks whether a deletion with `if-empty` has begun, which may not count a message that is stored now.

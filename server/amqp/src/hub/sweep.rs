@@ -248,8 +248,9 @@ impl Hub {
     }
 
     fn is_older(&self, entry: &Declared, ms: i64, at: Instant) -> bool {
-        at.saturating_duration_since(entry.read_at) > Duration::from_millis(ms.unsigned_abs())
-            && self.node().clock().confirmed().is_some_and(|now| entry.time_ms + ms < now.ms())
+        let age = Duration::from_millis(ms.unsigned_abs());
+        at.saturating_duration_since(entry.read_at) > age
+            && self.node().clock().running().is_some_and(|now| entry.time_ms < now.before(age))
     }
 
     /// Returns the entries that a background task must look at now.

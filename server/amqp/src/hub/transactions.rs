@@ -85,7 +85,7 @@ impl Hub {
                 }
                 let headers = record_headers(queue, message, self.node().clock());
                 let headers = headers.borrowed();
-                let record = message.record(&headers, self.timestamp_ms());
+                let record = message.record(&headers, self.now_ms());
                 deliveries.push(transaction.send_routed(permit, queue.topic(), record).await?);
                 queues.push(queue.as_ref());
             }

@@ -52,10 +52,8 @@ pub(crate) struct Terms<'a> {
     pub(crate) only_for: Option<&'a str>,
     /// The queue's ID, if a key of the message can name another queue.
     pub(crate) seal_id: Option<u64>,
-    /// The latest time that it can be.
+    /// The cluster's time.
     pub(crate) now_ms: i64,
-    /// How much earlier it can be, while clocks disagree.
-    pub(crate) doubt_ms: i64,
 }
 
 /// The headers of a record.
@@ -83,12 +81,10 @@ impl Message {
         add(DEATHS, (self.deaths > 0).then(|| number(self.deaths.into())));
         add(SEAL, terms.seal_id.zip(self.barred_keys.as_ref()).map(|(id, barred)| self.seal(id, barred).into()));
         add(ONLY_FOR_QUEUE, terms.only_for.map(|queue| queue.as_bytes().into()));
-        // The later clock could hold a delayed message back for weeks, so the earlier one counts. The time to live
-        // makes up for what that may take from the delay.
-        add(DELIVER_AT, (self.delay_ms > 0).then(|| number(due_ms - terms.doubt_ms)));
+        add(DELIVER_AT, (self.delay_ms > 0).then(|| number(due_ms)));
         let expires_ms = Self::expires_ms(&properties, terms.ttl_ms, due_ms);
         add(EXPIRES_AT, expires_ms.map(number));
-        add(TTL, expires_ms.map(|ms| number((ms - due_ms).saturating_add(terms.doubt_ms.min(self.delay_ms)))));
+        add(TTL, expires_ms.map(|ms| number(ms - due_ms)));
         let (level, step) = match terms.has_two_priorities {
             true => (Self::is_urgent(&properties).into(), 0),
             false => level_and_step(Self::priority(&properties, terms.priority_max), terms.priority_max),

@@ -12,15 +12,8 @@ use crate::message::record::{Terms, header};
 use crate::wire::properties::{Properties, Property};
 use crate::wire::table::Value;
 
-const PLAIN: Terms<'static> = Terms {
-    ttl_ms: None,
-    priority_max: 0,
-    has_two_priorities: false,
-    only_for: None,
-    seal_id: None,
-    now_ms: 1000,
-    doubt_ms: 0,
-};
+const PLAIN: Terms<'static> =
+    Terms { ttl_ms: None, priority_max: 0, has_two_priorities: false, only_for: None, seal_id: None, now_ms: 1000 };
 
 fn message(values: &[(Property, &[u8])]) -> Message {
     let properties = values.iter().fold(Properties::default(), |all, (it, value)| all.with(*it, Some(value))).encode();
@@ -67,12 +60,10 @@ fn delays_expirations_and_priorities_become_native_headers() {
 }
 
 #[test]
-fn a_delayed_message_is_due_by_the_earlier_clock_and_expires_by_the_later() {
-    for (doubt_ms, expected) in [(100, ["1400", "1700", "300"]), (900, ["600", "1700", "700"])] {
-        let sent = Message { delay_ms: 500, ..message(&[]) };
-        let record = stored(&sent, &Terms { ttl_ms: Some(200), doubt_ms, ..PLAIN });
-        assert_eq!([DELIVER_AT, EXPIRES_AT, TTL].map(|key| text(&record, key)), expected);
-    }
+fn the_time_to_live_of_a_delayed_message_starts_when_it_is_due() {
+    let sent = Message { delay_ms: 500, ..message(&[]) };
+    let record = stored(&sent, &Terms { ttl_ms: Some(200), ..PLAIN });
+    assert_eq!([DELIVER_AT, EXPIRES_AT, TTL].map(|key| text(&record, key)), ["1500", "1700", "200"]);
 }
 
 #[test]

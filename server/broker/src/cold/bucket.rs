@@ -39,6 +39,8 @@ pub struct Bucket {
     metadata: OnceLock<watch::Receiver<MetadataState>>,
     /// Whether a reader has waited in vain since the last answer. Further readers then fail at once.
     is_silent: AtomicBool,
+    /// Whether this broker belongs to a fork that does not own the store, or not yet.
+    is_read_only: watch::Sender<bool>,
     requests: Counter,
     failures: Counter,
     uploaded_bytes: Counter,
@@ -65,6 +67,24 @@ impl Bucket {
 
     pub(crate) fn follow(&self, metadata: watch::Receiver<MetadataState>) {
         self.metadata.get_or_init(|| metadata);
+    }
+
+    pub(crate) fn allow_writes(&self, is_allowed: bool) {
+        self.is_read_only.send_replace(!is_allowed);
+    }
+
+    pub(crate) fn is_writable(&self) -> bool {
+        !*self.is_read_only.borrow()
+    }
+
+    /// Waits until this broker may write to the store.
+    pub(crate) async fn writable(&self) {
+        // The wait cannot fail, because `self` holds the sender.
+        drop(self.is_read_only.subscribe().wait_for(|is_read_only| !is_read_only).await);
+    }
+
+    fn check_writable(&self) -> Result<(), ColdError> {
+        if self.is_writable() { Ok(()) } else { Err(ColdError::ReadOnly) }
     }
 
     /// Reads the ID of the store, and checks that the cluster has its objects there, if it has any.
@@ -94,6 +114,7 @@ impl Bucket {
 
     /// Writes an object, and reads it back: some servers store a body that does not match its checksum.
     pub async fn put(&self, key: &str, body: Bytes) -> Result<(), ColdError> {
+        self.check_writable()?;
         self.request(|store| store.put(key, body.clone())).await?;
         self.uploaded_bytes.inc_by(body.len() as u64);
         for (start, part) in (0..).step_by(READ_BACK_BYTES).zip(body.chunks(READ_BACK_BYTES)) {
@@ -116,6 +137,7 @@ impl Bucket {
     }
 
     pub async fn delete(&self, key: &str) -> Result<(), ColdError> {
+        self.check_writable()?;
         self.request(|store| store.delete(key)).await
     }
 

@@ -41,6 +41,8 @@ pub enum ColdError {
          cluster, or, if that one is gone, move the folder {folder} out of the store"
     )]
     TakenOver { owner: ClusterId, folder: String },
+    #[error("this cluster is a fork that does not own the object store, so it only reads")]
+    ReadOnly,
     #[error("the broker is shutting down")]
     Stopped,
 }

@@ -7,7 +7,7 @@ use tidelog_raft::metadata::{MetadataLimit, parse_quantity};
 use super::error::ConfigError;
 use super::jwt_issuers;
 use super::parse::GRPC_PORT;
-use super::settings::Settings;
+use super::settings::{Settings, Source};
 use super::table::{BrokerConfig, BrokerConfigKey as Key};
 use super::tls_mode::TlsMode;
 use super::value::{ValueProblem, advertised_address};
@@ -37,6 +37,8 @@ impl BrokerConfig {
         let advertise = advertise.map_err(|problem| refused((Key::Advertise, Some(problem))))?;
         config.advertise = advertise.map(|address| address.to_string());
         config.topic = settings.topic_configs()?;
+        config.is_offsets_retention_written =
+            settings.get(Key::OffsetsRetentionMinutes).is_some_and(|(_, source)| source != Source::Default);
         if config.in_flight_bytes_max < config.connection_in_flight_bytes_max {
             let (low, high) = (Key::InFlightBytesMax, Key::ConnectionInFlightBytesMax);
             return Err(ConfigError::Contradiction { low, high });

@@ -58,6 +58,8 @@ macro_rules! broker_configs {
             $(#[doc = $description] pub $field: $type,)*
             /// Default configs of all topics.
             pub topic: TopicConfigs,
+            /// Whether `offsets_retention` is set, and not the built-in default.
+            pub is_offsets_retention_written: bool,
         }
 
         impl BrokerConfigKey {
@@ -77,7 +79,11 @@ macro_rules! broker_configs {
             /// Parses the text of each config, except topic configs.
             pub(super) fn parse<'a>(text: impl Fn(BrokerConfigKey) -> Option<&'a str>) -> Result<Self, Unparsed> {
                 let topic = TopicConfigs::default();
-                Ok(Self { $($field: parsed(BrokerConfigKey::$name, text(BrokerConfigKey::$name))?,)* topic })
+                Ok(Self {
+                    $($field: parsed(BrokerConfigKey::$name, text(BrokerConfigKey::$name))?,)*
+                    topic,
+                    is_offsets_retention_written: false,
+                })
             }
         }
     };

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 
 use super::ByteStream;
-use super::socket::{Socket, SocketStream};
+use super::socket::{Claim, Socket, SocketStream};
 
 /// The open connections of a port.
 #[derive(Debug)]
@@ -80,6 +80,15 @@ impl Places {
     pub fn close_waiting(&self, ip: Option<IpAddr>) -> Option<IpAddr> {
         let waits = |socket: &Socket| socket.awaits_operator() && ip.is_none_or(|ip| socket.address == ip);
         self.close_first(&|socket| waits(socket) && !socket.is_paused()).or_else(|| self.close_first(&waits))
+    }
+
+    /// Closes the oldest connection among those with the weakest claim. A broker stays, unless it `needs_login` and has
+    /// none. Returns the address.
+    pub fn close_weakest(&self, needs_login: bool) -> Option<IpAddr> {
+        let has = |socket: &Socket, claim| socket.claim.get().copied() == claim;
+        self.close_first(&|socket| has(socket, None))
+            .or_else(|| self.close_first(&|socket| needs_login && !socket.is_admitted()))
+            .or_else(|| self.close_first(&|socket| has(socket, Some(Claim::Operator))))
     }
 
     /// Closes the oldest connection, and returns its address.

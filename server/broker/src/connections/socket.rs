@@ -4,8 +4,8 @@ use std::any::Any;
 use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
 
 use parking_lot::Mutex;
@@ -17,6 +17,13 @@ use tokio::time::Instant;
 use super::ByteStream;
 use super::places::Place;
 
+/// Who may keep a reserved place, from the one that gives way first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Claim {
+    Operator,
+    Broker,
+}
+
 /// An accepted connection.
 #[derive(Debug)]
 pub struct Socket {
@@ -24,6 +31,8 @@ pub struct Socket {
     pub accepted_at: Instant,
     /// Whether the connection has taken one of the last places under a limit of its port.
     pub(crate) has_last_place: bool,
+    /// What the first bytes of a connection in a reserved place have announced.
+    pub claim: OnceLock<Claim>,
     /// Whether a caller has authenticated on the connection.
     is_admitted: AtomicBool,
     /// Cloned by the open calls that have a ticket. Unlike a login, a ticket admits the connection only for its call.
@@ -60,6 +69,7 @@ impl Socket {
             address,
             accepted_at: Instant::now(),
             has_last_place,
+            claim: OnceLock::new(),
             is_admitted: AtomicBool::new(false),
             ticket_calls: Arc::default(),
             waiting_requests: Arc::default(),

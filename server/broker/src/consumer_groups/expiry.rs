@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tidelog_proto::group::GroupId;
-use tidelog_raft::ConfirmedTime;
+use tidelog_raft::RunningTime;
 use tokio::time::Instant;
 
 /// A coordinator must see a group idle for this long before it also counts idle time from before it took over. That
@@ -38,7 +38,7 @@ impl IdleGroups {
         &mut self,
         idle: impl Iterator<Item = (GroupId, i64, bool)>,
         retention: Duration,
-        confirmed: ConfirmedTime,
+        running: &RunningTime,
         now: Instant,
     ) -> BTreeMap<GroupId, i64> {
         let before = std::mem::take(&mut self.0);
@@ -48,10 +48,9 @@ impl IdleGroups {
         };
         self.0 = idle.map(known).collect();
         let is_over = |idle: &Idle| {
-            let idle_ms = u64::try_from(confirmed.ms().saturating_sub(idle.last_active_ms)).unwrap_or(0);
             let watched = now - idle.since;
             let retention = if idle.has_offsets { retention } else { retention.min(WITHOUT_OFFSETS) };
-            watched >= retention || (watched >= WATCHED_MIN && Duration::from_millis(idle_ms) >= retention)
+            watched >= retention || (watched >= WATCHED_MIN && idle.last_active_ms <= running.before(retention))
         };
         let over = self.0.iter().filter(|(_, idle)| is_over(idle));
         over.map(|(group_id, idle)| (group_id.clone(), idle.last_active_ms)).collect()
@@ -69,7 +68,7 @@ mod tests {
     fn count_expired(groups: &mut IdleGroups, start: Instant, hours: u32, ahead: u32, last_active_ms: i64) -> usize {
         let wall_ms = i64::try_from((HOUR * (hours + ahead)).as_millis()).expect("it fits");
         let idle = [(GroupId::new("g").expect("a name"), last_active_ms, true)];
-        groups.expired(idle.into_iter(), WEEK, ConfirmedTime::assumed(wall_ms), start + HOUR * hours).len()
+        groups.expired(idle.into_iter(), WEEK, &RunningTime::assumed(wall_ms, []), start + HOUR * hours).len()
     }
 
     /// Regression: a clock that was 8 days ahead for 40 s expired every idle group.
@@ -88,7 +87,12 @@ mod tests {
         let over = [0, 9, 10].map(|minutes| {
             let idle = [(GroupId::new("g").expect("a name"), 0, false)];
             groups
-                .expired(idle.into_iter(), WEEK, ConfirmedTime::assumed(0), start + Duration::from_secs(60 * minutes))
+                .expired(
+                    idle.into_iter(),
+                    WEEK,
+                    &RunningTime::assumed(0, []),
+                    start + Duration::from_secs(60 * minutes),
+                )
                 .len()
         });
         assert_eq!(over, [0, 0, 1]);

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tidelog_proto::group::{GroupId, MemberId};
 use tidelog_proto::ids::{TopicId, TopicName};
+use tidelog_raft::RunningTime;
 use tidelog_raft::metadata::{ChangeShareGroup, MetadataCommand, Rack, ShareGroup};
 use tokio::time::Instant;
 
@@ -152,11 +153,11 @@ fn coordinator(node: &Node, name: &GroupId) -> Option<Arc<Groups>> {
 /// Removes the expired members and the unused groups that this broker coordinates.
 pub(super) async fn expire(node: &Node) {
     node.all_groups().iter().for_each(|groups| groups.share.lock().prune(Instant::now()));
-    let Some(now) = node.clock().confirmed() else { return };
+    let Some(now) = node.clock().running() else { return };
     let state = node.metadata.state().borrow().clone();
     for (name, group) in state.share_groups() {
         let Some(groups) = coordinator(node, name) else { continue };
-        let after = aged(group, groups.has_share_members(name), now.ms());
+        let after = aged(group, groups.has_share_members(name), &now);
         if after.as_ref() == Some(group) {
             continue;
         }
@@ -175,12 +176,13 @@ pub(super) async fn expire(node: &Node) {
 }
 
 /// Returns what a group should be at this time; `None` if it has expired.
-fn aged(group: &ShareGroup, has_members: bool, now_ms: i64) -> Option<ShareGroup> {
+fn aged(group: &ShareGroup, has_members: bool, now: &RunningTime) -> Option<ShareGroup> {
+    let now_ms = now.now_ms();
     let age_ms = now_ms.saturating_sub(group.changed_ms);
     if (has_members || !group.queues.is_empty()) && age_ms >= RENEWED_AFTER_MS {
         return Some(ShareGroup { changed_ms: now_ms, ..group.clone() });
     }
-    (age_ms < EXPIRED_AFTER_MS).then(|| group.clone())
+    (group.changed_ms > now.before(Duration::from_millis(EXPIRED_AFTER_MS.unsigned_abs()))).then(|| group.clone())
 }
 
 #[cfg(test)]
@@ -206,8 +208,9 @@ mod tests {
 
     #[test]
     fn only_an_unused_group_expires() {
-        let changed_ms =
-            |has_members, now_ms| aged(&ShareGroup::default(), has_members, now_ms).map(|it| it.changed_ms);
+        let changed_ms = |has_members, now_ms| {
+            aged(&ShareGroup::default(), has_members, &RunningTime::assumed(now_ms, [])).map(|it| it.changed_ms)
+        };
         assert_eq!(changed_ms(false, EXPIRED_AFTER_MS - 1), Some(0));
         assert_eq!(changed_ms(false, EXPIRED_AFTER_MS), None);
         assert_eq!(changed_ms(true, RENEWED_AFTER_MS - 1), Some(0));

@@ -55,7 +55,8 @@ pub(crate) async fn find_cluster(
     me: &Address,
 ) -> Result<HostConfig, StartError> {
     let reassignment_rate_bytes = Some(config.reassignment_rate_bytes);
-    let host_config = HostConfig { reassignment_rate_bytes, connector, ..HostConfig::default() };
+    let host_config =
+        HostConfig { reassignment_rate_bytes, address: Some(me.clone()), connector, ..HostConfig::default() };
     if config.join.is_empty() {
         return Ok(host_config);
     }
@@ -85,7 +86,7 @@ pub(crate) async fn find_cluster(
         found.brokers.into_iter().map(|known| (known.broker_id, known.address)).collect();
     known_brokers.insert(found.broker_id, address);
     known_brokers.remove(&config.node_id);
-    Ok(HostConfig { cluster_id: Some(found.cluster_id), known_brokers, ..host_config })
+    Ok(HostConfig { cluster_id: Some(found.cluster_id), fork: found.fork, known_brokers, ..host_config })
 }
 
 /// Like [`check_id`], but asks the leader of the metadata group before it fails. Others may have missed a replacement.
@@ -212,6 +213,14 @@ pub(crate) async fn look_for_others(node: Arc<Node>) {
             logged_at = Some(Instant::now());
             let own = node.host.me().identity.cluster_id;
             for Stranger { address, found } in strangers {
+                if found.cluster_id == own {
+                    tracing::error!(
+                        %address,
+                        "broker given by --join belongs to another fork of this cluster; correct --join, or run tidelog \
+                         cluster fork on all copies with the same --name and --own"
+                    );
+                    continue;
+                }
                 tracing::error!(
                     %address, found = %found.cluster_id, %own,
                     "broker given by --join belongs to another cluster; correct --join, or restart this broker to \

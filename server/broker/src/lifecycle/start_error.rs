@@ -14,8 +14,9 @@ pub enum StartError {
     Host(HostError),
     /// The broker's identity, votes or copy of the cluster metadata are damaged or missing.
     #[error(
-        "{error}; to copy the metadata from the other brokers, run tidelog cluster replace {broker_id}, then start \
-         this broker with an empty directory"
+        "{error}; if the cluster has other brokers, run tidelog cluster replace {broker_id}, then start this broker \
+         with an empty directory; if it has none, keep the directory, and see what is intact with tidelog cluster \
+         recover --data-dir DIR --dry-run"
     )]
     MetadataLost {
         /// The broker.

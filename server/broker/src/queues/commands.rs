@@ -1,7 +1,6 @@
 //! The interface of a queue's task: its commands and reports.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::AtomicI64;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
@@ -91,9 +90,6 @@ pub struct QueueTasks {
     pub(super) overdue: Overdue,
     /// Set by the protocol that has such topics.
     pub spare_history: OnceLock<Box<dyn SpareHistory>>,
-    started: OnceLock<Instant>,
-    /// The latest append time before `started` in the partitions whose queues this broker has led, or 0.
-    pub(super) last_stored_ms: AtomicI64,
     /// The latest report of each queue. The monitor refreshes outdated reports every few seconds; metrics and alerts
     /// read them.
     pub reports: Mutex<BTreeMap<GroupId, Report>>,
@@ -120,11 +116,6 @@ impl Node {
 }
 
 impl QueueTasks {
-    /// Returns when the broker has started its queues, which is the time of the first call.
-    pub(super) fn started(&self) -> Instant {
-        *self.started.get_or_init(Instant::now)
-    }
-
     /// Asks the monitor to refresh the report of a queue.
     pub(super) fn mark_changed(&self, name: &GroupId) {
         self.changed.lock().insert(name.clone());

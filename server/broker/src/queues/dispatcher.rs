@@ -353,7 +353,7 @@ impl Dispatcher {
                 record.timer = Some(now.instant + self.policy.reconnect_timeout.max(ADOPTION_PAUSE));
             }
             RecordPhase::Waiting { due_ms } => {
-                (record.timer, record.is_scheduled) = (Some(now.due_at(due_ms)), record.state.lock_id == 0);
+                (record.timer, record.is_scheduled) = (Some(now.at(due_ms)), record.state.lock_id == 0);
                 self.scheduled += usize::from(record.is_scheduled);
             }
             RecordPhase::Dead { number, .. } => drop(self.dead.insert(number, offset)),

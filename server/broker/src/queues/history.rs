@@ -92,13 +92,6 @@ pub(super) fn first_entry_since(log: &LogReader, from: RaftIndex, since_ms: i64)
     Ok(RaftIndex::new(low))
 }
 
-/// Returns the append time of the last committed entry before `before_ms`, if that entry can be read.
-pub(super) fn last_time_before(log: &LogReader, before_ms: i64) -> Option<i64> {
-    let index = first_entry_since(log, log.raft_start(), before_ms).ok()?.get().checked_sub(1)?;
-    let time_ms = entry(log, RaftIndex::new(index)).ok()??.stamp().append_time_ms;
-    (time_ms < before_ms).then_some(time_ms)
-}
-
 fn entry(log: &LogReader, index: RaftIndex) -> Result<Option<Frame>, ReadError> {
     match log.read_entries(index, index.next(), 1) {
         Ok(frames) => Ok(frames.into_iter().next()),

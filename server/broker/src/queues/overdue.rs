@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidelog_log::LogIdentity;
-
-use super::record::millis;
+use tidelog_raft::RunningTime;
 
 /// How long retention waits for dead letters after the end of a hold, unless its limit is exact. It counts from when
 /// the leader notices that end, because records can be long past it after an outage or a change of `retention_ms`.
@@ -18,14 +17,13 @@ pub(super) const GRACE: Duration = Duration::from_secs(60 * 60);
 pub(super) struct Overdue(Mutex<BTreeMap<LogIdentity, i64>>);
 
 impl Overdue {
-    /// Notes whether a partition is overdue now. Returns whether it has been for [`GRACE`]. While clocks disagree, that
-    /// starts at the later one, `latest_ms`.
-    pub(super) fn note(&self, partition: LogIdentity, is_overdue: bool, now_ms: i64, latest_ms: i64) -> bool {
+    /// Notes whether a partition is overdue now. Returns whether it has been for [`GRACE`].
+    pub(super) fn note(&self, partition: LogIdentity, is_overdue: bool, now: &RunningTime) -> bool {
         let mut since_ms = self.0.lock();
         if !is_overdue {
             since_ms.remove(&partition);
             return false;
         }
-        now_ms.saturating_sub(*since_ms.entry(partition).or_insert_with(|| now_ms.max(latest_ms))) >= millis(GRACE)
+        *since_ms.entry(partition).or_insert(now.now_ms()) <= now.before(GRACE)
     }
 }

@@ -16,7 +16,7 @@ use tidelog_log::{LogConfig, LogIdentity};
 use tidelog_proto::ids::{Offset, RaftIndex};
 use tidelog_raft::metadata::{Queue, QueuePolicy};
 use tidelog_raft::queues::{QueueChange, QueueNumber, QueueState};
-use tidelog_raft::{ConfirmedTime, Group, Hold, ReplicatedLog as _, WholeLog};
+use tidelog_raft::{Group, Hold, ReplicatedLog as _, RunningTime, WholeLog};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
@@ -28,6 +28,7 @@ use super::partition::{LedPartition, Waiter};
 use super::record::millis;
 use super::starts;
 use crate::produce::reserve;
+use crate::replicas::clean_up::by_the_clock;
 use crate::replicas::feature::Feature;
 use crate::replicas::{Node, disks};
 
@@ -53,12 +54,11 @@ struct Run {
     config: LogConfig,
     /// The log start offset that retention would set if there were no queues.
     wanted: Offset,
-    now_ms: i64,
+    /// The time of holds. The outages of the store that has the partition's backlog are lost too.
+    now: RunningTime,
     is_disk_low: bool,
     /// The topic's `queue_hold_max_ms`.
     hold_max: Option<Duration>,
-    /// The outages of the store that has the partition's backlog, newest first: how long ago each ended and began.
-    outages: Vec<Range<Duration>>,
 }
 
 /// The outcome of a run for one queue.
@@ -89,7 +89,7 @@ impl Feature for QueueHolds {
         node: &'a Node,
         group: &'a Group,
         config: &'a LogConfig,
-        now: Option<ConfirmedTime>,
+        now: Option<&'a RunningTime>,
     ) -> Option<BoxFuture<'a, Hold>> {
         Some(Box::pin(hold(node, group, config, now)))
     }
@@ -110,7 +110,7 @@ impl Feature for QueueHolds {
 
 /// Returns the oldest offset and log entry that a partition's queues still need. Retention must keep both. Also asks
 /// each queue to evict records held for too long.
-pub async fn hold(node: &Node, group: &Group, config: &LogConfig, now: Option<ConfirmedTime>) -> Hold {
+pub async fn hold(node: &Node, group: &Group, config: &LogConfig, now: Option<&RunningTime>) -> Hold {
     let (identity, metadata) = (group.identity(), node.metadata.state().borrow().clone());
     let queues = node.queues().of_topic(&metadata, identity.topic_id);
     remove_deleted(group, &queues, metadata.last_queue()).await;
@@ -149,7 +149,7 @@ fn offloads(node: &Node, identity: LogIdentity) -> bool {
 /// that is only low is no reason, because a consumer group may still want them.
 async fn drop_spare_history(node: &Node) {
     let Some(topics) = node.queues().spare_history.get() else { return };
-    let Some(now) = node.clock().confirmed() else { return };
+    let Some(now) = node.clock().running() else { return };
     let metadata = node.metadata.state().borrow().clone();
     let mut full = Vec::new();
     for topic in topics.list().into_iter().filter_map(|id| metadata.topic(id)) {
@@ -165,16 +165,16 @@ async fn drop_spare_history(node: &Node) {
             identities.filter(|identity| disks::is_full_for_any(node, *identity) && !offloads(node, *identity)),
         );
     }
-    stream::iter(full).for_each_concurrent(DROPPING_MAX, |identity| drop_settled(node, identity, now)).await;
+    stream::iter(full).for_each_concurrent(DROPPING_MAX, |identity| drop_settled(node, identity, &now)).await;
 }
 
 /// Deletes all records that the queues of a partition do not hold, if this broker leads it.
-async fn drop_settled(node: &Node, identity: LogIdentity, now: ConfirmedTime) {
+async fn drop_settled(node: &Node, identity: LogIdentity, now: &RunningTime) {
     let open = node.partitions().get(&identity).cloned();
     let Some(open) = open.filter(|open| open.group.leadership().borrow().is_serving) else { return };
     let config = LogConfig { retention_bytes: Some(0), ..open.hosted.settings().log_config(&LogConfig::default()) };
     let held = hold(node, &open.group, &config, Some(now)).await;
-    if let Err(error) = open.group.apply_retention(&config, now.ms(), held).await {
+    if let Err(error) = open.group.apply_retention(&by_the_clock(&config, now), now.now_ms(), held).await {
         tracing::warn!(partition = %identity, %error, "failed to delete settled records, will retry");
     }
 }
@@ -185,10 +185,10 @@ async fn ask_queues(
     group: &Group,
     queues: &[Arc<Queue>],
     config: &LogConfig,
-    now: Option<ConfirmedTime>,
+    now: Option<&RunningTime>,
 ) -> Option<Hold> {
     // Without a confirmed time, nothing has aged.
-    let now_ms = now.map_or(0, ConfirmedTime::ms);
+    let now = now.cloned().unwrap_or_else(RunningTime::unknown);
     let partition = group.identity().partition;
     let log = group.whole_log();
     let config = config.clone();
@@ -196,15 +196,17 @@ async fn ask_queues(
     let needs_store = offloads(node, group.identity()) || log.log_start_offset() < log.local.log_start_offset();
     let is_unreadable = needs_store && node.standstills.is_store_unreadable(Instant::now());
     let outages = if needs_store { node.standstills.of_store(is_unreadable, Instant::now()) } else { Vec::new() };
-    let outages = outages.iter().rev().map(|outage| outage.end.elapsed()..outage.start.elapsed()).collect();
+    let ms_at = |instant: Instant| now.now_ms().saturating_sub(millis(instant.elapsed()));
+    let readable = now.without(outages.iter().map(|outage| ms_at(outage.start)..ms_at(outage.end)));
+    let retention = by_the_clock(&config, &now);
     let hold_max = holds::limit(node, node.metadata.state().borrow().topic(group.identity().topic_id)?);
     let needs = |queue: &Queue| Needs::of_queue(group, queue);
     // Log entries applied after this read of the state may contain failures and results, so keep those entries too.
     let unseen = log.local.committed_end();
     let asked: Vec<_> = queues.iter().map(|queue| (Arc::clone(queue), needs(queue))).collect();
     let judge_all = move || {
-        let wanted = log.retention_start(&config, now_ms).unwrap_or_default();
-        let run = Run { log, config, wanted, now_ms, is_disk_low, hold_max, outages };
+        let wanted = log.retention_start(&retention, readable.now_ms()).unwrap_or_default();
+        let run = Run { log, config, wanted, now: readable, is_disk_low, hold_max };
         // An idle queue is not woken, unless retention has records to delete.
         let has_work = run.wanted > run.log.log_start_offset();
         let judged = asked.into_iter().filter(|(_, needs)| has_work || !needs.is_idle);
@@ -216,8 +218,7 @@ async fn ask_queues(
     let is_overdue = judged.iter().any(|(verdict, ..)| verdict.is_overdue);
     // Records in a failing store cannot be copied, and take no disk.
     let can_copy = is_serving && !is_unreadable;
-    let is_grace_over =
-        node.queues().overdue.note(group.identity(), is_overdue && can_copy, now_ms, node.clock().now_ms());
+    let is_grace_over = node.queues().overdue.note(group.identity(), is_overdue && can_copy, &now);
     for (verdict, ..) in &mut judged {
         if !holds::has_grace(hold_max, needs_store) || is_grace_over && verdict.is_overdue {
             verdict.end_hold();
@@ -333,15 +334,15 @@ impl Run {
     /// Returns the offset below which all records are older than `retention_ms` plus `extra`.
     fn start_after(&self, extra: Duration) -> Offset {
         let age = Duration::from_millis(self.config.retention_ms.unwrap_or(0)).saturating_add(extra);
-        let retention_ms = Some(millis(with_outages(age, &self.outages)).unsigned_abs());
+        let retention_ms = Some(self.now.extended_ms(millis(age).unsigned_abs()));
         let config = LogConfig { retention_ms, retention_bytes: None, ..self.config.clone() };
-        self.log.retention_start(&config, self.now_ms).unwrap_or_default()
+        self.log.retention_start(&config, self.now.now_ms()).unwrap_or_default()
     }
 
     /// Returns the index of the first entry that is younger than `age`, searching from the index `from`. Returns `from`
     /// if the log cannot be read.
     fn first_entry_within(&self, from: RaftIndex, age: Duration) -> RaftIndex {
-        let since_ms = self.now_ms.saturating_sub(millis(with_outages(age, &self.outages)));
+        let since_ms = self.now.before(age);
         let objects = self.log.tier.as_ref().filter(|tier| !tier.is_copy);
         let cold = objects.and_then(|tier| tier.first_row_since(since_ms)).map(|start| start.index.max(from));
         let local = || first_entry_since(&self.log.local, from, since_ms).ok();
@@ -349,28 +350,6 @@ impl Run {
     }
 }
 
-/// Returns how old a record is once it has been readable for `age`.
-fn with_outages(mut age: Duration, outages: &[Range<Duration>]) -> Duration {
-    for outage in outages {
-        if outage.start < age {
-            age = age.saturating_add(outage.end.saturating_sub(outage.start));
-        }
-    }
-    age
-}
-
 fn lower<T: Ord>(one: Option<T>, other: Option<T>) -> Option<T> {
     one.into_iter().chain(other).min()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_outages_within_a_hold_extend_it() {
-        let seconds = Duration::from_secs;
-        let outages = [seconds(10)..seconds(40), seconds(50)..seconds(55)];
-        assert_eq!([10, 11, 20, 21].map(|age| with_outages(seconds(age), &outages).as_secs()), [10, 41, 50, 56]);
-    }
 }

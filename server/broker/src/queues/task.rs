@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -78,8 +77,6 @@ enum Done {
     },
     /// The pause after a failed read is over.
     RetryDue,
-    /// The partition's last append time before the broker's start, if it has one.
-    LastStored(Option<i64>),
     Committed(Box<QueueChange>, Result<RaftIndex, ProduceError>),
     Copied(Copied),
     /// A planned transfer of the leadership is about to start.
@@ -171,6 +168,7 @@ impl QueueTask {
     /// Runs until the supervisor aborts the task. `outdated` signals a change of the queue or its topic.
     async fn run(mut self, mut commands: mpsc::Receiver<Command>, outdated: Arc<Notify>) {
         let mut reconciled = self.node.reconciled.subscribe();
+        let mut jumps = self.node.clock().jumps();
         let (mut timer, mut is_armed) = (std::pin::pin!(sleep_until(Instant::now())), false);
         self.refresh();
         loop {
@@ -189,6 +187,7 @@ impl QueueTask {
                     is_armed = false;
                     self.mark_changed();
                 }
+                Ok(()) = jumps.changed() => self.mark_changed(),
                 Some(event) = self.events.next() => self.on(event),
                 command = commands.recv() => match command {
                     Some(command) => self.handle(command),
@@ -235,8 +234,8 @@ impl QueueTask {
                 let is_abandoned = is_abandoned && super::owner::may_write(&self.node, &self.queue.name);
                 let (is_full, high_watermark) = (led.share.records_free() == 0, led.high_watermark());
                 led.follow_log_start();
-                led.dispatcher
-                    .clean_up(CleanUp { is_abandoned, is_full, high_watermark, ..demands }, now(self.node.clock()));
+                let demands = CleanUp { is_abandoned, is_full, high_watermark, ..demands };
+                led.dispatcher.clean_up(demands, self.node.clock().running().as_ref());
                 led.waiters.prune();
                 // Any other effect needs a commit, whose result is an event.
                 let was_holding_long = std::mem::replace(&mut led.activity.is_holding_long, is_holding_long);
@@ -285,10 +284,6 @@ impl QueueTask {
                         led.follow_log_start();
                         led.dispatcher.count(from, &records, next.offset(), now(self.node.clock()));
                     }
-                    Done::LastStored(time_ms) => {
-                        led.activity.is_reading = false;
-                        self.node.queues().last_stored_ms.fetch_max(time_ms.unwrap_or(0), Ordering::Relaxed);
-                    }
                     Done::ReadFailed { error, started } => self.read_later(number, &error, started),
                     Done::Committed(change, outcome) => self.committed(number, &change, outcome),
                     Done::Copied(copied) => copied.apply(led),
@@ -309,9 +304,8 @@ impl QueueTask {
         }
         let numbers: Vec<PartitionId> = self.led.keys().copied().collect();
         numbers.iter().for_each(|number| self.resume_waiters(*number, now));
-        let last_stored_ms = self.node.queues().last_stored_ms.load(Ordering::Relaxed);
         for led in self.led.values_mut() {
-            led.dispatcher.note_last_stored(last_stored_ms);
+            led.dispatcher.note_time(now);
             led.dispatcher.attend(!self.members.is_empty());
             led.dispatcher.run_timers(now);
             led.follow_log_start();

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use tidelog_log::LogConfig;
+use tidelog_log::{LogConfig, LogIdentity};
 use tidelog_raft::metadata::{ClusterVersion, TopicSettings};
-use tidelog_raft::{CleanUpError, ConfirmedTime, Hold, ReplicatedLog as _};
+use tidelog_raft::{CleanUpError, Hold, ReplicatedLog as _, RunningTime};
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout};
 
 use super::open_partition::OpenPartition;
-use super::{Node, maintenance};
+use super::{Node, disks, maintenance};
 use crate::removal::Removal;
 
 /// How many partitions are visited at the same time, so that one that waits for its quorum does not delay the others.
@@ -23,6 +23,13 @@ const VISIT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A run lets other tasks in after this many partitions, as a visit with nothing to do never waits.
 const YIELD_EVERY: usize = 64;
+
+/// On a disk that is nearly full, this share of uncompacted bytes starts a round. There may be no room to reach
+/// `min_cleanable_dirty_ratio`.
+const DIRTY_RATIO_ON_LOW_DISK: f64 = 0.01;
+
+/// Compaction leaves a quarter of `disk_reserve_bytes` alone. It may use the rest, because it is what frees a full disk.
+const RESERVE_KEPT_DIVISOR: u64 = 4;
 
 /// Cleans up all replicas regularly. Never returns.
 pub(super) async fn run(node: &Node) {
@@ -49,19 +56,30 @@ async fn regularly<F: Future<Output = ()>>(node: &Node, work: impl Fn() -> F) {
 /// The rule and the time by which a replica deletes records. A majority of the brokers stands behind both.
 struct Mandate {
     settings: Arc<TopicSettings>,
-    now: ConfirmedTime,
+    now: RunningTime,
 }
 
 impl Mandate {
     /// Returns `None` if the replica must keep its records: something is unconfirmed, or its log has outdated configs.
     fn of(node: &Node, partition: &OpenPartition) -> Option<Self> {
-        let now = node.clock().confirmed()?;
+        let now = node.clock().running()?;
         let defaults = node.defaults();
         let metadata = node.metadata.state().borrow().clone();
         let topic = metadata.topic(partition.group.identity().topic_id)?;
         let settings = partition.hosted.settings();
         let is_current = defaults.follows(&metadata) && *settings == defaults.settings(&topic.configs);
         (defaults.is_confirmed && is_current).then_some(Self { settings, now })
+    }
+}
+
+/// Returns `config` with ages that are longer by the time that the cluster has lost within them. The log compares them
+/// with the clock.
+pub(crate) fn by_the_clock(config: &LogConfig, now: &RunningTime) -> LogConfig {
+    LogConfig {
+        retention_ms: config.retention_ms.map(|ms| now.extended_ms(ms)),
+        delete_retention_ms: now.extended_ms(config.delete_retention_ms),
+        min_compaction_lag_ms: now.extended_ms(config.min_compaction_lag_ms),
+        ..config.clone()
     }
 }
 
@@ -96,12 +114,15 @@ async fn retain(node: &Node, partition: Arc<OpenPartition>) {
     };
     let mut hold = Hold::default();
     for feature in node.features {
-        let Some(held) = feature.hold(node, &partition.group, &config, now) else { continue };
+        let Some(held) = feature.hold(node, &partition.group, &config, now.as_ref()) else { continue };
         let Hold { offset, index } = held.await;
         hold.offset = hold.offset.into_iter().chain(offset).min();
         hold.index = hold.index.into_iter().chain(index).min();
     }
-    let now_ms = now.map_or_else(|| node.clock().now_ms(), ConfirmedTime::ms);
+    let (config, now_ms) = match &now {
+        Some(now) => (by_the_clock(&config, now), now.now_ms()),
+        None => (config, node.clock().now_ms()),
+    };
     note_outcome(node, &partition, partition.group.apply_retention(&config, now_ms, hold).await);
 }
 
@@ -126,14 +147,37 @@ async fn compact(node: &Node) {
         if let Some(partition) = partition.upgrade().filter(|open| open.group.reader().may_need_compaction())
             && let Some(Mandate { settings, now }) = Mandate::of(node, &partition)
         {
-            let (config, limits) = (settings.log_config(&LogConfig::default()), settings.produce_limits(0).decode);
-            let kept_from = node.features.iter().filter_map(|it| it.uncompacted_from(node, &partition.group)).min();
-            note_outcome(node, &partition, partition.group.compact_below(kept_from, &config, now.ms(), limits).await);
+            compact_one(node, &partition, &settings, &now).await;
         }
         if number % YIELD_EVERY == 0 {
             yield_now().await;
         }
     }
+}
+
+async fn compact_one(node: &Node, partition: &OpenPartition, settings: &TopicSettings, now: &RunningTime) {
+    let mut config = by_the_clock(&settings.log_config(&LogConfig::default()), now);
+    if disks::is_low(node, node.config.node_id) {
+        config.min_cleanable_dirty_ratio = config.min_cleanable_dirty_ratio.min(DIRTY_RATIO_ON_LOW_DISK);
+    }
+    let group = &partition.group;
+    let limits = settings.produce_limits(0).decode;
+    let kept_from = node.features.iter().filter_map(|it| it.uncompacted_from(node, group)).min();
+    let free_bytes_min = node.config.disk_reserve_bytes / RESERVE_KEPT_DIVISOR;
+    let outcome = group.compact_leaving(free_bytes_min, kept_from, &config, now.now_ms(), limits).await;
+    // A stopped replica has an alert of its own.
+    let is_reported = |error: &&CleanUpError| matches!(error, CleanUpError::Compaction(_)) || !group.has_stopped();
+    *partition.compaction_fault.lock() = outcome.as_ref().err().filter(is_reported).map(ToString::to_string);
+    note_outcome(node, partition, outcome);
+}
+
+/// Returns the partitions whose last round of compaction has failed, each with the cause.
+pub(super) fn compaction_faults(node: &Node) -> Vec<(LogIdentity, String)> {
+    let open = node.partitions();
+    // Retention may have deleted what could not be compacted.
+    let due =
+        open.iter().filter(|(_, it)| it.compaction_fault.lock().is_some() && it.group.reader().may_need_compaction());
+    due.filter_map(|(identity, it)| Some((*identity, it.compaction_fault.lock().clone()?))).collect()
 }
 
 /// Updates the metrics of freed space, and logs a failure. Space may be counted one run late, because deletion can

@@ -1,10 +1,10 @@
-//! Keeps the guarded clock current, and reports wrong wall clocks.
+//! Keeps the cluster's clock and the lost time current, and reports wrong wall clocks.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_raft::ClockDoubt;
-use tokio::time::{Instant, sleep, timeout};
+use tidelog_raft::{ClockDoubt, ReplicatedLog as _};
+use tokio::time::{Instant, sleep};
 
 use crate::replicas::Node;
 
@@ -16,6 +16,9 @@ const INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long a starting broker waits for clocks that agree, before it opens its partitions and stamps records.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How often the lost time is stored while it does not change. After a crash, up to this much more time is lost.
+const STORE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Compares the clocks of all brokers from now on.
 pub(crate) async fn start(node: &Arc<Node>) {
@@ -33,31 +36,35 @@ pub(crate) async fn start(node: &Arc<Node>) {
         }
     });
     // This task ends by itself, so that no write follows the shutdown.
-    node.tasks.lock().push(node.supervisor().spawn(store_jumps(Arc::clone(node))));
+    node.tasks.lock().push(node.supervisor().spawn(store_lost_time(Arc::clone(node))));
 }
 
-/// Keeps the stored jump current, until the node stops. A slow disk must not delay the comparisons.
-async fn store_jumps(node: Arc<Node>) {
+/// Keeps the stored lost time current, until the node stops. A slow disk must not delay the comparisons.
+async fn store_lost_time(node: Arc<Node>) {
     let mut stopping = node.stopping.subscribe();
-    let mut may_be_stored = true;
+    let mut jumps = node.clock().jumps();
+    let mut stored_digest = None;
+    let mut stored_at = Instant::now();
     let mut has_failed = false;
     loop {
-        let is_last = timeout(INTERVAL, stopping.wait_for(|stopping| *stopping)).await.is_ok();
-        if is_last {
-            // The time may have jumped since the last comparison.
-            compare(&node);
-        }
-        let has_jumped = node.clock().has_jumped();
-        if has_jumped || node.clock().doubt().is_none() && may_be_stored {
-            let outcome = node.host.store_clock_jump().await;
+        let is_last = *stopping.borrow();
+        let digest = node.clock().lost_time_digest();
+        if is_last || digest != stored_digest || stored_at.elapsed() >= STORE_INTERVAL {
+            let outcome = node.host.store_lost_time().await;
             if !has_failed && let Err(error) = &outcome {
-                tracing::warn!(%error, "failed to store the clock jump, will retry");
+                tracing::warn!(%error, "failed to store the lost time, will retry");
             }
             has_failed = outcome.is_err();
-            may_be_stored = has_jumped || has_failed;
+            stored_digest = digest;
+            stored_at = Instant::now();
         }
         if is_last {
             return;
+        }
+        tokio::select! {
+            () = sleep(INTERVAL) => {}
+            _ = jumps.changed() => {}
+            _ = stopping.wait_for(|stopping| *stopping) => {}
         }
     }
 }
@@ -72,7 +79,11 @@ fn compare(node: &Node) {
         node.standstills.note_other_store_down(now);
     }
     node.standstills.note_down(down.collect::<Vec<_>>(), now);
-    node.peers().compare_clocks(&metadata);
+    if *node.joined.borrow() {
+        node.peers().compare_clocks(&metadata);
+    } else {
+        node.peers().compare_clocks_while_starting(&metadata);
+    }
 }
 
 /// Returns how many milliseconds this broker's clock is ahead of the cluster's time; negative if it is behind. `None` if
@@ -81,18 +92,13 @@ pub fn deviation_ms(node: &Node) -> Option<i64> {
     Some(node.clock().local_deviation_ms()).filter(|ahead_ms| ahead_ms.unsigned_abs() > DEVIATION_MAX_MS)
 }
 
-/// Describes what is wrong with the clocks, if anything.
+/// Describes what is wrong with the clocks now, if anything. It makes the cluster unhealthy.
 pub fn problem(node: &Node) -> Option<String> {
     let problem = match node.clock().doubt() {
-        Some(ClockDoubt::Disagreement { by_ms }) if by_ms > DEVIATION_MAX_MS => {
-            format!(
-                "the clocks of the reachable brokers differ by {} s: records expire by the earlier one",
-                by_ms / 1000
-            )
-        }
-        Some(ClockDoubt::Jump { by_ms }) if by_ms.unsigned_abs() > DEVIATION_MAX_MS => {
-            format!("the time has jumped by {} s: for ten minutes, records expire by the earlier time", by_ms / 1000)
-        }
+        Some(ClockDoubt::Disagreement { by_ms }) if by_ms > DEVIATION_MAX_MS => format!(
+            "the clocks of the reachable brokers differ by {} s: the one nearest to the last agreed time counts",
+            by_ms / 1000
+        ),
         _ => {
             let ahead_ms = deviation_ms(node)?;
             let side = if ahead_ms > 0 { "ahead of" } else { "behind" };
@@ -104,4 +110,30 @@ pub fn problem(node: &Node) -> Option<String> {
         }
     };
     Some(format!("{problem}; check the time synchronization"))
+}
+
+/// Describes a recent jump of the cluster's time. It is only a warning, because a suspend looks the same.
+pub fn jump(node: &Node) -> Option<String> {
+    let Some(ClockDoubt::Jump { by_ms }) = node.clock().doubt() else { return None };
+    (by_ms.unsigned_abs() > DEVIATION_MAX_MS).then(|| {
+        format!(
+            "the time has jumped by {} s: delays and schedules follow the new time, and no record has aged by the \
+             jump; unless the machines were suspended, check the time synchronization",
+            by_ms / 1000
+        )
+    })
+}
+
+/// Returns the warnings for the health check: a jump, and partitions that a wrong clock has marked.
+pub(crate) fn warnings(node: &Node) -> impl Iterator<Item = String> {
+    let now_ms = node.clock().now_ms();
+    let ahead = node.partitions().values().filter(|open| open.group.reader().is_ahead(now_ms)).count();
+    let ahead = (ahead > 0).then(|| {
+        format!(
+            "a clock was ahead when {ahead} partitions on broker {} were written: until that time is reached, a \
+             restart starts the age of their records again; set retention_bytes to limit their size",
+            node.config.node_id
+        )
+    });
+    jump(node).into_iter().chain(ahead)
 }

@@ -2,6 +2,9 @@
 //!
 //! A config of the cluster overrides all files. Otherwise, for a config that decides what is deleted, the file that keeps
 //! most applies on every broker. For any other config, each broker follows its own file.
+//!
+//! Leaving a key out never keeps less: the value that the broker has last reported stays in force, unless the built-in
+//! default keeps more. So a start without the config file deletes nothing.
 
 mod share;
 #[cfg(test)]
@@ -15,6 +18,7 @@ use tidelog_log::CleanupPolicy;
 use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::BrokerId;
+use tidelog_raft::ClockDoubt;
 use tidelog_raft::metadata::{
     ClusterConfigs, ConfigChange, ConfigValue, MetadataState, OFFSETS_RETENTION, TopicConfigKey, TopicConfigs,
     TopicSettings,
@@ -38,6 +42,8 @@ pub struct Defaults {
     has_no_policy: bool,
     /// Whether the configs of a majority of the brokers are known. Until then, nothing may be deleted by these defaults.
     pub(crate) is_confirmed: bool,
+    /// The keys that this broker's config has left out, with the values that stay in force.
+    remembered: Vec<ConfigChange>,
     of_brokers: Reports,
     /// The configs of the cluster that are in force.
     of_cluster: ClusterConfigs,
@@ -51,7 +57,9 @@ impl Defaults {
     pub(crate) fn new(metadata: &MetadataState, config: &BrokerConfig, asked: &Reports) -> Self {
         let report = |id| Some((id, metadata.broker_configs().get(&id).or(asked.get(&id))?.clone()));
         let mut of_brokers: Reports = metadata.brokers().filter_map(|(id, _)| report(id)).collect();
-        let own = own_configs(config);
+        let own = reported_configs(config, metadata);
+        let written = own_configs(config).as_changes();
+        let remembered = own.as_changes().into_iter().filter(|change| !written.contains(change)).collect();
         let mut topic = own.topic.clone();
         of_brokers.insert(config.node_id, own);
         let of_cluster = without_exceeded_minimums(metadata.cluster_configs(), &of_brokers);
@@ -73,6 +81,7 @@ impl Defaults {
             offsets_retention_minutes: of_cluster.offsets_retention_minutes.or(longest).unwrap_or(u64::MAX),
             has_no_policy: of_cluster.topic.get(policy).is_none() && is_wanted("compact") && is_wanted("delete"),
             is_confirmed: 2 * of_brokers.len() > metadata.brokers().len(),
+            remembered,
             of_brokers,
             of_cluster,
             stored: Arc::clone(metadata.cluster_configs()),
@@ -168,6 +177,21 @@ impl Defaults {
         configs
     }
 
+    /// Describes the values that stay in force although this broker's config has left them out, if there are any.
+    pub fn remembered(&self, broker: BrokerId) -> Option<String> {
+        let of_cluster = self.of_cluster.as_changes();
+        let in_force = self.remembered.iter().filter(|change| of_cluster.iter().all(|set| set.key != change.key));
+        let values: Vec<_> = in_force.filter_map(|it| Some(format!("{}={}", it.key, it.value.as_ref()?))).collect();
+        (!values.is_empty()).then(|| {
+            format!(
+                "the config of broker {broker} no longer sets {}, which stays in force because the default would \
+                 delete more: write the value that you want into its config, or run: tidelog cluster config set \
+                 KEY=VALUE",
+                values.join(", ")
+            )
+        })
+    }
+
     /// Describes the configs in which brokers differ, if there are any.
     pub fn mismatch(&self) -> Option<String> {
         let mut differences = Vec::new();
@@ -196,6 +220,26 @@ pub fn own_configs(config: &BrokerConfig) -> ClusterConfigs {
     own
 }
 
+/// Returns this broker's own defaults, and those of its last report that it must not lose by leaving them out.
+fn reported_configs(config: &BrokerConfig, metadata: &MetadataState) -> ClusterConfigs {
+    let mut own = own_configs(config);
+    let Some(last) = metadata.broker_configs().get(&config.node_id) else { return own };
+    for &key in TopicConfigKey::ALL {
+        // No policy keeps all that another one keeps: deleting by age removes the keys that compaction would keep.
+        let would_lose = match key {
+            TopicConfigKey::CleanupPolicy => value(key, &last.topic) != key.default_value(),
+            _ => keeps(key, &last.topic) > keeps(key, &own.topic),
+        };
+        if would_lose && own.topic.get(key).is_none() {
+            own.topic.copy_from(&last.topic, key);
+        }
+    }
+    if !config.is_offsets_retention_written {
+        own.offsets_retention_minutes = own.offsets_retention_minutes.max(last.offsets_retention_minutes);
+    }
+    own
+}
+
 /// Puts the defaults of `metadata` in force. Returns whether the settings of topics may have changed.
 pub(super) fn update(node: &Node, metadata: &MetadataState) -> bool {
     let new = Arc::new(Defaults::at(node, metadata));
@@ -218,7 +262,7 @@ pub fn findings(node: &Node) -> Vec<Finding> {
             message,
         }));
     }
-    if !defaults.is_confirmed || node.clock().confirmed().is_none() {
+    if !defaults.is_confirmed || node.clock().doubt() == Some(ClockDoubt::NoMajority) {
         let message = "nothing expires, because no majority of the brokers has confirmed the time and the configs: \
                        start the missing brokers, or remove lost ones with tidelog cluster remove";
         findings.push(Finding { rule: AlertRule::CleanUpPaused, group: None, message: message.to_owned() });

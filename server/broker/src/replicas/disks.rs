@@ -43,7 +43,8 @@ fn is_full(node: &Node, broker: BrokerId) -> bool {
     if broker == node.config.node_id { node.plane.disk_shortage().is_some() } else { node.peers().is_full(broker) }
 }
 
-fn is_low(node: &Node, broker: BrokerId) -> bool {
+/// Checks whether a broker is full, or this one has less than twice its reserve.
+pub(super) fn is_low(node: &Node, broker: BrokerId) -> bool {
     let is_nearly_full = |(free_bytes, _): (u64, u64)| free_bytes / 2 < node.config.disk_reserve_bytes;
     is_full(node, broker) || broker == node.config.node_id && node.plane.metrics.disk().is_some_and(is_nearly_full)
 }

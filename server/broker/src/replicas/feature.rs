@@ -6,7 +6,7 @@ use std::{fmt, io};
 use futures_util::future::BoxFuture;
 use tidelog_log::LogConfig;
 use tidelog_proto::ids::Offset;
-use tidelog_raft::{ConfirmedTime, Group, Hold};
+use tidelog_raft::{Group, Hold, RunningTime};
 
 use super::Node;
 
@@ -32,7 +32,7 @@ pub(crate) trait Feature: fmt::Debug + Sync {
         _: &'a Node,
         _: &'a Group,
         _: &'a LogConfig,
-        _: Option<ConfirmedTime>,
+        _: Option<&'a RunningTime>,
     ) -> Option<BoxFuture<'a, Hold>> {
         None
     }

@@ -1,9 +1,9 @@
-//! The alerts about replicas whose records are damaged, or contradict those of their cluster.
+//! The alerts about replicas whose records are damaged, are not compacted, or contradict those of their cluster.
 
 use tidelog_log::LogIdentity;
 use tidelog_raft::{DamagedRecords, OldReplica};
 
-use super::{Node, old_replicas, status, unopened};
+use super::{Node, clean_up, old_replicas, status, unopened};
 use crate::finding::{AlertRule, Finding};
 
 /// Returns at most one finding for each rule. `name` names a partition.
@@ -33,7 +33,14 @@ pub fn findings(node: &Node, name: &dyn Fn(LogIdentity) -> String) -> Vec<Findin
              for *.truncated and *.damaged on this broker, and run tidelog cluster replace {broker}"
         )
     });
+    let uncompacted = clean_up::compaction_faults(node).into_iter().map(|(log, cause)| {
+        format!(
+            "{} is not compacted, and keeps growing: {cause}; if the disk is full, free the size of one segment",
+            name(log)
+        )
+    });
     let findings = [
+        summary(AlertRule::CompactionFailed, uncompacted.collect()),
         summary(AlertRule::DamagedLog, closed.chain(damaged).collect()),
         summary(AlertRule::LogConflict, old(true).chain(other_metadata).chain(restored).collect()),
         summary(AlertRule::OldReplica, old(false).collect()),
@@ -73,4 +80,15 @@ fn describe_old(partition: &str, old: &OldReplica) -> String {
         "{} {has} that {partition} has lost: save the records with tidelog log export, then delete the directory",
         old.dir.display()
     )
+}
+
+/// Warns that the append journal was deleted before this start.
+pub(crate) fn missing_journal(node: &Node) -> Option<String> {
+    node.host.append_journal().was_missing().then(|| {
+        format!(
+            "the files appends-* of broker {} were deleted before its start: if its machine had lost power, partitions \
+             without another replica lack their last confirmed records; a restart ends this warning",
+            node.config.node_id
+        )
+    })
 }

@@ -26,6 +26,10 @@ pub struct OpenPartition {
     pub(crate) published_end: Mutex<RaftIndex>,
     /// The objects in which a verification has found damage, while the tail has their records.
     pub(crate) damaged_objects: Mutex<Vec<Row>>,
+    /// What the leader's last sweep has missed in the object store, with the remedy.
+    pub(crate) missing_objects: Mutex<Option<String>>,
+    /// Why the last round of compaction has failed.
+    pub(super) compaction_fault: Mutex<Option<String>>,
 }
 
 impl OpenPartition {

@@ -19,7 +19,7 @@ pub struct ProducerIds {
 }
 
 impl ProducerIds {
-    /// Returns an ID that no other producer has.
+    /// Returns an ID that no other producer has, and practically none in another cluster.
     ///
     /// # Errors
     /// All allocated IDs are used, and the metadata group cannot allocate more.
@@ -27,7 +27,7 @@ impl ProducerIds {
         loop {
             let floor = metadata.state().borrow().tier().producer_floor;
             if let Some(id) = self.take(floor) {
-                return Ok(id);
+                return Ok(ProducerId::new(id.get().saturating_add(metadata.identity().producer_id_base())));
             }
             let allocate = MetadataCommand::AllocateProducerIds { broker_id, count: BLOCK };
             let MetadataOutcome::ProducerIdsAllocated(block) = metadata.propose(&allocate).await? else {

@@ -21,13 +21,14 @@ use tidelog_log::{LogConfig, LogIdentity};
 use tidelog_proto::group::COORDINATOR_TOPIC;
 use tidelog_proto::ids::{PartitionId, TopicId, TopicName};
 use tidelog_raft::metadata::{self, ClusterVersion, FlushMode, MetadataState, TopicSettings};
-use tidelog_raft::{Bootstrap, Group, GroupKind, ReplicaId, ReplicatedLog as _};
+use tidelog_raft::{Bootstrap, Group, GroupKind, HostError, ReplicaId, ReplicatedLog as _};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use self::seedings::Seedings;
 use super::open_partition::OpenPartition;
 use super::{Node, defaults, routing, unopened};
+use crate::open_files::OpenFiles;
 use crate::partitions::hosted::HostedPartition;
 use crate::removal::Removal;
 use crate::replicas::rebuild::{replace_lost, replace_own};
@@ -333,11 +334,23 @@ async fn open_one(
     let WantedReplica { replica, founding, has_others, may_be_recovered, kind, topic, settings, .. } = wanted;
     let durability = durability_of(&settings, has_others);
     let config = settings.log_config(&LogConfig::default());
-    if wanted.is_refounder && !seedings.is_seeded(&node, identity, replica, &config).boxed().await {
+    if founding == Bootstrap::alone(replica) {
+        unopened::salvage_if_accepted(&node, identity, replica, kind).boxed().await;
+    }
+    // The last descriptors are left for connections, so that an operator can still delete a topic.
+    let lacks_descriptors = OpenFiles::read().is_some_and(OpenFiles::is_exhausted);
+    if lacks_descriptors && !node.lacks_descriptors.swap(true, Ordering::Relaxed) {
+        tracing::error!(partition = %identity, "failed to open partition, will retry: too many open files");
+    }
+    if lacks_descriptors || wanted.is_refounder && !seedings.is_seeded(&node, identity, replica, &config).boxed().await
+    {
         node.offline.lock().insert(identity);
         return Some(identity.topic_id);
     }
-    match node.host.open_group(identity, replica.incarnation(), founding, config.clone(), durability, kind).await {
+    let opened =
+        node.host.open_group(identity, replica.incarnation(), founding, config.clone(), durability, kind).await;
+    unopened::note_attempt(&node, identity, replica, opened.as_ref().is_err_and(HostError::is_lost));
+    match opened {
         Ok(group) => {
             if wanted.has_objects {
                 group.expect_objects();
@@ -362,6 +375,8 @@ async fn open_one(
                 has_others: AtomicBool::new(has_others),
                 published_end: Mutex::default(),
                 damaged_objects: Mutex::default(),
+                missing_objects: Mutex::default(),
+                compaction_fault: Mutex::default(),
             };
             node.partitions().insert(identity, Arc::new(partition));
             node.routing.note(identity);
@@ -372,21 +387,33 @@ async fn open_one(
             None
         }
         Err(error) => {
-            tracing::error!(partition = %identity, %error, "failed to open partition, will retry");
-            node.offline.lock().insert(identity);
-            if error.is_out_of_descriptors() {
-                node.lacks_descriptors.store(true, Ordering::Relaxed);
-            }
-            if error.is_lost() {
-                node.peers().metrics().damaged_segments.inc();
-            }
-            if error.is_lost() && has_others {
-                replace_own(&node, identity, replica).await;
-            } else if error.is_lost() {
-                unopened::salvage(&node, identity, config, &error).await;
-            }
+            handle_failure(&node, identity, replica, has_others, config, &error).await;
             Some(identity.topic_id)
         }
+    }
+}
+
+/// Reports a replica that has failed to open, and starts the remedy for damage.
+async fn handle_failure(
+    node: &Node,
+    identity: LogIdentity,
+    replica: ReplicaId,
+    has_others: bool,
+    config: LogConfig,
+    error: &HostError,
+) {
+    tracing::error!(partition = %identity, %error, "failed to open partition, will retry");
+    node.offline.lock().insert(identity);
+    node.lacks_descriptors.fetch_or(error.is_out_of_descriptors(), Ordering::Relaxed);
+    if !error.is_lost() {
+        return;
+    }
+    node.peers().metrics().damaged_segments.inc();
+    if has_others {
+        unopened::note_if_leaderless(node, identity, error);
+        replace_own(node, identity, replica).await;
+    } else {
+        unopened::seal(node, identity, config, error).await;
     }
 }
 

@@ -53,6 +53,8 @@ async fn clusters(node: &Node, request: &v1::ListTierRequest) -> Result<v1::List
                     cluster.topic_count += 1;
                     cluster.tiered_topic_count += u32::from(topic.is_tiered);
                 }
+                cluster.copy_of = source.borrowed_from().iter().map(ToString::to_string).collect();
+                cluster.taken_over_by = source.taken_over_by().iter().map(ToString::to_string).collect();
                 cluster.saved_ms = source.saved_ms;
                 cluster.fault = source.fault;
             }

@@ -10,10 +10,10 @@ use tidelog_proto::api::v1;
 use tidelog_proto::ids::LeaderEpoch;
 use tidelog_raft::coordinator::CoordinatorState;
 use tidelog_raft::{Group, Leadership, ReplicatedLog as _, blocking};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::saved::{self, Folder, Part};
-use super::{amqp, heartbeat, source};
+use super::{amqp, fork, heartbeat, source};
 use crate::replicas::Node;
 use crate::replicas::append::unavailable;
 
@@ -26,9 +26,16 @@ const RETRY: Duration = Duration::from_secs(5);
 /// How long a leader waits for a quorum to confirm it.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// An unchanged part is saved again after this time, because its objects may have been removed from the store.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(60 * 60);
+
 /// Why the last round has failed.
 #[derive(Default)]
 struct Fault(Mutex<Option<String>>);
+
+/// What this broker has saved last. A round holds the lock, so that versions are written in their order.
+#[derive(Default)]
+struct Receipts(tokio::sync::Mutex<BTreeMap<Part, Receipt>>);
 
 /// A part of the state, with the Raft group that has it.
 struct Duty<'a> {
@@ -39,15 +46,16 @@ struct Duty<'a> {
 }
 
 /// What this broker has saved last. In another epoch, another leader may have saved something since.
-#[derive(PartialEq, Eq)]
 struct Receipt {
     epoch: LeaderEpoch,
     checksum: Vec<u8>,
+    at: Instant,
 }
 
 /// Saves the state, and writes heartbeats.
 pub async fn run(node: Arc<Node>) {
     if node.config.tier_url.is_some() {
+        fork::await_ownership(&node).await;
         tokio::join!(save_changes(&node), heartbeat::run(&node));
     }
 }
@@ -55,26 +63,24 @@ pub async fn run(node: Arc<Node>) {
 /// Saves what has changed, at every `tier_save_interval` and when the set of tiered topics changes.
 async fn save_changes(node: &Node) {
     let mut metadata = node.metadata.state();
-    let mut receipts = BTreeMap::new();
     let interval = node.config.tier_save_interval;
 
     loop {
         source::forget_cached(node);
         let tier = Arc::clone(metadata.borrow().tier());
-        let mut failure = None;
-        if tier.store_id.is_some() {
-            failure = save_all(node, &mut receipts).await;
-        } else {
-            receipts.clear();
-        }
-        if failure.is_some() && fault(node).is_none() {
-            tracing::warn!(error = failure.as_deref(), "failed to save the state of the cluster, will retry");
-        }
+        let failure = save_all(node).await;
         let wait = if failure.is_some() { interval.min(RETRY) } else { interval };
-        *node.plane.extensions.get_or_init(Fault::default).0.lock() = failure;
+        note_fault(node, failure);
         sleep(wait.min(PAUSE)).await;
         drop(timeout(wait.saturating_sub(PAUSE), metadata.wait_for(|state| *state.tier() != tier)).await);
     }
+}
+
+pub(super) fn note_fault(node: &Node, failure: Option<String>) {
+    if failure.is_some() && fault(node).is_none() {
+        tracing::warn!(error = failure.as_deref(), "failed to save the state of the cluster, will retry");
+    }
+    *node.plane.extensions.get_or_init(Fault::default).0.lock() = failure;
 }
 
 /// Returns why this broker cannot save its parts of the state.
@@ -83,8 +89,13 @@ pub fn fault(node: &Node) -> Option<String> {
     node.plane.extensions.get::<Fault>()?.0.lock().clone()
 }
 
-/// Tries every part, and returns the last failure.
-async fn save_all(node: &Node, receipts: &mut BTreeMap<Part, Receipt>) -> Option<String> {
+/// Saves every part that this broker leads, if any topic may have objects. Returns the last failure.
+pub(super) async fn save_all(node: &Node) -> Option<String> {
+    let mut receipts = node.plane.extensions.get_or_init(Receipts::default).0.lock().await;
+    if node.metadata.state().borrow().tier().store_id.is_none() {
+        receipts.clear();
+        return None;
+    }
     let mut duties = vec![Duty { node, part: Part::Metadata, group: None }];
     for open in node.led_coordinators() {
         let part = Part::Offsets(open.group.identity().partition);
@@ -113,9 +124,10 @@ async fn save_all(node: &Node, receipts: &mut BTreeMap<Part, Receipt>) -> Option
 impl Duty<'_> {
     async fn save(&self, epoch: LeaderEpoch, last: Option<Receipt>) -> Result<Receipt, v1::Error> {
         let object = self.object().await?;
-        let receipt = Receipt { epoch, checksum: saved::checksum(&object).to_vec() };
-        if last.as_ref() == Some(&receipt) {
-            return Ok(receipt);
+        let receipt = Receipt { epoch, checksum: saved::checksum(&object).to_vec(), at: Instant::now() };
+        let is_same = |last: &Receipt| last.epoch == epoch && last.checksum == receipt.checksum;
+        if let Some(last) = last.filter(|last| is_same(last) && last.at.elapsed() < RENEWAL_INTERVAL) {
+            return Ok(last);
         }
         let bucket = &self.node.plane.cold.bucket;
         bucket.check().await?;

@@ -88,6 +88,18 @@ impl Source {
         Ok(Self { cluster_id, state, saved_ms: Some(saved.saved_ms), fault: saved.fault, folders, owners })
     }
 
+    /// Returns the other clusters whose objects this one reads without owning them, as a drill does.
+    pub(super) fn borrowed_from(&self) -> BTreeSet<ClusterId> {
+        let topics = self.state.tier().topics();
+        let borrowed = topics.flat_map(|(_, topic)| &topic.borrowed);
+        borrowed.map(|home| home.cluster_id).filter(|cluster_id| *cluster_id != self.cluster_id).collect()
+    }
+
+    /// Returns the clusters that have taken topics of this one over.
+    pub(super) fn taken_over_by(&self) -> BTreeSet<ClusterId> {
+        self.owners.values().copied().collect()
+    }
+
     pub(super) const fn is_own(&self) -> bool {
         self.saved_ms.is_none()
     }

@@ -3,20 +3,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use futures_util::future::join_all;
 use prost::Message as _;
 use tidelog_proto::api::v1;
 use tidelog_proto::ids::{TopicId, TopicName};
 use tidelog_raft::metadata::{ClusterVersion, MetadataError};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::error::{cursor_text, invalid_cursor, refused};
 use super::heartbeat::{self, Watch};
 use super::offsets::{self, Place};
 use super::source::{self, Source, SourceTopic};
 use super::topics::TopicRestore;
-use super::{STEP_BYTES, STEP_TIME, amqp, settings};
+use super::{STEP_BYTES, STEP_TIME, amqp, save, settings};
 use crate::access::Access;
 use crate::access::permission::{AlterCluster, AlterSecurity};
 use crate::replicas::Node;
@@ -34,7 +36,15 @@ enum Step {
     Offsets(Place),
     Amqp,
     Access,
+    /// Has all brokers save the restored state, so that this cluster can be restored in turn.
+    Save,
 }
+
+/// The cursor by which one broker asks another to save the parts of the state that it leads.
+const SAVE_OWN_PARTS: &str = "save-own-parts";
+
+/// How long a broker may take for that.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A request with what it selects.
 struct Restore<'a> {
@@ -58,6 +68,10 @@ pub async fn restore(
     }
     // Another broker may have taken the previous step.
     catch_up(node).await?;
+    if request.cursor == SAVE_OWN_PARTS.as_bytes() {
+        let warnings = save::save_all(node).await.into_iter().collect();
+        return Ok(v1::RestoreFromTierResponse { warnings, ..Default::default() });
+    }
     let stepped = step(node, access, &request).boxed().await;
     Ok(stepped.unwrap_or_else(|error| v1::RestoreFromTierResponse { error: Some(error), ..Default::default() }))
 }
@@ -94,7 +108,8 @@ async fn step(
         ..Default::default()
     };
     let restore = Restore { node, access, request, source, topics, new_name };
-    if let Some(next) = restore.take(step, &mut response).await? {
+    let last = (!matches!(step, Step::Save) && !request.validate_only).then_some(Step::Save);
+    if let Some(next) = restore.take(step, &mut response).await?.or(last) {
         response.cursor = next.to_string().into();
     }
     if !request.validate_only {
@@ -169,6 +184,13 @@ impl Restore<'_> {
             }
             Step::Heartbeat(_) | Step::Configs => {
                 response.warnings.extend(source.fault.clone());
+                response.warnings.extend(source.borrowed_from().first().filter(|_| !source.is_own()).map(|original| {
+                    format!(
+                        "cluster {} is a copy, such as a drill, of cluster {original}, which may have newer records; to \
+                         restore that one, use --from {original}",
+                        source.cluster_id
+                    )
+                }));
                 if is_whole {
                     response.warnings.extend(unknown_folders(source));
                     settings::restore_configs(node, access, source, request.validate_only, response).await?;
@@ -189,6 +211,10 @@ impl Restore<'_> {
             }
             Step::Access if is_whole => {
                 settings::restore_access(node, access, source, request.validate_only, response).await?;
+                Ok(None)
+            }
+            Step::Save => {
+                response.warnings.extend(save_everywhere(node).await);
                 Ok(None)
             }
             Step::Offsets(_) | Step::Amqp | Step::Access => Err(invalid_cursor()),
@@ -224,6 +250,28 @@ impl Restore<'_> {
     }
 }
 
+/// Has each running broker save what it leads. Returns a warning if one has not.
+async fn save_everywhere(node: &Node) -> Option<String> {
+    let save_on = async |broker| {
+        if broker == node.config.node_id {
+            return Ok(save::save_all(node).await);
+        }
+        let request = v1::RestoreFromTierRequest { cursor: SAVE_OWN_PARTS.into(), ..Default::default() };
+        let others = node.plane.other_brokers().map_err(str::to_owned)?;
+        let response = others.restore_from_tier(node.peers(), broker, request).await?;
+        Ok::<_, String>(response.error.map(|error| error.message).or(response.warnings.into_iter().next()))
+    };
+    let brokers: Vec<_> = source::current(node).brokers().map(|(id, _)| id).filter(|id| node.is_up(*id)).collect();
+    let saves = join_all(brokers.into_iter().map(|broker| timeout(SAVE_TIMEOUT, save_on(broker)))).await;
+    let failure = saves.into_iter().find_map(|saved| match saved {
+        Ok(outcome) => outcome.unwrap_or_else(Some),
+        Err(_) => Some("no answer in time".to_owned()),
+    })?;
+    Some(format!(
+        "this cluster cannot be restored from the object store yet, and keeps trying to save itself: {failure}"
+    ))
+}
+
 /// Returns a warning if the store has topics that were created after the metadata were saved.
 fn unknown_folders(source: &Source) -> Option<String> {
     let state = &source.state;
@@ -252,6 +300,7 @@ impl Step {
             }),
             ["amqp"] => Self::Amqp,
             ["access"] => Self::Access,
+            ["save"] => Self::Save,
             _ => return None,
         })
     }
@@ -269,6 +318,7 @@ impl fmt::Display for Step {
             }
             Self::Amqp => f.write_str("amqp"),
             Self::Access => f.write_str("access"),
+            Self::Save => f.write_str("save"),
         }
     }
 }

@@ -15,11 +15,19 @@ use crate::queues::calls::definition::permitted;
 use crate::queues::owner;
 use crate::replicas::Node;
 
+/// Audits a request with only the size of its task. Logs have more readers than the topic has.
+fn without_task(access: &Access, request: &v1::PutScheduleRequest) -> Access {
+    let mut request = request.clone();
+    let task = request.schedule.as_mut().and_then(|schedule| schedule.task.take());
+    access.clone().about(&format_args!("{request:?}, task of {} bytes", task.unwrap_or_default().encoded_len()))
+}
+
 pub async fn put(
     node: &Node,
     access: &Access,
     request: v1::PutScheduleRequest,
 ) -> Result<v1::PutScheduleResponse, v1::Error> {
+    let access = &without_task(access, &request);
     let (queue, permit) = permitted::<AlterGroup>(node, access, &request.queue).await?;
     let state = node.metadata.state().borrow().clone();
     let (topic, _) = describe::topic::<WriteTopic>(&state, access, &TopicSelector::Id(queue.topic_id))?;

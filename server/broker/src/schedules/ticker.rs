@@ -109,14 +109,14 @@ async fn lead(node: &Node) {
 
 /// Submits the tasks of a schedule until it is deleted.
 async fn follow(node: &Node, key: Key, mut schedule: watch::Receiver<Arc<Schedule>>) {
+    let mut jumps = node.clock().jumps();
     loop {
         schedule.mark_unchanged();
         let stepped = timeout(STEP_TIMEOUT, step(node, &key)).await;
         let wait = match stepped.unwrap_or_else(|_| Err(failure("no answer in time"))) {
             Ok(wait) => {
                 node.schedule_failures.lock().remove(&key);
-                // The confirmed time jumps when a doubt ends.
-                wait.min(if node.clock().doubt().is_some() { RETRY } else { SLEEP_MAX })
+                wait.min(SLEEP_MAX)
             }
             Err(v1::Error { message, .. }) => {
                 if node.schedule_failures.lock().insert(key.clone(), message.clone()).is_none() {
@@ -127,6 +127,7 @@ async fn follow(node: &Node, key: Key, mut schedule: watch::Receiver<Arc<Schedul
         };
         tokio::select! {
             () = sleep(wait) => {}
+            Ok(()) = jumps.changed() => {}
             changed = schedule.changed() => if changed.is_err() { break },
         }
     }

@@ -7,7 +7,6 @@ use tidelog_proto::ids::BrokerId;
 use tidelog_proto::security::crypto::random;
 use tidelog_proto::security::{Name, Operation, Resource};
 use tidelog_proto::text::DurationText;
-use tidelog_raft::ConfirmedTime;
 use tidelog_raft::metadata::security::{SecurityCommand, Token};
 
 use super::change;
@@ -99,7 +98,7 @@ pub async fn create_join_token(
 
 /// Returns the time for a command that also deletes the tokens or sessions which have expired by then.
 pub(super) fn expired_by_ms(node: &Node) -> i64 {
-    node.clock().confirmed().map_or(0, ConfirmedTime::ms)
+    node.clock().running().map_or(0, |now| now.undisputed_ms())
 }
 
 fn expiry(node: &Node, lifetime_ms: u64, default: Duration) -> Result<i64, CallError> {

@@ -67,8 +67,29 @@ pub(super) fn list(node: &Node, access: &Access) -> Vec<String> {
     warnings.extend(node.plane.gate.jwt.problem());
     warnings.extend(extra_listeners::warnings(&state, &node.config));
     warnings.extend(node.defaults().mismatch());
+    warnings.extend(node.defaults().remembered(node.config.node_id));
+    warnings.extend(crate::replicas::clock_skew::warnings(node));
+    warnings.extend(failing_links(node, &state));
+    warnings.extend(drill(node));
+    warnings.extend(crate::replicas::findings::missing_journal(node));
     warnings.extend(layout::warnings(&state));
     warnings
+}
+
+/// Says that this cluster is a drill, if it has objects.
+fn drill(node: &Node) -> Option<String> {
+    let has_objects = node.metadata.state().borrow().tier().store_id.is_some();
+    (has_objects && !node.host.me().identity.fork.owns_store()).then(|| {
+        "this cluster is a fork without --own: it uploads nothing, and its original may delete the objects that it reads"
+            .to_owned()
+    })
+}
+
+/// Names the cause for each broker that this one cannot connect to.
+fn failing_links(node: &Node, state: &MetadataState) -> Vec<String> {
+    let me = node.config.node_id;
+    let failing = node.peers().failing_links().into_iter().filter(|(broker, _)| state.broker(*broker).is_some());
+    failing.map(|(broker, cause)| format!("broker {me} cannot connect to broker {broker} at {cause}")).collect()
 }
 
 fn queues(state: &MetadataState, access: &Access, is_meant: impl Fn(&Queue) -> bool) -> Option<String> {

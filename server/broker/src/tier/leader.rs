@@ -90,6 +90,8 @@ impl<'a> Leader<'a> {
         // An earlier leader may have left objects behind. The random pause spreads the listings of a broker's start.
         let pause = node.config.tier_save_interval;
         let percent = u32::try_from(node.host.environment().random_u64() % 100).unwrap_or(0);
+        // Another leader may have seen the objects come back.
+        *open.missing_objects.lock() = None;
         let sweep_at = Instant::now() + pause + pause * percent / 100;
         Self {
             node,

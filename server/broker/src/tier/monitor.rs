@@ -125,6 +125,9 @@ pub fn findings(node: &Node, name: &dyn Fn(LogIdentity) -> String) -> Vec<Findin
                 end = offsets.end
             )
         }));
+        if open.group.leadership().borrow().is_serving {
+            damaged.extend(open.missing_objects.lock().as_ref().map(|fault| format!("{}: {fault}", name(identity))));
+        }
         let percent = 100 * open.group.tier_state().rows.len() / TierState::ROWS_MAX;
         if percent >= 50 && open.group.leadership().borrow().is_serving {
             let remedy = "uploads stop at the limit; lower its retention, or raise segment_bytes and segment_ms";

@@ -1,5 +1,7 @@
 //! Deletes the objects of deleted topics, after `tier_keep_deleted_ms`. Only what the metadata list is ever deleted.
 
+use std::time::Duration;
+
 use tidelog_proto::ids::TopicId;
 use tidelog_raft::metadata::{Home, MetadataCommand, MetadataState, Remains};
 use tokio::time::sleep;
@@ -55,9 +57,9 @@ async fn next_step(
         delete_folders(bucket, homes.iter().map(Home::to_string).collect()).await?;
         return Ok(Some(MetadataCommand::FinishPurge { topic_id }));
     }
-    let Some(now) = node.clock().confirmed() else { return Ok(None) };
-    if let Some(at_ms) = remains.purge_at_ms {
-        return Ok((at_ms <= now.ms()).then_some(MetadataCommand::PlanPurge { topic_id, at_ms: None }));
+    let Some(now) = node.clock().running() else { return Ok(None) };
+    if remains.purge_at_ms.is_some_and(|at_ms| at_ms > now.now_ms()) {
+        return Ok(None);
     }
     let deleted = metadata.deleted_topics().find(|(id, _)| *id == topic_id);
     let may_upload = deleted.is_some_and(|(_, topic)| topic.pending.iter().any(|broker| node.is_up(*broker)));
@@ -73,9 +75,13 @@ async fn next_step(
             kept_ms = defaults.settings(&remains.configs).tier_keep_deleted_ms;
         }
     }
-    // While clocks disagree, the wait starts at the later one.
-    let from_ms = if kept_ms == 0 { now.ms() } else { node.clock().now_ms() };
-    Ok(Some(MetadataCommand::PlanPurge { topic_id, at_ms: Some(from_ms.saturating_add_unsigned(kept_ms)) }))
+    let Some(at_ms) = remains.purge_at_ms else {
+        let at_ms = Some(now.now_ms().saturating_add_unsigned(kept_ms));
+        return Ok(Some(MetadataCommand::PlanPurge { topic_id, at_ms }));
+    };
+    // Lost time does not count, so the purge may come later than planned.
+    let is_due = at_ms.saturating_sub_unsigned(kept_ms) <= now.before(Duration::from_millis(kept_ms));
+    Ok(is_due.then_some(MetadataCommand::PlanPurge { topic_id, at_ms: None }))
 }
 
 /// Takes the last folder first, so that a partition loses its manifests before the objects that they name.

@@ -259,7 +259,7 @@ impl Transactions {
     /// Aborts the transactions that have timed out, resumes deliveries, and removes expired ids.
     pub(super) async fn keep_up(self: &Arc<Self>, node: &Node) {
         let mut steps = Vec::new();
-        let now = node.clock().confirmed();
+        let now = node.clock().running();
         let is_expiry_due = {
             // Locked first, so that a transaction that begins meanwhile is not forgotten.
             let mut led = self.led();
@@ -283,7 +283,7 @@ impl Transactions {
             is_due
         };
         if let Some(now) = now.filter(|_| is_expiry_due) {
-            let since_ms = now.ms().saturating_sub(ID_KEPT_MS);
+            let since_ms = now.before(Duration::from_millis(ID_KEPT_MS.unsigned_abs()));
             self.replicated.look(|state| {
                 let idle =
                     state.transactions().all().filter(|(_, it)| it.active.is_none() && it.updated_ms <= since_ms);

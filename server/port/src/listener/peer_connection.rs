@@ -6,7 +6,8 @@
 use std::io;
 
 use http::{Request, Uri};
-use tidelog_raft::peers::PEER_WINDOW_BYTES;
+use tidelog_broker::connections::socket::Claim;
+use tidelog_raft::peers::{OPERATOR_WINDOW_BYTES, PEER_WINDOW_BYTES};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 /// The path prefix of calls between brokers.
@@ -40,8 +41,17 @@ pub(crate) async fn read_settings(stream: &mut (impl AsyncRead + Unpin), head: &
 
 /// Returns whether the first bytes of a connection, after `read_settings`, announce the window of a broker.
 pub fn is_peer(head: &[u8]) -> bool {
+    announces(head, PEER_WINDOW_BYTES)
+}
+
+/// Returns the claim to a reserved place that the first bytes of a connection make, after `read_settings`.
+pub(crate) fn claim(head: &[u8]) -> Option<Claim> {
+    is_peer(head).then_some(Claim::Broker).or(announces(head, OPERATOR_WINDOW_BYTES).then_some(Claim::Operator))
+}
+
+fn announces(head: &[u8], window_bytes: u32) -> bool {
     let mut settings = head.get(PREFACE_BYTES + FRAME_HEADER_BYTES..).unwrap_or_default().chunks_exact(SETTING_BYTES);
-    settings.any(|setting| setting[..2] == INITIAL_WINDOW_SIZE && setting[2..] == PEER_WINDOW_BYTES.to_be_bytes())
+    settings.any(|setting| setting[..2] == INITIAL_WINDOW_SIZE && setting[2..] == window_bytes.to_be_bytes())
 }
 
 /// Turns a request outside the peer API into one for a call that does not exist.

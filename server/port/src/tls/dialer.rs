@@ -7,7 +7,7 @@ use rustls::ClientConfig;
 use rustls::pki_types::{CertificateDer, ServerName};
 use tidelog_broker::config::TlsMode;
 use tidelog_broker::connections::ByteStream;
-use tokio::net::TcpStream;
+use tidelog_raft::peers::connect_tcp;
 use tokio_rustls::TlsConnector;
 
 use super::authority::BROKER_NAME;
@@ -38,10 +38,7 @@ impl Dialer {
 
     /// Connects to `host:port`. While TLS is optional, falls back to plaintext for a broker that has not enabled it.
     pub async fn connect(self, address: String) -> io::Result<Box<dyn ByteStream>> {
-        let open = async || {
-            let stream = TcpStream::connect(&address).await?;
-            stream.set_nodelay(true).map(|()| stream)
-        };
+        let open = || connect_tcp(&address);
         if let Some(config) = self.config {
             let name = ServerName::try_from(BROKER_NAME).map_err(io::Error::other)?;
             match TlsConnector::from(config).connect(name, open().await?).await {
@@ -50,6 +47,9 @@ impl Dialer {
                     let (kind, reason) = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
                         Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)) => {
                             (OTHER_SECRET, "that broker has another cluster secret")
+                        }
+                        Some(rustls::Error::InvalidCertificate(_)) => {
+                            (io::ErrorKind::Other, "check that the clocks of both machines are correct")
                         }
                         _ => (io::ErrorKind::Other, "that broker may have tls = off"),
                     };

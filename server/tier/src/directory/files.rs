@@ -3,9 +3,10 @@
 //! An object is written and synced in `.incomplete`, and then moved to its key. Processes take no locks: a folder is
 //! removed only by `rmdir`, which fails unless it is empty, and a writer that loses its folder creates it again.
 
-use std::fs::{self, File};
+use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom, Write as _};
 use std::ops::Range;
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -118,9 +119,9 @@ impl Files {
 
     fn write(&self, body: &[u8], publish: impl Fn(&Path, &Path) -> io::Result<()>) -> io::Result<()> {
         let incomplete = self.root.join(INCOMPLETE);
-        allow_existing(fs::create_dir(&incomplete))?;
+        allow_existing(create_private_dir(&incomplete))?;
         let temporary = incomplete.join(format!("{}-{:016x}", std::process::id(), fastrand::u64(..)));
-        let file = File::create_new(&temporary)?;
+        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
         // What this fails to remove, the next write tries again.
         drop(remove_abandoned(&incomplete, &file));
         let result = self.fill(file, body).and_then(|()| self.with_folders(|| publish(&temporary, &self.path())));
@@ -142,7 +143,7 @@ impl Files {
     /// Creates the folders of the key, but never the root, and calls `publish`.
     fn with_folders(&self, publish: impl Fn() -> io::Result<()>) -> io::Result<()> {
         let attempt = || {
-            self.folders().try_for_each(|folder| allow_existing(fs::create_dir(folder)))?;
+            self.folders().try_for_each(|folder| allow_existing(create_private_dir(folder)))?;
             publish()
         };
         for _ in 1..ATTEMPTS_MAX {
@@ -185,12 +186,17 @@ fn remove_abandoned(incomplete: &Path, new_file: &File) -> io::Result<()> {
     Ok(())
 }
 
+/// Only the broker's user may read the store, which has records and the hashes of passwords and tokens.
+fn create_private_dir(folder: impl AsRef<Path>) -> io::Result<()> {
+    DirBuilder::new().mode(0o700).create(folder)
+}
+
 fn create_durably(folder: &Path) -> io::Result<()> {
     if let Some(parent) = folder.parent()
         && !folder.try_exists()?
     {
         create_durably(parent)?;
-        allow_existing(fs::create_dir(folder))?;
+        allow_existing(create_private_dir(folder))?;
         sync(parent)?;
     }
     Ok(())

@@ -207,7 +207,7 @@ pub(super) fn parameters(call: &mut Call<'_>) -> Result<JsonRecord> {
     // While clocks disagree, a record is due by the earlier one, and expires by the later one.
     let due_ms = after(clock.now_ms(), delay.unwrap_or_default());
     for (name, value) in [
-        (DELIVER_AT, delay.map(|delay| after(clock.earliest_ms(), delay).to_string())),
+        (DELIVER_AT, delay.map(|delay| after(clock.now_ms(), delay).to_string())),
         (EXPIRES_AT, query.duration("ttl", DELAY_MAX)?.map(|ttl| after(due_ms, ttl).to_string())),
         (PRIORITY, query.number("priority", 0..=PRIORITY_MAX.into())?.map(|number| number.to_string())),
         (MESSAGE_ID, query.text("message_id")?),

@@ -79,7 +79,7 @@ impl Cluster {
         let (cluster, (mut caller, answer)) = (Arc::clone(self), oneshot::channel());
         let (take, taken) = oneshot::channel();
         // A task, because a leader may lock jobs for a request whose caller has just left.
-        self.home.spawn(async move {
+        self.home.spawn_for_client(async move {
             let jobs = cluster.lock(&receiver, &mut caller).await;
             let receipts: Vec<_> = jobs.iter().flatten().map(|job| receiver.receipt(job)).collect();
             drop(caller.send(jobs));
@@ -93,7 +93,7 @@ impl Cluster {
                 // If this fails, the lock ends by its time.
                 let release =
                     async move { drop(own.settle(&permits, &topic, &receipt, Outcome::Release(release)).await) };
-                cluster.home.spawn(release);
+                cluster.home.spawn_for_client(release);
             }
         });
         let jobs = answer.await.map_err(|_| Failure::stopping())?;
@@ -216,7 +216,7 @@ impl Cluster {
             record.header(name, value.clone().unwrap_or_default())
         };
         let record = task.headers.iter().fold(Record::to(""), add);
-        let now_ms = self.node().clock().earliest_ms();
+        let now_ms = self.node().clock().now_ms();
         let check = self.client.check_task(queue.name.as_str(), &record, now_ms);
         check.await.map_err(|error| if let QueueError::Call(error) = error { error.into() } else { invalid(error) })
     }

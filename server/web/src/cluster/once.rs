@@ -140,7 +140,7 @@ impl Cluster {
         for (place, record) in records.iter().enumerate() {
             by_partition.entry(writer.partition(record).unwrap_or(PartitionId::new(0))).or_default().push(place);
         }
-        let now_ms = self.node().clock().earliest_ms();
+        let now_ms = self.node().clock().now_ms();
         let mut parts = Vec::new();
         for (partition, places) in by_partition {
             let own: Vec<_> = places.iter().map(|place| &records[*place]).collect();

@@ -119,7 +119,7 @@ impl Writer<'_> {
         }
         let (key, value, headers) = (record.key.as_deref(), record.value.as_deref(), &headers_of(record));
         let (timestamp, mut batch) = (
-            record.timestamp_ms.unwrap_or_else(|| self.node.clock().earliest_ms()),
+            record.timestamp_ms.unwrap_or_else(|| self.node.clock().now_ms()),
             BatchBuilder::new(Compression::None).batch_bytes_max(u32::MAX / 2),
         );
         batch.push(&NewRecord { timestamp, key, value, headers }).map_err(invalid)?;
@@ -148,7 +148,7 @@ impl Writer<'_> {
         sent = record.key.as_ref().map_or(sent, |key| sent.key(key));
         sent = record.value.as_ref().map_or(sent, |value| sent.value(value));
         sent = record.partition.map_or(sent, |partition| sent.partition(partition));
-        sent = sent.timestamp(record.timestamp_ms.unwrap_or_else(|| self.node.clock().earliest_ms()));
+        sent = sent.timestamp(record.timestamp_ms.unwrap_or_else(|| self.node.clock().now_ms()));
         let sent = self.producer.send(self.permit, &sent);
         sent.ok_or_else(|| failure!(503, Overloaded, "too many records wait to be stored"))?.map_err(invalid)
     }

@@ -205,8 +205,8 @@ impl Presence {
                 false => leads && since(&last_up, id).is_none_or(|up| now - up >= OFFLINE),
             };
             let mut changes = self.rooms.lock().differences(&sweeps);
-            if leads {
-                let expired = self.revocations.expired_keys(node.clock().earliest_ms());
+            if leads && let Some(now) = node.clock().running() {
+                let expired = self.revocations.expired_keys(now.undisputed_ms());
                 changes.extend(expired.into_iter().map(|key| (key, false)));
             }
             self.cluster.metrics.presences.set(self.rooms.lock().own_count().try_into().unwrap_or(i64::MAX));

@@ -9,9 +9,10 @@ use tidelog_log::data_dir::DataDir;
 use tidelog_log::environment::RealEnvironment;
 use tidelog_log::{Log, LogConfig, LogIdentity};
 use tidelog_proto::ids::{PartitionId, RaftIndex, TopicId};
+use tidelog_server::survey_metadata;
 
 use crate::error::{ClusterError, CommandError};
-use crate::terminal::{Output, or_dash};
+use crate::terminal::{Output, note, or_dash};
 
 const METADATA_LOG: LogIdentity = LogIdentity { topic_id: TopicId::new([0; 16]), partition: PartitionId::new(0) };
 
@@ -36,7 +37,19 @@ fn last_entry(dir: &Path) -> Result<LastEntry, Box<dyn Error>> {
     log_dir.metadata()?;
     let environment = Arc::new(RealEnvironment::new());
     let _locked = DataDir::open(environment.as_ref(), dir)?;
-    let log = Log::open(environment, &log_dir, METADATA_LOG, LogConfig::default())?;
+    let opened = Log::open(environment, &log_dir, METADATA_LOG, LogConfig::default());
+    let survey = survey_metadata(dir)?.ok_or("no segment is left")?;
+    if survey.loses_state() {
+        return Err("the oldest entries and every snapshot of them are lost; restore a backup".into());
+    }
+    let log = match opened {
+        Err(error) if error.is_damage() => {
+            note(format_args!("the metadata are damaged, so only their intact part counts: {error}"));
+            let (term, index) = survey.last_entry();
+            return Ok(LastEntry { term: Some(term.get()), index: index.get() });
+        }
+        opened => opened?,
+    };
     let end = log.reader.end_index();
     let index = end.get().saturating_sub(1);
     if end <= log.reader.raft_start() {

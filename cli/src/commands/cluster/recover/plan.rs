@@ -1,8 +1,10 @@
 //! Compares the replicas of a partition without a leader, and chooses the one to continue with.
 
+use std::cmp::Reverse;
+
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-use tidelog_client::{Admin, BrokerId, LeaderEpoch, Offset, PartitionDescription};
+use tidelog_client::{Admin, BrokerId, LeaderEpoch, Offset, PartitionDescription, ReplicaDamage};
 use tokio::time::timeout;
 
 use crate::blocked_moves::answers;
@@ -25,6 +27,8 @@ pub(super) struct Candidate {
     /// Whether a move was about to remove the replica.
     is_leaving: bool,
     state: State,
+    /// Present if the replica cannot open, so that only its intact part counts.
+    damage: Option<ReplicaDamage>,
 }
 
 /// What a replica has. A greater value is a better source.
@@ -59,13 +63,13 @@ impl Plan {
         }
         let leaving = leaving(admin, topic, &held).await?;
         let candidates = join_all(held.replicas.iter().chain(&leaving).map(async |&broker| {
-            let end = timeout(ANSWER_TIMEOUT, admin.log_end(topic, number, broker));
-            let state = match tokio::join!(end, answers(admin, broker)) {
-                (Ok(Ok((last_epoch, end))), _) => State::Open { last_epoch, end },
-                (_, true) => State::Closed,
-                (_, false) => State::BrokerDown,
+            let replica = timeout(ANSWER_TIMEOUT, admin.replica_state(topic, number, broker));
+            let (state, damage) = match tokio::join!(replica, answers(admin, broker)) {
+                (Ok(Ok(it)), _) => (State::Open { last_epoch: it.last_epoch, end: it.end }, it.damage),
+                (_, true) => (State::Closed, None),
+                (_, false) => (State::BrokerDown, None),
             };
-            Candidate { broker, is_leaving: leaving.contains(&broker), state }
+            Candidate { broker, is_leaving: leaving.contains(&broker), state, damage }
         }));
         Ok(Self { topic: topic.to_owned(), number, candidates: candidates.await, from })
     }
@@ -88,8 +92,15 @@ impl Plan {
         if let Some(closed) = self.candidates.iter().find(|it| it.state == State::Closed) {
             return Err(ClusterError::ReplicaClosed { partition, broker: closed.broker }.into());
         }
-        let best = open.max_by_key(|it| (it.state, !it.is_leaving));
-        best.map(|it| it.broker).ok_or(CommandError::NoReplicaAnswers { partition })
+        let has_intact = open.clone().any(|it| it.damage.is_none());
+        let start = |it: &Candidate| Reverse(it.damage.as_ref().map(|damage| damage.start));
+        match open.max_by_key(|it| (it.state, start(it), !it.is_leaving)) {
+            None => Err(CommandError::NoReplicaAnswers { partition }),
+            Some(best) if best.damage.is_some() && has_intact => {
+                Err(ClusterError::NewestIsDamaged { partition, broker: best.broker }.into())
+            }
+            Some(best) => Ok(best.broker),
+        }
     }
 
     /// Describes a replica, and what the recovery does with it.
@@ -98,7 +109,13 @@ impl Plan {
         let state = match candidate.state {
             State::BrokerDown => "does not answer: records that only it has would be lost".to_owned(),
             State::Closed => "has not opened its replica".to_owned(),
-            State::Open { last_epoch, end } => format!("ends at offset {end}, in epoch {last_epoch}: {fate}"),
+            State::Open { last_epoch, end } => match &candidate.damage {
+                None => format!("ends at offset {end}, in epoch {last_epoch}: {fate}"),
+                Some(ReplicaDamage { start, loss, .. }) => format!(
+                    "is damaged; it keeps the offsets from {start} to before {end}, in epoch {last_epoch}, and loses \
+                     {loss}: {fate}"
+                ),
+            },
         };
         let role = if candidate.is_leaving { " (leaving)" } else { "" };
         format!("{}: broker {}{role} {state}", self.partition(), candidate.broker)
@@ -115,6 +132,8 @@ impl Plan {
             "chosen": self.is_source(candidate),
             "last_epoch": null,
             "log_end_offset": null,
+            "log_start_offset": candidate.damage.as_ref().map(|damage| damage.start.get()),
+            "loss": candidate.damage.as_ref().map(|damage| &damage.loss),
         });
         if let State::Open { last_epoch, end } = candidate.state {
             object["last_epoch"] = last_epoch.get().into();

@@ -8,8 +8,12 @@ use super::{Applied, MetadataError, MetadataLimit, MetadataOutcome, MetadataStat
 use crate::metadata::command::RegisterBroker;
 use crate::metadata::state::Cluster;
 use crate::metadata::{
-    BootId, Broker, ClusterVersion, DirectoryId, FIRST_INCARNATION, ListenerAddresses, RemovedBroker,
+    Address, BOOTS_PER_FORK, BootId, Broker, ClusterVersion, DirectoryId, FIRST_INCARNATION, ListenerAddresses,
+    RemovedBroker,
 };
+
+/// The address of a broker that has not started since the cluster was forked. No name server resolves it (RFC 6761).
+const NOT_IN_FORK: &str = "not-started-in-this-fork.invalid:7420";
 
 impl MetadataState {
     /// Registers a broker. A known broker must present the same data directory as before, with a higher boot counter.
@@ -71,10 +75,23 @@ impl MetadataState {
             Arc::make_mut(&mut self.given_up).insert(before.directory_id);
         }
         Arc::make_mut(&mut self.brokers).insert(broker_id, broker);
+        self.forget_addresses_before(command.boot_counter - command.boot_counter % BOOTS_PER_FORK);
         if self.removed.contains_key(&broker_id) {
             Arc::make_mut(&mut self.removed).remove(&broker_id);
         }
         Ok(MetadataOutcome::BrokerRegistered(broker_id))
+    }
+
+    /// Takes the addresses from the brokers that have not registered in the fork with this first boot counter. They lead
+    /// to the cluster that the fork came from, which no client of the fork may reach.
+    fn forget_addresses_before(&mut self, first_boot: u64) {
+        let Ok(nowhere) = Address::new(NOT_IN_FORK) else { return };
+        let earlier = self.brokers().filter(|(_, it)| it.boot_counter < first_boot && it.address != nowhere);
+        let earlier: Vec<_> = earlier.map(|(broker_id, broker)| (broker_id, broker.clone())).collect();
+        for (broker_id, broker) in earlier {
+            let broker = Broker { address: nowhere.clone(), listeners: ListenerAddresses::default(), ..broker };
+            Arc::make_mut(&mut self.brokers).insert(broker_id, broker);
+        }
     }
 
     /// Replaces the extra listeners of a broker, unless the command is from an earlier run of that broker.
@@ -136,7 +153,7 @@ impl Broker {
 mod tests {
     use super::*;
     use crate::metadata::apply::test_commands::{Cluster, broker_id, start};
-    use crate::metadata::{Address, ListenerName, MetadataCommand};
+    use crate::metadata::{ListenerName, MetadataCommand};
 
     #[test]
     fn listeners_need_version_3_and_are_set_only_by_the_latest_run_of_their_broker() {

@@ -17,7 +17,9 @@ use crate::access::permission::DescribeCluster;
 use crate::admin::replicas::sizes;
 use crate::alert_book::Alert;
 use crate::cluster::describe;
+use crate::finding::AlertRule;
 use crate::open_files;
+use crate::replicas::clock_skew;
 use crate::replicas::health::{Trouble, troubles};
 use crate::replicas::{Node, disk_check, status};
 use crate::reply_error::CallError;
@@ -97,8 +99,14 @@ pub async fn describe_broker(
         exhausted_descriptors_max: open_files::limit().filter(|_| node.lacks_descriptors.load(Ordering::Relaxed)),
         replica_sizes: if request.include_replica_sizes { sizes::own(node) } else { Vec::new() },
         disk_check,
-        problems: node.alerts.lock().problems().map(alert).collect(),
+        problems: problems(node).into_iter().map(alert).collect(),
     })
+}
+
+/// Returns the alerts that make the cluster unhealthy. A jump of the time is not among them, as a suspend looks the same.
+fn problems(node: &Node) -> Vec<Alert> {
+    let has_wrong_clock = clock_skew::problem(node).is_some();
+    node.alerts.lock().problems().filter(|alert| alert.rule != AlertRule::ClockSkew || has_wrong_clock).collect()
 }
 
 /// Lists up to [`TROUBLED_MAX`] partitions that are under-replicated or have no leader. Also returns how many more

@@ -8,6 +8,7 @@ use tidelog_proto::queue::PRIORITY_MAX;
 use tidelog_raft::ConfirmedTime;
 use tidelog_raft::queues::{Delay, Ending, FailureCause, MessageId, RecordPhase, UnsettledRecord};
 
+use super::expiry::{CONFIRMATION_INTERVAL, DISPUTE_INTERVAL};
 use super::{Decision, Dispatcher, Now, Step};
 use crate::queues::record::{QueuedRecord, Terms, delay_max, millis};
 
@@ -37,6 +38,8 @@ pub(super) enum Obstacle {
     Expired(ConfirmedTime),
     /// The record seems to be too late or too far ahead, but no majority confirms the time.
     Unconfirmed,
+    /// The record's deadline lies in time that was just lost, so a wrong clock may have passed it.
+    Disputed,
     NotDue(i64),
 }
 
@@ -270,7 +273,8 @@ impl Dispatcher {
             return Some(Obstacle::Dead(FailureCause::Retention, None));
         }
         let due_ms = terms.deliver_ms.filter(|due_ms| *due_ms > now.ms)?;
-        if due_ms - now.ms > millis(delay_max(self.retention, &self.policy)) {
+        // A step back of the time must not make delays too long.
+        if due_ms - now.ms.max(self.waits.last_append_ms) > millis(delay_max(self.retention, &self.policy)) {
             if now.confirmed.is_none() {
                 return Some(Obstacle::Unconfirmed);
             }
@@ -287,7 +291,8 @@ impl Dispatcher {
         match obstacle {
             Obstacle::Dead(cause, reason) => self.kill(offset, cause, reason),
             Obstacle::Expired(time) => self.expire(offset, time),
-            Obstacle::Unconfirmed => self.set_aside(offset, now),
+            Obstacle::Unconfirmed => self.set_aside(offset, now.instant + CONFIRMATION_INTERVAL),
+            Obstacle::Disputed => self.set_aside(offset, now.instant + DISPUTE_INTERVAL),
             Obstacle::NotDue(due_ms) if self.records.get(&offset).is_some_and(|record| can_park(&record.state)) => {
                 self.decide(offset, Decision::Delay(due_ms));
             }

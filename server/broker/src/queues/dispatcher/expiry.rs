@@ -3,13 +3,17 @@
 //! A *deadline* is a point in time that the producer has chosen, and nothing extends it. A *time to live* counts only
 //! while the record waits for a member, not while it waits for the cluster: for its commit, for its transaction, for a
 //! leader, or for the queue to read it.
+//!
+//! The time that the whole cluster has lost counts against neither, if expired records are dropped: a time to live
+//! stands still, and a deadline drops its record only after ten minutes. A dead letter destroys nothing, and
+//! applications use it as a timer, so it follows the clock.
 
 use std::ops::Range;
 use std::time::Duration;
 
 use tidelog_proto::ids::Offset;
-use tidelog_raft::ConfirmedTime;
-use tidelog_raft::queues::{Ending, FailureCause, UnsettledRecord};
+use tidelog_raft::queues::{Ending, FailureCause, RecordPhase, UnsettledRecord};
+use tidelog_raft::{ConfirmedTime, Periods, RunningTime};
 use tokio::time::Instant;
 
 use super::admission::Obstacle;
@@ -23,10 +27,6 @@ const MEMBERS_AWAITED: Duration = Duration::from_secs(5);
 /// that may have been alive at the failure.
 const FAILURE_UNNOTICED: Duration = Duration::from_secs(3);
 
-/// A broker assumes that the cluster was down from the last stored time until its start. It gives up to this much time
-/// again to each record that was alive then, and that would be dropped.
-const DOWNTIME_ASSUMED: Duration = Duration::from_secs(60 * 60);
-
 /// How long members may take to work off what has piled up during an interruption, before `length_max` applies.
 const CATCH_UP: Duration = Duration::from_secs(5);
 
@@ -35,6 +35,12 @@ const UNSTABLE_WAIT: Duration = Duration::from_millis(500);
 
 /// How often a decision that needs a confirmed time is tried again.
 pub(super) const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How often a record is checked whose deadline lies in time that was just lost.
+pub(super) const DISPUTE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// If the cluster's time and the monotonic clock part by more than this, the timers are set again.
+const DRIFT_MAX_MS: i64 = 2000;
 
 /// What a dispatcher knows about the reasons for which its records have waited.
 #[derive(Debug, Default)]
@@ -53,12 +59,14 @@ pub(super) struct Waits {
     /// From when this broker missed the previous leader until it succeeded that one.
     outage: Option<Range<Instant>>,
     members_awaited_until: Option<Instant>,
-    /// When the broker has started, if the queue keeps no dead letters of expired records.
-    started: Option<Instant>,
-    /// The latest time before `started` at which the cluster is known to have run.
-    last_stored_ms: i64,
+    /// The time that the whole cluster has lost; `None` until the time is confirmed.
+    pub(super) cluster: Option<RunningTime>,
+    /// The append time of the partition's last entry. It is in the future after the time has gone back.
+    pub(super) last_append_ms: i64,
+    /// Whether the queue has a topic for dead letters.
+    has_dead_letter_topic: bool,
     /// The time of the last [`Dispatcher::note_time`].
-    last_now_ms: i64,
+    last_now: Option<Now>,
 }
 
 impl Dispatcher {
@@ -86,22 +94,38 @@ impl Dispatcher {
         waits.members_awaited_until = Some(now.instant + wait);
     }
 
-    /// Notes the latest time that the cluster has stored before this broker's start.
-    pub(crate) fn note_last_stored(&mut self, time_ms: i64) {
-        self.waits.last_stored_ms = time_ms;
+    /// Notes the time that the cluster has lost, and the append time of the partition's last entry.
+    pub(crate) fn note_cluster_time(&mut self, cluster: Option<RunningTime>, last_append_ms: i64) {
+        self.waits.cluster = cluster;
+        self.waits.last_append_ms = last_append_ms;
     }
 
-    /// Allows for an outage of the cluster before `started`, unless expired records are kept as dead letters.
-    pub(crate) fn allow_for_downtime(&mut self, started: Instant, has_dead_letter_topic: bool) {
-        self.waits.started = (self.policy.drops_expired || !has_dead_letter_topic).then_some(started);
+    /// Notes whether the queue has a topic for dead letters. Without one, it drops expired records.
+    pub(crate) fn note_dead_letter_topic(&mut self, has_dead_letter_topic: bool) {
+        self.waits.has_dead_letter_topic = has_dead_letter_topic;
     }
 
-    /// Notes the time. If it has gone back, the cached records were read by a clock that was ahead.
+    /// Notes the time, and follows a jump.
     pub(crate) fn note_time(&mut self, now: Now) {
-        if now.ms < self.waits.last_now_ms {
+        let Some(last) = self.waits.last_now.replace(now) else { return };
+        if now.ms < last.ms {
+            // The cached records were read by a clock that was ahead.
             self.loaded.start_lifetimes_by(now.ms);
         }
-        self.waits.last_now_ms = now.ms;
+        if now.ms_at(last.instant).saturating_sub(last.ms) > DRIFT_MAX_MS {
+            self.advance_timers(now);
+        }
+    }
+
+    /// Sets the timers of waiting records again, because the monotonic clock has not followed a jump forwards.
+    fn advance_timers(&mut self, now: Now) {
+        for (offset, record) in &mut self.records {
+            if let (RecordPhase::Waiting { due_ms }, Some(timer)) = (record.state.phase, &mut record.timer) {
+                self.timers.remove(&(*timer, *offset));
+                *timer = now.at(due_ms).min(*timer);
+                self.timers.insert((*timer, *offset));
+            }
+        }
     }
 
     /// Notes whether a member has room for a record. Call it before and after deliveries.
@@ -131,7 +155,9 @@ impl Dispatcher {
     pub(super) fn expiry(&self, offset: Offset, state: &UnsettledRecord, terms: &Terms, now: Now) -> Option<Obstacle> {
         let is_over = |ms| self.expires_ms(offset, state, terms, Now { ms, ..now }).is_some_and(|end_ms| end_ms <= ms);
         if let Some(time) = now.confirmed.filter(|time| is_over(time.ms())) {
-            return Some(Obstacle::Expired(time));
+            let is_by_ttl = self.end_of_lifetime(offset, state, terms, now).is_some_and(|end_ms| end_ms <= time.ms());
+            let is_disputed = !is_by_ttl && terms.deadline_ms.is_some_and(|ms| self.is_disputed(ms, time.ms()));
+            return Some(if is_disputed { Obstacle::Disputed } else { Obstacle::Expired(time) });
         }
         let may_be_late = now.confirmed.is_none() && terms.deadline_ms.is_some_and(|ms| ms <= now.ms);
         (may_be_late || terms.deliver_ms > Some(now.ms) && is_over(now.ms)).then_some(Obstacle::Unconfirmed)
@@ -139,7 +165,11 @@ impl Dispatcher {
 
     /// Returns when a record expires, unless it never does, or its time to live stands still.
     pub(super) fn expires_ms(&self, offset: Offset, state: &UnsettledRecord, terms: &Terms, now: Now) -> Option<i64> {
-        let Some(lifetime) = terms.lifetime.filter(|_| !self.waits.lost.is_ongoing()) else { return terms.deadline_ms };
+        terms.deadline_ms.into_iter().chain(self.end_of_lifetime(offset, state, terms, now)).min()
+    }
+
+    fn end_of_lifetime(&self, offset: Offset, state: &UnsettledRecord, terms: &Terms, now: Now) -> Option<i64> {
+        let lifetime = terms.lifetime.filter(|_| !self.waits.lost.is_ongoing())?;
         let end_ms = self.end_of(lifetime, self.records.get(&offset).and_then(|record| record.arrived), now);
         // If a member has been waiting since before that end, only the queue has kept the record from it.
         let is_owed = self.waits.wanted_since.is_some_and(|since| now.ms_at(since) < end_ms)
@@ -147,7 +177,16 @@ impl Dispatcher {
             && state.releases == 0
             && terms.deliver_ms < Some(end_ms)
             && self.committed.blocked.get(offset).is_none();
-        terms.deadline_ms.into_iter().chain((!is_owed).then_some(end_ms)).min()
+        (!is_owed).then_some(end_ms)
+    }
+
+    /// Returns the lost time of the cluster, if it matters because expired records are dropped.
+    fn guarding_time(&self) -> Option<&RunningTime> {
+        self.waits.cluster.as_ref().filter(|_| self.policy.drops_expired || !self.waits.has_dead_letter_topic)
+    }
+
+    fn is_disputed(&self, deadline_ms: i64, now_ms: i64) -> bool {
+        self.guarding_time().is_some_and(|time| time.disputed(now_ms).any(|lost| lost.contains(&deadline_ms)))
     }
 
     /// Drops or dead-letters a record that has expired by the given time.
@@ -159,9 +198,8 @@ impl Dispatcher {
         }
     }
 
-    /// Keeps an available record out of the deliveries until the time is confirmed. Commits nothing.
-    pub(super) fn set_aside(&mut self, offset: Offset, now: Now) {
-        let due = now.instant + CONFIRMATION_INTERVAL;
+    /// Keeps an available record out of the deliveries until `due`. Commits nothing.
+    pub(super) fn set_aside(&mut self, offset: Offset, due: Instant) {
         let Some(record) = self.leave(offset) else { return };
         record.timer = Some(due);
         self.timers.insert((due, offset));
@@ -180,17 +218,15 @@ impl Dispatcher {
     }
 
     fn end_of(&self, Lifetime { from_ms, ttl }: Lifetime, arrived: Option<Instant>, now: Now) -> i64 {
-        let Waits { lost, outage, started, last_stored_ms, .. } = &self.waits;
-        let own_end_ms = lost.after(arrived.map_or(from_ms, |arrived| from_ms.max(now.ms_at(arrived))), ttl, now);
-        // An outage revives no record that had expired before it.
-        let renewed = |down_ms: i64, up: Instant, span_max: Duration| {
-            let was_alive = own_end_ms > down_ms.saturating_sub(millis(FAILURE_UNNOTICED));
-            was_alive.then(|| lost.after(now.ms_at(up), ttl.min(span_max), now))
+        let after = |from_ms: i64, span: Duration| {
+            let of_cluster = self.guarding_time().into_iter().flat_map(|time| time.lost_between(from_ms, now.ms));
+            let lost: Periods = self.waits.lost.ending_after(from_ms, now).chain(of_cluster).collect();
+            lost.after(from_ms, span)
         };
-        let ends = [
-            outage.as_ref().and_then(|outage| renewed(now.ms_at(outage.start), outage.end, FAILURE_UNNOTICED)),
-            started.and_then(|started| renewed(*last_stored_ms, started, DOWNTIME_ASSUMED)),
-        ];
-        ends.into_iter().flatten().fold(own_end_ms, i64::max)
+        let own_end_ms = after(arrived.map_or(from_ms, |arrived| from_ms.max(now.ms_at(arrived))), ttl);
+        // An outage revives no record that had expired before it.
+        let was_alive = |outage: &&Range<Instant>| own_end_ms > now.ms_at(outage.start) - millis(FAILURE_UNNOTICED);
+        let outage = self.waits.outage.as_ref().filter(was_alive);
+        outage.map_or(own_end_ms, |outage| after(now.ms_at(outage.end), ttl.min(FAILURE_UNNOTICED)).max(own_end_ms))
     }
 }

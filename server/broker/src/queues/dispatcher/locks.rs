@@ -10,6 +10,7 @@ use tidelog_proto::ids::Offset;
 use tidelog_raft::queues::{Ending, Failure, FailureCause, RecordPhase, UnsettledRecord};
 use tokio::time::Instant;
 
+use super::expiry::CONFIRMATION_INTERVAL;
 use super::tracked::Lease;
 use super::{Decision, Dispatcher, Holder, LOCK_VOLATILE_FOR, Notice, Now, Step};
 use crate::queues::record::QueuedRecord;
@@ -224,7 +225,7 @@ impl Dispatcher {
             record.timer = None;
             self.scheduled -= usize::from(std::mem::take(&mut record.is_scheduled));
             if record.state.phase == RecordPhase::Available && now.confirmed.is_none() {
-                self.set_aside(offset, now);
+                self.set_aside(offset, now.instant + CONFIRMATION_INTERVAL);
             } else if let RecordPhase::Waiting { .. } | RecordPhase::Available = record.state.phase {
                 record.state.phase = RecordPhase::Available;
                 self.enter(offset, now);

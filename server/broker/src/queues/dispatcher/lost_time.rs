@@ -8,7 +8,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Now;
-use crate::queues::record::millis;
 
 /// The periods that are remembered. Beyond this number, the two nearest ones become one of their total length.
 const PERIODS_MAX: usize = 16;
@@ -81,16 +80,10 @@ impl LostTime {
         self.since.is_some()
     }
 
-    /// Returns when `span` has passed after `from_ms`, without the lost periods that have ended.
-    pub(super) fn after(&self, from_ms: i64, span: Duration, now: Now) -> i64 {
-        let mut end_ms = from_ms.saturating_add(millis(span));
-        for period in &self.periods {
-            let start_ms = now.ms_at(period.start).max(from_ms);
-            if start_ms < end_ms {
-                end_ms = end_ms.saturating_add(now.ms_at(period.end).saturating_sub(start_ms).max(0));
-            }
-        }
-        end_ms
+    /// Returns the periods that have ended after `from_ms`, by the cluster's time.
+    pub(super) fn ending_after(&self, from_ms: i64, now: Now) -> impl Iterator<Item = Range<i64>> {
+        let periods = self.periods.iter().map(move |period| now.ms_at(period.start)..now.ms_at(period.end));
+        periods.filter(move |period| period.end > from_ms)
     }
 
     fn merge_nearest(&mut self) {

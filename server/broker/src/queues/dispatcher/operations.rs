@@ -2,10 +2,11 @@
 
 use tidelog_proto::api::v1::RecordAction;
 use tidelog_proto::ids::{Offset, RaftIndex};
+use tidelog_raft::RunningTime;
 use tidelog_raft::queues::{DeadLetterWriter, Ending, FailureCause, Forget, RecordPhase, UnsettledRecord};
 
-use super::{Decision, Dispatcher, Now};
-use crate::queues::record::{Terms, millis};
+use super::{Decision, Dispatcher};
+use crate::queues::record::Terms;
 
 /// Eviction pauses while this many updates and dead letters, taken together, are waiting to be written.
 pub(super) const EVICTING_MAX: usize = 1024;
@@ -233,15 +234,16 @@ impl Dispatcher {
     }
 
     /// Forgets old history. Also commits the read position past skipped records, so that retention can delete them.
-    pub(crate) fn clean_up(&mut self, demands: CleanUp, now: Now) {
+    pub(crate) fn clean_up(&mut self, demands: CleanUp, now: Option<&RunningTime>) {
         self.evict_below = demands.evict_below;
         if demands.is_abandoned {
             self.miss_below(demands.evict_below);
         }
         // Expire message IDs by the clock only if the queue has read the whole log, or needs the space. Otherwise an
         // old ID may still be needed to detect a duplicate among the unread records.
-        if let Some(time) = now.confirmed.filter(|_| self.position >= demands.high_watermark || demands.is_full) {
-            self.message_ids.forget_before(time.ms().saturating_sub(millis(self.policy.dedup_window)));
+        let may_forget = self.position >= demands.high_watermark || demands.is_full;
+        if let Some(time) = now.filter(|_| may_forget) {
+            self.message_ids.forget_before(time.before(self.policy.dedup_window));
         }
         let (endings, results) = (&self.committed.endings, &self.committed.results);
         let endings_below = if demands.is_full { self.committed.frontier } else { self.log_start };

@@ -28,20 +28,9 @@ impl Now {
         self.instant + Duration::from_millis(u64::try_from(ms.saturating_sub(self.ms)).unwrap_or(0))
     }
 
-    /// Returns the end of a backoff. While clocks disagree, the earlier one counts, because a wrong time in the future
-    /// would hold the record back under all later leaders.
+    /// Returns the end of a backoff.
     pub(super) fn due_after(self, delay: Duration) -> i64 {
-        self.earliest_ms().saturating_add(millis(delay))
-    }
-
-    /// Like [`Now::at`]. While clocks disagree, it uses the one that is nearer to `ms`, and so has probably set it.
-    pub(super) fn due_at(self, ms: i64) -> Instant {
-        let nearest = std::cmp::min_by_key(self.ms, self.earliest_ms(), |now_ms| now_ms.abs_diff(ms));
-        Self { ms: nearest, ..self }.at(ms)
-    }
-
-    fn earliest_ms(self) -> i64 {
-        self.confirmed.map_or(self.ms, ConfirmedTime::ms)
+        self.ms.saturating_add(millis(delay))
     }
 
     /// Like [`Now::at`], but at most a minute ahead, because the wall clock may jump forward.

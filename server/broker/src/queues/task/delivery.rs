@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tidelog_proto::api::v1;
 use tidelog_proto::ids::{Offset, PartitionId};
+use tidelog_raft::ReplicatedLog as _;
 use tokio::time::Instant;
 
 use super::QueueTask;
@@ -92,14 +93,17 @@ impl QueueTask {
     pub(super) fn note_demand(&mut self, now: Now) {
         let is_wanted = self.is_wanted();
         for led in self.led.values_mut() {
-            led.dispatcher.note_time(now);
             led.dispatcher.note_demand(is_wanted, now);
             led.dispatcher.deliverable(now);
         }
     }
 
-    /// Counts the broker's new standstills as lost time. Call it before anything can expire at `now`.
+    /// Passes new lost time to the dispatchers. Call it before anything can expire at `now`.
     pub(super) fn note_standstills(&mut self, now: Now) {
+        let running = self.node.clock().running();
+        for led in self.led.values_mut() {
+            led.dispatcher.note_cluster_time(running.clone(), led.group.reader().last_append_time_ms());
+        }
         self.node.standstills.note_running(now.instant);
         for period in self.node.standstills.own(self.standstills_seen) {
             self.standstills_seen = period.end;

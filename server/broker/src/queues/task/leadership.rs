@@ -143,7 +143,8 @@ impl QueueTask {
         }
         dispatcher.inherit(self.lost.remove(&number).unwrap_or_default());
         self.allow_for_store(open, &state, &mut dispatcher);
-        dispatcher.allow_for_downtime(self.node.queues().started(), self.dead_letter_topic().is_some());
+        dispatcher.note_cluster_time(self.node.clock().running(), open.group.reader().last_append_time_ms());
+        dispatcher.note_dead_letter_topic(self.dead_letter_topic().is_some());
         // The first leader has no predecessor, and a dispatcher that replaces one of the same epoch has its members.
         let is_successor = epoch.get() > 1 && (last_lock == 0 || dispatcher.last_lock() > last_lock);
         if is_successor && (delivered_end > self.queue.start(number) || !self.members.is_empty()) {
@@ -182,9 +183,6 @@ impl QueueTask {
         };
         led.end_transactions(now(self.node.clock()));
         self.led.insert(number, led);
-        if last_lock == 0 && delivered_end > Offset::ZERO {
-            self.read_last_stored(number, now(self.node.clock()));
-        }
         self.await_transfer(number);
         self.members.announce_leadership();
     }

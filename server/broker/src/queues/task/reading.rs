@@ -10,25 +10,13 @@ use tokio::time::{Instant, sleep};
 use super::{Done, QueueTask, RETRY};
 use crate::cold::{ColdError, ReadFailure};
 use crate::queues::dispatcher::Now;
-use crate::queues::history::last_time_before;
 use crate::queues::partition::now;
 use crate::queues::reader::{NewRecords, RecordReader};
-
-/// Entries that seem this much older than the broker's start may have been written after it.
-const START_PRECISION_MS: i64 = 1000;
 
 /// Maximum number of records in a read that only counts them.
 const COUNTED_RECORDS: usize = 8192;
 
 impl QueueTask {
-    /// Starts to look up when a partition was last written before the broker's start. Its records are read afterwards.
-    pub(super) fn read_last_stored(&mut self, number: PartitionId, now: Now) {
-        let before_ms = now.ms_at(self.node.queues().started()).saturating_sub(START_PRECISION_MS);
-        self.read_in_pool(number, move |reader| {
-            Ok(Done::LastStored(last_time_before(reader.hosted.log().reader(), before_ms)))
-        });
-    }
-
     /// Starts to read the next records of a partition, or to wait for new ones.
     pub(super) fn read_more(&mut self, number: PartitionId, now: Now) {
         let Some(led) = self.led.get_mut(&number) else { return };

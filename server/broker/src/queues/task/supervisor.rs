@@ -38,7 +38,6 @@ enum Change {
 pub(crate) async fn run(node: Arc<Node>) {
     let (mut metadata, mut stopping) = (node.metadata.state(), node.stopping.subscribe());
     let (mut tasks, mut known) = (BTreeMap::<GroupId, Running>::new(), Known::default());
-    node.queues().started();
     let mut monitor = std::pin::pin!(monitor::run(&node));
     loop {
         let now = metadata.borrow_and_update().clone();

@@ -11,7 +11,7 @@ use tidelog_proto::ids::BrokerId;
 use tidelog_raft::metadata::{ClusterConfigs, ClusterVersion, MetadataCommand, MetadataState, TopicConfigKey};
 use tokio::time::{sleep, timeout};
 
-use super::own_configs;
+use super::{Defaults, own_configs, reported_configs};
 use crate::replicas::Node;
 
 /// The pause after a failure.
@@ -29,7 +29,10 @@ pub(crate) async fn share(node: Arc<Node>) {
         () = keep_asking(&node) => {}
     }
     let broker_id = node.config.node_id;
-    let own = own_configs(&node.config);
+    let own = reported_configs(&node.config, &metadata.borrow());
+    if let Some(remembered) = Defaults::at(&node, &metadata.borrow()).remembered(broker_id) {
+        tracing::warn!("{remembered}");
+    }
     if metadata.borrow().broker_configs().get(&broker_id) == Some(&own) {
         return;
     }

@@ -112,3 +112,48 @@ fn invalid_configs_and_old_clusters_are_rejected() {
     }
     assert!(refusal(ClusterVersion::THIRD, "retention_ms=1").contains("cluster upgrade"));
 }
+
+/// Regression: one start without the config file deleted records that were to be kept for ever.
+#[test]
+fn leaving_a_key_out_never_keeps_less_and_a_written_value_applies() {
+    let me = BrokerId::new(1);
+    let mut metadata = cluster(ClusterVersion::FOURTH);
+    apply(&mut metadata, &MetadataCommand::RegisterBroker(registration(1, None)));
+    let file =
+        "retention_ms=none cleanup_policy=compact offsets_retention_minutes=30d retention_bytes=1MB headers_max=1";
+    let report =
+        MetadataCommand::ReportConfigs { broker_id: me, boot_id: BootId::new([1; 16]), configs: changes(file) };
+    apply(&mut metadata, &report);
+
+    let without_file = defaults(&metadata);
+    let settings = without_file.settings(&TopicConfigs::default());
+    assert_eq!(settings.retention_ms, None);
+    assert_eq!(settings.cleanup_policy, CleanupPolicy::Compact);
+    assert_eq!(settings.retention_bytes, None, "the default keeps more");
+    assert_eq!(without_file.topic.get(TopicConfigKey::HeadersMax), None, "it decides no deletion");
+    assert_eq!(without_file.offsets_retention(), Some(Duration::from_secs(30 * 86_400)));
+    let warning = without_file.remembered(me).unwrap();
+    assert!(
+        warning.contains("cleanup_policy=compact, retention_ms=none, offsets_retention_minutes=43200"),
+        "{warning}"
+    );
+
+    let mut written = Settings::default();
+    for (key, value) in [
+        ("data_dir", "data"),
+        ("topic.retention_ms", "1s"),
+        ("topic.cleanup_policy", "delete"),
+        ("offsets_retention_minutes", "10080"),
+    ] {
+        written.set_flag(key, value).unwrap();
+    }
+    let with_file = Defaults::new(&metadata, &BrokerConfig::new(&written).unwrap(), &Reports::new());
+    let settings = with_file.settings(&TopicConfigs::default());
+    assert_eq!((settings.retention_ms, settings.cleanup_policy), (Some(1000), CleanupPolicy::Delete));
+    assert_eq!(with_file.offsets_retention(), Some(Duration::from_secs(7 * 86_400)));
+    assert_eq!(with_file.remembered(me), None);
+
+    let changes = changes("retention_ms=1s cleanup_policy=delete offsets_retention_minutes=1");
+    apply(&mut metadata, &MetadataCommand::AlterClusterConfigs { changes });
+    assert_eq!(defaults(&metadata).remembered(me), None);
+}

@@ -1,4 +1,4 @@
-//! Deletes what failed uploads and earlier leaders have left in the store.
+//! Deletes what failed uploads and earlier leaders have left in the store, and looks for the objects that it must have.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use tidelog_proto::ids::Offset;
 use tidelog_raft::ReplicatedLog as _;
 use tidelog_raft::metadata::Home;
-use tidelog_raft::tier::{ObjectName, TierEntry, TierState};
+use tidelog_raft::tier::{ObjectName, Row, TierEntry, TierState};
 use tokio::time::Instant;
 
 use super::{Leader, RoundError};
@@ -22,14 +22,25 @@ impl Leader<'_> {
         self.sweep_at = Instant::now() + INTERVAL;
         let Some(published) = self.published.as_ref().map(|published| &published.state) else { return Ok(()) };
         let mut named: BTreeSet<ObjectName> = published.unfolded.iter().map(|list| list.name).collect();
-        for row in &published.rows {
-            named.insert(row.name);
-            named.extend(self.bucket().objects(&[*row], self.partition()).await?.iter().map(|object| object.name));
-        }
+        let objects = self.bucket().objects(&published.rows, self.partition()).await?;
+        named.extend(published.rows.iter().chain(&objects).map(|row| row.name));
+
+        let owned = self.owned_homes();
+        let homes: BTreeSet<Home> = objects.iter().map(|row| row.home).chain(owned.iter().copied()).collect();
         let mut keys = Vec::new();
-        for home in self.owned_homes() {
-            keys.extend(self.garbage(home, published, &named).await?);
+        let mut missing = Vec::new();
+        for home in homes {
+            let listed = self.bucket().list(&home.objects(self.partition())).await?.objects;
+            let names: BTreeSet<_> = listed.iter().filter_map(|object| ObjectName::parse(&object.name)).collect();
+            missing.extend(objects.iter().filter(|row| row.home == home && !names.contains(&row.name)));
+            if owned.contains(&home) {
+                keys.extend(self.garbage(home, published, &named, &names, listed.len()).await?);
+            }
         }
+        if self.note_missing(&missing) {
+            self.sweep_at = Instant::now() + self.node.config.tier_save_interval;
+        }
+
         if keys.is_empty() {
             return Ok(());
         }
@@ -42,33 +53,62 @@ impl Leader<'_> {
         Ok(self.delete(keys).await?)
     }
 
+    /// Has the objects that the brokers still hold uploaded again, and reports the others. Returns whether any is needed.
+    fn note_missing(&self, missing: &[&Row]) -> bool {
+        let state = self.state();
+        let needed = missing.iter().filter(|row| row.span.bytes > 0 && row.span.end.offset > state.log_start);
+        let can_upload =
+            |row: &Row| state.rows.contains(row) && self.open.hosted.local_start_offset() <= row.span.start.offset;
+        let (held, lost): (Vec<&Row>, Vec<&Row>) = needed.copied().partition(|row| can_upload(row));
+
+        let mut damaged = self.open.damaged_objects.lock();
+        damaged.retain(|row| !held.contains(&row));
+        damaged.extend(held.iter().copied());
+        drop(damaged);
+
+        let fault = lost.first().zip(lost.last()).map(|(first, last)| {
+            format!(
+                "the object store lacks {} of its objects, such as {}, with offsets from {} on; put copies of them \
+                 back, or give up all records before offset {} with tidelog topic delete-records",
+                lost.len(),
+                first.key(self.partition()),
+                first.span.start.offset,
+                last.span.end.offset
+            )
+        });
+        *self.open.missing_objects.lock() = fault;
+        !held.is_empty() || !lost.is_empty()
+    }
+
     /// Lists the keys in one folder that neither the `published` state nor a later one can name.
     async fn garbage(
         &self,
         home: Home,
         published: &TierState,
         named: &BTreeSet<ObjectName>,
+        listed: &BTreeSet<ObjectName>,
+        object_count: usize,
     ) -> Result<Vec<String>, RoundError> {
         let is_own = home == self.home();
         let is_garbage = |name: &ObjectName| {
             if is_own && name.recovery >= published.recovery {
-                return name.recovery == published.recovery && name.epoch <= self.epoch;
+                // An object beyond the uploaded end may belong to the cluster that this one's disks were copied from.
+                let is_covered = name.end_offset <= published.uploaded.offset.max(published.log_start);
+                return name.recovery == published.recovery && name.epoch <= self.epoch && is_covered;
             }
             // The object may be the only copy of lost records, so it stays as long as they would have.
             name.end_offset <= published.log_start
                 || published.copied_ms.is_some() && name.end_offset < published.uploaded.offset
         };
         let folder = home.objects(self.partition());
-        let listed = self.bucket().list(&folder).await?.objects;
-        let names = listed.iter().filter_map(|object| ObjectName::parse(&object.name));
-        let (garbage, spared): (Vec<_>, Vec<_>) = names.filter(|name| !named.contains(name)).partition(is_garbage);
+        let (garbage, spared): (Vec<_>, Vec<_>) = listed.difference(named).copied().partition(is_garbage);
 
         let mut manifests = self.bucket().manifests(home, self.partition()).await?;
         if is_own {
             manifests.retain(|name| *name <= self.manifest_name());
             manifests.truncate(manifests.len().saturating_sub(MANIFESTS_KEPT));
             manifests.retain(|name| spared.is_empty() || name.recovery == published.recovery);
-        } else if garbage.len() < listed.len() {
+        } else if garbage.len() < object_count {
             manifests.clear();
         }
         let manifests = manifests.into_iter().map(|name| Bucket::manifest_key(home, self.partition(), name));

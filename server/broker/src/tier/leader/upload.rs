@@ -126,7 +126,7 @@ impl<'a> Leader<'a> {
     pub(super) async fn send(&self, built: Built<'a>) -> Result<Row, RoundError> {
         sleep_until(self.uplink.book(built.object.body.len())).await;
         let mut row = self.put(&built.object).await?;
-        // While clocks disagree, the confirmed time is the earlier one, and would make the object older than it is.
+        // An object must age although a wrong clock has put its append times in the future.
         let clock = self.node.clock();
         let latest_ms = clock.confirmed().map_or(i64::MAX, |_| after(clock.now_ms(), AHEAD_MAX));
         row.span.first_append_ms = row.span.first_append_ms.min(latest_ms);

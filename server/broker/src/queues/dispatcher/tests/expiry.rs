@@ -3,10 +3,13 @@
 use std::time::Duration;
 
 use tidelog_proto::queue::{DELIVER_AT, EXPIRES_AT, MESSAGE_ID, TTL};
+use tidelog_raft::RunningTime;
 
-use super::leader::{ACCEPT, Leader, START_MS};
+use super::leader::{ACCEPT, Leader, START_MS, certain};
 use crate::queues::dispatcher::{CleanUp, LostTime, Now, Outcome};
 
+const DAY_MS: i64 = 86_400_000;
+const LOST_FROM_MS: i64 = START_MS + 3000;
 const DROPPING: &str = "ttl_ms=10s on_expiry=drop";
 
 /// Checks that the only record expires after exactly this time.
@@ -67,21 +70,17 @@ fn a_time_to_live_starts_at_the_latest_when_a_wrong_clock_is_corrected() {
     assert_expires_in(&mut leader, 10_000);
 }
 
-/// A leader whose clock was 40 days ahead stored a backoff, and its successor waited that long.
 #[test]
-fn a_backoff_keeps_its_length_if_it_began_while_clocks_disagreed() {
+fn a_jump_forwards_ends_a_backoff_at_once() {
     let mut leader = Leader::new("", &[""]);
-    let right = leader.now;
-    let delay = Duration::from_secs(5);
-    leader.now = Now { ms: right.ms + 40 * 86_400_000, ..right };
-    leader.process(Outcome::Retry { delay: Some(delay), reason: None });
-    assert_eq!(leader.dispatcher.next_due(leader.now), Some(right.instant + delay));
-    leader.now = right;
-    leader.fail_over();
-    leader.pass(4999);
-    assert_eq!(leader.deliver(0), None);
-    leader.pass(1);
-    assert_eq!(leader.drain(), [0]);
+    leader.process(Outcome::Retry { delay: Some(Duration::from_secs(3600)), reason: None });
+    leader.dispatcher.note_time(leader.now);
+    for (jump_ms, due) in [(1_800_000, &[][..]), (1_800_000, &[0])] {
+        leader.now = certain(leader.now.instant, leader.now.ms + jump_ms);
+        leader.dispatcher.note_time(leader.now);
+        leader.pass(0);
+        assert_eq!(leader.drain(), due);
+    }
 }
 
 #[test]
@@ -178,13 +177,61 @@ fn a_standstill_counts_once_however_it_overlaps_other_lost_time() {
     }
 }
 
+/// Lets time pass in steps of a second, while the cluster has lost a day from `LOST_FROM_MS` on.
+fn pass_after_a_lost_day(leader: &mut Leader, seconds: u32) {
+    for _ in 0..seconds {
+        let running = RunningTime::assumed(leader.now.ms, Some(LOST_FROM_MS..LOST_FROM_MS + DAY_MS));
+        leader.dispatcher.note_cluster_time(Some(running), START_MS);
+        leader.pass(1000);
+    }
+}
+
 #[test]
-fn no_record_is_dropped_for_the_time_that_the_cluster_was_down() {
+fn a_time_to_live_stands_still_while_the_cluster_is_down() {
     let mut leader = Leader::new(DROPPING, &[""]);
-    leader.advance(86_400_000);
-    leader.fail_over();
-    leader.dispatcher.allow_for_downtime(leader.now.instant, true);
-    assert_expires_in(&mut leader, 10_000);
+    let start = leader.now.instant;
+    leader.advance(3000 + DAY_MS.unsigned_abs());
+    // The broker has noticed most of that day as a standstill too.
+    leader.dispatcher.note_standstill(start + Duration::from_secs(4)..leader.now.instant);
+    pass_after_a_lost_day(&mut leader, 6);
+    assert_eq!(leader.counts().expired, 0);
+    pass_after_a_lost_day(&mut leader, 1);
+    assert_eq!(leader.counts().expired, 1);
+}
+
+#[test]
+fn a_time_to_live_that_ends_in_a_dead_letter_runs_on_while_the_cluster_is_down() {
+    let mut leader = Leader::new("ttl_ms=10s", &[""]);
+    leader.dispatcher.note_dead_letter_topic(true);
+    leader.advance(3000 + DAY_MS.unsigned_abs());
+    pass_after_a_lost_day(&mut leader, 1);
+    leader.run();
+    leader.copy_dead();
+    assert_eq!(leader.counts().first_unsettled_offset, 1);
+}
+
+#[test]
+fn a_deadline_in_lost_time_stops_deliveries_at_once_and_drops_its_record_after_ten_minutes() {
+    let mut leader = Leader::new("on_expiry=drop", &[]);
+    leader.produce("", &[(EXPIRES_AT, START_MS + 3_600_000)]);
+    leader.advance(3000 + DAY_MS.unsigned_abs());
+    pass_after_a_lost_day(&mut leader, 599);
+    assert_eq!(leader.deliver(0), None);
+    assert_eq!(leader.counts().expired, 0);
+    pass_after_a_lost_day(&mut leader, 7);
+    assert_eq!(leader.counts().expired, 1);
+}
+
+#[test]
+fn a_deadline_survives_a_jump_that_is_corrected() {
+    let mut leader = Leader::new("on_expiry=drop", &[]);
+    leader.produce("", &[(EXPIRES_AT, START_MS + 3_600_000)]);
+    leader.now = certain(leader.now.instant, LOST_FROM_MS + DAY_MS);
+    pass_after_a_lost_day(&mut leader, 3);
+    leader.now = certain(leader.now.instant, START_MS + 6000);
+    leader.dispatcher.note_cluster_time(Some(RunningTime::assumed(leader.now.ms, [])), START_MS);
+    leader.pass(5000);
+    assert_eq!(leader.drain(), [0]);
 }
 
 #[test]
@@ -205,15 +252,12 @@ fn a_new_leader_gives_time_only_to_records_that_may_have_been_alive_at_the_failu
 }
 
 #[test]
-fn a_restart_revives_no_record_that_had_expired_before_the_last_stored_time() {
-    let mut leader = Leader::new(DROPPING, &[""]);
-    leader.advance(1);
+fn an_outage_of_the_cluster_revives_no_record_that_had_expired_before() {
+    let mut leader = Leader::new("ttl_ms=3s on_expiry=drop", &[""]);
+    leader.advance(2000);
     leader.produce("", &[]);
-    leader.advance(86_400_000);
-    leader.fail_over();
-    leader.dispatcher.allow_for_downtime(leader.now.instant, true);
-    leader.dispatcher.note_last_stored(START_MS + 13_000);
-    leader.pass(2000);
+    leader.advance(1000 + DAY_MS.unsigned_abs());
+    pass_after_a_lost_day(&mut leader, 1);
     assert_eq!(leader.drain(), [1]);
 }
 

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use tidelog_proto::api::v1::{self, RecordAction, RecordState};
 use tidelog_proto::batch::{Record, RecordHeader};
 use tidelog_proto::ids::{LeaderEpoch, Offset, RaftIndex};
-use tidelog_raft::ConfirmedTime;
 use tidelog_raft::metadata::{QueueConfigs, QueuePolicy, canonical_queue_config};
 use tidelog_raft::queues::{FailureCause, PartitionQueues, QueueChange, QueueNumber, QueueState};
+use tidelog_raft::{ConfirmedTime, RunningTime};
 use tokio::time::Instant;
 
 use crate::queues::dispatcher::{Changed, CleanUp, Dispatcher, Holder, Now, Outcome, Settled, Takeover};
@@ -290,7 +290,8 @@ impl Leader {
     }
 
     pub(super) fn clean_up(&mut self, demands: CleanUp) {
-        self.dispatcher.clean_up(CleanUp { high_watermark: at(self.log_end), ..demands }, self.now);
+        let running = self.now.confirmed.map(|time| RunningTime::assumed(time.ms(), []));
+        self.dispatcher.clean_up(CleanUp { high_watermark: at(self.log_end), ..demands }, running.as_ref());
     }
 
     /// Writes all dead letters, and returns them.

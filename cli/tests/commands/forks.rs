@@ -1,0 +1,238 @@
+//! Which processes get into a running cluster: copies of its brokers, with and without `cluster fork`, and its own.
+
+use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::path::PathBuf;
+use std::process::Stdio;
+
+use rustix::process::{Pid, Signal, WaitOptions, waitpid};
+use tempfile::TempDir;
+use tidelog_testkit::{PATIENCE, Process, poll};
+
+use crate::broker::{free_addresses, serve};
+use crate::damage::copy_dir;
+use crate::shell::Shell;
+
+/// Three places for brokers, each of which joins the others.
+struct Site {
+    dir: TempDir,
+    addresses: [String; 3],
+    configs: String,
+}
+
+impl Site {
+    fn new(configs: &str) -> Self {
+        Self { dir: tempfile::tempdir().unwrap(), addresses: free_addresses(), configs: configs.to_owned() }
+    }
+
+    fn data_dir(&self, broker: usize) -> PathBuf {
+        self.dir.path().join(broker.to_string())
+    }
+
+    fn log(&self, broker: usize) -> String {
+        fs::read_to_string(self.data_dir(broker).with_extension("log")).unwrap()
+    }
+
+    fn shell(&self) -> Shell {
+        Shell::at(&self.addresses.join(","))
+    }
+
+    /// Starts a broker, without waiting for it.
+    fn start(&self, broker: usize) -> Process {
+        let dir = self.data_dir(broker);
+        let configs = format!("node_id={broker} listen={} {}", self.addresses[broker - 1], self.configs);
+        let mut command = serve(&dir, &configs);
+        if broker > 1 || dir.exists() {
+            command.args(["--join", &self.addresses.join(",")]);
+        }
+        let log = fs::File::options().append(true).create(true).open(dir.with_extension("log")).unwrap();
+        Process::spawn(command.stdout(Stdio::null()).stderr(log))
+    }
+
+    fn start_all(&self) -> [Process; 3] {
+        let brokers = [1, 2, 3].map(|broker| self.start(broker));
+        poll("all brokers have joined", || {
+            (self.shell().run("cluster members --output json").objects_of("member").len() == 3).then_some(())
+        });
+        self.wait_until_healthy();
+        brokers
+    }
+
+    fn wait_until_healthy(&self) {
+        let run = self.shell().run(&format!("cluster health --exit-when-healthy --timeout {}", PATIENCE.as_secs()));
+        assert_eq!(run.code, 0, "{run:?}\n{}", self.log(1));
+    }
+
+    /// Copies each directory as of one moment, like a snapshot of its volume.
+    fn copy(&self, brokers: &[Process]) -> Self {
+        let copy = Self::new(&self.configs);
+        for (broker, process) in (1..).zip(brokers) {
+            process.signal(Signal::STOP);
+            waitpid(Some(Pid::from_child(&process.0)), WaitOptions::UNTRACED).unwrap();
+            copy_dir(&self.data_dir(broker), &copy.data_dir(broker));
+            process.signal(Signal::CONT);
+        }
+        copy
+    }
+
+    fn fork(&self, arguments: &str) {
+        for broker in 1..=3 {
+            Shell::default().done(&format!("cluster fork --data-dir {} {arguments}", self.data_dir(broker).display()));
+        }
+    }
+
+    fn records(&self, topic: &str) -> String {
+        let read = || Some(self.shell().run(&format!("consume {topic} -o :end"))).filter(|run| run.code == 0);
+        poll("the topic is read", read).stdout
+    }
+}
+
+/// Regression: the copies took the addresses of their originals, which the cluster then refused for good.
+#[test]
+fn copies_never_displace_running_brokers() {
+    let live = Site::new("log=info");
+    let brokers = live.start_all();
+    live.shell().done("topic create t -p 1");
+    live.shell().done("produce t --value before");
+    poll("the marks are stored", || (1..=3).all(|broker| live.data_dir(broker).join("marks").exists()).then_some(()));
+    let drill = live.copy(&brokers);
+    // Release 0.4.0 advised this.
+    for broker in 1..=3 {
+        fs::remove_file(drill.data_dir(broker).join("marks")).unwrap();
+    }
+    let mut copies = Vec::new();
+    for broker in 1..=3 {
+        copies.push(drill.start(broker));
+        let log = || drill.log(broker);
+        poll("the copy is refused, or joins the others", || {
+            (log().contains("tidelog cluster fork") || log().contains("broker started")).then_some(())
+        });
+        live.shell().done(&format!("produce t --value {broker}"));
+    }
+    poll("two copies form a cluster of their own", || drill.log(1).contains("broker started").then_some(()));
+    drop(copies);
+    live.wait_until_healthy();
+
+    drop(brokers);
+    let _brokers = live.start_all();
+    assert_eq!(live.records("t"), "before\n1\n2\n3\n");
+}
+
+/// Regression: a fresh copy with intact marks took the address of its original before it was refused.
+#[test]
+fn a_current_copy_of_one_broker_is_refused() {
+    let live = Site::new("");
+    let brokers = live.start_all();
+    let drill = live.copy(&brokers);
+    let _copy = drill.start(2);
+    poll("the copy is refused", || drill.log(2).contains("already running").then_some(()));
+    assert!(!live.shell().done("cluster members").contains(&drill.addresses[1]));
+    live.wait_until_healthy();
+}
+
+/// The others cannot hear the original, so only the marks tell the copy from a broker that has moved.
+#[test]
+fn a_copy_without_its_marks_cannot_take_the_place_of_a_stopped_broker() {
+    let live = Site::new("");
+    let mut brokers = Vec::from(live.start_all());
+    poll("the marks are stored", || live.data_dir(3).join("marks").exists().then_some(()));
+    let drill = live.copy(&brokers);
+    // A broker that stops in order stores the marks of the others.
+    for broker in [2, 1] {
+        brokers[broker - 1].signal(Signal::TERM);
+        assert_eq!(brokers[broker - 1].wait(), 0);
+        brokers[broker - 1] = live.start(broker);
+        live.wait_until_healthy();
+    }
+    drop(brokers.pop());
+    fs::remove_file(drill.data_dir(3).join("marks")).unwrap();
+    let _copy = drill.start(3);
+    poll("the copy is refused", || drill.log(3).contains("comes from a new address").then_some(()));
+    let _third = live.start(3);
+    live.wait_until_healthy();
+}
+
+/// Regression: the drill deleted the objects that the original had uploaded since the copy.
+#[test]
+fn a_fork_runs_beside_its_original_and_only_reads_the_store() {
+    let store = tempfile::tempdir().unwrap();
+    let live =
+        Site::new(&format!("tier_url={} tier_save_interval_ms=200 cleanup_interval_ms=200", store.path().display()));
+    let brokers = live.start_all();
+    let create = "topic create cold -p 1 -c tiered=true -c segment_ms=1 -c local_retention_bytes=0";
+    poll("the topic is created", || (live.shell().run(create).code == 0).then_some(()));
+    live.shell().done("topic create t -p 1");
+    let upload = |value: &str, end: u64| {
+        live.shell().done(&format!("produce cold --value {value}"));
+        poll("only the store has the record", || {
+            let tiers = live.shell().run("topic describe cold --output json").objects_of("tier");
+            tiers.into_iter().find(|tier| tier["local_start_offset"] == end)
+        });
+    };
+    upload("a", 1);
+    let drill = live.copy(&brokers);
+    upload("b", 2);
+
+    drill.fork("--name drill");
+    // The third copy stays down, so the fork knows only its old address.
+    let _copies = [1, 2].map(|broker| drill.start(broker));
+    assert_eq!(drill.records("cold"), "a\n");
+    drill.shell().done("produce t --value drill");
+    let described = drill.shell().done("cluster members");
+    assert!(live.addresses.iter().all(|address| !described.contains(address)), "{described}");
+    drill.shell().done("topic delete-records cold/0 --before 1");
+    // The fork would sweep and save several times meanwhile.
+    upload("c", 3);
+    tidelog_testkit::pass(std::time::Duration::from_secs(3));
+
+    live.wait_until_healthy();
+    assert_eq!(live.records("t"), "");
+    assert_eq!(drill.records("t"), "drill\n");
+    live.shell().done("tier verify");
+    assert_eq!(live.records("cold"), "a\nb\nc\n");
+}
+
+#[test]
+fn all_brokers_are_restored_from_snapshots_of_different_times() {
+    let lost = Site::new("");
+    let brokers = lost.start_all();
+    lost.shell().done("topic create t -p 1");
+    lost.shell().done("produce t --value first");
+    let older = lost.copy(&brokers);
+    lost.shell().done("produce t --value second");
+    lost.wait_until_healthy();
+    let mut restored = lost.copy(&brokers);
+    drop(brokers);
+    fs::remove_dir_all(restored.data_dir(3)).unwrap();
+    fs::rename(older.data_dir(3), restored.data_dir(3)).unwrap();
+
+    restored.addresses.clone_from(&lost.addresses);
+    restored.fork("--name restored --own");
+    let _brokers = restored.start_all();
+    restored.shell().done("produce t --value third");
+    assert_eq!(restored.records("t"), "first\nsecond\nthird\n");
+}
+
+/// Regression: a restarted broker could not rejoin, and no command could show why.
+#[test]
+fn brokers_and_operators_get_in_while_clients_hold_all_connections() {
+    let site = Site::new("connections_max=40");
+    let [_first, _second, third] = site.start_all();
+    drop(third);
+    let mut held = Vec::new();
+    for address in &site.addresses[..2] {
+        held.extend(std::iter::from_fn(|| kafka_connection(address)).take(100));
+    }
+    assert!(held.len() < 100, "the limit is reached");
+    let _third = site.start(3);
+    site.wait_until_healthy();
+}
+
+/// Opens a connection as a Kafka client does. Returns `None` unless the broker answers.
+fn kafka_connection(address: &str) -> Option<TcpStream> {
+    const API_VERSIONS: &[u8] = b"\0\0\0\x0b\0\x12\0\0\0\0\0\x01\0\x01a";
+    let mut stream = TcpStream::connect(address).ok()?;
+    stream.write_all(API_VERSIONS).ok()?;
+    stream.read_exact(&mut [0; 4]).ok().map(|()| stream)
+}
