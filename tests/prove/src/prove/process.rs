@@ -8,7 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use tidelog_client::Client;
 use tidelog_prove::rack;
 use tidelog_testkit::{BrokerProcess, Process, serve};
@@ -104,6 +104,32 @@ impl Broker {
         successor.change_address();
         successor.rack.clone_from(&self.rack);
         Ok(successor)
+    }
+
+    /// Copies the data directory as of one moment, and starts a second process on the copy at the spare address.
+    pub(crate) fn start_copy(&self) -> io::Result<Self> {
+        let data_dir = self.data_dir.with_extension("copy");
+        self.pause()?;
+        waitpid(Some(self.pid()?), WaitOptions::UNTRACED)?;
+        let copied = succeed(Command::new("cp").arg("-a").arg(&self.data_dir).arg(&data_dir));
+        self.resume().and(copied)?;
+        let log = File::options().append(true).create(true).open(self.dir.join(format!("{}-copy.log", self.id)))?;
+        let mut copy = Self {
+            id: self.id,
+            program: self.program.clone(),
+            config: self.config.clone(),
+            environment: self.environment.clone(),
+            data_dir,
+            addresses: self.addresses.clone(),
+            join: self.join.clone(),
+            rack: self.rack.clone(),
+            dir: self.dir.clone(),
+            log,
+            child: None,
+        };
+        copy.change_address();
+        copy.respawn()?;
+        Ok(copy)
     }
 
     /// Switches to the spare address, which takes effect when the broker next starts.

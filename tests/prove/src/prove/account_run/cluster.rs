@@ -15,6 +15,9 @@ use super::Outcome;
 use crate::injection::Injection;
 use crate::process::{Broker, Launch};
 
+/// The config file of all brokers. It keeps more than the default, and less than a wrong clock is ahead.
+pub(super) const USUAL_CONFIG: &str = "[topic]\nretention_ms = \"30d\"\n";
+
 pub(super) struct Cluster {
     pub(super) machines: Vec<Machine>,
     /// A client of the user `admin`.
@@ -31,6 +34,11 @@ pub(super) struct Machine {
     /// Comes before the broker, so that it detaches first.
     pub(super) injection: Option<Injection>,
     pub(super) broker: Broker,
+    /// A second process, which runs on a copy of the broker's data directory.
+    pub(super) copy: Option<Broker>,
+    /// How far all clocks have moved together, and how far this one is ahead of the others.
+    shift_seconds: i64,
+    error_seconds: i64,
     /// The `struct machine` of `drivers/machine.c`.
     shared: File,
     config: PathBuf,
@@ -70,6 +78,20 @@ impl Cluster {
 
     pub(super) fn ids(&self) -> Vec<BrokerId> {
         self.machines.iter().map(|machine| BrokerId::new(machine.broker.id)).collect()
+    }
+
+    /// Returns the brokers, and any copies of them.
+    pub(super) fn processes(&self) -> impl Iterator<Item = &Broker> {
+        self.machines.iter().flat_map(|machine| machine.copy.iter().chain([&machine.broker]))
+    }
+
+    /// Moves all clocks, for good.
+    pub(super) fn shift_clocks(&mut self, seconds: i64) -> io::Result<()> {
+        for machine in &mut self.machines {
+            machine.shift_seconds += seconds;
+            machine.set_clock(machine.error_seconds)?;
+        }
+        Ok(())
     }
 
     /// Creates a user with the same role as the current one, and deletes that.
@@ -118,7 +140,7 @@ impl Machine {
         let mut shared = File::create(&shared_path)?;
         shared.write_all(&[0; 16])?;
         let config = dir.join(format!("{}.toml", broker.id));
-        fs::write(&config, "")?;
+        fs::write(&config, USUAL_CONFIG)?;
         broker.config = Some(config.clone());
         broker.environment.extend([
             ("LD_PRELOAD", drivers.join("machine.so").into()),
@@ -127,19 +149,21 @@ impl Machine {
             ("TIDELOG_CLUSTER_SECRET_FILE", dir.join("cluster.key").into()),
         ]);
         broker.start()?;
-        Ok(Self { injection: None, broker, shared, config })
+        Ok(Self { injection: None, broker, copy: None, shift_seconds: 0, error_seconds: 0, shared, config })
     }
 
-    pub(super) fn set_clock(&self, ahead_seconds: i64) -> io::Result<()> {
-        self.shared.write_all_at(&ahead_seconds.to_ne_bytes(), 0)
+    pub(super) fn set_clock(&mut self, error_seconds: i64) -> io::Result<()> {
+        self.error_seconds = error_seconds;
+        self.shared.write_all_at(&(self.shift_seconds + error_seconds).to_ne_bytes(), 0)
     }
 
     pub(super) fn delay_syncs(&self, delay_ms: i64) -> io::Result<()> {
         self.shared.write_all_at(&delay_ms.to_ne_bytes(), 8)
     }
 
-    pub(super) fn restart_with_config(&mut self, config: &str) -> io::Result<()> {
-        fs::write(&self.config, config)?;
+    pub(super) fn restart_with_config(&mut self, config: Option<&str>) -> io::Result<()> {
+        fs::write(&self.config, config.unwrap_or_default())?;
+        self.broker.config = config.map(|_| self.config.clone());
         self.broker.respawn()
     }
 

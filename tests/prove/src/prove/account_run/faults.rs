@@ -3,18 +3,27 @@
 use std::fmt;
 use std::io;
 use std::str::FromStr;
+use std::time::Duration;
 
 use clap::ValueEnum;
 use futures_util::future::try_join_all;
 use tidelog_client::BrokerId;
 use tidelog_prove::{Accounts, persist};
+use tokio::time::sleep;
 
 use super::Outcome;
-use super::cluster::Cluster;
+use super::cluster::{Cluster, USUAL_CONFIG};
 use crate::injection::{Injection, Rule, Threads};
+use crate::process::Broker;
 
 /// The error of a wrong clock: more than the default retention of topics and of dead letters.
 const CLOCK_ERROR_SECONDS: i64 = 40 * 86_400;
+
+/// More than brokers take for the drift of a clock.
+const STEP_SECONDS: i64 = 4;
+
+/// How long a suspend really takes. The checker's clock does not jump, so the brief times to live must end by it too.
+const SUSPEND_TIME: Duration = Duration::from_secs(7);
 
 const SYNC_DELAY_MS: i64 = 250;
 
@@ -39,8 +48,16 @@ pub(super) enum Kind {
     FullDisk,
     /// A broker restarts with less free space than its reserve.
     LowDisk,
+    /// A copy of a broker's data directory starts at another address, beside its original.
+    Copy,
+    /// All brokers stand still, and wake up many days later.
+    Suspend,
+    /// All clocks step back by a few seconds, at the start and at the end of the fault.
+    ClockSteps,
     Kill,
     Pause,
+    /// A broker restarts without its config file.
+    NoConfig,
     /// A broker restarts with other defaults for topics.
     OtherConfig,
     /// The clock of a running broker jumps.
@@ -91,7 +108,7 @@ impl Pair {
 
     /// Returns whether the main victim has a wrong clock or config, which does most harm while it leads.
     pub(super) fn misleads(self) -> bool {
-        self.second == Kind::OtherConfig || self.second.clock_ahead_seconds() != 0
+        matches!(self.second, Kind::OtherConfig | Kind::NoConfig) || self.second.clock_ahead_seconds() != 0
     }
 
     /// Returns the faults, for different brokers. Two clocks with the same error would be a majority, which no cluster
@@ -118,9 +135,18 @@ impl Fault {
                 machine.injection = Some(Injection::attach(&machine.broker, &[rule], Threads::All).await?);
             }
             Kind::LowDisk => machine.restart_with_reserve(RESERVE_BYTES_MAX)?,
+            Kind::Copy => machine.copy = Some(machine.broker.start_copy()?),
+            Kind::Suspend => {
+                cluster.processes().try_for_each(Broker::pause)?;
+                sleep(SUSPEND_TIME).await;
+                cluster.shift_clocks(CLOCK_ERROR_SECONDS)?;
+                cluster.processes().try_for_each(Broker::resume)?;
+            }
+            Kind::ClockSteps => cluster.shift_clocks(-STEP_SECONDS)?,
+            Kind::NoConfig => machine.restart_with_config(None)?,
             Kind::Kill => machine.broker.kill()?,
             Kind::Pause => machine.broker.pause()?,
-            Kind::OtherConfig => machine.restart_with_config(OTHER_CONFIG)?,
+            Kind::OtherConfig => machine.restart_with_config(Some(OTHER_CONFIG))?,
             Kind::ClockAhead | Kind::ClockBehind => machine.set_clock(self.kind.clock_ahead_seconds())?,
             Kind::BootAhead | Kind::BootBehind => {
                 machine.broker.kill()?;
@@ -135,13 +161,15 @@ impl Fault {
     pub(super) fn heal(self, cluster: &mut Cluster) -> io::Result<()> {
         let machine = &mut cluster.machines[self.victim];
         match self.kind {
-            Kind::ReplacedUser | Kind::Move | Kind::Cut => {}
+            Kind::ReplacedUser | Kind::Move | Kind::Cut | Kind::Suspend => {}
+            Kind::Copy => machine.copy.take().map_or(Ok(()), |mut copy| copy.lose_data())?,
+            Kind::ClockSteps => cluster.shift_clocks(-STEP_SECONDS)?,
             Kind::SlowDisks => cluster.machines.iter().try_for_each(|machine| machine.delay_syncs(0))?,
             Kind::FullDisk => machine.injection = None,
             Kind::LowDisk => machine.restart_with_reserve(0)?,
             Kind::Kill => machine.broker.respawn()?,
             Kind::Pause => machine.broker.resume()?,
-            Kind::OtherConfig => machine.restart_with_config("")?,
+            Kind::OtherConfig | Kind::NoConfig => machine.restart_with_config(Some(USUAL_CONFIG))?,
             Kind::ClockAhead | Kind::ClockBehind | Kind::BootAhead | Kind::BootBehind => machine.set_clock(0)?,
         }
         Ok(())
