@@ -224,17 +224,21 @@ impl ClusterClock {
         let last = agreed.or(state.lost.until_ms().map(|ms| self.origin_of(ms)));
         let Some(spare) = origins.len().checked_sub(majority) else {
             // Without a majority, no step back can be noted. So stamps must not go back.
-            let nearest = nearest(origins[0], origins[origins.len() - 1], last);
-            state.origin = agreed.or(last.max(Some(nearest)));
+            state.origin = agreed.or(last.max(Some(nearest(&origins, last))));
             return;
         };
 
-        // A majority of the clocks reads at least `earliest`, and a majority at most `latest`.
-        let earliest = origins[spare];
-        let latest = origins[majority - 1].max(earliest);
-        let origin = nearest(earliest, latest, last);
+        // A majority of the clocks reads at least the first of these, and a majority at most the last.
+        let allowed = &origins[spare..majority.max(spare + 1)];
+        let own_choice = nearest(allowed, last);
+        // Brokers that follow different clocks would count the same time twice, so the later ones give way.
+        let choices = lists.iter().filter_map(|list| Some(self.origin_of(list.until_ms()?)));
+        let is_chosen = |origin: i64| choices.clone().any(|choice| choice.abs_diff(origin) <= STEP_MAX_MS);
+        let is_earlier = |origin: i64| origin.saturating_add_unsigned(STEP_MAX_MS) < own_choice;
+        let origin = allowed.iter().copied().find(|origin| is_earlier(*origin) && is_chosen(*origin));
+        let origin = origin.unwrap_or(own_choice);
         state.origin = Some(origin);
-        state.spread_ms = latest.abs_diff(earliest);
+        state.spread_ms = allowed[allowed.len() - 1].abs_diff(allowed[0]);
         state.confirmed_at = Some(self.environment.monotonic());
 
         let now_ms = self.read(Some(origin));
@@ -273,7 +277,9 @@ impl ClusterClock {
     }
 }
 
-/// Returns the origin that is nearer to `last`. In a tie it is the earlier one, because append times never go back.
-fn nearest(earlier: i64, later: i64, last: Option<i64>) -> i64 {
-    if last.is_some_and(|last| later.abs_diff(last) < earlier.abs_diff(last)) { later } else { earlier }
+/// Returns the one of some sorted `origins` that is nearest to `last`. In a tie it is the earliest, because append times
+/// never go back.
+fn nearest(origins: &[i64], last: Option<i64>) -> i64 {
+    let distance = |origin: &i64| last.map_or(0, |last| origin.abs_diff(last));
+    origins.iter().copied().min_by_key(distance).expect("the own clock is among them")
 }

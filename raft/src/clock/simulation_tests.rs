@@ -106,6 +106,10 @@ impl Cluster {
         (0..self.brokers.len()).filter(|id| self.brokers[*id].process == Process::Running).collect()
     }
 
+    fn has_majority(&self) -> bool {
+        2 * self.running().len() > self.brokers.len()
+    }
+
     fn run(&mut self, steps: u64) {
         for _ in 0..steps {
             self.pass(STEP_MS);
@@ -115,8 +119,10 @@ impl Cluster {
             for id in self.running() {
                 self.stamp_and_store(id);
             }
-            for id in self.running() {
-                self.brokers[id].record_count = self.records.len();
+            if self.has_majority() {
+                for id in self.running() {
+                    self.brokers[id].record_count = self.records.len();
+                }
             }
         }
     }
@@ -139,7 +145,7 @@ impl Cluster {
     }
 
     fn stamp_and_store(&mut self, id: usize) {
-        let has_majority = 2 * self.running().len() > self.brokers.len();
+        let has_majority = self.has_majority();
         let broker = &mut self.brokers[id];
         if has_majority {
             let stamp_ms = broker.clock.now_ms();
@@ -155,7 +161,7 @@ impl Cluster {
     /// Checks each broker that could commit a deletion now.
     fn check(&self) {
         let running = self.running();
-        if 2 * running.len() <= self.brokers.len() {
+        if !self.has_majority() {
             return;
         }
         for broker in running.iter().map(|id| &self.brokers[*id]) {
@@ -180,13 +186,17 @@ impl Cluster {
         let fault = rng.below(8);
         println!("{}: fault {fault} for {affected} of {count} from {first}, error {error_ms} ms", self.true_ms);
         for id in (first..first + affected).map(|id| id % count) {
+            let others_running = self.running().iter().filter(|other| **other != id).count();
             let broker = &mut self.brokers[id];
             match fault {
                 0 | 1 => broker.error_ms = error_ms,
                 2 => broker.process = Process::Down,
                 3 if broker.process == Process::Running => broker.process = Process::Stopped,
                 4 if broker.process == Process::Running => broker.process = Process::Suspended,
-                5 if id == first => *broker = Broker { error_ms: broker.error_ms, ..Broker::new() },
+                // The others must have a majority to take in a new replica.
+                5 if id == first && 2 * others_running > count => {
+                    *broker = Broker { error_ms: broker.error_ms, ..Broker::new() }
+                }
                 _ => broker.resume(),
             }
         }
@@ -214,7 +224,7 @@ impl Cluster {
 #[test]
 fn no_record_ages_faster_than_the_true_time_and_all_age_after_the_faults() {
     let chosen = std::env::var("TIDELOG_SEED").ok().map(|seed| seed.parse::<u64>().unwrap());
-    for seed in chosen.map_or(0..500, |seed| seed..seed + 1) {
+    for seed in chosen.map_or(0..2000, |seed| seed..seed + 1) {
         let mut rng = Rng::new(seed);
         let mut cluster = Cluster::new([1, 2, 3, 3, 3, 5][rng.index(6)], seed);
         for _ in 0..12 {
