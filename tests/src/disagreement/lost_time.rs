@@ -7,6 +7,7 @@ use tidelog_client::{BrokerId, Client, NewTopic, Offset, Position, Record, Recor
 use tidelog_log::environment::RealEnvironment;
 use tidelog_log::small_file::{self, SmallFileKind};
 use tidelog_prove::until;
+use tidelog_raft::ClockDoubt;
 use tidelog_server::Broker;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -100,9 +101,11 @@ async fn one_clock_that_is_ahead_at_a_cold_start_marks_no_partition() {
 async fn a_correction_of_the_clock_never_ages_a_record() {
     let (machine, broker, client) = single(&[]).await;
     machine.set_clock(MONTH_MS);
-    until("the jump is noticed", async || broker.node().clock().has_jumped().then_some(())).await;
+    let is_jump = |doubt: &ClockDoubt| matches!(doubt, ClockDoubt::Jump { .. });
+    until("the jump is noticed", async || broker.node().clock().doubt().filter(is_jump)).await;
     machine.skip(11 * 60_000);
-    // The second run begins after the clocks were compared again.
+    until("the jump is over", async || broker.node().clock().doubt().is_none().then_some(())).await;
+    // The second run of retention has begun after that.
     kept(&client).await;
     assert_eq!(kept(&client).await, ["new"]);
     broker.stop().await.unwrap();
