@@ -66,6 +66,8 @@ pub struct CompactionRound {
     waiting: VecDeque<Arc<Segment>>,
     table: KeyTable,
     covered_to: Offset,
+    /// Why a segment was left as it is. The round goes on, because later segments may shrink enough to free the disk.
+    skipped: Option<CompactionError>,
 }
 
 /// Recognizes the batches of aborted transactions.
@@ -197,7 +199,7 @@ impl CompactionPlan {
         let covered_to = self.read_keys(&mut table)?;
         let mut waiting = VecDeque::from(std::mem::take(&mut self.segments));
         waiting.retain(|segment| segment.base_offset() < covered_to);
-        Ok(CompactionRound { plan: self, waiting, table, covered_to })
+        Ok(CompactionRound { plan: self, waiting, table, covered_to, skipped: None })
     }
 
     /// Runs a whole round, which needs room for all rewritten segments.
@@ -256,15 +258,27 @@ impl CompactionRound {
     /// [`LogWriter::install_compaction_part`] before the next, and give the round up if that returns `false`.
     ///
     /// # Errors
-    /// See [`CompactionPlan::run`]. The parts that are installed stay.
+    /// See [`CompactionPlan::run`]. The parts that are installed stay. A lack of space is reported after the last part.
     pub fn next_part(&mut self) -> Result<Option<Compaction>, CompactionError> {
-        if self.waiting.is_empty() { Ok(None) } else { self.rewrite(1).map(Some) }
+        while !self.waiting.is_empty() {
+            match self.rewrite(1) {
+                Err(CompactionError::Io { path, error }) if error.kind() == std::io::ErrorKind::StorageFull => {
+                    self.waiting.pop_front();
+                    self.skipped = Some(CompactionError::Io { path, error });
+                }
+                part => return part.map(Some),
+            }
+        }
+        self.skipped.take().map_or(Ok(None), Err)
     }
 
     /// Writes up to `count` segments.
     fn rewrite(&mut self, count: usize) -> Result<Compaction, CompactionError> {
         let segments = self.waiting.make_contiguous();
         let mut rewrite = Rewrite::new(&self.plan, &self.table, self.covered_to);
+        if self.skipped.is_some() {
+            rewrite.keep_tombstones();
+        }
         let mut done = 0;
         for _ in 0..count {
             if done == segments.len() {
@@ -276,7 +290,8 @@ impl CompactionRound {
         }
         let (outputs, stats) = rewrite.finish();
         self.waiting.drain(..done);
-        let compacted_to = if self.waiting.is_empty() { self.covered_to } else { self.plan.compacted_to };
+        let is_complete = self.waiting.is_empty() && self.skipped.is_none();
+        let compacted_to = if is_complete { self.covered_to } else { self.plan.compacted_to };
         Ok(Compaction { outputs, compacted_to, stats, turn: self.plan.turn.clone() })
     }
 }

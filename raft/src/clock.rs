@@ -106,6 +106,8 @@ struct State {
     confirmed_at: Option<Duration>,
     /// How far the clocks were apart then.
     spread_ms: u64,
+    /// How far the local clock was ahead then.
+    deviation_ms: i64,
     /// The monotonic time and the size of the last jump.
     jump: Option<(Duration, i64)>,
     lost: LostTime,
@@ -159,11 +161,11 @@ impl ClusterClock {
         state.jump.filter(|(at, _)| since(*at) < JUMP_REPORTED).map(|(_, by_ms)| ClockDoubt::Jump { by_ms })
     }
 
-    /// Returns how far the local wall clock is ahead of the cluster's time; 0 until that is confirmed.
+    /// Returns how far the local wall clock was ahead of the cluster's time at the last comparison; 0 until that time is
+    /// confirmed. A later step may be one of all clocks.
     #[must_use]
     pub fn local_deviation_ms(&self) -> i64 {
-        let state = self.state.read();
-        state.confirmed_at.and(state.origin).map_or(0, |origin| self.local_origin().saturating_sub(origin))
+        self.state.read().deviation_ms
     }
 
     /// Checks whether the cluster's time has jumped in the last ten minutes.
@@ -209,7 +211,8 @@ impl ClusterClock {
     /// Sets the time by the local wall clock and those of the other brokers, and updates the lost time.
     pub(crate) fn compare(&self, comparison: Comparison) {
         let Comparison { mut origins, lists, broker_count, is_serving, requires_lost_time } = comparison;
-        origins.push(self.local_origin());
+        let local = self.local_origin();
+        origins.push(local);
         origins.sort_unstable();
         let majority = broker_count / 2 + 1;
 
@@ -224,6 +227,7 @@ impl ClusterClock {
         let last = agreed.or(state.lost.until_ms().map(|ms| self.origin_of(ms)));
         let Some(spare) = origins.len().checked_sub(majority) else {
             // Without a majority, no step back can be noted. So stamps must not go back.
+            state.deviation_ms = agreed.map_or(0, |agreed| local.saturating_sub(agreed));
             state.origin = agreed.or(last.max(Some(nearest(&origins, last))));
             return;
         };
@@ -238,6 +242,7 @@ impl ClusterClock {
         let origin = allowed.iter().copied().find(|origin| is_earlier(*origin) && is_chosen(*origin));
         let origin = origin.unwrap_or(own_choice);
         state.origin = Some(origin);
+        state.deviation_ms = local.saturating_sub(origin);
         state.spread_ms = allowed[allowed.len() - 1].abs_diff(allowed[0]);
         state.confirmed_at = Some(self.environment.monotonic());
 

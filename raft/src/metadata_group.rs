@@ -449,7 +449,7 @@ async fn follow_addresses(peers: Peers, mut state: watch::Receiver<MetadataState
         let now = state.borrow_and_update().clone();
         if now.brokers().len() > 0 {
             let peers = peers.clone();
-            let learned = blocking(move || peers.addresses().learn(&now, peers.me().identity.fork.first_boot())).await;
+            let learned = blocking(move || peers.addresses().learn(&now, peers.me().boot_counter)).await;
             if let Ok(Err(error)) = learned {
                 tracing::warn!(%error, "failed to save broker addresses");
             }

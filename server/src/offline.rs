@@ -54,7 +54,7 @@ async fn recover(host: &Host, is_alone: bool) -> Result<(), HostError> {
         }
     }
     if host.is_metadata_damaged().await? {
-        host.salvage(METADATA_LOG, None).await.map_err(|error| io_error(METADATA_LOG, error))?;
+        host.salvage(METADATA_LOG, None, None).await.map_err(|error| io_error(METADATA_LOG, error))?;
     }
     host.recover_metadata().await
 }
@@ -73,11 +73,11 @@ fn logs_in(data_dir: &Path) -> io::Result<Vec<LogIdentity>> {
     Ok(logs)
 }
 
-/// Returns what is intact of the metadata in `data_dir`; `None` if no segment is left. Blocks on the disk.
+/// Returns what is intact of the metadata in `data_dir`. Blocks on the disk.
 ///
 /// # Errors
 /// An I/O error, or a file of a later release.
-pub fn survey_metadata(data_dir: &Path) -> io::Result<Option<Survey>> {
+pub fn survey_metadata(data_dir: &Path) -> io::Result<Survey> {
     let environment: Arc<dyn Environment> = Arc::new(RealEnvironment::new());
     tidelog_raft::survey(&environment, data_dir, METADATA_LOG)
 }

@@ -337,3 +337,33 @@ async fn a_broker_that_has_founded_a_second_cluster_reports_the_first() {
     until("the other cluster is reported", async || problem(&client, &[1], "foreign-cluster").await).await;
     stop(vec![alone, second]).await;
 }
+
+/// Regression: a command that had judged by a copy of one broker forced the recovery of the original's partitions.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_partition_that_works_cannot_be_recovered() {
+    let machines = Machine::several(3);
+    let (brokers, client) = start(&machines, [&[]; 3]).await;
+    send(&client, [Record::to("kept").value("new")]).await;
+    lead(&client, "kept", 1).await;
+    let refused = client.admin().recover_partition("kept", 0, BrokerId::new(1)).await.unwrap_err();
+    assert!(refused.to_string().contains("needs no recovery"), "{refused}");
+    stop(brokers).await;
+}
+
+/// Regression: producers took the room that compaction needed to free the disk, which then stayed full for good.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn records_leave_room_for_the_compaction_of_a_segment() {
+    let machine = Machine::several(1).remove(0);
+    let broker = machine.start(&[("disk_reserve_bytes", "1000000")]).await;
+    let client = Client::connect(&machine.address).await.unwrap();
+    client
+        .admin()
+        .create_topic(NewTopic::new("table").partitions(1).config("cleanup_policy", "compact"))
+        .await
+        .unwrap();
+    let random: Vec<u8> = std::iter::repeat_with(|| fastrand::u8(..)).take(600_000).collect();
+    send(&client, [Record::to("table").key("k").value(random)]).await;
+    machine.limit_free_space(1_500_000);
+    until("the disk counts as full", async || broker.node().plane.disk_shortage()).await;
+    broker.stop().await.unwrap();
+}

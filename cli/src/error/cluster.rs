@@ -46,8 +46,8 @@ pub(crate) enum ClusterError {
     )]
     ReplicaClosed { partition: String, broker: BrokerId },
     #[error(
-        "broker {broker} has the newest records of {partition}, but its replica is damaged, and an intact one has \
-         fewer; choose one with --from-broker"
+        "broker {broker} has the newest records of {partition}, but its replica is damaged, and another one may have \
+         older records; choose one with --from-broker"
     )]
     NewestIsDamaged { partition: String, broker: BrokerId },
     #[error(

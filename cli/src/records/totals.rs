@@ -2,8 +2,8 @@
 
 use crc32fast::Hasher;
 use serde::{Deserialize, Serialize};
-use tidelog_client::{ConsumedBatch, ConsumedRecord};
-use tidelog_proto::batch::BatchError;
+use tidelog_client::{ConsumedBatch, ConsumedRecord, Offset};
+use tidelog_proto::batch::{BatchError, DecodeLimits, Headers, RecordBatch};
 
 /// The totals of copied records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -26,10 +26,28 @@ impl Totals {
         batch.records()?.try_for_each(|record| record.map(|record| self.add(&record)))
     }
 
+    /// Adds the records of a stored batch, from the offset `start` on.
+    ///
+    /// # Errors
+    /// The batch cannot be decoded.
+    pub(crate) fn add_stored(&mut self, batch: &RecordBatch, start: Offset) -> Result<(), BatchError> {
+        for record in batch.records(DecodeLimits::DEFAULT)? {
+            let record = record?;
+            if record.offset >= start {
+                self.add_parts(record.timestamp, record.key.as_deref(), record.value.as_deref(), &record.headers);
+            }
+        }
+        Ok(())
+    }
+
     pub(crate) fn add(&mut self, record: &ConsumedRecord) {
+        self.add_parts(record.timestamp_ms, record.key.as_deref(), record.value.as_deref(), &record.headers);
+    }
+
+    fn add_parts(&mut self, timestamp_ms: i64, key: Option<&[u8]>, value: Option<&[u8]>, headers: &Headers) {
         self.records += 1;
-        self.bytes += bytes_of(record);
-        self.checksum = self.checksum.wrapping_add(checksum_of(record));
+        self.bytes += [key, value].into_iter().flatten().map(|bytes| bytes.len() as u64).sum::<u64>();
+        self.checksum = self.checksum.wrapping_add(checksum_of(timestamp_ms, key, value, headers));
     }
 }
 
@@ -38,9 +56,9 @@ pub(crate) fn bytes_of(record: &ConsumedRecord) -> u64 {
     [&record.key, &record.value].into_iter().flatten().map(|bytes| bytes.len() as u64).sum()
 }
 
-fn checksum_of(record: &ConsumedRecord) -> u32 {
+fn checksum_of(timestamp_ms: i64, key: Option<&[u8]>, value: Option<&[u8]>, headers: &Headers) -> u32 {
     let mut hasher = Hasher::new();
-    hasher.update(&record.timestamp_ms.to_le_bytes());
+    hasher.update(&timestamp_ms.to_le_bytes());
     let mut take = |bytes: Option<&[u8]>| {
         // Hash each field's length too, so that the checksum reflects field boundaries and distinguishes null from
         // empty.
@@ -48,9 +66,9 @@ fn checksum_of(record: &ConsumedRecord) -> u32 {
         hasher.update(&length.to_le_bytes());
         hasher.update(bytes.unwrap_or_default());
     };
-    take(record.key.as_deref());
-    take(record.value.as_deref());
-    for header in &record.headers {
+    take(key);
+    take(value);
+    for header in headers {
         take(Some(header.key.as_bytes()));
         take(header.value);
     }

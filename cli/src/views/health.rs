@@ -86,8 +86,9 @@ impl Findings {
         if let Some(dir) = status.data_dir.filter(|_| disk.is_full) {
             let (free, reserve) = (ByteCount(dir.free_bytes), ByteCount(dir.reserve_bytes));
             let too_little = if dir.free_bytes < dir.reserve_bytes { "less than" } else { "too little above" };
+            let inodes = if dir.free_bytes == 0 { " (or it lacks inodes: see df -i)" } else { "" };
             let what = format!(
-                "broker {id} rejects records: {free} of its disk are free, {too_little} disk_reserve_bytes ({reserve})"
+                "broker {id} rejects records: {free} of its disk are free{inodes}, {too_little} disk_reserve_bytes ({reserve})"
             );
             let remedy = "free disk space, or shorten the retention of topics; a deletion needs a majority in sync, so \
                           first start any broker that is down, or else enlarge the disk or delete a topic";

@@ -107,3 +107,22 @@ fn a_backup_has_the_keys_that_change_while_it_runs() {
     let keys: BTreeSet<_> = to.done("consume prices -o :end -f %k\\n").lines().map(str::to_owned).collect();
     assert_eq!(keys.len(), 100);
 }
+
+/// Regression: the backup counted the batch from the new log start on, but a restore reads all of it, and refused.
+#[test]
+fn a_backup_can_be_restored_although_a_deletion_has_overtaken_it() {
+    let broker = Broker::start();
+    broker.done("topic create t -p 1");
+    broker.produce("t -z none", format!("{}\n", "x".repeat(10_000)).repeat(8000));
+    let path = broker.path("backup");
+    let mut backup = broker.spawn(&format!("backup t {path}"));
+    while !Path::new(&path).join("0.log").exists() {
+        assert!(backup.0.try_wait().unwrap().is_none(), "the backup has failed");
+        std::thread::yield_now();
+    }
+    backup.signal(Signal::STOP);
+    broker.done("topic delete-records t/0 --before 7507");
+    backup.signal(Signal::CONT);
+    assert_eq!(backup.wait(), 0);
+    broker.done(&format!("restore again {path}"));
+}

@@ -91,7 +91,7 @@ impl Site {
 /// Regression: the copies took the addresses of their originals, which the cluster then refused for good.
 #[test]
 fn copies_never_displace_running_brokers() {
-    let live = Site::new("log=info");
+    let live = Site::new("");
     let brokers = live.start_all();
     live.shell().done("topic create t -p 1");
     live.shell().done("produce t --value before");
@@ -101,17 +101,12 @@ fn copies_never_displace_running_brokers() {
     for broker in 1..=3 {
         fs::remove_file(drill.data_dir(broker).join("marks")).unwrap();
     }
-    let mut copies = Vec::new();
-    for broker in 1..=3 {
-        copies.push(drill.start(broker));
-        let log = || drill.log(broker);
-        poll("the copy is refused, or joins the others", || {
-            (log().contains("tidelog cluster fork") || log().contains("broker started")).then_some(())
-        });
+    // A majority of copies would accept each other, so each must find its original first.
+    for (broker, mut copy) in (1..).zip([1, 2, 3].map(|broker| drill.start(broker))) {
+        assert_eq!(copy.wait(), 1);
+        assert!(drill.log(broker).contains("tidelog cluster fork"), "{}", drill.log(broker));
         live.shell().done(&format!("produce t --value {broker}"));
     }
-    poll("two copies form a cluster of their own", || drill.log(1).contains("broker started").then_some(()));
-    drop(copies);
     live.wait_until_healthy();
 
     drop(brokers);
@@ -124,9 +119,14 @@ fn copies_never_displace_running_brokers() {
 fn a_current_copy_of_one_broker_is_refused() {
     let live = Site::new("");
     let brokers = live.start_all();
-    let drill = live.copy(&brokers);
-    let _copy = drill.start(2);
+    let mut drill = live.copy(&brokers);
+    // With the address of its original, as on a cloned machine, the copy cannot ask that for itself.
+    drill.configs = format!("advertise={}", live.addresses[1]);
+    let copy = drill.start(2);
     poll("the copy is refused", || drill.log(2).contains("already running").then_some(()));
+    drop(copy);
+    drill.configs.clear();
+    assert_eq!(drill.start(2).wait(), 1);
     assert!(!live.shell().done("cluster members").contains(&drill.addresses[1]));
     live.wait_until_healthy();
 }
@@ -208,10 +208,21 @@ fn all_brokers_are_restored_from_snapshots_of_different_times() {
     fs::rename(older.data_dir(3), restored.data_dir(3)).unwrap();
 
     restored.addresses.clone_from(&lost.addresses);
-    restored.fork("--name restored --own");
-    let _brokers = restored.start_all();
+    restored.fork("--name restored --own --accept-loss");
+    let brokers = restored.start_all();
     restored.shell().done("produce t --value third");
     assert_eq!(restored.records("t"), "first\nsecond\nthird\n");
+
+    // Regression: the ID of a fork depended on the past of each copy, so these did not agree.
+    restored.wait_until_healthy();
+    let again = restored.copy(&brokers);
+    let same_name =
+        format!("cluster fork --name restored --own --accept-loss --data-dir {}", again.data_dir(1).display());
+    Shell::default().refuses(&same_name, "choose a new name");
+    Shell::default().done(&format!("cluster fork --name mistake --data-dir {}", again.data_dir(1).display()));
+    again.fork("--name again");
+    let _copies = again.start_all();
+    assert_eq!(again.records("t"), "first\nsecond\nthird\n");
 }
 
 /// Regression: a restarted broker could not rejoin, and no command could show why.
@@ -227,6 +238,11 @@ fn brokers_and_operators_get_in_while_clients_hold_all_connections() {
     assert!(held.len() < 100, "the limit is reached");
     let _third = site.start(3);
     site.wait_until_healthy();
+    let full = Shell::at(&site.addresses[0]);
+    full.done("cluster config list");
+    assert!(kafka_connection(&site.addresses[0]).is_none());
+    let health = full.run("cluster health");
+    assert!([health.stdout, health.stderr].concat().contains("refuses connections at its limit connections_max"));
 }
 
 /// Opens a connection as a Kafka client does. Returns `None` unless the broker answers.

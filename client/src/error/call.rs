@@ -44,7 +44,7 @@ pub enum CallError {
     /// The call failed with a plain gRPC status that carries no Tidelog error.
     #[error(
         "call to broker {address} ended with gRPC status {grpc_status}: {message}; check that the address is a \
-         broker's gRPC port"
+         broker's gRPC port, and that the broker is not at its limit of connections"
     )]
     Status {
         /// The broker: `host:port`.

@@ -73,6 +73,7 @@ pub(super) struct Rewrite<'a> {
     stats: CompactionStats,
     aborted: &'a Aborted,
     free_bytes_min: u64,
+    keeps_tombstones: bool,
 }
 
 impl<'a> Rewrite<'a> {
@@ -91,7 +92,13 @@ impl<'a> Rewrite<'a> {
             stats,
             aborted,
             free_bytes_min: plan.free_bytes_min,
+            keeps_tombstones: false,
         }
+    }
+
+    /// Lets no tombstone expire, because an earlier segment may still have the value that it deletes.
+    pub(super) fn keep_tombstones(&mut self) {
+        self.keeps_tombstones = true;
     }
 
     pub(super) fn finish(self) -> (Vec<Output>, CompactionStats) {
@@ -161,7 +168,8 @@ impl<'a> Rewrite<'a> {
 
     fn tombstones_expire(&self, summary: &SegmentSummary) -> bool {
         let retention_ms = i64::try_from(self.config.delete_retention_ms).unwrap_or(i64::MAX);
-        summary.tombstones_since_ms.is_some_and(|since_ms| since_ms.saturating_add(retention_ms) <= self.now_ms)
+        let is_due = |since_ms: i64| since_ms.saturating_add(retention_ms) <= self.now_ms;
+        !self.keeps_tombstones && summary.tombstones_since_ms.is_some_and(is_due)
     }
 
     fn rewrite_segment(&mut self, segment: &Segment, writing: &mut Writing) -> Result<(), CompactionError> {

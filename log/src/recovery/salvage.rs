@@ -50,9 +50,17 @@ struct Intact {
     is_cut: bool,
 }
 
+impl Intact {
+    /// Stands for the last segment of a log that has none. Like a compacted one, it cannot be appended to.
+    fn missing(name: SegmentName) -> Self {
+        let end = FrameChain::starting_at(name.base_offset, name.base_index);
+        Self { name, end, end_bytes: 0, is_compacted: true, is_cut: true }
+    }
+}
+
 impl Salvage {
     /// Examines the log in `dir`, and changes nothing. Damage below `applied_end` does not end the log, because a
-    /// snapshot covers those entries. Returns `None` if the log has no segment.
+    /// snapshot covers those entries.
     ///
     /// # Errors
     /// An I/O error, or a file of a later release.
@@ -61,7 +69,7 @@ impl Salvage {
         dir: &Path,
         identity: LogIdentity,
         applied_end: RaftIndex,
-    ) -> io::Result<Option<Self>> {
+    ) -> io::Result<Self> {
         let stored = match Checkpoint::read(environment.as_ref(), dir, identity) {
             Err(error) if error.is_damage() => None,
             read => read.map_err(io::Error::other)?.map(|(checkpoint, _)| checkpoint),
@@ -72,16 +80,18 @@ impl Salvage {
         names.drain(..stored.map_or(0, |stored| deleted_count(&names, &stored)));
         let seed = identity.seed();
         let context = SegmentContext { environment, dir: dir.to_owned(), identity, seed, index_interval_bytes: 0 };
-        let Some(name) = names.pop() else { return Ok(None) };
-        let last = match summarized(&context, name)? {
-            Some(last) if last.is_compacted => last,
-            _ => walk(&context, name, Density::Dense, applied_end)?,
+        let last = match names.pop() {
+            None => Intact::missing(stored.map_or(SegmentName::FIRST, |stored| stored.start())),
+            Some(name) => match summarized(&context, name)? {
+                Some(last) if last.is_compacted => last,
+                _ => walk(&context, name, Density::Dense, applied_end)?,
+            },
         };
         let compacted_end = if last.is_compacted { last.end.next_index } else { RaftIndex::ZERO };
         let last_term = last.end.last_term;
-        let mut salvage = Self { context, stored, dropped: names, first: name, last, compacted_end, last_term };
+        let mut salvage = Self { context, stored, dropped: names, first: last.name, last, compacted_end, last_term };
         salvage.keep_earlier_segments()?;
-        Ok(Some(salvage))
+        Ok(salvage)
     }
 
     /// Takes segments from `dropped`, newest first, while each ends where the next starts.
@@ -147,7 +157,6 @@ impl Salvage {
         let (environment, dir) = (self.context.environment.as_ref(), &self.context.dir);
         let end = SegmentName { base_offset: self.last.end.next_offset, base_index: self.last.end.next_index };
         if self.last.is_compacted {
-            // A compacted segment cannot be appended to.
             create_file(&self.context, end)?;
         } else {
             self.cut_last_segment()?;

@@ -6,21 +6,20 @@
 use bytes::{Buf as _, BufMut as _};
 use tidelog_proto::api::peer;
 use tidelog_proto::security::crypto::sha256;
-use tidelog_state::metadata::BOOTS_PER_FORK;
+use tidelog_state::metadata::first_boot;
 
 /// The fork that a data directory belongs to. The default is the original cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Fork {
     id: u64,
-    /// The ID of the fork that this one was made from, so that the command can be repeated. 0 in a joined broker.
-    parent_id: u64,
-    depth: u32,
+    /// How often this directory was forked. It may differ between the brokers of a fork.
+    depth: u16,
     owns_store: bool,
 }
 
 impl Fork {
-    /// The encoding is `id u64 | parent_id u64 | depth u32 | owns_store u32`, little-endian.
-    pub(super) const BYTES: usize = 24;
+    /// The encoding is `id u64 | depth u16 | owns_store u16`, little-endian.
+    pub(super) const BYTES: usize = 12;
 
     /// Returns the ID, which all brokers of a fork share; `None` for the original cluster.
     #[must_use]
@@ -34,27 +33,26 @@ impl Fork {
         self.depth == 0 || self.owns_store
     }
 
-    /// Returns the boot counter at which the fork begins. A registration with a lower one is not from this fork.
+    /// Returns the boot counter at which the fork begins.
     pub(crate) fn first_boot(self) -> u64 {
-        u64::from(self.depth) * BOOTS_PER_FORK
+        first_boot(self.depth, self.id)
     }
 
     pub(crate) fn message(self) -> Option<peer::Fork> {
-        self.id().map(|id| peer::Fork { id, depth: self.depth, owns_store: self.owns_store })
+        self.id().map(|id| peer::Fork { id, depth: self.depth.into(), owns_store: self.owns_store })
     }
 
     pub(crate) fn of_message(fork: Option<peer::Fork>) -> Self {
         let peer::Fork { id, depth, owns_store } = fork.unwrap_or_default();
-        Self { id, parent_id: 0, depth, owns_store }
+        Self { id, depth: depth.try_into().unwrap_or(1), owns_store }
     }
 
     /// The original cluster has no bytes, so that its directories stay readable by earlier releases.
     pub(super) fn encode(self, payload: &mut Vec<u8>) {
         if self.id().is_some() {
             payload.put_u64_le(self.id);
-            payload.put_u64_le(self.parent_id);
-            payload.put_u32_le(self.depth);
-            payload.put_u32_le(self.owns_store.into());
+            payload.put_u16_le(self.depth);
+            payload.put_u16_le(self.owns_store.into());
         }
     }
 
@@ -64,24 +62,15 @@ impl Fork {
         }
         (bytes.len() == Self::BYTES).then(|| Self {
             id: bytes.get_u64_le(),
-            parent_id: bytes.get_u64_le(),
-            depth: bytes.get_u32_le(),
-            owns_store: bytes.get_u32_le() != 0,
+            depth: bytes.get_u16_le(),
+            owns_store: bytes.get_u16_le() != 0,
         })
     }
 
-    /// Returns the fork with this name that is made from this one.
+    /// Returns the fork with this name, for a directory of this one. Its ID depends on nothing else, so that copies with
+    /// different pasts agree on it.
     pub(crate) fn child(self, name: &str, owns_store: bool) -> Self {
-        Self::new(self.id, self.depth.saturating_add(1), name, owns_store)
-    }
-
-    /// Returns the fork with this name that is made from the same one as this.
-    pub(crate) fn sibling(self, name: &str, owns_store: bool) -> Self {
-        Self::new(self.parent_id, self.depth, name, owns_store)
-    }
-
-    fn new(parent_id: u64, depth: u32, name: &str, owns_store: bool) -> Self {
-        let hash = sha256(&[&parent_id.to_le_bytes()[..], &[u8::from(owns_store)], name.as_bytes()].concat());
-        Self { id: hash.as_slice().get_u64_le().max(1), parent_id, depth, owns_store }
+        let hash = sha256(&[&[u8::from(owns_store)], name.as_bytes()].concat());
+        Self { id: hash.as_slice().get_u64_le().max(1), depth: self.depth.saturating_add(1), owns_store }
     }
 }

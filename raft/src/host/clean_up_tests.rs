@@ -324,3 +324,25 @@ async fn compaction_needs_room_for_about_one_segment() {
     })
     .await;
 }
+
+/// Regression: the first segment did not fit, so the round never reached those that would have freed the disk.
+#[tokio::test]
+async fn compaction_passes_a_segment_for_which_it_has_no_room() {
+    const SEGMENT_BYTES: u64 = 256 * 1024;
+    let (machine, host, group) = start(SimulatedEnvironment::new(8)).await;
+    let config =
+        LogConfig { segment_bytes: SEGMENT_BYTES, cleanup_policy: CleanupPolicy::Compact, ..LogConfig::default() };
+    group.set_config(config.clone(), Durability::Synced).await.expect("the config is valid");
+    for key in (0..30).chain([0; 150]) {
+        append(&group, keyed(&format!("key-{key}"), &"x".repeat(8000))).await.expect("the append succeeds");
+    }
+    let disk = &machine.machine;
+    let used_bytes = disk.total_bytes(host.path()).expect("it runs") - disk.free_bytes(host.path()).expect("it runs");
+    disk.set_capacity_bytes(used_bytes + SEGMENT_BYTES / 2);
+    until("the log is compacted", async || {
+        // The first round reports the segment that it has passed.
+        drop(group.clean_up(&config, disk.now_ms(), DecodeLimits::DEFAULT, crate::Hold::default()).await);
+        log_bytes(&group) < 2 * SEGMENT_BYTES + 30 * 8000
+    })
+    .await;
+}

@@ -1,6 +1,5 @@
 //! Turns a copy of a data directory into a broker of a [`Fork`].
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -11,36 +10,34 @@ use tidelog_log::environment::Environment;
 use super::HostError;
 use crate::directory::fork::Fork;
 use crate::directory::marks::Marks;
-use crate::directory::{DirectoryError, DirectoryIdentity, read_boot, write_boot};
+use crate::directory::{DirectoryIdentity, read_boot, write_boot};
 use crate::peers::AddressBook;
 
 /// Makes a copy of a data directory part of the fork with this name. All copies need the same name and `owns_store`.
-/// Until the broker has registered in the fork, a further call replaces this one. Returns `None` if the directory is not
+/// Returns `None` if the directory is not
 /// that of a broker. Blocks on the disk.
 ///
 /// # Errors
-/// Fails if a broker uses the directory, or on an I/O error. The call can be repeated.
+/// Fails if a broker uses the directory or has run in this fork, or on an I/O error. The call can be repeated.
 pub fn fork_directory(
     environment: &Arc<dyn Environment>,
     dir: &Path,
     name: &str,
     owns_store: bool,
 ) -> Result<Option<DirectoryIdentity>, HostError> {
-    let file_error = |error| HostError::Directory(DirectoryError::File(error));
     let Some(identity) = DirectoryIdentity::read(environment.as_ref(), dir).map_err(HostError::Directory)? else {
         return Ok(None);
     };
     let _locked = DataDir::open(environment.as_ref(), dir).map_err(HostError::DataDir)?;
     enter(environment.as_ref(), dir, identity.fork)?;
 
-    let former = identity.fork;
-    let addresses = AddressBook::open(Arc::clone(environment), dir, BTreeMap::new()).map_err(file_error)?;
-    let has_registered = addresses.all().contains_key(&identity.broker_id);
-    let fork = if former.id().is_some() && !has_registered {
-        former.sibling(name, owns_store)
-    } else {
-        former.child(name, owns_store)
-    };
+    let fork = identity.fork.child(name, owns_store);
+    if fork.id() == identity.fork.id() {
+        let has_started =
+            read_boot(environment.as_ref(), dir).map_err(HostError::Directory)? > identity.fork.first_boot();
+        let error = io::Error::other("the broker has already run in a fork of this name; choose a new name");
+        return if has_started { Err(HostError::Io { path: dir.to_owned(), error }) } else { Ok(Some(identity)) };
+    }
     let identity = DirectoryIdentity { fork, ..identity };
     identity.write(environment.as_ref(), dir).map_err(|error| HostError::Io { path: dir.to_owned(), error })?;
     enter(environment.as_ref(), dir, fork)?;

@@ -16,6 +16,7 @@ use tidelog_proto::frame::Frame;
 use tidelog_proto::ids::{Offset, RaftIndex, RaftTerm};
 use tidelog_state::ReplicaId;
 use tidelog_state::coordinator::CoordinatorState;
+use tidelog_state::tier::TierState;
 use tokio::sync::oneshot;
 
 use super::{Host, HostError, close_on_error};
@@ -39,18 +40,39 @@ pub struct Survey {
     snapshot: Option<StoredState>,
     /// The first entry that can be applied.
     start: RaftIndex,
+    /// Whether the journal knows of committed entries that the log lacks.
+    ends_early: bool,
+    /// The objects that take the place of the lost start of the log.
+    objects: Option<TierState>,
 }
 
 impl Survey {
-    /// Returns the offsets of the records that are kept.
+    /// Returns the offsets of the records that are kept, with those that only the object store has.
     #[must_use]
     pub fn offsets(&self) -> Range<Offset> {
+        let local = self.local_offsets();
+        self.objects.as_ref().map_or(local.start, |objects| objects.log_start.min(local.start))..local.end
+    }
+
+    fn local_offsets(&self) -> Range<Offset> {
         let offsets = self.log.offsets();
-        let in_snapshot = match self.snapshot.as_ref().map(|snapshot| &snapshot.content) {
-            Some(StateContent::Data(content)) => content.log_start_offset,
-            _ => Offset::ZERO,
-        };
-        offsets.start.max(in_snapshot)..offsets.end
+        match self.snapshot.as_ref().map(|snapshot| &snapshot.content) {
+            Some(StateContent::Data(content)) if offsets.is_empty() => {
+                let end = offsets.end.max(content.high_watermark);
+                end..end
+            }
+            Some(StateContent::Data(content)) => offsets.start.max(content.log_start_offset)..offsets.end,
+            _ => offsets,
+        }
+    }
+
+    /// Continues with `objects`, from the newest manifest, if the replica has lost its own list and they reach its log.
+    fn add_objects(&mut self, objects: Option<TierState>) {
+        let local = self.local_offsets();
+        let reaches = |it: &TierState| !it.is_copy && (local.start..=local.end).contains(&it.covered_end());
+        if self.loses_state() {
+            self.objects = objects.filter(reaches);
+        }
     }
 
     /// Returns the term and the index of the last entry that is kept.
@@ -61,16 +83,22 @@ impl Survey {
         in_snapshot.map_or(in_log, |in_snapshot| in_snapshot.max(in_log))
     }
 
+    /// Checks whether neither an entry nor a snapshot is left.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.snapshot.is_none() && self.log.indexes().end == RaftIndex::ZERO
+    }
+
     /// Checks whether the oldest records are lost.
     #[must_use]
     pub fn loses_start(&self) -> bool {
-        self.log.loses_start()
+        (self.log.loses_start() || self.log.offsets().end < self.local_offsets().end) && self.objects.is_none()
     }
 
     /// Checks whether entries after the last intact one may be lost.
     #[must_use]
     pub fn may_lose_end(&self) -> bool {
-        self.log.may_lose_end()
+        self.log.may_lose_end() || self.ends_early
     }
 
     /// Checks whether the state before the first entry is lost: that of queues and producers, or of consumer groups.
@@ -80,32 +108,25 @@ impl Survey {
     }
 }
 
-/// Examines a replica that is not open, and changes no record. Returns `None` if it has no segment. Blocks on the disk.
+/// Examines a replica that is not open, and changes no record. Blocks on the disk.
 ///
 /// # Errors
 /// An I/O error, or a file of a later release.
-pub fn survey(
-    environment: &Arc<dyn Environment>,
-    data_dir: &Path,
-    identity: LogIdentity,
-) -> io::Result<Option<Survey>> {
+pub fn survey(environment: &Arc<dyn Environment>, data_dir: &Path, identity: LogIdentity) -> io::Result<Survey> {
     let dir = identity.dir(data_dir);
-    if environment.list_files(&dir).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
-        return Ok(None);
-    }
     let files = StateFiles::open(Arc::clone(environment), &dir)?;
     let mut snapshot = newest_snapshot(&files, RaftIndex::new(u64::MAX))?;
     loop {
         let applied_end = snapshot.as_ref().map_or(RaftIndex::ZERO, |snapshot| mark_of(snapshot).index.next());
-        let Some(log) = Salvage::plan(Arc::clone(environment), &dir, identity, applied_end)? else { return Ok(None) };
+        let log = Salvage::plan(Arc::clone(environment), &dir, identity, applied_end)?;
         let Range { start, end } = log.indexes();
         // A snapshot beyond the log would replace it. That keeps most, unless the log has records.
-        let has_records = snapshot.as_ref().is_some_and(|snapshot| matches!(snapshot.content, StateContent::Data(_)));
-        if has_records && applied_end > end {
+        if !log.offsets().is_empty() && applied_end > end {
             snapshot = newest_snapshot(&files, end)?;
             continue;
         }
-        return Ok(Some(Survey { log, files, snapshot: snapshot.filter(|_| applied_end >= start), start }));
+        let snapshot = snapshot.filter(|_| applied_end >= start);
+        return Ok(Survey { log, files, snapshot, start, ends_early: false, objects: None });
     }
 }
 
@@ -141,20 +162,25 @@ pub fn discard_votes(environment: &dyn Environment, data_dir: &Path) -> Result<(
 }
 
 impl Host {
-    /// See [`survey`]. The log first gets the entries that only the append journal has.
+    /// See [`survey`]. The log first gets the entries that only the append journal has. `objects` are those of the
+    /// partition's newest manifest.
     ///
     /// # Errors
     /// An I/O error, or a file of a later release.
-    pub async fn survey(&self, identity: LogIdentity) -> io::Result<Option<Survey>> {
+    pub async fn survey(&self, identity: LogIdentity, objects: Option<TierState>) -> io::Result<Survey> {
         let (environment, data_dir) = (Arc::clone(&self.environment), self.path().to_owned());
         let append_journal = self.append_journal().clone();
-        blocking(move || {
+        let mut survey = blocking(move || {
             if let Err(error) = append_journal.complete(identity) {
                 tracing::warn!(partition = %identity, %error, "damaged replica lacks its newest entries");
             }
             survey(&environment, &data_dir, identity)
         })
-        .await?
+        .await??;
+        let committed = self.hard_states.get(identity).committed;
+        survey.ends_early = committed.is_some_and(|committed| committed >= survey.log.indexes().end);
+        survey.add_objects(objects);
+        Ok(survey)
     }
 
     /// Gives up what is damaged in a replica that is not open. `kind` is `None` for the metadata, which cannot continue
@@ -162,9 +188,15 @@ impl Host {
     ///
     /// # Errors
     /// Too little is left, or an I/O error.
-    pub async fn salvage(&self, identity: LogIdentity, kind: Option<GroupKind>) -> io::Result<()> {
-        let survey = self.survey(identity).await?.ok_or_else(|| io::Error::other("no segment is left"))?;
-        if survey.loses_state() && kind.is_none() {
+    pub async fn salvage(
+        &self,
+        identity: LogIdentity,
+        kind: Option<GroupKind>,
+        objects: Option<TierState>,
+    ) -> io::Result<()> {
+        let survey = self.survey(identity, objects).await?;
+        let is_empty = survey.is_empty();
+        if (survey.loses_state() || is_empty) && kind.is_none() {
             return Err(io::Error::other("the oldest entries and every snapshot of them are lost"));
         }
         let last_term = survey.last_entry().0;
@@ -192,7 +224,8 @@ impl Host {
             files.remove(all.into_iter().filter(|index| mark.is_none_or(|mark| mark.index != *index)))
         };
         blocking(others).await??;
-        self.save_hard_state(identity, mark, last_term).await
+        // An empty log must have no vote, or it would count as lost again.
+        self.save_hard_state(identity, mark, (!is_empty).then_some(last_term)).await
     }
 
     /// Checks whether damage keeps the replica of the metadata group from opening. It must not be open.
@@ -220,12 +253,17 @@ impl Host {
         if self.hard_states.get(identity).vote.is_some() {
             return Ok(());
         }
-        let Some(survey) = self.survey(identity).await? else { return Ok(()) };
+        let survey = self.survey(identity, None).await?;
         let (term, start) = (survey.last_entry().0, survey.start);
         // Without a snapshot, the mark makes the replica report its lost state.
         let before_start = PurgeMark { term, index: RaftIndex::new(start.get().saturating_sub(1)) };
         let mark = survey.snapshot.as_ref().map_or(before_start, mark_of);
-        self.save_hard_state(identity, Some(mark).filter(|_| start > RaftIndex::ZERO), term).await
+        self.save_hard_state(
+            identity,
+            Some(mark).filter(|_| start > RaftIndex::ZERO),
+            (!survey.is_empty()).then_some(term),
+        )
+        .await
     }
 
     /// Replaces what the journal has about a replica. The vote is kept if it is at least of `last_term`.
@@ -233,12 +271,10 @@ impl Host {
         &self,
         identity: LogIdentity,
         mark: Option<PurgeMark>,
-        last_term: RaftTerm,
+        last_term: Option<RaftTerm>,
     ) -> io::Result<()> {
         let journal = self.journal.handle();
         let stored = self.hard_states.get(identity);
-        let own = Vote { term: last_term, replica: ReplicaId::new(self.me.identity.broker_id, 0), committed: false };
-        let vote = stored.vote.filter(|vote| vote.term >= last_term).unwrap_or(own);
         // Only a removal lowers the purge mark and the committed index.
         saved(|completion| journal.remove(identity, completion)).await?;
         self.hard_states.remove(identity);
@@ -246,6 +282,9 @@ impl Host {
             saved(|completion| journal.save_purged(identity, mark, completion)).await?;
             self.hard_states.change(identity, |state| state.purged = Some(mark));
         }
+        let Some(last_term) = last_term else { return Ok(()) };
+        let own = Vote { term: last_term, replica: ReplicaId::new(self.me.identity.broker_id, 0), committed: false };
+        let vote = stored.vote.filter(|vote| vote.term >= last_term).unwrap_or(own);
         saved(|completion| journal.save_vote(identity, vote, completion)).await?;
         self.hard_states.change(identity, |state| state.vote = Some(vote));
         Ok(())
@@ -260,7 +299,7 @@ fn first_snapshot(survey: &Survey, log: &Log, kind: Option<GroupKind>) -> io::Re
         None => return Ok(None),
     };
     if let StateContent::Data(content) = &mut snapshot.content {
-        content.log_start_offset = survey.offsets().start.min(content.high_watermark);
+        content.log_start_offset = survey.local_offsets().start.min(content.high_watermark);
     }
     Ok(Some(snapshot))
 }
@@ -276,7 +315,11 @@ fn empty_snapshot(survey: &Survey, log: &Log, kind: Option<GroupKind>) -> io::Re
     let term = first.map_or(survey.log.last_term(), |first| first.stamp().term);
     let content = match kind {
         Some(GroupKind::ConsumerGroups) => StateContent::Coordinator(CoordinatorState::default()),
-        _ => StateContent::Data(DataContent { high_watermark, ..DataContent::empty() }),
+        _ => StateContent::Data(DataContent {
+            high_watermark,
+            tier: Arc::new(survey.objects.clone().unwrap_or_default()),
+            ..DataContent::empty()
+        }),
     };
     Ok(StoredState {
         applied: LogId::new(CommittedLeaderId::new(term.get()), survey.start.get() - 1),

@@ -11,7 +11,7 @@ use prost::Message;
 use tidelog_log::environment::Environment;
 use tidelog_log::small_file::{self, SmallFileError, SmallFileKind};
 use tidelog_proto::ids::BrokerId;
-use tidelog_state::metadata::{Address, MetadataState};
+use tidelog_state::metadata::{Address, MetadataState, is_same_fork};
 use tokio::sync::watch;
 
 const FILE: &str = "brokers";
@@ -129,14 +129,16 @@ impl AddressBook {
     }
 
     /// Copies the registered addresses from the metadata, and persists them. Blocks on the disk if something changed.
-    /// Registrations below `first_boot` are those of the cluster that this one was forked from, and do not count.
+    /// Only those count that were made in the fork of `own_boot`, this broker's boot counter.
     ///
     /// # Errors
     /// The file could not be written. The new addresses are used nevertheless.
-    pub(crate) fn learn(&self, metadata: &MetadataState, first_boot: u64) -> io::Result<()> {
-        let of_this_fork = metadata.brokers().filter(|(_, broker)| broker.boot_counter >= first_boot);
+    pub(crate) fn learn(&self, metadata: &MetadataState, own_boot: u64) -> io::Result<()> {
+        let of_this_fork = metadata.brokers().filter(|(_, broker)| is_same_fork(broker.boot_counter, own_boot));
         let now: BTreeMap<_, _> = of_this_fork.map(|(id, broker)| (id, broker.address.clone())).collect();
         let before = std::mem::replace(&mut *self.registered.lock(), now.clone());
+        // Discovery may have found a new address first, without storing it.
+        let is_registered_as_before = before == now;
         let mut brokers = BTreeMap::new();
         let is_news = self.known.send_if_modified(|known| {
             let current = |(broker, registered): (BrokerId, Address)| {
@@ -146,12 +148,13 @@ impl AddressBook {
             brokers = now.into_iter().map(current).collect();
             // Keep a removed broker's address until this broker restarts. The removed broker may still be a member of
             // the metadata group. Until a broker has registered in a fork, only discovery knows its address.
-            let is_unregistered = |broker| metadata.broker(broker).is_some_and(|it| it.boot_counter < first_boot);
+            let is_unregistered =
+                |broker| metadata.broker(broker).is_some_and(|it| !is_same_fork(it.boot_counter, own_boot));
             let kept = known.iter().filter(|(broker, _)| metadata.was_removed(**broker) || is_unregistered(**broker));
             brokers.extend(kept.map(|(broker, address)| (*broker, address.clone())));
             std::mem::replace(known, brokers.clone()) != brokers
         });
-        if !is_news {
+        if !is_news && is_registered_as_before {
             return Ok(());
         }
         write(self.environment.as_ref(), &self.path, &brokers)

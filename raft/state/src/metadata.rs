@@ -83,7 +83,7 @@ mod topic;
 mod topic_configs;
 
 pub use address::{Address, AddressError, ListenerAddresses, ListenerName, Rack, RackError};
-pub use broker::{BOOTS_PER_FORK, Broker, FIRST_INCARNATION, RemovedBroker};
+pub use broker::{Broker, FIRST_INCARNATION, RemovedBroker, first_boot, is_same_fork};
 pub use cluster_configs::{ClusterConfigs, HealConfigKey, OFFSETS_RETENTION};
 pub use command::{
     Assignment, ChangeShareGroup, ConfigChange, CreateTopic, MetadataCommand, PutQueue, RegisterBroker, ReplicaMove,

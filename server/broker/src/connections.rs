@@ -102,6 +102,21 @@ impl Attempts {
     }
 }
 
+/// When the broker has last refused a connection, and at which limit.
+#[derive(Debug, Default)]
+pub struct LastRefusal(Mutex<Option<(Instant, &'static str)>>);
+
+impl LastRefusal {
+    pub fn note(&self, limit: &'static str) {
+        *self.0.lock() = Some((Instant::now(), limit));
+    }
+
+    /// Returns the limit, if the refusal was in the last minute.
+    pub(crate) fn recent(&self) -> Option<&'static str> {
+        self.0.lock().filter(|(at, _)| at.elapsed() < LOG_INTERVAL).map(|(_, limit)| limit)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

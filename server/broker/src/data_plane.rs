@@ -38,10 +38,14 @@ pub struct DiskShortage {
 impl fmt::Display for DiskShortage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { free_bytes, reserve_bytes } = self;
+        let free = match free_bytes {
+            0 => "the disk has no free bytes or no free inodes".to_owned(),
+            _ => format!("{free_bytes} bytes of the disk are free"),
+        };
+        let relation = if free_bytes < reserve_bytes { "less than" } else { "too little above" };
         write!(
             f,
-            "{free_bytes} bytes of the disk are free, less than disk_reserve_bytes = {reserve_bytes}: records are \
-             accepted again once there is more"
+            "{free}, {relation} disk_reserve_bytes = {reserve_bytes}: records are accepted again once there is more"
         )
     }
 }
@@ -60,6 +64,8 @@ pub struct DataPlane {
     broker_bytes: Arc<Semaphore>,
     /// While set, the broker rejects records. Set by the task that watches free disk space.
     disk_shortage: ArcSwapOption<DiskShortage>,
+    /// The size of the largest segment of a compacted log.
+    compacted_segment_bytes: AtomicU64,
     /// The queue of trace spans. Set before the broker serves, if a collector is configured.
     pub spans: OnceLock<SpanQueue>,
     /// Set before the broker serves.
@@ -94,6 +100,7 @@ impl DataPlane {
             broker_bytes: Arc::new(Semaphore::new(config.in_flight_bytes_max as usize)),
             config,
             disk_shortage: ArcSwapOption::empty(),
+            compacted_segment_bytes: AtomicU64::new(0),
             spans: OnceLock::new(),
             other_brokers: OnceLock::new(),
             listeners: Listeners::default(),
@@ -109,6 +116,21 @@ impl DataPlane {
     /// With `Some`, makes the broker reject every batch with `DISK_FULL`. With `None`, it accepts batches again.
     pub fn set_disk_shortage(&self, shortage: Option<DiskShortage>) {
         self.disk_shortage.store(shortage.map(Arc::new));
+    }
+
+    /// Returns the free space that records must leave beyond the reserve, so that compaction can rewrite a segment and
+    /// free the disk again. A broker without a reserve leaves none.
+    pub fn compaction_room_bytes(&self) -> u64 {
+        if self.config.disk_reserve_bytes == 0 { 0 } else { self.compacted_segment_bytes.load(Ordering::Relaxed) }
+    }
+
+    pub(crate) fn set_compacted_segment_bytes(&self, bytes: u64) {
+        self.compacted_segment_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Returns the free space below which the broker rejects records.
+    pub fn free_bytes_min(&self) -> u64 {
+        self.config.disk_reserve_bytes.saturating_add(self.compaction_room_bytes())
     }
 
     /// Returns the time of the cluster, for timestamps. Nothing may be deleted by it.

@@ -99,6 +99,7 @@ impl Node {
             // metadata group and added other brokers to that group.
             self.tasks.lock().push(self.supervisor().spawn(reconcile::keep_metadata_open(Arc::clone(self))));
             self.spawn(metadata_voters::follow(Arc::clone(self)));
+            self.host.peers().look_for_original().await;
             self.spawn(look_for_others(Arc::clone(self)));
             if let Some(verifiers) = first_admin {
                 self.found(verifiers).await?;

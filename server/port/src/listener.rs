@@ -14,6 +14,7 @@ use std::time::Duration;
 use futures_util::{Stream, StreamExt, stream};
 use prometheus_client::metrics::gauge::Gauge;
 use tidelog_broker::access::gate::Requirement;
+use tidelog_broker::connections::LastRefusal;
 use tidelog_broker::connections::directory::Directory;
 use tidelog_broker::connections::origin::Origin;
 use tidelog_broker::connections::places::{Limit, Places};
@@ -196,6 +197,7 @@ fn make_room_in_reserve(plane: &DataPlane, reserve: &Places, ip: IpAddr) -> bool
 
 fn note_refusal(plane: &DataPlane, peer: SocketAddr, limit: &'static str) {
     plane.metrics.connection_refused(limit);
+    plane.extensions.get_or_init(LastRefusal::default).note(limit);
     let Some(connections) = plane.extensions.get_or_init(Refused::default).0.count() else { return };
     if limit == OPEN_FILES {
         tracing::warn!(%peer, connections, "connection closed: partitions need the remaining open files; raise their limit");

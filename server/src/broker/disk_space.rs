@@ -1,4 +1,5 @@
-//! Watches free disk space. The broker rejects records while less than `disk_reserve_bytes` is free.
+//! Watches free disk space. The broker rejects records while less is free than `disk_reserve_bytes` and the room
+//! that compaction needs.
 
 use std::io;
 use std::sync::{Arc, Weak};
@@ -6,10 +7,13 @@ use std::time::Duration;
 
 use tidelog_broker::data_plane::{DataPlane, DiskShortage};
 use tidelog_log::environment::Environment;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::sleep;
 
 /// Interval between two checks. Any sensible reserve is much larger than the data written in one interval.
 const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The interval while less than four times the required space is free. Fast producers must not overrun a small reserve.
+const CLOSE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// After the disk was full, the broker accepts records again once `reserve + reserve / MARGIN_SHARE` bytes are free.
 const MARGIN_SHARE: u64 = 16;
@@ -24,7 +28,7 @@ pub async fn check(environment: &Arc<dyn Environment>, plane: &DataPlane) {
             plane.metrics.set_disk(total_bytes, free_bytes);
             let shortage = DiskShortage { free_bytes, reserve_bytes: plane.config.disk_reserve_bytes };
             let was_full = plane.disk_shortage().is_some();
-            let is_full = is_full(was_full, free_bytes, shortage.reserve_bytes);
+            let is_full = is_full(was_full, free_bytes, plane.free_bytes_min());
             match (was_full, is_full) {
                 (false, true) => tracing::error!("disk full, rejecting records: {shortage}"),
                 (true, false) => tracing::info!(free_bytes, "disk space recovered, accepting records"),
@@ -41,12 +45,12 @@ pub async fn check(environment: &Arc<dyn Environment>, plane: &DataPlane) {
 
 /// Measures free space periodically until the data plane is dropped.
 pub async fn watch(environment: Arc<dyn Environment>, plane: Weak<DataPlane>) {
-    let mut turns = interval(INTERVAL);
-    turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        turns.tick().await;
         let Some(plane) = plane.upgrade() else { return };
         check(&environment, &plane).await;
+        let is_close = plane.metrics.disk().is_some_and(|(free_bytes, _)| free_bytes / 4 < plane.free_bytes_min());
+        drop(plane);
+        sleep(if is_close { CLOSE_INTERVAL } else { INTERVAL }).await;
     }
 }
 

@@ -43,6 +43,7 @@ impl Machine {
                     real: RealEnvironment::new(),
                     ahead_ms: AtomicI64::new(0),
                     skipped_ms: AtomicU64::new(0),
+                    free_bytes_max: AtomicU64::new(u64::MAX),
                 }),
                 _reserved: cfg!(target_os = "linux").then_some(socket),
             });
@@ -58,6 +59,10 @@ impl Machine {
     pub(super) fn skip(&self, ms: u32) {
         self.environment.ahead_ms.fetch_add(ms.into(), Ordering::Relaxed);
         self.environment.skipped_ms.fetch_add(ms.into(), Ordering::Relaxed);
+    }
+
+    pub(super) fn limit_free_space(&self, bytes: u64) {
+        self.environment.free_bytes_max.store(bytes, Ordering::Relaxed);
     }
 
     pub(super) async fn start(&self, configs: &[(&str, &str)]) -> Broker {
@@ -81,12 +86,13 @@ impl Machine {
     }
 }
 
-/// The real environment, with a wall clock that is ahead or behind.
+/// The real environment, with a wall clock that is ahead or behind, and less disk space.
 #[derive(Debug)]
 struct Skewed {
     real: RealEnvironment,
     ahead_ms: AtomicI64,
     skipped_ms: AtomicU64,
+    free_bytes_max: AtomicU64,
 }
 
 impl Environment for Skewed {
@@ -147,7 +153,7 @@ impl Environment for Skewed {
     }
 
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
-        self.real.free_bytes(path)
+        Ok(self.real.free_bytes(path)?.min(self.free_bytes_max.load(Ordering::Relaxed)))
     }
 
     fn total_bytes(&self, path: &Path) -> io::Result<u64> {

@@ -127,7 +127,8 @@ impl PartitionCopy<'_> {
         partition.next = header.last_offset().next();
         partition.files.write(header.base_offset(), stored)?;
 
-        self.copied.totals.add_batch(&batch)?;
+        // A restore reads the whole batch, also if the log start has moved into it since the copy began.
+        self.copied.totals.add_stored(batch.stored(), partition.range.start)?;
         self.copied.layout.add(partition.number, stored);
         self.copied.bytes += stored.len() as u64;
         self.copied.progress.advance(stored.len() as u64);

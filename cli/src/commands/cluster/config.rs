@@ -10,7 +10,7 @@ use crate::commands::topic::configs::key_value;
 use crate::error::{ClusterError, CommandError};
 use crate::losses::{Loss, Losses, Preview, records};
 use crate::options::{Options, Outcome};
-use crate::session::Connection;
+use crate::session::{Connection, as_operator};
 use crate::terminal::{Output, Table};
 use crate::topic_configs::own_configs;
 use crate::views::error::UNIMPLEMENTED;
@@ -66,7 +66,9 @@ impl ConfigCommand {
     pub(super) async fn run(self, options: Options) -> Result<Outcome, CommandError> {
         let mut output = Output::new(options.output);
         match self {
-            Self::List(connection) => print(&describe(&connection.connect().await?).await?, &mut output)?,
+            Self::List(connection) => {
+                print(&describe(&connection.connect_with(as_operator).await?).await?, &mut output)?
+            }
             Self::Set { configs, change } => {
                 let changes = configs.into_iter().map(|(key, value)| ConfigChange::Set { key, value });
                 change.apply(changes.collect(), &mut output).await?;
@@ -82,7 +84,7 @@ impl ConfigCommand {
 
 impl Change {
     async fn apply(&self, changes: Vec<ConfigChange>, output: &mut Output) -> Result<(), CommandError> {
-        let client = self.connection.connect().await?;
+        let client = self.connection.connect_with(as_operator).await?;
         let before = describe(&client).await?;
         let mut changed = client.admin().validate_cluster_configs(changes.clone()).await?;
         changed.retain(|config| !before.contains(config));

@@ -21,8 +21,12 @@ pub(crate) struct Fork {
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     name: String,
     /// Take the object store over, because the original is gone for good. Without this, the fork only reads the store.
-    #[arg(long)]
+    #[arg(long, requires = "accept_loss")]
     own: bool,
+    /// With --own: confirm that you give up the records and topics that the original has uploaded after the copies were
+    /// made. To keep those, use "tidelog tier restore" on a new cluster instead.
+    #[arg(long, requires = "own")]
+    accept_loss: bool,
 }
 
 impl Fork {

@@ -12,7 +12,7 @@ use super::password;
 use crate::error::{CommandError, SecurityError};
 use crate::options::{Options, Outcome};
 use crate::records::RunError;
-use crate::session::{ChosenBy, Connection, Trust, running, sessions};
+use crate::session::{ChosenBy, Connection, Trust, as_operator, running, sessions};
 use crate::terminal::note;
 
 #[derive(Clone, Debug, Args)]
@@ -37,7 +37,8 @@ impl Login {
         let user = self.user.as_ref().map_or_else(|| password::ask("User: "), |user| Ok(user.to_string()))?;
         let credentials = Credentials::password(user, password::read("Password: ")?.expose());
         running::run(async {
-            let client = self.connection.connect_with(|builder| builder.credentials(credentials.clone())).await?;
+            let client =
+                self.connection.connect_with(|builder| as_operator(builder).credentials(credentials.clone())).await?;
             let admin = client.admin();
             let (caller, brokers) = (admin.describe_caller().await?, admin.describe_cluster().await?.brokers);
             let token = credentials.current_token().ok_or(RunError::Broken)?;

@@ -169,3 +169,42 @@ fn a_deleted_append_journal_is_reported() {
     let health = cluster.run("cluster health");
     assert!([health.stdout, health.stderr].concat().contains("appends-* of broker 1 were deleted"));
 }
+
+/// Regression: the dry run said that no record was lost, and the recovery then failed.
+#[test]
+fn a_replica_without_any_segment_continues_empty() {
+    let cluster = lone_replica();
+    let shown = recover_after(&cluster, |dir| files(dir, "log").iter().for_each(|segment| remove_segment(segment)));
+    assert!(shown.contains("loses the records before offset 12"), "{shown}");
+    assert_eq!(cluster.done("consume t -o 12:end"), "12\n");
+
+    let shown = recover_after(&cluster, |dir| fs::remove_dir_all(dir).unwrap());
+    assert!(shown.contains("loses any records from offset 0 on"), "{shown}");
+    assert_eq!(numbers(&cluster), [12]);
+}
+
+/// Regression: the list of the objects was lost with the snapshots, and the partition began at its local start.
+#[test]
+fn a_tiered_replica_without_its_snapshots_keeps_its_objects() {
+    let cluster = lone_replica();
+    let first = files(&cluster.log_dir(1, 0), "log").remove(0);
+    let tier = "topic alter t -c tiered=true -c local_retention_bytes=20000";
+    poll("the topic is tiered", || (cluster.run(tier).code == 0).then_some(()));
+    poll("only the store has the first segment", || (!first.exists()).then_some(()));
+    let shown = recover_after(&cluster, |dir| fs::remove_dir_all(dir.join("state")).unwrap());
+    assert!(shown.contains("from 0 to before 12"), "{shown}");
+    assert_eq!(numbers(&cluster), Vec::from_iter(0..13));
+}
+
+/// Regression: the log had been closed cleanly, so the dry run did not read it.
+#[test]
+fn the_dry_run_of_an_offline_recovery_reports_damaged_metadata() {
+    let cluster = lone_replica();
+    cluster.done("dev down");
+    let dir = dir_of(&cluster, 1);
+    let metadata = dir.join("00000000-0000-0000-0000-000000000000/0");
+    fs::remove_dir_all(metadata.join("state")).unwrap();
+    flip(&files(&metadata, "log")[0], 300);
+    let run = cluster.run(&format!("cluster recover --dry-run --data-dir {}", dir.display()));
+    assert!(run.stderr.contains("the metadata are damaged"), "{run:?}");
+}

@@ -6,9 +6,24 @@ use crate::metadata::{Address, BootId, ClusterVersion, DirectoryId, ListenerAddr
 /// the broker's replica of the metadata group, which exists before any command.
 pub const FIRST_INCARNATION: u32 = 1;
 
-/// A fork of the cluster raises the boot counters of its directories to the next multiple of this number. So a
-/// registration shows in which fork it was made.
-pub const BOOTS_PER_FORK: u64 = 1 << 32;
+/// A fork of the cluster raises the boot counters of its directories to a multiple of this number, see [`first_boot`].
+const BOOTS_PER_FORK: u64 = 1 << 24;
+
+/// The number of tags that tell forks apart. The original cluster has the tag 0.
+const FORK_TAGS: u64 = 1 << 24;
+
+/// Returns the boot counter at which a directory begins in a fork, after `depth` forks. It rises with each fork, and
+/// contains a tag of the fork's ID, so that a registration shows in which fork it was made.
+#[must_use]
+pub const fn first_boot(depth: u16, fork_id: u64) -> u64 {
+    if depth == 0 { 0 } else { (depth as u64 * FORK_TAGS + fork_id % (FORK_TAGS - 1) + 1) * BOOTS_PER_FORK }
+}
+
+/// Checks whether two boot counters were counted in the same fork, or both in the original cluster.
+#[must_use]
+pub const fn is_same_fork(boot_counter: u64, other: u64) -> bool {
+    boot_counter / BOOTS_PER_FORK % FORK_TAGS == other / BOOTS_PER_FORK % FORK_TAGS
+}
 
 /// What the metadata remembers about a removed broker. Kept until its ID is registered with a new data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -36,6 +36,7 @@ pub(super) async fn run(node: &Node) {
     tokio::join!(
         regularly(node, || apply_retention(node)),
         regularly(node, || compact(node)),
+        regularly(node, || async { node.plane.set_compacted_segment_bytes(largest_compacted_segment(node)) }),
         regularly(node, || trim_producers(node)),
     );
 }
@@ -155,9 +156,17 @@ async fn compact(node: &Node) {
     }
 }
 
+/// Returns the size of the largest segment that compaction may have to rewrite.
+fn largest_compacted_segment(node: &Node) -> u64 {
+    let open = open_partitions(node);
+    let compacted = open.iter().filter(|open| open.hosted.settings().cleanup_policy.compacts());
+    compacted.flat_map(|open| open.group.reader().segments()).map(|segment| segment.log_bytes).max().unwrap_or(0)
+}
+
 async fn compact_one(node: &Node, partition: &OpenPartition, settings: &TopicSettings, now: &RunningTime) {
     let mut config = by_the_clock(&settings.log_config(&LogConfig::default()), now);
-    if disks::is_low(node, node.config.node_id) {
+    let is_tight = |(free_bytes, _): (u64, u64)| free_bytes / 2 < node.plane.free_bytes_min();
+    if disks::is_low(node, node.config.node_id) || node.plane.metrics.disk().is_some_and(is_tight) {
         config.min_cleanable_dirty_ratio = config.min_cleanable_dirty_ratio.min(DIRTY_RATIO_ON_LOW_DISK);
     }
     let group = &partition.group;

@@ -24,7 +24,8 @@ pub(super) async fn run(node: &Node) {
         if let Ok(Ok(free_bytes)) = blocking(move || adjust_ballast(environment.as_ref(), &dir, reserve_bytes)).await {
             node.peers().set_full(node.plane.disk_shortage().is_some());
             node.peers().set_low(free_bytes / 2 < reserve_bytes);
-            node.peers().set_space_budget(free_bytes.saturating_sub(headroom_bytes));
+            node.peers()
+                .set_space_budget(free_bytes.saturating_sub(headroom_bytes + node.plane.compaction_room_bytes()));
         }
         sleep(INTERVAL).await;
     }

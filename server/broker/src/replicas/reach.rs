@@ -83,7 +83,7 @@ pub async fn run(node: Arc<Node>, report: Box<dyn Fn(bool) + Send>) {
 }
 
 /// Lists the brokers that have a replica of a partition.
-pub(super) fn brokers_of(node: &Node, identity: LogIdentity) -> Vec<BrokerId> {
+pub(crate) fn brokers_of(node: &Node, identity: LogIdentity) -> Vec<BrokerId> {
     let topic = node.metadata.state().borrow().topic(identity.topic_id).cloned();
     let partition = topic.as_ref().and_then(|topic| topic.partitions.get(identity.partition.get() as usize));
     partition.iter().flat_map(|it| it.replicas.iter().map(|replica| replica.broker())).collect()

@@ -10,7 +10,7 @@ use tidelog_proto::frame::{Frame, FrameSeed, FrameType};
 use tidelog_proto::ids::Offset;
 
 use tidelog_raft::metadata::Home;
-use tidelog_raft::tier::Row;
+use tidelog_raft::tier::{Row, TierState};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -60,14 +60,18 @@ pub(super) async fn while_wanted<T>(
 
 /// Returns the offset up to which a founder gets records from the store. `None` if that has none, or does not answer.
 pub(crate) async fn uploaded_end(node: &Node, identity: LogIdentity) -> Option<Offset> {
+    stored_objects(node, identity).await.ok()??.rows.last().map(|row| row.span.end.offset)
+}
+
+/// Returns the objects that the newest manifest of a partition names; `None` if it has no manifest.
+pub(crate) async fn stored_objects(node: &Node, identity: LogIdentity) -> io::Result<Option<TierState>> {
     let has_objects = node.metadata.state().borrow().tier().topic(identity.topic_id).is_some();
     if !has_objects {
-        return None;
+        return Ok(None);
     }
     let home = Home { cluster_id: node.host.me().identity.cluster_id, topic_id: identity.topic_id };
-    let newest = timeout(CHECK_TIMEOUT, node.plane.cold.bucket.newest_manifest(home, identity.partition)).await;
-    let Ok(Ok(Some((_, manifest)))) = newest else { return None };
-    manifest.state.rows.last().map(|row| row.span.end.offset)
+    let newest = timeout(CHECK_TIMEOUT, node.plane.cold.bucket.newest_manifest(home, identity.partition)).await?;
+    Ok(newest.map_err(io::Error::other)?.map(|(_, manifest)| manifest.state))
 }
 
 /// Downloads an object of a compacted log. Returns `None` for a damaged one, if the topic's config accepts that loss.

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use tidelog_log::{Log, LogConfig, LogIdentity};
 use tidelog_raft::{GroupKind, HostError, ReplicaId, blocking};
 
-use super::Node;
+use super::{Node, seed};
 
 #[derive(Default)]
 struct Unopened {
@@ -56,7 +56,8 @@ pub(super) async fn salvage_if_accepted(node: &Node, identity: LogIdentity, foun
     if unopened(node).accepted.lock().extract_if(identity..=identity, is_continued).count() == 0 {
         return;
     }
-    match node.host.salvage(identity, Some(kind)).await {
+    let salvage = async { node.host.salvage(identity, Some(kind), seed::stored_objects(node, identity).await?).await };
+    match salvage.await {
         Ok(()) => tracing::warn!(partition = %identity, "damaged replica continues with its intact records"),
         Err(error) => tracing::error!(partition = %identity, %error, "failed to recover damaged replica"),
     }

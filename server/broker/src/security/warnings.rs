@@ -6,6 +6,7 @@ use tidelog_raft::metadata::{ClusterVersion, MetadataState, Queue, Topic};
 use crate::access::Access;
 use crate::clock::{after, now_ms};
 use crate::cluster::{extra_listeners, layout};
+use crate::connections::LastRefusal;
 use crate::queues::{holds, owner};
 use crate::replicas::Node;
 
@@ -71,9 +72,19 @@ pub(super) fn list(node: &Node, access: &Access) -> Vec<String> {
     warnings.extend(crate::replicas::clock_skew::warnings(node));
     warnings.extend(failing_links(node, &state));
     warnings.extend(drill(node));
+    warnings.extend(refused_connections(node));
     warnings.extend(crate::replicas::findings::missing_journal(node));
     warnings.extend(layout::warnings(&state));
     warnings
+}
+
+/// Says that clients are locked out. The health check itself gets a reserved connection, and would not notice.
+fn refused_connections(node: &Node) -> Option<String> {
+    let limit = node.plane.extensions.get::<LastRefusal>()?.recent()?;
+    Some(format!(
+        "broker {} refuses connections at its limit {limit}: look for a client that leaks connections, or raise the limit",
+        node.config.node_id
+    ))
 }
 
 /// Says that this cluster is a drill, if it has objects.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use serde_json::json;
 use tidelog_log::data_dir::DataDir;
 use tidelog_log::environment::RealEnvironment;
-use tidelog_log::{Log, LogConfig, LogIdentity};
+use tidelog_log::{Log, LogConfig, LogIdentity, OpenError};
 use tidelog_proto::ids::{PartitionId, RaftIndex, TopicId};
 use tidelog_server::survey_metadata;
 
@@ -38,18 +38,20 @@ fn last_entry(dir: &Path) -> Result<LastEntry, Box<dyn Error>> {
     let environment = Arc::new(RealEnvironment::new());
     let _locked = DataDir::open(environment.as_ref(), dir)?;
     let opened = Log::open(environment, &log_dir, METADATA_LOG, LogConfig::default());
-    let survey = survey_metadata(dir)?.ok_or("no segment is left")?;
-    if survey.loses_state() {
+    let survey = survey_metadata(dir)?;
+    if survey.loses_state() || survey.is_empty() {
         return Err("the oldest entries and every snapshot of them are lost; restore a backup".into());
     }
-    let log = match opened {
-        Err(error) if error.is_damage() => {
-            note(format_args!("the metadata are damaged, so only their intact part counts: {error}"));
-            let (term, index) = survey.last_entry();
-            return Ok(LastEntry { term: Some(term.get()), index: index.get() });
-        }
-        opened => opened?,
-    };
+    // A log that was closed cleanly opens without being read.
+    if survey.may_lose_end() || opened.as_ref().is_err_and(OpenError::is_damage) {
+        note(
+            "the metadata are damaged: topics, users and configs that were created after their intact part are lost, \
+             and the files of such topics stay for tidelog log export",
+        );
+        let (term, index) = survey.last_entry();
+        return Ok(LastEntry { term: Some(term.get()), index: index.get() });
+    }
+    let log = opened?;
     let end = log.reader.end_index();
     let index = end.get().saturating_sub(1);
     if end <= log.reader.raft_start() {

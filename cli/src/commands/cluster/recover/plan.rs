@@ -92,11 +92,12 @@ impl Plan {
         if let Some(closed) = self.candidates.iter().find(|it| it.state == State::Closed) {
             return Err(ClusterError::ReplicaClosed { partition, broker: closed.broker }.into());
         }
-        let has_intact = open.clone().any(|it| it.damage.is_none());
-        let start = |it: &Candidate| Reverse(it.damage.as_ref().map(|damage| damage.start));
-        match open.max_by_key(|it| (it.state, start(it), !it.is_leaving)) {
+        // An intact replica counts as starting before all damaged ones.
+        let start = |it: &Candidate| it.damage.as_ref().map(|damage| damage.start);
+        let earliest = open.clone().map(start).min().flatten();
+        match open.max_by_key(|it| (it.state, Reverse(start(it)), !it.is_leaving)) {
             None => Err(CommandError::NoReplicaAnswers { partition }),
-            Some(best) if best.damage.is_some() && has_intact => {
+            Some(best) if start(best) > earliest => {
                 Err(ClusterError::NewestIsDamaged { partition, broker: best.broker }.into())
             }
             Some(best) => Ok(best.broker),

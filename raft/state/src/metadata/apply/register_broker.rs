@@ -8,8 +8,8 @@ use super::{Applied, MetadataError, MetadataLimit, MetadataOutcome, MetadataStat
 use crate::metadata::command::RegisterBroker;
 use crate::metadata::state::Cluster;
 use crate::metadata::{
-    Address, BOOTS_PER_FORK, BootId, Broker, ClusterVersion, DirectoryId, FIRST_INCARNATION, ListenerAddresses,
-    RemovedBroker,
+    Address, BootId, Broker, ClusterVersion, DirectoryId, FIRST_INCARNATION, ListenerAddresses, RemovedBroker,
+    is_same_fork,
 };
 
 /// The address of a broker that has not started since the cluster was forked. No name server resolves it (RFC 6761).
@@ -75,18 +75,19 @@ impl MetadataState {
             Arc::make_mut(&mut self.given_up).insert(before.directory_id);
         }
         Arc::make_mut(&mut self.brokers).insert(broker_id, broker);
-        self.forget_addresses_before(command.boot_counter - command.boot_counter % BOOTS_PER_FORK);
+        self.forget_addresses_of_other_forks(command.boot_counter);
         if self.removed.contains_key(&broker_id) {
             Arc::make_mut(&mut self.removed).remove(&broker_id);
         }
         Ok(MetadataOutcome::BrokerRegistered(broker_id))
     }
 
-    /// Takes the addresses from the brokers that have not registered in the fork with this first boot counter. They lead
+    /// Takes the addresses from the brokers that have not registered in the fork of this boot counter. They lead
     /// to the cluster that the fork came from, which no client of the fork may reach.
-    fn forget_addresses_before(&mut self, first_boot: u64) {
+    fn forget_addresses_of_other_forks(&mut self, boot_counter: u64) {
         let Ok(nowhere) = Address::new(NOT_IN_FORK) else { return };
-        let earlier = self.brokers().filter(|(_, it)| it.boot_counter < first_boot && it.address != nowhere);
+        let earlier =
+            self.brokers().filter(|(_, it)| !is_same_fork(it.boot_counter, boot_counter) && it.address != nowhere);
         let earlier: Vec<_> = earlier.map(|(broker_id, broker)| (broker_id, broker.clone())).collect();
         for (broker_id, broker) in earlier {
             let broker = Broker { address: nowhere.clone(), listeners: ListenerAddresses::default(), ..broker };

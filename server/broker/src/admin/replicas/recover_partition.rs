@@ -8,14 +8,14 @@ use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::PartitionId;
 use tidelog_raft::ReplicatedLog as _;
-use tidelog_raft::metadata::MetadataCommand;
+use tidelog_raft::metadata::{MetadataCommand, MetadataState};
 
 use crate::access::Access;
 use crate::access::permission::{AlterCluster, DeleteTopic};
 use crate::access::permit::Permit;
 use crate::cluster::change;
 use crate::cluster::checks::find_topic;
-use crate::replicas::{Node, seed, unopened};
+use crate::replicas::{Node, reach, seed, unopened};
 use crate::reply_error::CallError;
 
 pub async fn recover_partition(
@@ -52,6 +52,7 @@ async fn recover(
         }
     };
     if request.accept_loss {
+        check_leaderless(node, identity)?;
         // The caller moves groups back to this end.
         if let Some(uploaded) = seed::uploaded_end(node, identity).await {
             response.log_end_offset = response.log_end_offset.max(uploaded.get());
@@ -69,6 +70,23 @@ async fn recover(
     Ok(response)
 }
 
+/// Fails if the partition works. The caller may have judged it by another cluster, such as a copy of this one.
+fn check_leaderless(node: &Node, identity: LogIdentity) -> Result<(), v1::Error> {
+    let Some(leader) = node.leadership(identity).and_then(|it| it.leader) else { return Ok(()) };
+    let brokers = reach::brokers_of(node, identity);
+    let has_majority = 2 * brokers.iter().filter(|broker| node.is_up(**broker)).count() > brokers.len();
+    let open = node.partitions().get(&identity).cloned();
+    let is_working = open.is_some_and(|open| !open.group.has_stopped());
+    let is_moving =
+        |state: &MetadataState| Some(state.topic(identity.topic_id)?.partition(identity.partition)?.is_moving);
+    if is_working && has_majority && node.is_up(leader) && is_moving(&node.metadata.state().borrow()) == Some(false) {
+        let message =
+            format!("partition {} has a majority and the leader {leader}, so it needs no recovery", identity.partition);
+        return Err(v1::Error::new(ErrorCode::InvalidRequest, message));
+    }
+    Ok(())
+}
+
 /// Describes what is intact in a replica that stays closed because of damage.
 async fn survey(node: &Node, identity: LogIdentity) -> Result<v1::RecoverPartitionResponse, v1::Error> {
     let broker = node.config.node_id;
@@ -77,8 +95,8 @@ async fn survey(node: &Node, identity: LogIdentity) -> Result<v1::RecoverPartiti
             format!("the replica of partition {} on broker {broker} is unusable: {cause}", identity.partition);
         v1::Error::new(ErrorCode::UnknownTopicOrPartition, message)
     };
-    let survey = node.host.survey(identity).await.map_err(|error| unusable(&error))?;
-    let survey = survey.ok_or_else(|| unusable(&"no segment is left"))?;
+    let objects = seed::stored_objects(node, identity).await.map_err(|error| unusable(&error))?;
+    let survey = node.host.survey(identity, objects).await.map_err(|error| unusable(&error))?;
     let Range { start, end } = survey.offsets();
     let losses = [
         survey.loses_start().then(|| format!("the records before offset {start}")),
