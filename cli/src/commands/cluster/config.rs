@@ -67,7 +67,7 @@ impl ConfigCommand {
         let mut output = Output::new(options.output);
         match self {
             Self::List(connection) => {
-                print(&describe(&connection.connect_with(as_operator).await?).await?, &mut output)?
+                print(&describe(&connection.connect_with(as_operator).await?).await?, &mut output)?;
             }
             Self::Set { configs, change } => {
                 let changes = configs.into_iter().map(|(key, value)| ConfigChange::Set { key, value });
