@@ -101,6 +101,9 @@ fn copies_never_displace_running_brokers() {
     for broker in 1..=3 {
         fs::remove_file(drill.data_dir(broker).join("marks")).unwrap();
     }
+    // Regression: an original that had restarted refused its copy for another reason, which the copy ignored.
+    drop(brokers);
+    let brokers = live.start_all();
     // A majority of copies would accept each other, so each must find its original first.
     for (broker, mut copy) in (1..).zip([1, 2, 3].map(|broker| drill.start(broker))) {
         assert_eq!(copy.wait(), 1);

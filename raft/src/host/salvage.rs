@@ -42,7 +42,7 @@ pub struct Survey {
     start: RaftIndex,
     /// Whether the journal knows of committed entries that the log lacks.
     ends_early: bool,
-    /// The objects that take the place of the lost start of the log.
+    /// The objects in the store, if the partition has any that it can continue with.
     objects: Option<TierState>,
 }
 
@@ -51,7 +51,18 @@ impl Survey {
     #[must_use]
     pub fn offsets(&self) -> Range<Offset> {
         let local = self.local_offsets();
-        self.objects.as_ref().map_or(local.start, |objects| objects.log_start.min(local.start))..local.end
+        match &self.objects {
+            Some(objects) if self.continues_from_objects() => objects.log_start..objects.covered_end(),
+            Some(objects) => objects.log_start.min(local.start)..local.end,
+            None => local,
+        }
+    }
+
+    /// Checks whether the log has no records, or a gap separates them from the objects. The replica is then set aside,
+    /// and the partition restored from its objects, because readers and uploads cannot pass a gap.
+    fn continues_from_objects(&self) -> bool {
+        let local = self.local_offsets();
+        self.objects.as_ref().is_some_and(|objects| local.is_empty() || objects.covered_end() < local.start)
     }
 
     fn local_offsets(&self) -> Range<Offset> {
@@ -66,13 +77,10 @@ impl Survey {
         }
     }
 
-    /// Continues with `objects`, from the newest manifest, if the replica has lost its own list and they reach its log.
+    /// Notes the objects of the newest manifest. The copy of a compacted log counts only if no record is left.
     fn add_objects(&mut self, objects: Option<TierState>) {
-        let local = self.local_offsets();
-        let reaches = |it: &TierState| !it.is_copy && (local.start..=local.end).contains(&it.covered_end());
-        if self.loses_state() {
-            self.objects = objects.filter(reaches);
-        }
+        let is_empty = self.local_offsets().is_empty();
+        self.objects = objects.filter(|it| !it.rows.is_empty() && (is_empty || !it.is_copy));
     }
 
     /// Returns the term and the index of the last entry that is kept.
@@ -98,13 +106,13 @@ impl Survey {
     /// Checks whether entries after the last intact one may be lost.
     #[must_use]
     pub fn may_lose_end(&self) -> bool {
-        self.log.may_lose_end() || self.ends_early
+        self.log.may_lose_end() || self.ends_early || self.offsets().end < self.local_offsets().end
     }
 
     /// Checks whether the state before the first entry is lost: that of queues and producers, or of consumer groups.
     #[must_use]
     pub fn loses_state(&self) -> bool {
-        self.snapshot.is_none() && self.start > RaftIndex::ZERO
+        self.snapshot.is_none() && self.start > RaftIndex::ZERO && !self.continues_from_objects()
     }
 }
 
@@ -195,6 +203,9 @@ impl Host {
         objects: Option<TierState>,
     ) -> io::Result<()> {
         let survey = self.survey(identity, objects).await?;
+        if survey.continues_from_objects() {
+            return self.quarantine(identity).await.map(drop).map_err(io::Error::other);
+        }
         let is_empty = survey.is_empty();
         if (survey.loses_state() || is_empty) && kind.is_none() {
             return Err(io::Error::other("the oldest entries and every snapshot of them are lost"));

@@ -196,6 +196,20 @@ fn a_tiered_replica_without_its_snapshots_keeps_its_objects() {
     assert_eq!(numbers(&cluster), Vec::from_iter(0..13));
 }
 
+/// Regression: consumers and uploads stopped for good at the gap that the records without an object had left.
+#[test]
+fn a_tiered_replica_without_its_segments_continues_from_its_objects() {
+    let cluster = lone_replica();
+    poll("the topic is tiered", || (cluster.run("topic alter t -c tiered=true").code == 0).then_some(()));
+    poll("a manifest names the sealed segments", || {
+        let topics = cluster.run("tier list --output json").objects_of("topic");
+        topics.into_iter().find(|topic| topic["partitions"][0]["end_offset"] == 9)
+    });
+    let shown = recover_after(&cluster, |dir| files(dir, "log").iter().for_each(|segment| remove_segment(segment)));
+    assert!(shown.contains("from 0 to before 9") && shown.contains("any records from offset 9 on"), "{shown}");
+    assert_eq!(numbers(&cluster), Vec::from_iter((0..9).chain([12])));
+}
+
 /// Regression: the log had been closed cleanly, so the dry run did not read it.
 #[test]
 fn the_dry_run_of_an_offline_recovery_reports_damaged_metadata() {

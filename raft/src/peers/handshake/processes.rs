@@ -73,6 +73,19 @@ impl Peers {
         process
     }
 
+    /// Returns why the caller must be a copy of this broker, however old.
+    pub(crate) fn check_not_own_copy(&self, introduction: &peer::Introduction) -> Result<(), String> {
+        let me = self.me();
+        let is_copy = introduction.directory_id == me.identity.directory_id.get()[..]
+            && introduction.fork_id == me.identity.fork.id().unwrap_or(0)
+            && introduction.boot_id != me.boot_id.get()[..];
+        if !is_copy {
+            return Ok(());
+        }
+        let address = self.0.address.as_ref().map(ToString::to_string).unwrap_or_default();
+        Err(refusal_of_copy(me.identity.broker_id, &address))
+    }
+
     /// Returns why the caller must be a copy, if its original is running. That ends with the original, so the caller
     /// tries again.
     pub(crate) fn check_not_running(
@@ -81,12 +94,6 @@ impl Peers {
         introduction: &peer::Introduction,
         metadata: Option<&MetadataState>,
     ) -> Result<(), String> {
-        let me = self.me();
-        if introduction.directory_id == me.identity.directory_id.get()[..]
-            && introduction.boot_id != me.boot_id.get()[..]
-        {
-            return Err(refusal_of_copy(caller, &self.0.address.as_ref().map(ToString::to_string).unwrap_or_default()));
-        }
         let is_registered = registration(caller, introduction, metadata)
             .is_some_and(|known| introduction.boot_id == known.boot_id.get()[..]);
         let is_other_process =
