@@ -226,7 +226,8 @@ fn cluster(names: &Names) -> Vec<Row> {
             .fails("77"),
         row!("Admin/UpgradeCluster", UpgradeClusterRequest {} -> UpgradeClusterResponse, "alter cluster"),
         row!("Admin/RecoverPartition", RecoverPartitionRequest { topic: topic(), accept_loss: true }
-            -> RecoverPartitionResponse, "alter cluster", "delete topic:orders"),
+            -> RecoverPartitionResponse, "alter cluster", "delete topic:orders")
+        .fails("needs no recovery"),
         row!("Admin/SetLinkCuts", SetLinkCutsRequest {} -> SetLinkCutsResponse, "alter cluster").fails("disabled"),
     ]
 }
