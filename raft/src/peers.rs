@@ -329,6 +329,17 @@ impl Peers {
         self.0.liveness.is_store_down.store(is_down, Ordering::Relaxed);
     }
 
+    /// Checks whether another broker is up, and may write to the object store.
+    #[must_use]
+    pub fn is_any_store_writer(&self) -> bool {
+        self.0.liveness.heard().is_any_store_writer()
+    }
+
+    /// Tells the other brokers that this one may write to the object store, so that they may too.
+    pub fn announce_store_writer(&self) {
+        self.0.liveness.is_store_writer.store(true, Ordering::Relaxed);
+    }
+
     /// Checks whether another broker is up, and the stream that carries entries to it is open.
     pub(crate) fn reaches(&self, broker: BrokerId) -> bool {
         self.is_up(broker) && self.0.links.lock().get(&broker).is_some_and(|link| link.bulk.is_open())
@@ -458,9 +469,6 @@ impl Peers {
             may_end.then(|| status.metadata_mut().insert(MAY_BE_STALE, 1_u32.into()));
             status
         };
-        if let Some(introduction) = introduction {
-            self.check_not_own_copy(introduction).map_err(|reason| refusal(reason, true))?;
-        }
         let caller = self.0.me.judge(introduction, metadata.as_ref()).map_err(|reason| match introduction {
             Some(introduction) if self.0.me.is_for_another(introduction) => Status::not_found(reason),
             _ => refusal(reason, may_be_stale),

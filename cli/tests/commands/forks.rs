@@ -5,6 +5,7 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::Stdio;
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, WaitOptions, waitpid};
 use tempfile::TempDir;
@@ -86,6 +87,25 @@ impl Site {
         let read = || Some(self.shell().run(&format!("consume {topic} -o :end"))).filter(|run| run.code == 0);
         poll("the topic is read", read).stdout
     }
+
+    /// Writes a record to `cold`, and waits until only the store has it.
+    fn upload(&self, value: &str, end: u64) {
+        self.shell().done(&format!("produce cold --value {value}"));
+        poll("only the store has the record", || {
+            let tiers = self.shell().run("topic describe cold --output json").objects_of("tier");
+            tiers.into_iter().find(|tier| tier["local_start_offset"] == end)
+        });
+    }
+}
+
+/// Starts a cluster with the tiered topic `cold`.
+fn tiered_site(store: &TempDir) -> (Site, [Process; 3]) {
+    let site =
+        Site::new(&format!("tier_url={} tier_save_interval_ms=200 cleanup_interval_ms=200", store.path().display()));
+    let brokers = site.start_all();
+    let create = "topic create cold -p 1 -c tiered=true -c segment_ms=1 -c local_retention_bytes=0";
+    poll("the topic is created", || (site.shell().run(create).code == 0).then_some(()));
+    (site, brokers)
 }
 
 /// Regression: the copies took the addresses of their originals, which the cluster then refused for good.
@@ -101,13 +121,12 @@ fn copies_never_displace_running_brokers() {
     for broker in 1..=3 {
         fs::remove_file(drill.data_dir(broker).join("marks")).unwrap();
     }
-    // Regression: an original that had restarted refused its copy for another reason, which the copy ignored.
-    drop(brokers);
-    let brokers = live.start_all();
-    // A majority of copies would accept each other, so each must find its original first.
-    for (broker, mut copy) in (1..).zip([1, 2, 3].map(|broker| drill.start(broker))) {
-        assert_eq!(copy.wait(), 1);
-        assert!(drill.log(broker).contains("tidelog cluster fork"), "{}", drill.log(broker));
+    let mut copies = Vec::new();
+    for broker in 1..=3 {
+        copies.push(drill.start(broker));
+        if broker == 1 {
+            poll("the copy is refused", || drill.log(1).contains("tidelog cluster fork").then_some(()));
+        }
         live.shell().done(&format!("produce t --value {broker}"));
     }
     live.wait_until_healthy();
@@ -122,15 +141,15 @@ fn copies_never_displace_running_brokers() {
 fn a_current_copy_of_one_broker_is_refused() {
     let live = Site::new("");
     let brokers = live.start_all();
-    let mut drill = live.copy(&brokers);
-    // With the address of its original, as on a cloned machine, the copy cannot ask that for itself.
-    drill.configs = format!("advertise={}", live.addresses[1]);
-    let copy = drill.start(2);
+    let drill = live.copy(&brokers);
+    let _copy = drill.start(2);
     poll("the copy is refused", || drill.log(2).contains("already running").then_some(()));
-    drop(copy);
-    drill.configs.clear();
-    assert_eq!(drill.start(2).wait(), 1);
+    // The copy announces its address to the others twice meanwhile.
+    tidelog_testkit::pass(Duration::from_secs(2));
     assert!(!live.shell().done("cluster members").contains(&drill.addresses[1]));
+    for broker in [1, 3] {
+        assert!(!live.log(broker).contains(&drill.addresses[1]), "{}", live.log(broker));
+    }
     live.wait_until_healthy();
 }
 
@@ -160,22 +179,11 @@ fn a_copy_without_its_marks_cannot_take_the_place_of_a_stopped_broker() {
 #[test]
 fn a_fork_runs_beside_its_original_and_only_reads_the_store() {
     let store = tempfile::tempdir().unwrap();
-    let live =
-        Site::new(&format!("tier_url={} tier_save_interval_ms=200 cleanup_interval_ms=200", store.path().display()));
-    let brokers = live.start_all();
-    let create = "topic create cold -p 1 -c tiered=true -c segment_ms=1 -c local_retention_bytes=0";
-    poll("the topic is created", || (live.shell().run(create).code == 0).then_some(()));
+    let (live, brokers) = tiered_site(&store);
     live.shell().done("topic create t -p 1");
-    let upload = |value: &str, end: u64| {
-        live.shell().done(&format!("produce cold --value {value}"));
-        poll("only the store has the record", || {
-            let tiers = live.shell().run("topic describe cold --output json").objects_of("tier");
-            tiers.into_iter().find(|tier| tier["local_start_offset"] == end)
-        });
-    };
-    upload("a", 1);
+    live.upload("a", 1);
     let drill = live.copy(&brokers);
-    upload("b", 2);
+    live.upload("b", 2);
 
     drill.fork("--name drill");
     // The third copy stays down, so the fork knows only its old address.
@@ -186,12 +194,45 @@ fn a_fork_runs_beside_its_original_and_only_reads_the_store() {
     assert!(live.addresses.iter().all(|address| !described.contains(address)), "{described}");
     drill.shell().done("topic delete-records cold/0 --before 1");
     // The fork would sweep and save several times meanwhile.
-    upload("c", 3);
-    tidelog_testkit::pass(std::time::Duration::from_secs(3));
+    live.upload("c", 3);
+    tidelog_testkit::pass(Duration::from_secs(3));
 
     live.wait_until_healthy();
     assert_eq!(live.records("t"), "");
     assert_eq!(drill.records("t"), "drill\n");
+    live.shell().done("tier verify");
+    assert_eq!(live.records("cold"), "a\nb\nc\n");
+}
+
+/// Regression: copies that reached the store, but none of the original brokers, deleted the objects of those.
+#[test]
+fn copies_that_were_not_forked_only_read_the_store() {
+    let store = tempfile::tempdir().unwrap();
+    let (live, brokers) = tiered_site(&store);
+    live.upload("a", 1);
+    let drill = live.copy(&brokers);
+    // The original moves, so that the copies do not find it.
+    let mut live = live;
+    drop(brokers);
+    live.addresses = free_addresses();
+    let brokers = live.start_all();
+    live.upload("b", 2);
+
+    let _copies = [1, 2, 3].map(|broker| drill.start(broker));
+    assert_eq!(drill.records("cold"), "a\n");
+    drill.shell().done("topic delete-records cold/0 --before 1");
+    poll("the copies report their original", || {
+        drill.shell().run("cluster health").stdout.contains("another cluster with this ID").then_some(())
+    });
+    for broker in 1..=3 {
+        poll("each copy has given up", || drill.log(broker).contains("another cluster with this ID").then_some(()));
+    }
+
+    // The copies do not take over during an outage, which lasts longer than the heartbeat.
+    drop(brokers);
+    tidelog_testkit::pass(Duration::from_secs(4));
+    let _brokers = live.start_all();
+    live.upload("c", 3);
     live.shell().done("tier verify");
     assert_eq!(live.records("cold"), "a\nb\nc\n");
 }

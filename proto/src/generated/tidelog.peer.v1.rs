@@ -583,6 +583,9 @@ pub struct Heartbeat {
     /// The periods in which the cluster did not run, as in the file `lost-time`. Empty if the receiver has the same ones.
     #[prost(bytes = "bytes", tag = "9")]
     pub lost_time: ::prost::bytes::Bytes,
+    /// Whether the caller may not write to the object store, or not yet. Otherwise, the receiver may write too.
+    #[prost(bool, tag = "10")]
+    pub is_store_read_only: bool,
 }
 /// The difference between two versions of the groups that a broker leads.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -40,6 +40,8 @@ pub(crate) struct Heartbeats {
     pub(crate) is_low: AtomicBool,
     /// Whether this broker cannot read from the object store.
     pub(crate) is_store_down: AtomicBool,
+    /// Whether this broker may write to the object store.
+    pub(crate) is_store_writer: AtomicBool,
 }
 
 /// The state behind the lock of [`Heartbeats`].
@@ -75,6 +77,7 @@ struct Broker {
     is_full: bool,
     is_low: bool,
     is_store_down: bool,
+    is_store_writer: bool,
     version: u64,
     leads: BTreeMap<LogIdentity, LeaderClaim>,
     /// Recent readings of the origin of this peer's clock, newest last.
@@ -140,6 +143,7 @@ impl Heartbeats {
             is_full: AtomicBool::new(false),
             is_low: AtomicBool::new(false),
             is_store_down: AtomicBool::new(false),
+            is_store_writer: AtomicBool::new(false),
         }
     }
 
@@ -161,6 +165,7 @@ impl Heartbeats {
             (broker.is_gone, broker.is_full) = (false, heartbeat.is_full);
             broker.is_low = heartbeat.is_low;
             broker.is_store_down = heartbeat.is_store_down;
+            broker.is_store_writer = !heartbeat.is_store_read_only;
             if let Some(time_ms) = heartbeat.time_ms {
                 broker.note_clock(self.clock.origin_of(time_ms));
             }
@@ -220,6 +225,7 @@ impl Heartbeats {
             is_full: self.is_full.load(Ordering::Relaxed),
             is_low: self.is_low.load(Ordering::Relaxed),
             is_store_down: self.is_store_down.load(Ordering::Relaxed),
+            is_store_read_only: !self.is_store_writer.load(Ordering::Relaxed),
             ..led.message(known)
         }
     }
@@ -295,6 +301,11 @@ impl PeerHeartbeats {
     /// Checks whether a broker that is up cannot read from the object store.
     pub(crate) fn is_any_store_down(&self) -> bool {
         self.brokers.values().any(|broker| broker.is_store_down && broker.up_until.is_some())
+    }
+
+    /// Checks whether a broker that is up may write to the object store.
+    pub(crate) fn is_any_store_writer(&self) -> bool {
+        self.brokers.values().any(|broker| broker.is_store_writer && broker.is_up())
     }
 
     /// Checks whether a broker refuses connections.

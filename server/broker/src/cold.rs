@@ -11,6 +11,7 @@ mod chunk;
 mod error;
 mod reader;
 
+pub(crate) use bucket::Access;
 pub use bucket::Bucket;
 pub use chunk::ColdChunk;
 pub use error::{ColdError, ReadFailure};

@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 pub use self::find_cluster::leave_empty_cluster;
 use crate::admin::replicas::healing;
+use crate::cold::Access;
 use crate::consumer_groups::{ConsumerGroups, lag};
 use crate::data_plane::DataPlane;
 use crate::lifecycle::find_cluster::{JOIN_RETRY, find_cluster, look_for_others};
@@ -63,7 +64,9 @@ impl Node {
                     tracing::warn!(%error, "other users can access the data directory; failed to restrict it");
                 }
             }
-            plane.cold.bucket.allow_writes(host.me().identity.fork.id().is_none());
+            if plane.config.tier_url.is_some() {
+                plane.cold.bucket.set_access(Access::Undecided);
+            }
             let metadata = host.open_metadata().await.map_err(|error| StartError::of_host(broker_id, error))?;
             let node = Arc::new(Self::new(
                 plane,
@@ -99,7 +102,6 @@ impl Node {
             // metadata group and added other brokers to that group.
             self.tasks.lock().push(self.supervisor().spawn(reconcile::keep_metadata_open(Arc::clone(self))));
             self.spawn(metadata_voters::follow(Arc::clone(self)));
-            self.host.peers().look_for_original().await;
             self.spawn(look_for_others(Arc::clone(self)));
             if let Some(verifiers) = first_admin {
                 self.found(verifiers).await?;

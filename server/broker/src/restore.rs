@@ -4,6 +4,7 @@
 //! - `saved`: the objects that hold them
 //! - `source`: a saved cluster and its topics
 //! - `heartbeat`: tells a running cluster from a lost one
+//! - `ownership`: whether this broker may write to the store
 //! - `owners`: the clusters that have taken those topics over
 //! - `steps`: `Admin.RestoreFromTier`, whose steps are in `topics`, `offsets`, `amqp` and `settings`
 //! - `gaps`: finds the objects that a restored topic lacks
@@ -13,13 +14,13 @@
 
 mod amqp;
 mod error;
-pub(crate) mod fork;
 mod gaps;
 mod heartbeat;
 pub mod list;
 mod manifests;
 mod offsets;
 pub(crate) mod owners;
+mod ownership;
 pub mod save;
 mod saved;
 mod settings;

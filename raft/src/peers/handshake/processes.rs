@@ -10,16 +10,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tidelog_proto::api::peer;
 use tidelog_proto::ids::BrokerId;
-use tidelog_state::metadata::{Broker, MetadataState, is_same_fork};
+use tidelog_state::metadata::{Broker, MetadataState};
 
 use crate::peers::Peers;
 
 /// The advice of all refusals of a copy. Following it cannot harm the original.
 pub(super) const FORK_ADVICE: &str =
     "to restore all brokers from copies, or for a drill, first run tidelog cluster fork on each copy";
-
-/// Part of the refusal of a copy whose original runs.
-const RUNNING: &str = "is already running";
 
 /// A process of another broker. Its streams to this broker hold it.
 #[derive(Debug)]
@@ -40,23 +37,6 @@ impl Processes {
 }
 
 impl Peers {
-    /// If this broker has a new address, asks whether its original runs at the former one. It then must not register.
-    /// Copies of a majority would accept each other, and delete the objects of their original.
-    pub async fn look_for_original(&self) {
-        let me = self.me();
-        let id = me.identity.broker_id;
-        let Some(known) = self.known_metadata().and_then(|metadata| metadata.broker(id).cloned()) else { return };
-        if self.0.address.as_ref() == Some(&known.address) || !is_same_fork(known.boot_counter, me.boot_counter) {
-            return;
-        }
-        let request = peer::DescribeRequest { introduction: Some(self.introduction(id)), address: String::new() };
-        if let Err(reason) = self.0.connector.describe(&known.address, Some(id), request).await
-            && reason.contains(RUNNING)
-        {
-            self.0.marks.note_rejection(&reason);
-        }
-    }
-
     /// Notes the caller of an accepted stream. It counts as connected until the result is dropped.
     pub(crate) fn note_process(&self, caller: BrokerId, introduction: &peer::Introduction) -> Arc<Process> {
         let peer::Introduction { directory_id, boot_id, address, .. } = introduction.clone();
@@ -71,19 +51,6 @@ impl Peers {
         let process = Arc::new(Process { directory_id, boot_id, address });
         self.0.processes.0.lock().insert(caller, Arc::downgrade(&process));
         process
-    }
-
-    /// Returns why the caller must be a copy of this broker, however old.
-    pub(crate) fn check_not_own_copy(&self, introduction: &peer::Introduction) -> Result<(), String> {
-        let me = self.me();
-        let is_copy = introduction.directory_id == me.identity.directory_id.get()[..]
-            && introduction.fork_id == me.identity.fork.id().unwrap_or(0)
-            && introduction.boot_id != me.boot_id.get()[..];
-        if !is_copy {
-            return Ok(());
-        }
-        let address = self.0.address.as_ref().map(ToString::to_string).unwrap_or_default();
-        Err(refusal_of_copy(me.identity.broker_id, &address))
     }
 
     /// Returns why the caller must be a copy, if its original is running. That ends with the original, so the caller
@@ -102,7 +69,11 @@ impl Peers {
         if is_registered || !self.is_up(caller) {
             return Ok(());
         }
-        Err(refusal_of_copy(caller, &running.address))
+        // Earlier releases do not send their address.
+        let place = if running.address.is_empty() { String::new() } else { format!(" at {}", running.address) };
+        Err(format!(
+            "broker {caller} is already running{place}, so this is a copy of its data directory; {FORK_ADVICE}"
+        ))
     }
 
     /// Returns why the caller may be a copy, if it comes from a new address without the marks of its original.
@@ -126,12 +97,6 @@ impl Peers {
             introduction.address
         ))
     }
-}
-
-/// Earlier releases do not send their `address`, so it may be empty.
-fn refusal_of_copy(broker: BrokerId, address: &str) -> String {
-    let place = if address.is_empty() { String::new() } else { format!(" at {address}") };
-    format!("broker {broker} {RUNNING}{place}, so this is a copy of its data directory; {FORK_ADVICE}")
 }
 
 /// Returns the registration of the caller's data directory. A broker that was replaced has none yet.

@@ -31,6 +31,17 @@ const DELETIONS_AT_ONCE: usize = 16;
 /// Shorter than the deadlines of callers, whose errors cannot name the store.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
 
+/// Whether a broker may write to the store. `restore::ownership` decides that.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Access {
+    /// The broker is looking for another cluster with its ID. Writes wait.
+    Undecided,
+    /// The store belongs to the cluster that this one was copied from. Writes fail.
+    ReadOnly,
+    #[default]
+    Writable,
+}
+
 /// The object store of a broker. Without one, every request fails.
 #[derive(Debug, Default)]
 pub struct Bucket {
@@ -39,8 +50,7 @@ pub struct Bucket {
     metadata: OnceLock<watch::Receiver<MetadataState>>,
     /// Whether a reader has waited in vain since the last answer. Further readers then fail at once.
     is_silent: AtomicBool,
-    /// Whether this broker belongs to a fork that does not own the store, or not yet.
-    is_read_only: watch::Sender<bool>,
+    access: watch::Sender<Access>,
     requests: Counter,
     failures: Counter,
     uploaded_bytes: Counter,
@@ -69,22 +79,19 @@ impl Bucket {
         self.metadata.get_or_init(|| metadata);
     }
 
-    pub(crate) fn allow_writes(&self, is_allowed: bool) {
-        self.is_read_only.send_replace(!is_allowed);
-    }
-
-    pub(crate) fn is_writable(&self) -> bool {
-        !*self.is_read_only.borrow()
+    pub(crate) fn set_access(&self, access: Access) {
+        self.access.send_replace(access);
     }
 
     /// Waits until this broker may write to the store.
     pub(crate) async fn writable(&self) {
         // The wait cannot fail, because `self` holds the sender.
-        drop(self.is_read_only.subscribe().wait_for(|is_read_only| !is_read_only).await);
+        drop(self.access.subscribe().wait_for(|access| *access == Access::Writable).await);
     }
 
-    fn check_writable(&self) -> Result<(), ColdError> {
-        if self.is_writable() { Ok(()) } else { Err(ColdError::ReadOnly) }
+    async fn check_writable(&self) -> Result<(), ColdError> {
+        drop(self.access.subscribe().wait_for(|access| *access != Access::Undecided).await);
+        if *self.access.borrow() == Access::Writable { Ok(()) } else { Err(ColdError::ReadOnly) }
     }
 
     /// Reads the ID of the store, and checks that the cluster has its objects there, if it has any.
@@ -114,7 +121,7 @@ impl Bucket {
 
     /// Writes an object, and reads it back: some servers store a body that does not match its checksum.
     pub async fn put(&self, key: &str, body: Bytes) -> Result<(), ColdError> {
-        self.check_writable()?;
+        self.check_writable().await?;
         self.request(|store| store.put(key, body.clone())).await?;
         self.uploaded_bytes.inc_by(body.len() as u64);
         for (start, part) in (0..).step_by(READ_BACK_BYTES).zip(body.chunks(READ_BACK_BYTES)) {
@@ -137,7 +144,7 @@ impl Bucket {
     }
 
     pub async fn delete(&self, key: &str) -> Result<(), ColdError> {
-        self.check_writable()?;
+        self.check_writable().await?;
         self.request(|store| store.delete(key)).await
     }
 

@@ -41,7 +41,7 @@ pub enum ColdError {
          cluster, or, if that one is gone, move the folder {folder} out of the store"
     )]
     TakenOver { owner: ClusterId, folder: String },
-    #[error("this cluster is a fork that does not own the object store, so it only reads")]
+    #[error("the object store belongs to the cluster that this one was copied from, so this one only reads it")]
     ReadOnly,
     #[error("the broker is shutting down")]
     Stopped,

@@ -1,4 +1,4 @@
-//! Shows in the store that a cluster still runs, so that no restore takes its objects over.
+//! Shows in the store that a cluster still runs, so that neither a restore nor a copy takes its objects over.
 
 use std::fmt;
 use std::time::Duration;
@@ -20,9 +20,6 @@ const INTERVAL_MAX: Duration = Duration::from_secs(10);
 const MARGIN_SECONDS: u64 = 2;
 
 const WATCH_SECONDS_MAX: u64 = 2 * INTERVAL_MAX.as_secs() + MARGIN_SECONDS;
-
-/// The upper half of the number of a fork's heartbeats names that fork, because it shares their key with its original.
-const TAG_SHIFT: u32 = 32;
 
 /// The wait for a change of the heartbeat. It does not compare the clocks of the two clusters.
 #[derive(Clone, Copy)]
@@ -57,9 +54,7 @@ pub(super) async fn run(node: &Node) {
 async fn write(node: &Node, seconds_left: u64) -> Result<(), v1::Error> {
     let bucket = &node.plane.cold.bucket;
     bucket.check().await?;
-    let random = node.host.environment().random_u64();
-    let watch =
-        Watch { number: fork_tag(node).map_or(random, |tag| tag << TAG_SHIFT | random >> TAG_SHIFT), seconds_left };
+    let watch = Watch { number: node.host.environment().random_u64(), seconds_left };
     Ok(bucket.put(&key(own_id(node)?), watch.to_string().into()).await?)
 }
 
@@ -83,27 +78,20 @@ pub(super) async fn watch(
     Ok(Some(Watch { seconds_left: watch.seconds_left - 1, ..watch }))
 }
 
-/// Waits until the heartbeat has expired, or a broker of this fork has written it. Fails if the original renews it.
-pub(super) async fn await_end_of_original(node: &Node) -> Result<(), v1::Error> {
-    let cluster_id = own_id(node)?;
-    let Some(first) = read(node, cluster_id).await? else { return Ok(()) };
-    for _ in 0..=first.seconds_left {
-        let Some(now) = read(node, cluster_id).await? else { return Ok(()) };
-        if Some(now.number >> TAG_SHIFT) == fork_tag(node) {
-            return Ok(());
-        }
-        if now.number != first.number {
-            return Err(refused(
-                "this cluster is a fork with --own, but its original is still running and needs the objects; the fork \
-                 uploads nothing until that cluster is stopped for good",
-            ));
-        }
+/// Watches the heartbeat of this cluster until it is renewed, or has expired.
+pub(super) async fn is_renewed(node: &Node) -> Result<bool, ColdError> {
+    let cluster_id = node.host.me().identity.cluster_id;
+    let Some(first) = read(node, cluster_id).await? else { return Ok(false) };
+    for _ in 0..first.seconds_left {
         sleep(Duration::from_secs(1)).await;
+        if read(node, cluster_id).await?.is_some_and(|now| now.number != first.number) {
+            return Ok(true);
+        }
     }
-    Ok(())
+    Ok(false)
 }
 
-async fn read(node: &Node, cluster_id: ClusterId) -> Result<Option<Watch>, v1::Error> {
+async fn read(node: &Node, cluster_id: ClusterId) -> Result<Option<Watch>, ColdError> {
     let text = match node.plane.cold.bucket.get(&key(cluster_id), 0..64).await {
         Err(ColdError::Missing { .. }) => return Ok(None),
         text => text?,
@@ -111,10 +99,6 @@ async fn read(node: &Node, cluster_id: ClusterId) -> Result<Option<Watch>, v1::E
     // A writer that runs replaces a damaged heartbeat.
     let damaged = Watch { number: 0, seconds_left: WATCH_SECONDS_MAX };
     Ok(Some(Watch::parse(&String::from_utf8_lossy(&text)).unwrap_or(damaged)))
-}
-
-fn fork_tag(node: &Node) -> Option<u64> {
-    node.host.me().identity.fork.id().map(|id| id >> TAG_SHIFT)
 }
 
 impl Watch {

@@ -13,7 +13,7 @@ use tidelog_raft::{Group, Leadership, ReplicatedLog as _, blocking};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::saved::{self, Folder, Part};
-use super::{amqp, fork, heartbeat, source};
+use super::{amqp, heartbeat, ownership, source};
 use crate::replicas::Node;
 use crate::replicas::append::unavailable;
 
@@ -55,7 +55,7 @@ struct Receipt {
 /// Saves the state, and writes heartbeats.
 pub async fn run(node: Arc<Node>) {
     if node.config.tier_url.is_some() {
-        fork::await_ownership(&node).await;
+        ownership::acquire(&node).await;
         tokio::join!(save_changes(&node), heartbeat::run(&node));
     }
 }
