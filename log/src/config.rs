@@ -1,5 +1,7 @@
 //! Configuration of a partition's log: sizes, times and the clean-up policy. The settings are named as in Kafka.
 
+use crate::identity::LogIdentity;
+
 /// Bytes in a mebibyte.
 const MIB: u64 = 1024 * 1024;
 
@@ -12,6 +14,17 @@ pub const SEGMENT_BYTES_MIN: u64 = 512;
 
 /// Minimum number of bytes that are preallocated for a segment file at a time.
 pub(crate) const ALLOCATION_BYTES_MIN: u64 = 64 * 1024;
+
+/// Smaller limits of a segment's size and age are exact. Such segments roll too often for spreading to help.
+const SPREAD_BYTES_MIN: u64 = 64 * MIB;
+const SPREAD_MS_MIN: u64 = 10 * 60 * 1000;
+
+/// The size and age at which a log rolls its segments.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct RollLimits {
+    pub(crate) bytes: u64,
+    pub(crate) ms: u64,
+}
 
 /// Configuration of one partition's log.
 #[derive(Clone, Debug, PartialEq)]
@@ -88,6 +101,17 @@ impl CleanupPolicy {
 }
 
 impl LogConfig {
+    /// Returns `segment_bytes` and `segment_ms`, each lowered by up to a tenth. Otherwise, all partitions of an evenly
+    /// loaded topic would roll together. The share depends only on the partition, so its replicas agree.
+    pub(crate) fn roll_limits(&self, identity: LogIdentity) -> RollLimits {
+        let mut hasher = crc32fast::Hasher::new();
+        hasher.update(&identity.topic_id.get());
+        hasher.update(&identity.partition.get().to_le_bytes());
+        let thousandths = u64::from(hasher.finalize() % 100);
+        let lower = |limit: u64, min: u64| if limit < min { limit } else { limit - limit / 1000 * thousandths };
+        RollLimits { bytes: lower(self.segment_bytes, SPREAD_BYTES_MIN), ms: lower(self.segment_ms, SPREAD_MS_MIN) }
+    }
+
     /// Checks that the configured values are within their limits.
     ///
     /// # Errors
@@ -139,11 +163,31 @@ pub enum ConfigError {
 
 #[cfg(test)]
 mod tests {
+    use tidelog_proto::ids::{PartitionId, TopicId};
+
     use super::*;
 
     #[test]
     fn defaults_are_valid() {
         assert_eq!(LogConfig::default().validate(), Ok(()));
+    }
+
+    #[test]
+    fn partitions_spread_their_rolls_over_the_last_tenth_of_large_limits() {
+        let limits = |config: &LogConfig| -> Vec<RollLimits> {
+            let identity =
+                |number| LogIdentity { topic_id: TopicId::new([1; 16]), partition: PartitionId::new(number) };
+            (0..1000).map(|number| config.roll_limits(identity(number))).collect()
+        };
+        let config = LogConfig::default();
+        let spread = limits(&config);
+        for limit in &spread {
+            assert!((config.segment_bytes / 10 * 9..=config.segment_bytes).contains(&limit.bytes));
+            assert!((config.segment_ms / 10 * 9..=config.segment_ms).contains(&limit.ms));
+            assert!(spread.iter().filter(|other| other.ms == limit.ms).count() < 30);
+        }
+        let small = limits(&LogConfig { segment_bytes: MIB, segment_ms: 5000, ..config });
+        assert!(small.iter().all(|limit| *limit == RollLimits { bytes: MIB, ms: 5000 }));
     }
 
     #[test]

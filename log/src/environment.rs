@@ -57,6 +57,15 @@ pub trait Environment: fmt::Debug + Send + Sync + 'static {
         (0..count).for_each(work);
     }
 
+    /// Like [`Environment::run_together`], for jobs that own their data. Threads may be reused for those.
+    fn run_overlapping(&self, jobs: Vec<DiskWork>) {
+        let jobs: Vec<_> = jobs.into_iter().map(|job| Mutex::new(Some(job))).collect();
+        self.run_together(jobs.len(), &|number| {
+            let job = jobs[number].lock().take();
+            job.into_iter().for_each(|job| job());
+        });
+    }
+
     /// Opens the file at `path`.
     ///
     /// A new file's name is durable only after [`Environment::sync_dir`] is called on its directory.
@@ -154,14 +163,22 @@ pub trait Environment: fmt::Debug + Send + Sync + 'static {
     fn open_filesystem(&self, dir: &Path) -> io::Result<Arc<dyn Filesystem>>;
 }
 
+/// A job that mostly waits for the disk.
+pub type DiskWork = Box<dyn FnOnce() + Send>;
+
 /// Applies `work`, which waits for the disk, to all items at the same time. Returns the results in their order.
-pub(crate) fn map_together<T: Send, R: Send>(environment: &dyn Environment, items: Vec<T>, work: fn(T) -> R) -> Vec<R> {
-    let places: Vec<_> = items.into_iter().map(|item| Mutex::new((Some(item), None))).collect();
-    environment.run_together(places.len(), &|number| {
-        let (item, result) = &mut *places[number].lock();
-        *result = item.take().map(work);
-    });
-    places.into_iter().map(|place| place.into_inner().1.expect("the work has run once for each item")).collect()
+pub(crate) fn map_together<T, R>(environment: &dyn Environment, items: Vec<T>, work: fn(T) -> R) -> Vec<R>
+where
+    T: Send + 'static,
+    R: Send + 'static,
+{
+    let results: Arc<[Mutex<Option<R>>]> = items.iter().map(|_| Mutex::new(None)).collect();
+    let job = |(number, item): (usize, T)| -> DiskWork {
+        let results = Arc::clone(&results);
+        Box::new(move || *results[number].lock() = Some(work(item)))
+    };
+    environment.run_overlapping(items.into_iter().enumerate().map(job).collect());
+    results.iter().map(|result| result.lock().take().expect("the work has run once for each item")).collect()
 }
 
 /// Opens a file if it exists.

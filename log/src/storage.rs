@@ -1,4 +1,4 @@
-//! Group commit: two tasks per data directory write many logs, sync them together, and run each request's completion
+//! Group commit: three tasks per data directory write many logs, sync them together, and run each request's completion
 //! callback.
 //!
 //! ```text
@@ -7,13 +7,15 @@
 //!               completions, in order <----'     `------ their outcomes ------'
 //! ```
 //!
-//! The two threads are interchangeable: each does whatever is needed next. Under low load, a single thread writes,
-//! syncs and runs the completions, without waking the other. While one thread syncs, the other writes for the next
+//! Their threads are interchangeable: each does whatever is needed next. Under low load, a single thread writes,
+//! syncs and runs the completions, without waking the others. While one thread syncs, another writes for the next
 //! group commit, which starts when that sync has ended. There are no timers and no polling: an idle log costs nothing.
 //!
 //! - The requests of one log take effect and complete in the order of their submission.
 //! - A synced append completes only after a sync has finished that started after the append was written.
 //! - For small appends, that is one sync of the [append journal](crate::append_journal), whatever their logs.
+//! - The journal has a lane of its own, so these appends wait neither for large ones nor for checkpoints.
+//! - A fourth task, the housekeeper, runs rolls and all other work that syncs by itself. Only its own log waits for that.
 //! - Logs are served in turn, a limited amount at a time. Group commits and queues are limited in size too.
 //! - If the writing thread falls behind, further threads write some of the logs.
 //! - Appends with [`Durability::Written`] are flushed to the disk in small pieces while no sync is waiting. They block
@@ -28,12 +30,12 @@
 //! | `queues`, `work` | accept or reject requests, and give each log its turn |
 //! | `streak` | detects that only one log is busy |
 //! | `group_commit` | schedules writes and completions, and prepares jobs for the disk |
-//! | `group_commit/gathered` | closes several logs together, and prepares their first appends together |
+//! | `group_commit/away`, `housekeeper` | run work that syncs beside the group commits |
 //! | `group_commit/parallel` | shares a backlog of appends among several threads |
 //! | `group_commit/rounds`, `group_commit/generations` | choose between a log's segment and the journal |
 //! | `owned_log` | the state of one log: its writer and waiting appends |
 //! | `sync_job` | selects the next job for the disk and runs it |
-//! | `storage_task`, `shared` | the loop of the two threads, and their shared state |
+//! | `storage_task`, `shared` | the loop of the three threads, and their shared state |
 //! | `metrics`, `sync_times` | metrics |
 //!
 //! ```
@@ -66,6 +68,7 @@ mod config;
 mod error;
 mod group_commit;
 mod handle;
+mod housekeeper;
 mod metrics;
 mod outcome;
 mod owned_log;
@@ -100,8 +103,9 @@ use crate::append_journal::{AppendJournal, JournalFiles};
 use crate::environment::Environment;
 use crate::writer::LogWriter;
 use group_commit::GroupCommit;
+use housekeeper::Housekeeper;
 use queues::Queues;
-use shared::{Shared, TaskId};
+use shared::{HOUSEKEEPER, Shared, TASKS, TaskId};
 use storage_task::{StorageTask, TaskParts};
 
 /// The storage threads of one data directory. They own the writers of its logs.
@@ -130,6 +134,7 @@ impl Storage {
         let queues = Queues::new(config.queue_bytes_max, config.queue_requests_max);
         let is_reliable = filesystem.flushes_drive() && filesystem.reports_failed_writes();
         let syncfs_files_min = config.syncfs_files_min.filter(|_| is_reliable);
+        let config = StorageConfig { syncfs_files_min, ..config };
         let shared = Arc::new(Shared::new(queues, GroupCommit::new(config, disk_bytes, environment.processors())));
         let metrics = StorageMetrics::new();
         let parts = TaskParts {
@@ -140,11 +145,14 @@ impl Storage {
             syncfs_files_min,
             metrics: metrics.clone(),
         };
-        // If the second thread cannot be started, its task is dropped. Dropping either task stops the other.
-        for (id, name) in [(TaskId::First, "storage-1"), (TaskId::Second, "storage-2")] {
-            let task = Box::new(StorageTask::new(id, parts.clone()));
-            shared.set_task(id, environment.spawn(name, task).map_err(io_error)?);
+        // If a thread cannot be started, its task is dropped. Dropping any task stops the others.
+        for number in 0..TASKS {
+            let task = Box::new(StorageTask::new(TaskId(number), parts.clone()));
+            let thread = environment.spawn(&format!("storage-{}", number + 1), task).map_err(io_error)?;
+            shared.set_task(TaskId(number), thread);
         }
+        let housekeeper = Box::new(Housekeeper::new(parts));
+        shared.set_task(HOUSEKEEPER, environment.spawn("housekeeper", housekeeper).map_err(io_error)?);
         Ok(Self { shared, metrics, journal })
     }
 

@@ -26,7 +26,7 @@ pub(crate) use journaled::JournalUse;
 pub(crate) use write_out::PendingWriteOut;
 
 use crate::checkpoint::{Checkpoint, CleanEnd, JournalKey};
-use crate::config::{ConfigError, LogConfig};
+use crate::config::{ConfigError, LogConfig, RollLimits};
 use crate::continuity::FrameChain;
 use crate::environment::shortage::is_passing;
 use crate::environment::{Directory, StorageFile};
@@ -49,6 +49,7 @@ use crate::writer::turn::CompactionTurns;
 pub struct LogWriter {
     pub(crate) context: Arc<SegmentContext>,
     config: LogConfig,
+    roll_limits: RollLimits,
     pub(crate) shared: Arc<SharedLog>,
     /// The log's segments. Readers see the same list in their view.
     pub(crate) segments: Vec<Arc<Segment>>,
@@ -131,6 +132,7 @@ impl LogWriter {
             freed: Mutex::default(),
         });
         Self {
+            roll_limits: config.roll_limits(context.identity),
             context,
             config,
             shared,
@@ -170,6 +172,7 @@ impl LogWriter {
     /// The first key that is out of bounds. The configuration is then unchanged.
     pub fn set_config(&mut self, config: LogConfig) -> Result<(), ConfigError> {
         config.validate()?;
+        self.roll_limits = config.roll_limits(self.identity());
         self.config = config;
         Ok(())
     }

@@ -28,7 +28,7 @@ pub(super) fn are_missing(environment: &dyn Environment, data_dir: &Path) -> boo
 }
 
 /// Counts the turns of the files. The records of a generation are overwritten by the second generation after it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Generation(u64);
 
 impl Generation {
@@ -148,7 +148,8 @@ impl JournalFiles {
         generation: Generation,
         ranges: impl Iterator<Item = &'a SegmentRange>,
     ) -> io::Result<()> {
-        if self.live.as_ref().is_none_or(|live| live.generation != generation) {
+        // A group commit of the other lane may have begun a later generation. Its file is overwritten later, too.
+        if self.live.as_ref().is_none_or(|live| live.generation < generation) {
             self.begin(generation)?;
         }
         let Some(live) = self.live.as_mut().filter(|live| !live.has_failed) else {

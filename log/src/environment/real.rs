@@ -11,10 +11,13 @@ use std::time::{Duration, Instant, SystemTime};
 
 use parking_lot::Mutex;
 
-use super::{Directory, Environment, FileLock, Filesystem, MappingCache, OpenMode, StorageFile, Task, TaskHandle};
+use super::{
+    Directory, DiskWork, Environment, FileLock, Filesystem, MappingCache, OpenMode, StorageFile, Task, TaskHandle,
+};
 
 mod file;
 mod kernel;
+mod pool;
 mod removal;
 mod thread;
 
@@ -23,6 +26,7 @@ mod real_tests;
 
 use file::RealFile;
 pub use kernel::release_with_silent_syncfs;
+use pool::Pool;
 use removal::Removal;
 use thread::TaskThread;
 
@@ -39,13 +43,19 @@ pub struct RealEnvironment {
     /// thread.
     removal: Arc<Removal>,
     mappings: MappingCache,
+    pool: Pool,
 }
 
 impl RealEnvironment {
     /// Creates the environment. The monotonic clock starts now.
     #[must_use]
     pub fn new() -> Self {
-        Self { start: Instant::now(), removal: Arc::default(), mappings: MappingCache::default() }
+        Self {
+            start: Instant::now(),
+            removal: Arc::default(),
+            mappings: MappingCache::default(),
+            pool: Pool::default(),
+        }
     }
 }
 
@@ -79,6 +89,10 @@ impl Environment for RealEnvironment {
 
     fn run_together(&self, count: usize, work: &(dyn Fn(usize) + Sync)) {
         thread::run_together(count, work);
+    }
+
+    fn run_overlapping(&self, jobs: Vec<DiskWork>) {
+        self.pool.run(jobs);
     }
 
     fn open_file(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn StorageFile>> {

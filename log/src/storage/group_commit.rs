@@ -3,7 +3,7 @@
 //! One storage task holds the `GroupCommit` at a time. That task passes in requests and finished syncs, and
 //! runs the resulting disk jobs and completion callbacks.
 
-mod gathered;
+mod away;
 mod generations;
 mod parallel;
 mod rounds;
@@ -11,12 +11,13 @@ mod rounds;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use self::away::Away;
 use self::generations::Generations;
 use super::config::StorageConfig;
 use super::owned_log::OwnedLog;
-use super::request::Completion;
-use super::sync_job::{ReadyJobs, SyncJob};
+use super::sync_job::{Lane, OVERLAPPING_MAX, ReadyJobs, SYNCFS_BYTES_MIN, SyncJob};
 use super::work::{Effects, LogKey, ReadyCompletion, Work};
+use crate::environment::{Environment, map_together};
 use crate::identity::LogIdentity;
 use crate::segment::write_buffer::Staging;
 use crate::writer::{LogWriter, WriteError};
@@ -46,13 +47,15 @@ const LOGS_PER_ROUND: usize = 16;
 /// current or the next group commit.
 pub(super) struct GroupCommit {
     config: StorageConfig,
+    /// A log with more new bytes than this is synced in [`Lane::Segments`], where a `syncfs` may serve it better.
+    journal_lane_bytes_max: u64,
     logs: BTreeMap<LogKey, OwnedLog>,
     /// The logs that the next group commit will sync. They stay here until they are moved into a `SyncJob`. No log is
     /// listed twice.
     round: Vec<LogKey>,
     /// Bytes that were written for the next group commit.
     round_bytes: u64,
-    /// Bytes written for the sync job that is prepared but not started yet.
+    /// Bytes written for the sync jobs that are prepared but not started yet.
     ready_bytes: u64,
     /// The value of `written_bytes` when the first log joined the next group commit.
     written_before_round: u64,
@@ -74,7 +77,7 @@ pub(super) struct GroupCommit {
     write_outs: VecDeque<LogKey>,
     /// Requests that had to wait for their log's I/O and can run now.
     unparked: VecDeque<(LogKey, Work)>,
-    gathered: gathered::Gathered,
+    away: Away,
     /// A write buffer for each writing thread. All logs share them, so that idle logs need no buffer of their own.
     buffers: Vec<Staging>,
     /// The completion callbacks of finished requests, in the order in which they must run.
@@ -85,10 +88,11 @@ pub(super) struct GroupCommit {
 }
 
 impl GroupCommit {
-    /// `disk_bytes` is the size of the file system.
+    /// `disk_bytes` is the size of the file system. `config` must allow `syncfs` only if it is reliable.
     pub(super) fn new(config: StorageConfig, disk_bytes: u64, processors: usize) -> Self {
         Self {
             generations: Generations::new(disk_bytes, Duration::from_millis(config.checkpoint_interval_ms)),
+            journal_lane_bytes_max: config.syncfs_files_min.map_or(rounds::SMALL_BYTES_MAX, |_| SYNCFS_BYTES_MIN),
             config,
             logs: BTreeMap::new(),
             round: Vec::new(),
@@ -103,7 +107,7 @@ impl GroupCommit {
             rounds_since_checkpoint: 0,
             write_outs: VecDeque::new(),
             unparked: VecDeque::new(),
-            gathered: gathered::Gathered::default(),
+            away: Away::default(),
             buffers: parallel::write_buffers(processors),
             due: Vec::new(),
             effects: Effects::default(),
@@ -151,7 +155,8 @@ impl GroupCommit {
         !self.unparked.is_empty()
     }
 
-    /// Executes one log's work, or sets it aside (parks it) if it has to wait for that log's I/O.
+    /// Executes one log's work. Sets it aside (parks it) if it has to wait for that log's I/O, and leaves it to the
+    /// housekeeper if it syncs.
     pub(super) fn execute(&mut self, key: LogKey, work: Work, now: Duration) {
         let held_back_bytes_max = self.held_back_bytes_max();
         let log = self.logs.get_mut(&key).expect("work is given to logs that were added and not closed");
@@ -159,21 +164,29 @@ impl GroupCommit {
             log.park(work);
             return;
         }
-        let bytes = work.frame_bytes();
-        match work {
-            Work::Appends(appends) => log.append(appends, &mut self.buffers[0], &mut self.due),
-            Work::Exclusive(exclusive) => log.exclusive(exclusive),
-            Work::Close(completion) => return self.remove(key, completion, OwnedLog::close),
-            Work::Abandon(completion) => return self.remove(key, completion, |_| Ok(())),
+        if log.needs_housekeeping(&work) {
+            return self.send_away(key, work);
         }
-        self.end_turn(key, bytes, now);
+        let bytes = work.frame_bytes();
+        if let Work::Appends(appends) = work {
+            log.append(appends, &mut self.buffers[0], &mut self.due);
+            self.end_turn(key, bytes, now);
+        } else {
+            let log = self.take_log(key).execute(work, &mut self.buffers[0], &mut self.due);
+            assert!(log.is_none(), "the only other work without a sync abandons the log");
+            self.note_removed(key);
+        }
     }
 
     /// Schedules the disk jobs of a log whose work has run, and has written `bytes`.
     fn end_turn(&mut self, key: LogKey, bytes: u64, now: Duration) {
         let Some(log) = self.logs.get_mut(&key) else { return };
         self.written_bytes += bytes;
-        self.round_bytes += if log.wants_sync() { bytes } else { 0 };
+        self.away.count_turn();
+        if log.wants_sync() {
+            log.round_bytes += bytes;
+            self.round_bytes += bytes;
+        }
         if !log.changed {
             log.changed = true;
             self.changed.push_back((key, now));
@@ -198,16 +211,11 @@ impl GroupCommit {
         self.round.push(key);
     }
 
-    /// Removes a log and passes it to `end`, which closes or abandons it. `completion` receives the result.
-    fn remove(
-        &mut self,
-        key: LogKey,
-        completion: Completion<(), WriteError>,
-        end: fn(OwnedLog) -> Result<(), WriteError>,
-    ) {
-        let outcome = self.logs.remove(&key).map_or(Ok(()), end);
-        self.due.push(ReadyCompletion::Close(completion, outcome));
-        self.note_removed(key);
+    /// Takes a log out, whose work syncs or abandons what it has written for the next group commit.
+    fn take_log(&mut self, key: LogKey) -> OwnedLog {
+        let mut log = self.logs.remove(&key).expect("a log has one piece of work at a time");
+        self.round_bytes -= std::mem::take(&mut log.round_bytes);
+        log
     }
 
     /// Forgets a log. If its segment lacks entries, the append journal keeps them for the log's next opening.
@@ -216,11 +224,11 @@ impl GroupCommit {
         self.effects.removed.push(key);
     }
 
-    /// Prepares the next disk jobs and puts them in `ready`, where either storage thread may take them at any time:
+    /// Prepares the next disk jobs and puts them in `ready`, where any storage thread may take them at any time:
     ///
     /// 1. a checkpoint, if one is due and either no log needs a sync, or the checkpoint has waited for enough group
     ///    commits
-    /// 2. otherwise the next group commit. If the previous one has not started, the logs join it instead. A small group
+    /// 2. the next group commit of each lane. If the previous one has not started, the logs join it instead. A small group
     ///    commit waits if more can be added (`may_wait`) and the disk has nothing else to do.
     /// 3. a write-out, which fills the time when there is nothing to sync
     pub(super) fn prepare_jobs(&mut self, ready: &mut ReadyJobs, may_wait: bool, now: Duration) {
@@ -228,9 +236,7 @@ impl GroupCommit {
         // the sync.
         let may_wait = may_wait && ready.write_out.is_none() && self.write_outs.is_empty();
         self.note_ready(ready);
-        if ready.sync.is_none() {
-            self.generations.advance(now);
-        }
+        self.generations.advance(now);
         let is_checkpoint_first = self.round.is_empty() || self.rounds_since_checkpoint >= ROUNDS_PER_CHECKPOINT;
         if ready.sync.is_none() && is_checkpoint_first {
             self.note_due_checkpoints(now);
@@ -238,13 +244,7 @@ impl GroupCommit {
         }
         let has_syncs = !self.round.is_empty() || self.generations.has_late(now);
         if has_syncs && (!may_wait || self.is_round_large()) {
-            match &mut ready.sync {
-                None => ready.sync = self.begin_round(now),
-                Some(SyncJob::Round(round)) => self.add_to(round, now),
-                // Another job is already queued. Checkpoints and write-outs are short, so the group commit waits for
-                // it.
-                Some(SyncJob::Checkpoint { .. } | SyncJob::WriteOut { .. }) => {}
-            }
+            self.prepare_rounds(ready, now);
         }
         self.prepare_write_out(&mut ready.write_out);
     }
@@ -256,11 +256,9 @@ impl GroupCommit {
         written_bytes >= SYNC_BYTES_MIN || !self.has_room()
     }
 
-    /// Resets `ready_bytes` if a thread has taken the prepared sync job, since later writes belong to the next job.
+    /// Updates `ready_bytes`, because a thread may have taken a prepared job.
     pub(super) fn note_ready(&mut self, ready: &ReadyJobs) {
-        if ready.sync.is_none() {
-            self.ready_bytes = 0;
-        }
+        self.ready_bytes = ready.bytes();
     }
 
     /// Returns how many unflushed bytes one log may accumulate: its share of the configured limit.
@@ -272,14 +270,16 @@ impl GroupCommit {
     /// short.
     fn prepare_write_out(&mut self, ready: &mut Option<SyncJob>) {
         while ready.is_none()
-            && let Some(key) = self.write_outs.pop_front()
+            && let Some(key) = self.write_outs.pop_front_if(|key| !self.away.contains(*key))
         {
             let Some(log) = self.logs.get_mut(&key) else { continue };
-            if let Some(pending) = log.begin_write_out() {
+            if log.may_join(Lane::Segments)
+                && let Some(pending) = log.begin_write_out()
+            {
                 self.jobs += 1;
                 *ready = Some(SyncJob::write_out(key, pending, log.is_parked()));
             } else {
-                // The log needs no write-out any more: a sync has covered its data since the log was listed.
+                // The log needs no write-out any more: a sync has covered its data since the log was listed, or does now.
                 log.in_write_outs = false;
                 self.settle(key);
             }
@@ -297,7 +297,8 @@ impl GroupCommit {
         let (mut room_bytes, logs_max) = (bytes_max, self.round.len() + LOGS_PER_ROUND);
         while room_bytes > 0
             && self.round.len() < logs_max
-            && let Some((key, _)) = self.changed.pop_front_if(|(_, since)| *since + interval <= now)
+            && let Some((key, _)) =
+                self.changed.pop_front_if(|(key, since)| *since + interval <= now && !self.away.contains(*key))
         {
             let Some(log) = self.logs.get_mut(&key) else { continue };
             if !std::mem::replace(&mut log.in_checkpoints, true) {
@@ -324,7 +325,7 @@ impl GroupCommit {
     /// Starts a checkpoint for the log that has waited longest for one, unless checkpoints are pausing.
     fn begin_checkpoint(&mut self, now: Duration) -> Option<SyncJob> {
         while now >= self.checkpoints_at
-            && let Some(key) = self.checkpoints.pop_front()
+            && let Some(key) = self.checkpoints.pop_front_if(|key| !self.away.contains(*key))
         {
             let Some(log) = self.logs.get_mut(&key) else { continue };
             log.in_checkpoints = false;
@@ -337,7 +338,7 @@ impl GroupCommit {
         None
     }
 
-    /// Applies the outcome of a finished disk job. Jobs must be passed in the order in which they ran.
+    /// Applies the outcome of a finished disk job. The jobs of a lane must be passed in the order in which they ran.
     pub(super) fn finish_job(&mut self, job: SyncJob, now: Duration) {
         self.jobs -= 1;
         match job {
@@ -366,7 +367,7 @@ impl GroupCommit {
     }
 
     /// Reacts to a change in a log's state. If the log is poisoned, reports that to the request queues. If a request
-    /// was waiting for the log's I/O and can run now, schedules it.
+    /// or sync was waiting for the log's I/O, schedules it.
     fn settle(&mut self, key: LogKey) {
         let held_back_bytes_max = self.held_back_bytes_max();
         let Some(log) = self.logs.get_mut(&key) else { return };
@@ -376,6 +377,9 @@ impl GroupCommit {
         }
         if let Some(work) = log.unpark(held_back_bytes_max) {
             self.unparked.push_back((key, work));
+        }
+        if std::mem::take(&mut log.is_deferred) {
+            self.join_round(key);
         }
     }
 
@@ -390,7 +394,16 @@ impl GroupCommit {
 
     /// Returns whether nothing is in flight and nothing is left to do.
     pub(super) fn is_idle(&self) -> bool {
-        self.jobs == 0 && self.round.is_empty() && self.unparked.is_empty()
+        self.jobs == 0 && self.round.is_empty() && self.unparked.is_empty() && self.away.is_empty()
+    }
+
+    /// Closes some of the remaining logs. Returns `false` if none is left. No disk job may be in flight.
+    pub(super) fn close_next(&mut self, environment: &dyn Environment) -> bool {
+        let logs = std::iter::from_fn(|| self.logs.pop_first()).take(OVERLAPPING_MAX).collect();
+        let closed = map_together(environment, logs, |(_, log)| (log.identity(), log.close()));
+        let has_closed = !closed.is_empty();
+        self.failures.extend(closed.into_iter().filter_map(|(identity, outcome)| Some((identity, outcome.err()?))));
+        has_closed
     }
 
     /// Returns the logs that could not be closed.

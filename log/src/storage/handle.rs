@@ -134,7 +134,7 @@ impl LogHandle {
     }
 
     /// Runs a closure with exclusive access to the writer: all earlier requests have completed, and nothing is in
-    /// flight. All other logs of the storage thread wait meanwhile.
+    /// flight. The closures of different logs may run at the same time.
     ///
     /// # Errors
     /// See [`LogHandle::submit`].

@@ -6,7 +6,8 @@ use std::io;
 use tidelog_proto::frame::Frame;
 use tidelog_proto::ids::RaftIndex;
 
-use super::request::{Append, Completion, Durability, Exclusive};
+use super::request::{Append, Completion, Durability};
+use super::sync_job::Lane;
 use super::work::{ReadyCompletion, Work};
 use crate::append_journal::SegmentRange;
 use crate::checkpoint::JournalKey;
@@ -25,8 +26,14 @@ pub(super) struct OwnedLog {
     jobs: u32,
     /// How many of these jobs are checkpoints.
     checkpoint_jobs: u32,
+    /// How many of these jobs are in [`Lane::Journal`].
+    journal_jobs: u32,
     /// Whether the log is in the next group commit.
     pub(super) in_round: bool,
+    /// Whether it has missed that group commit, and joins another once its current job or housekeeping has ended.
+    pub(super) is_deferred: bool,
+    /// Bytes that were written for that group commit.
+    pub(super) round_bytes: u64,
     /// Whether its next sync is a late one, for which the append journal is no substitute.
     pub(super) is_late: bool,
     /// Whether the log is listed in `GroupCommit::changed`, because it has changed since its last checkpoint started.
@@ -60,7 +67,10 @@ impl OwnedLog {
             waiters: VecDeque::new(),
             jobs: 0,
             checkpoint_jobs: 0,
+            journal_jobs: 0,
             in_round: false,
+            is_deferred: false,
+            round_bytes: 0,
             is_late: false,
             changed: false,
             in_checkpoints: false,
@@ -122,8 +132,8 @@ impl OwnedLog {
     /// syncs the old segment. A concurrent sync of that segment could hide a failure, because the kernel reports a
     /// failed write-back to only one of the two syncs.
     ///
-    /// A roll, a close and most exclusive requests run a sync on the writing thread, which blocks all logs. To keep
-    /// that sync short, such work waits until most of the log's data has been flushed in the background.
+    /// A roll, a close and most exclusive requests sync the segment. To keep that sync short, because it delays those of
+    /// other logs, such work waits until most of the log's data has been flushed in the background.
     pub(super) fn can_do(&self, work: &Work, held_back_bytes_max: u64) -> bool {
         let is_alone = self.jobs == 0 && self.waiters.is_empty();
         let is_written_out = !self.in_write_outs || self.writer.unflushed_bytes() < self.write_out_bytes;
@@ -136,6 +146,36 @@ impl OwnedLog {
                 (self.jobs == 0 && is_written_out) || (is_near && self.writer.fits_active_segment(frames))
             }
         }
+    }
+
+    /// Returns whether `work`, which can run now, may sync files. The housekeeper then runs it.
+    pub(super) fn needs_housekeeping(&self, work: &Work) -> bool {
+        match work {
+            Work::Abandon(_) => false,
+            Work::Exclusive(_) | Work::Close(_) => true,
+            Work::Appends(appends) => {
+                let frames = appends.iter().flat_map(|append| &append.frames);
+                let may_sync = || self.writer.is_unclaimed() || !self.writer.fits_active_segment(frames);
+                self.jobs == 0 && !self.is_poisoned() && may_sync()
+            }
+        }
+    }
+
+    /// Executes work of any kind. Returns the log, unless the work has ended it.
+    pub(super) fn execute(mut self, work: Work, staging: &mut Staging, due: &mut Vec<ReadyCompletion>) -> Option<Self> {
+        match work {
+            Work::Appends(appends) => self.append(appends, staging, due),
+            Work::Exclusive(exclusive) => exclusive(&mut self.writer),
+            Work::Close(completion) => {
+                due.push(ReadyCompletion::Close(completion, self.close()));
+                return None;
+            }
+            Work::Abandon(completion) => {
+                due.push(ReadyCompletion::Close(completion, Ok(())));
+                return None;
+            }
+        }
+        Some(self)
     }
 
     pub(super) fn park(&mut self, work: Work) {
@@ -210,24 +250,6 @@ impl OwnedLog {
         }
     }
 
-    /// Returns whether the log's next append must first replace its checkpoint, see [`LogWriter::claim`].
-    pub(super) fn is_unclaimed(&self) -> bool {
-        self.writer.is_unclaimed() && !self.is_poisoned()
-    }
-
-    /// Claims the log. A failure poisons it, unless the failure may pass: then the append tries again.
-    pub(super) fn claim(&mut self) {
-        let outcome = self.writer.claim();
-        if self.is_poisoned() {
-            self.failure = outcome.err();
-        }
-    }
-
-    /// Runs a closure with the writer.
-    pub(super) fn exclusive(&mut self, exclusive: Exclusive) {
-        exclusive(&mut self.writer);
-    }
-
     /// Closes the log. After a failed write or sync, returns an error instead, and the log is recovered when it is next
     /// opened.
     pub(super) fn close(self) -> Result<(), WriteError> {
@@ -247,9 +269,30 @@ impl OwnedLog {
         Some(self.writer.begin_group_sync(self.wants_sync() && !is_late))
     }
 
-    /// Notes that one more disk job involves this log.
-    pub(super) fn joined_job(&mut self) {
+    /// Returns the size of the frames that the next sync could copy to the journal; `None` if it must sync the segment.
+    pub(super) fn journal_bytes(&self) -> Option<u64> {
+        self.writer.journal_bytes().filter(|_| self.wants_sync() && !self.is_late)
+    }
+
+    /// Returns whether the log may get a sync or write-out in `lane`: it must have none in the other. Each relies on
+    /// the outcome of those before it, and the kernel reports a failed write-back to only one of two concurrent syncs.
+    pub(super) fn may_join(&self, lane: Lane) -> bool {
+        match lane {
+            Lane::Journal => self.jobs == self.journal_jobs + self.checkpoint_jobs,
+            Lane::Segments => self.journal_jobs == 0,
+        }
+    }
+
+    /// Notes that one more group commit involves this log.
+    pub(super) fn join(&mut self, lane: Lane) {
         self.jobs += 1;
+        self.journal_jobs += u32::from(lane == Lane::Journal);
+    }
+
+    /// Notes the end of such a group commit.
+    pub(super) fn leave(&mut self, lane: Lane) {
+        self.jobs -= 1;
+        self.journal_jobs -= u32::from(lane == Lane::Journal);
     }
 
     pub(super) fn finish_sync(
@@ -258,13 +301,11 @@ impl OwnedLog {
         outcome: io::Result<()>,
         due: &mut Vec<ReadyCompletion>,
     ) {
-        self.jobs -= 1;
         let outcome = self.writer.finish_sync(pending, outcome);
         self.note_failure(outcome, due);
     }
 
     pub(super) fn finish_journaled(&mut self, pending: &PendingSync, due: &mut Vec<ReadyCompletion>) {
-        self.jobs -= 1;
         let outcome = self.writer.finish_journaled(pending);
         self.note_failure(outcome, due);
     }

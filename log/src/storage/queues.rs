@@ -117,13 +117,8 @@ impl Queues {
         while (turns.is_empty() || cost < cost_min)
             && let Some((key, work)) = self.begin_turn()
         {
-            // Other requests may sync, and completions must not wait for many of them.
-            let is_slow = !matches!(work, Work::Appends(_));
             cost += work.cost();
             turns.push((key, work));
-            if is_slow {
-                break;
-            }
         }
         turns
     }

@@ -10,7 +10,7 @@ use crate::writer::{AppendError, Appended, LogWriter, WriteError};
 /// submit the next request.
 pub type Completion<T, E> = Box<dyn FnOnce(Result<T, E>) + Send>;
 
-/// A closure that runs on the storage thread with exclusive access to a log's writer. No I/O of that log is in flight
+/// A closure that runs on a thread of the housekeeper with exclusive access to a log's writer. No I/O of that log is in flight
 /// while it runs.
 pub type Exclusive = Box<dyn FnOnce(&mut LogWriter) + Send>;
 

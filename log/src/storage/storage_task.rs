@@ -6,18 +6,19 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::group_commit::GroupCommit;
+use super::housekeeper::FinishedHousekeeping;
 use super::metrics::StorageMetrics;
-use super::shared::{Shared, State, TaskId};
+use super::shared::{HOUSEKEEPER, Role, Shared, State, TaskId};
 use super::sync_job::{Disk, SyncJob};
 use super::work::{LogKey, ReadyCompletion, Work};
 use crate::append_journal::JournalFiles;
 use crate::environment::{Environment, Filesystem, Step, Task};
 use crate::writer::LogWriter;
 
-/// One of two identical tasks. Each writes, syncs or waits, whichever is needed.
+/// One of three identical tasks. Each writes, syncs or waits, whichever is needed.
 ///
-/// Under low load one of them does everything, so an append wakes only one thread. While that one syncs, the other
-/// writes.
+/// Under low load one of them does everything, so an append wakes only one thread. While that one syncs, another
+/// writes, and the third may sync in the other lane.
 pub(super) struct StorageTask {
     id: TaskId,
     parts: TaskParts,
@@ -26,7 +27,7 @@ pub(super) struct StorageTask {
     last_sync: Duration,
 }
 
-/// The resources that both tasks share.
+/// The resources that all tasks share.
 #[derive(Clone)]
 pub(super) struct TaskParts {
     pub(super) environment: Arc<dyn Environment>,
@@ -34,7 +35,7 @@ pub(super) struct TaskParts {
     /// The file system of the data directory. It is opened before the first write, because `syncfs` reports only
     /// failures that occur after opening.
     pub(super) filesystem: Arc<dyn Filesystem>,
-    /// Only the task that runs a disk job locks it.
+    /// Only the tasks that run disk jobs lock it.
     pub(super) journal: Arc<Mutex<JournalFiles>>,
     /// See [`StorageConfig`](super::StorageConfig).
     pub(super) syncfs_files_min: Option<usize>,
@@ -50,11 +51,12 @@ enum Part {
     Done,
 }
 
-/// The input of one write step: newly added logs, finished disk jobs, and requests.
+/// The input of one write step: new and returning logs, finished disk jobs, and requests.
 #[derive(Default)]
 struct Input {
     arriving: Vec<(LogKey, Box<LogWriter>)>,
     finished: Vec<SyncJob>,
+    returning: Vec<FinishedHousekeeping>,
     /// The turn of one log, or with a backlog those of several.
     work: Vec<(LogKey, Work)>,
 }
@@ -64,25 +66,31 @@ impl StorageTask {
         Self { id, parts, part: Part::Wait, last_sync: Duration::ZERO }
     }
 
-    /// Selects the next step of an idle task: run a ready disk job if it can, otherwise write. If the other task is
+    /// Selects the next step of an idle task: run a ready disk job if it can, otherwise write. If another task is
     /// already writing, this one waits.
     fn next(&self, mut state: MutexGuard<'_, State>) -> Part {
         if state.has_ended {
             return Part::Done;
         }
-        if let Some(job) = state.take_job() {
-            return self.begin_sync(state, job);
+        if state.free_lane().is_some() {
+            return self.begin_sync(state);
         }
         let Some(mut commit) = state.commit.take() else { return Part::Wait };
+        state.roles[self.id.0] = Role::Writing;
         let input = Input::take(&mut state, &mut commit);
         Part::Write(commit, input)
     }
 
-    /// Makes this thread the one that runs the disk job `job`. If more input is waiting, the other thread handles it.
-    fn begin_sync(&self, mut state: MutexGuard<'_, State>, job: SyncJob) -> Part {
-        state.syncing = Some(self.id);
-        if state.has_input() {
-            self.parts.shared.announce(state);
+    /// Takes a disk job, if a lane is free. If more work is waiting, wakes another thread for it.
+    fn begin_sync(&self, mut state: MutexGuard<'_, State>) -> Part {
+        let Some(lane) = state.free_lane() else { return Part::Wait };
+        let job = state.ready.take(lane).expect("a free lane has a job");
+        state.roles[self.id.0] = Role::Syncing(lane);
+        let has_work = state.free_lane().is_some() || state.has_input() && state.commit.is_some();
+        let idle = state.idle_task().filter(|_| has_work);
+        drop(state);
+        if let Some(id) = idle {
+            self.parts.shared.wake(id);
         }
         Part::Sync(job)
     }
@@ -112,7 +120,7 @@ impl StorageTask {
         }
         let mut state = self.parts.shared.lock();
         state.finished.push(job);
-        state.syncing = None;
+        state.roles[self.id.0] = Role::Idle;
         self.next(state)
     }
 
@@ -124,25 +132,17 @@ impl StorageTask {
         for job in input.finished {
             commit.finish_job(job, self.parts.environment.monotonic());
         }
+        for finished in input.returning {
+            commit.finish_housekeeping(finished, self.parts.environment.monotonic());
+        }
         // Run the ready completions first, to preserve order: the work below may complete later requests of the same
         // log.
         run_due(&mut commit);
-        let has_worked = commit.has_unparked() || !input.work.is_empty();
         commit.append_in_parallel(self.parts.environment.as_ref(), &self.parts.metrics, &mut input.work);
         for (key, work) in commit.take_unparked().into_iter().chain(input.work) {
-            if let Some(work) = commit.gather(key, work) {
-                self.execute(&mut commit, key, work);
-            }
-            self.run_gathered(&mut commit, true);
+            self.execute(&mut commit, key, work);
         }
-        self.run_gathered(&mut commit, has_worked);
         self.after_write(commit)
-    }
-
-    fn run_gathered(&self, commit: &mut GroupCommit, may_wait: bool) {
-        for (key, work) in commit.run_gathered(self.parts.environment.as_ref(), may_wait) {
-            self.execute(commit, key, work);
-        }
     }
 
     fn execute(&self, commit: &mut GroupCommit, key: LogKey, work: Work) {
@@ -155,7 +155,7 @@ impl StorageTask {
     }
 
     /// Prepares the next disk jobs and selects the next step of the writing task. While there is more to write, the
-    /// task continues and leaves the jobs to the other task. Otherwise it puts `commit` back and runs a job itself.
+    /// task continues and leaves the jobs to the other tasks. Otherwise it puts `commit` back and runs a job itself.
     fn after_write(&self, mut commit: Box<GroupCommit>) -> Part {
         let now = self.parts.environment.monotonic();
         let mut state = self.parts.shared.lock();
@@ -169,15 +169,16 @@ impl StorageTask {
         if state.queues.is_stopping() {
             commit.stop_checkpoints();
         }
-        let is_syncing = state.syncing.is_some();
-        commit.prepare_jobs(&mut state.ready, more_to_write && !is_syncing, now);
+        let may_wait = more_to_write && !state.is_syncing();
+        commit.prepare_jobs(&mut state.ready, may_wait, now);
         let input = Input::take(&mut state, &mut commit);
-        if input.is_some() || commit.has_unparked() || commit.has_due() || commit.has_gathered() {
-            let is_job_free = !state.ready.is_empty() && !is_syncing;
+        let housekeeping = commit.take_housekeeping(!input.work.is_empty() || commit.has_unparked());
+        let housekeeper = (!housekeeping.is_empty()).then_some(HOUSEKEEPER);
+        state.housekeeping.extend(housekeeping);
+        if input.is_some() || commit.has_unparked() || commit.has_due() || housekeeper.is_some() {
+            let syncer = state.free_lane().and_then(|_| state.idle_task());
             drop(state);
-            if is_job_free {
-                self.parts.shared.wake(self.id.other());
-            }
+            syncer.into_iter().chain(housekeeper).for_each(|id| self.parts.shared.wake(id));
             run_due(&mut commit);
             return Part::Write(commit, input);
         }
@@ -186,7 +187,8 @@ impl StorageTask {
             return self.close_next(commit);
         }
         state.commit = Some(commit);
-        state.take_job().map_or(Part::Wait, |job| self.begin_sync(state, job))
+        state.roles[self.id.0] = Role::Idle;
+        self.begin_sync(state)
     }
 
     /// Closes some logs during shutdown. Ends the task once all logs are closed.
@@ -218,28 +220,8 @@ impl Task for StorageTask {
 }
 
 impl Drop for StorageTask {
-    /// Ends the other storage task as well. If this task panicked, the remaining requests can never be completed.
     fn drop(&mut self) {
-        let mut state = self.parts.shared.lock();
-        state.has_ended = true;
-        let (commit, jobs) = (state.commit.take(), std::mem::take(&mut state.ready));
-        let abandoned =
-            (state.queues.abandon(), std::mem::take(&mut state.arriving), std::mem::take(&mut state.finished));
-        drop(state);
-        drop((commit, jobs, abandoned));
-        self.parts.shared.wake(self.id.other());
-    }
-}
-
-impl State {
-    /// Takes the next job, unless one is in flight.
-    pub(super) fn take_job(&mut self) -> Option<SyncJob> {
-        if self.syncing.is_some() { None } else { self.ready.take() }
-    }
-
-    /// Returns whether there is anything to process: new logs, finished sync jobs or requests.
-    pub(super) fn has_input(&self) -> bool {
-        !self.arriving.is_empty() || !self.finished.is_empty() || self.queues.has_ready()
+        self.parts.shared.end();
     }
 }
 
@@ -255,11 +237,12 @@ impl Input {
             // With a second share for each, the threads end at about the same time.
             writers => state.queues.begin_turns(2 * writers as u64 * commit.share_cost()),
         };
-        Self { arriving, finished: std::mem::take(&mut state.finished), work }
+        let returning = std::mem::take(&mut state.returning);
+        Self { arriving, finished: std::mem::take(&mut state.finished), returning, work }
     }
 
     fn is_some(&self) -> bool {
-        !self.arriving.is_empty() || !self.finished.is_empty() || !self.work.is_empty()
+        !self.arriving.is_empty() || !self.finished.is_empty() || !self.returning.is_empty() || !self.work.is_empty()
     }
 }
 

@@ -4,6 +4,7 @@
 mod checkpoint_tests;
 mod closing_tests;
 mod crash_tests;
+mod housekeeping_tests;
 mod journal_crash_tests;
 mod journal_tests;
 mod parallel_tests;
@@ -104,6 +105,20 @@ fn failed_sync_poisons_only_its_log_and_is_never_retried() {
     all_ok(others);
     storage.shutdown().unwrap();
     assert_eq!(syncs_of(&machine.take_trace(), 1), 1);
+}
+
+/// On XFS with NVMe, a request for 24 partitions took longer than on a disk whose syncs were five times slower.
+#[test]
+fn many_fast_syncs_overlap() {
+    const SYNC: Duration = Duration::from_micros(200);
+    let machine = SimulatedEnvironment::new(5);
+    let (_storage, logs) = start(&machine, &config(), 24, SEGMENT_BYTES);
+    machine.set_sync_time(SYNC);
+    let outcomes: Vec<_> = logs.iter().map(|(handle, _)| synced(handle, 0..1)).collect();
+    let begun = machine.monotonic();
+    machine.run_until_idle();
+    all_ok(outcomes);
+    assert_eq!(machine.monotonic() - begun, 2 * SYNC);
 }
 
 /// Without `syncfs`, one write to each of 100 partitions took 30 s on a disk with syncs of 300 ms.

@@ -1,4 +1,5 @@
-//! The jobs for the disk: a group commit, a checkpoint, or a write-out. [`ReadyJobs::take`] decides which is next.
+//! The jobs for the disk: a group commit, a checkpoint, or a write-out. They run in two [lanes](Lane), and
+//! [`ReadyJobs::take`] decides which is next in each.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,7 +17,7 @@ use crate::writer::{PendingCheckpoint, PendingSync, PendingWriteOut};
 const OTHER_BYTES_MAX: u64 = 32 * 1024 * 1024;
 
 /// With more new bytes in a log, its share of a `syncfs` costs less than to write them twice.
-const SYNCFS_BYTES_MIN: u64 = 8 * 1024;
+pub(super) const SYNCFS_BYTES_MIN: u64 = 8 * 1024;
 
 /// `syncfs` writes about this many files in the time of one `fdatasync`.
 const FILES_PER_SYNC: usize = 8;
@@ -25,11 +26,21 @@ const FILES_PER_SYNC: usize = 8;
 /// request is waiting for the write-out, only one sync may.
 const SYNCS_PER_WRITE_OUT: u32 = 8;
 
-/// After a sync that took this long, the next ones overlap. Starting a thread then costs little beside a sync.
-const OVERLAP_AFTER: Duration = Duration::from_millis(1);
+/// Syncs overlap if they would take this long one after another. Waking threads then costs little beside them.
+const OVERLAP_AFTER: Duration = Duration::from_micros(400);
 
 /// At most this many syncs overlap. Each needs a thread.
 pub(super) const OVERLAPPING_MAX: usize = 64;
+
+/// A lane runs one job at a time, beside the job of the other lane.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Lane {
+    /// Group commits of the smallest appends, which take one sync of the journal.
+    Journal,
+    /// All other jobs, which may take long.
+    #[default]
+    Segments,
+}
 
 /// The disk on which a job runs.
 pub(super) struct Disk<'a> {
@@ -45,7 +56,9 @@ pub(super) struct Disk<'a> {
 /// The jobs that are ready to run.
 #[derive(Default)]
 pub(super) struct ReadyJobs {
-    /// The next group commit or checkpoint. More logs can join the group commit until a thread starts it.
+    /// The next group commit of [`Lane::Journal`].
+    pub(super) journal: Option<SyncJob>,
+    /// The next group commit or checkpoint of the other lane. More logs can join the group commit until a thread starts it.
     pub(super) sync: Option<SyncJob>,
     /// The next background flush of unsynced data. It has a lower priority than `sync`.
     pub(super) write_out: Option<SyncJob>,
@@ -54,12 +67,32 @@ pub(super) struct ReadyJobs {
 }
 
 impl ReadyJobs {
-    pub(super) fn is_empty(&self) -> bool {
-        self.sync.is_none() && self.write_out.is_none()
+    pub(super) fn has_job(&self, lane: Lane) -> bool {
+        match lane {
+            Lane::Journal => self.journal.is_some(),
+            Lane::Segments => self.sync.is_some() || self.write_out.is_some(),
+        }
     }
 
-    /// Takes the next job. Syncs go first, unless the pending write-out has already been overtaken too often.
-    pub(super) fn take(&mut self) -> Option<SyncJob> {
+    /// Returns the place of the lane's next group commit.
+    pub(super) fn place(&mut self, lane: Lane) -> &mut Option<SyncJob> {
+        match lane {
+            Lane::Journal => &mut self.journal,
+            Lane::Segments => &mut self.sync,
+        }
+    }
+
+    /// Returns the bytes that were written for the prepared group commits.
+    pub(super) fn bytes(&self) -> u64 {
+        let bytes_of = |job: &Option<SyncJob>| if let Some(SyncJob::Round(round)) = job { round.bytes } else { 0 };
+        bytes_of(&self.journal) + bytes_of(&self.sync)
+    }
+
+    /// Takes the next job of a lane. Syncs go first, unless the pending write-out has already been overtaken too often.
+    pub(super) fn take(&mut self, lane: Lane) -> Option<SyncJob> {
+        if lane == Lane::Journal {
+            return self.journal.take();
+        }
         let is_due = |write_out: &SyncJob| self.syncs_before_write_out >= write_out.syncs_before();
         let is_write_out_due = self.write_out.as_ref().is_some_and(is_due);
         match self.sync.take_if(|_| !is_write_out_due) {
@@ -96,6 +129,7 @@ pub(super) enum SyncJob {
 /// A group commit: logs that are synced together. More logs can join until a thread takes it.
 #[derive(Default)]
 pub(super) struct SyncRound {
+    pub(super) lane: Lane,
     /// The syncs that have yet to run, one per log. If a log joins again, its newer sync replaces the older one.
     pub(super) waiting: BTreeMap<LogKey, PendingSync>,
     /// The other logs, whose new frames have yet to be copied to the append journal.
@@ -168,11 +202,11 @@ impl SyncJob {
 }
 
 impl SyncRound {
-    pub(super) fn new(generation: Generation) -> Self {
-        Self { generation, ..Self::default() }
+    pub(super) fn new(lane: Lane) -> Self {
+        Self { lane, ..Self::default() }
     }
 
-    pub(super) fn is_finished(&self) -> bool {
+    fn is_finished(&self) -> bool {
         self.waiting.is_empty() && self.small.is_empty()
     }
 
@@ -183,7 +217,7 @@ impl SyncRound {
             self.sync_filesystem(disk.filesystem);
         } else if !self.small.is_empty() {
             self.write_journal(&mut disk.journal.lock());
-        } else if self.waiting.len() > 1 && disk.last_sync >= OVERLAP_AFTER {
+        } else if self.is_worth_overlapping(disk.last_sync) {
             let syncs = std::iter::from_fn(|| self.waiting.pop_first()).take(OVERLAPPING_MAX).collect();
             self.done.extend(map_together(disk.environment, syncs, LogSync::run));
         } else {
@@ -192,8 +226,17 @@ impl SyncRound {
         self.is_finished()
     }
 
+    fn is_worth_overlapping(&self, last_sync: Duration) -> bool {
+        let count = u32::try_from(self.waiting.len()).unwrap_or(u32::MAX);
+        count > 1 && last_sync.saturating_mul(count) >= OVERLAP_AFTER
+    }
+
     /// Returns whether one `syncfs` is cheaper than the journal and the syncs of the other segments.
     fn prefers_syncfs(&self, disk: &Disk<'_>) -> bool {
+        // The kernel reports a failure to only one of two concurrent calls.
+        if self.lane == Lane::Journal {
+            return false;
+        }
         let has_enough = disk.syncfs_files_min.is_some_and(|min| self.waiting.len() + self.small.len() >= min);
         let large = self.small.values().filter(|small| small.range.frames_bytes() > SYNCFS_BYTES_MIN);
         let large = self.waiting.len() + large.count();

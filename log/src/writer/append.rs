@@ -89,8 +89,8 @@ impl LogWriter {
         let age_ms =
             tail.first_append_time_ms.map_or(0, |first_ms| frame.stamp.append_time_ms.saturating_sub(first_ms));
         frame.begins_segment
-            || tail.position_bytes + frame.frame_bytes > self.config.segment_bytes
-            || u64::try_from(age_ms).is_ok_and(|age_ms| age_ms >= self.config.segment_ms)
+            || tail.position_bytes + frame.frame_bytes > self.roll_limits.bytes
+            || u64::try_from(age_ms).is_ok_and(|age_ms| age_ms >= self.roll_limits.ms)
             || !tail.can_hold(frame)
     }
 
@@ -103,8 +103,8 @@ impl LogWriter {
         let fits = |meta: &&FrameMeta| {
             end_bytes += meta.frame_bytes;
             let age_ms = meta.stamp.append_time_ms.saturating_sub(first_ms);
-            end_bytes <= self.config.segment_bytes
-                && u64::try_from(age_ms).is_ok_and(|age_ms| age_ms < self.config.segment_ms)
+            end_bytes <= self.roll_limits.bytes
+                && u64::try_from(age_ms).is_ok_and(|age_ms| age_ms < self.roll_limits.ms)
                 && tail.can_hold(meta)
         };
         let later = metas.iter().skip(1).position(|meta| meta.begins_segment).map_or(metas.len(), |later| later + 1);

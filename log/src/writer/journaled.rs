@@ -49,13 +49,23 @@ impl LogWriter {
         self.journal_use.key != Some(key) || self.durable_end >= end_index
     }
 
+    /// Returns the log's key, if the journal may take its new frames.
+    fn usable_key(&self) -> Option<JournalKey> {
+        self.journal_use.key.filter(|_| !self.journal_use.is_inherited && self.unflushed_bytes() < UNSYNCED_BYTES_MAX)
+    }
+
+    /// Returns the size of the frames that the next group commit could copy to the journal; `None` if it must sync the
+    /// segment.
+    pub(crate) fn journal_bytes(&self) -> Option<u64> {
+        self.usable_key().map(|_| self.active.tail.position_bytes - self.active.covered.position_bytes)
+    }
+
     /// Prepares the log's part of a group commit. If `may_journal`, and the log can use the journal, also returns the
     /// frames since the last call. The caller must make them durable, by the journal or by the sync.
     pub(crate) fn begin_group_sync(&mut self, may_journal: bool) -> (PendingSync, Option<SegmentRange>) {
         let end = self.active.tail.mark();
         let start = std::mem::replace(&mut self.active.covered, end);
-        let may_journal = may_journal && !self.journal_use.is_inherited && self.unflushed_bytes() < UNSYNCED_BYTES_MAX;
-        let Some(key) = self.journal_use.key.filter(|_| may_journal) else { return (self.begin_sync(), None) };
+        let Some(key) = self.usable_key().filter(|_| may_journal) else { return (self.begin_sync(), None) };
         let range = SegmentRange {
             file: Arc::clone(&self.active.file),
             identity: self.identity(),

@@ -134,7 +134,7 @@ async fn propose_together(
     loop {
         let Some(first) = (match next.take() {
             Some(first) => Some(first),
-            None => waiting.recv().await,
+            None => lease.keep_until(waiting.recv()).await,
         }) else {
             break;
         };

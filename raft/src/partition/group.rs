@@ -430,7 +430,7 @@ impl fmt::Debug for Group {
 /// Proposes batches one after the other, which keeps their order.
 async fn propose_in_order(raft: RaftHandle, mut proposals: mpsc::Receiver<Proposed>) {
     let mut lease = Lease::new(raft.clone());
-    while let Some(Proposed { proposal, answer }) = proposals.recv().await {
+    while let Some(Proposed { proposal, answer }) = lease.keep_until(proposals.recv()).await {
         lease.renew().await;
         if raft.client_write_ff(proposal, Some(answer)).await.is_err() {
             // The Raft group has stopped. Leaving the loop drops the queue, which fails the waiting callers.

@@ -40,8 +40,11 @@ use crate::consensus::type_config::{LogId, TypeConfig};
 use crate::peers::rpc_stream::{OpenLane, Slot, bytes_of};
 use crate::replicated_log::batch_observer::ObservedBatch;
 
-/// Maximum number of requests in flight. Each carries up to 1 MiB of entries.
-const IN_FLIGHT_MAX: usize = 8;
+/// Maximum number of requests in flight. On a long link, small entries would otherwise wait for earlier answers.
+const IN_FLIGHT_MAX: usize = 64;
+
+/// No further request is sent while this many bytes are in flight. Each carries up to 1 MiB of entries.
+const IN_FLIGHT_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// How long a commit index waits for entries that can carry it, and how long entries repeat an earlier one. Each of a
 /// topic's many partitions may get only a few entries a second.
@@ -74,6 +77,7 @@ pub(super) struct Replication {
     backlog_end: u64,
     has_sent: bool,
     in_flight: VecDeque<Sent>,
+    in_flight_bytes: usize,
     /// When the leader next checks whether to give up the requests in flight.
     deadline: Pin<Box<Sleep>>,
     /// The last answer, or the first request after it.
@@ -108,6 +112,7 @@ struct Announced {
 /// A request in flight.
 struct Sent {
     reply: oneshot::Receiver<Reply>,
+    bytes: usize,
     has_entries: bool,
     first_index: u64,
     at: Instant,
@@ -127,6 +132,7 @@ impl Replication {
             backlog_end,
             has_sent: false,
             in_flight: VecDeque::new(),
+            in_flight_bytes: 0,
             deadline: Box::pin(sleep(STALL_MAX)),
             waiting_since: Instant::now(),
         }
@@ -140,7 +146,8 @@ impl Replication {
         let lane = Arc::clone(&self.lane);
         loop {
             let is_idle = self.in_flight.is_empty();
-            let has_room = !self.requests.is_done() && self.in_flight.len() < IN_FLIGHT_MAX;
+            let is_full = self.in_flight.len() >= IN_FLIGHT_MAX || self.in_flight_bytes >= IN_FLIGHT_BYTES_MAX;
+            let has_room = !self.requests.is_done() && !is_full;
             let is_paced = self.is_paced();
             let take = async {
                 if is_paced && self.requests.ready.is_none() {
@@ -235,17 +242,20 @@ impl Replication {
         let watched = ObservedBatch::begin(append.entries.iter().filter_map(LogEntry::watcher).cloned().collect());
         let first_index = end_of(append.prev_log_id);
         let request = self.request(&append);
-        self.peers.metrics().sent_bytes.inc_by(bytes_of(&request) as u64);
+        let bytes = bytes_of(&request);
+        self.peers.metrics().sent_bytes.inc_by(bytes as u64);
         // The first request may be a probe, which the follower rejects.
         if self.is_newcomer && is_backlog && self.has_sent {
-            self.peers.pace().note(bytes_of(&request));
+            self.peers.pace().note(bytes);
         }
         self.has_sent = true;
         if self.in_flight.is_empty() {
             self.start_waiting();
         }
+        self.in_flight_bytes += bytes;
         self.in_flight.push_back(Sent {
             reply: slot.send(request),
+            bytes,
             has_entries,
             first_index,
             at: Instant::now(),
@@ -256,6 +266,7 @@ impl Replication {
     /// Takes the reply to the oldest request. Returns `None` if the follower must count as unreachable.
     async fn answered(&mut self, reply: Option<Reply>) -> Option<AppendResult<TypeConfig>> {
         let sent = self.in_flight.pop_front()?;
+        self.in_flight_bytes -= sent.bytes;
         self.start_waiting();
         if matches!(reply, Some(Reply::Contradicted(_))) {
             self.requests.log.history.note_dissent(self.to);

@@ -60,6 +60,8 @@ pub struct DataPlane {
     pub config: Arc<BrokerConfig>,
     pub gate: Arc<Gate>,
     pub blocking: BlockingPool,
+    /// Validates large batches. It is separate, so that slow disk reads stop no producer.
+    pub(crate) validation: BlockingPool,
     pub cold: Arc<ColdReader>,
     broker_bytes: Arc<Semaphore>,
     /// While set, the broker rejects records. Set by the task that watches free disk space.
@@ -97,6 +99,7 @@ impl DataPlane {
             gate: Arc::new(Gate::new(Arc::clone(&config), (&metrics).into())),
             metrics,
             blocking: BlockingPool::new(config.blocking_tasks_max),
+            validation: BlockingPool::new(config.blocking_tasks_max),
             broker_bytes: Arc::new(Semaphore::new(config.in_flight_bytes_max as usize)),
             config,
             disk_shortage: ArcSwapOption::empty(),

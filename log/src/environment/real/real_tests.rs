@@ -105,9 +105,10 @@ fn wake_up_during_a_step_is_not_lost() {
 
 #[test]
 fn work_overlaps_and_keeps_the_order_of_its_results() {
-    let begun = (parking_lot::Mutex::new(0), parking_lot::Condvar::new());
-    let items = (0..8).map(|number| (number, &begun)).collect();
-    let results = map_together(&RealEnvironment::new(), items, |(number, (count, changed))| {
+    let begun = std::sync::Arc::new((parking_lot::Mutex::new(0), parking_lot::Condvar::new()));
+    let items = (0..8).map(|number| (number, begun.clone())).collect();
+    let results = map_together(&RealEnvironment::new(), items, |(number, begun)| {
+        let (count, changed) = &*begun;
         let mut count = count.lock();
         *count += 1;
         changed.notify_all();

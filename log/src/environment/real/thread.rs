@@ -1,4 +1,4 @@
-//! Threads: one for each task, and one for each of several syncs or writes that overlap.
+//! Threads: one for each task, and one for each of several writes that overlap.
 
 use std::io;
 use std::sync::Arc;

@@ -4,7 +4,7 @@
 //! *late syncs* can the next generation end, because the one after it overwrites the records. If the journal fills up
 //! meanwhile, group commits sync the segments instead.
 //!
-//! Appends wait for the late syncs of their group commit, so these are spread over the first half of the next generation.
+//! A log's appends wait for its late sync, and large ones for those of their group commit. So these are spread over the first half of the next generation.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -79,9 +79,14 @@ impl Generations {
         self.live.len().max(self.draining.len())
     }
 
+    /// Returns whether the current generation takes `bytes` more.
+    pub(super) fn has_room(&self, bytes: u64) -> bool {
+        !self.has_failed && self.used_bytes + bytes <= self.file_bytes_max
+    }
+
     /// Takes `bytes` of the current generation for a range. Returns `false` if there is no room.
     pub(super) fn reserve(&mut self, log: LogKey, range: &SegmentRange, bytes: u64, now: Duration) -> bool {
-        if self.has_failed || self.used_bytes + bytes > self.file_bytes_max {
+        if !self.has_room(bytes) {
             return false;
         }
         self.used_bytes += bytes;
@@ -104,7 +109,7 @@ impl Generations {
         }
     }
 
-    /// Ends the current generation if that is due and possible. No group commit may be prepared but not started.
+    /// Ends the current generation if that is due and possible.
     pub(super) fn advance(&mut self, now: Duration) {
         let Some(begun_at) = self.begun_at else { return };
         // The last quarter is the room for the group commit that passes the limit, and for slow late syncs.
@@ -132,10 +137,10 @@ impl Generations {
         done <= 2.0 * used || now >= self.last_record_at + IDLE_AFTER
     }
 
-    /// Returns the next log whose late sync is due.
-    pub(super) fn take_late(&mut self, now: Duration) -> Option<LogKey> {
+    /// Returns the next log whose late sync is due, unless it `is_away`.
+    pub(super) fn take_late(&mut self, now: Duration, is_away: impl Fn(LogKey) -> bool) -> Option<LogKey> {
         while self.has_late(now) {
-            let log = self.late.pop_front()?;
+            let log = self.late.pop_front_if(|log| !is_away(*log))?;
             if self.draining.contains_key(&log) {
                 return Some(log);
             }

@@ -79,7 +79,7 @@ impl GroupCommit {
         let mut turns = Vec::with_capacity(all.len());
         for (key, work) in std::mem::take(all) {
             let log = &self.logs[&key];
-            let can_run = !log.is_unclaimed() && log.can_do(&work, self.held_back_bytes_max());
+            let can_run = log.can_do(&work, self.held_back_bytes_max()) && !log.needs_housekeeping(&work);
             let bytes = work.frame_bytes();
             match work {
                 Work::Appends(appends) if can_run => {
@@ -97,7 +97,6 @@ impl GroupCommit {
             self.logs.insert(key, log);
             self.due.extend(due);
             self.end_turn(key, bytes, now);
-            self.count_turn();
         }
     }
 }

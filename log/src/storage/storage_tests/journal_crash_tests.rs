@@ -210,7 +210,8 @@ impl Case {
         if self.rng.percent(20) {
             log.committed_end = log.acknowledged_end.load(Ordering::Relaxed);
         }
-        let padding = if self.rng.percent(2) { 40_000 } else { self.rng.index(600) };
+        // The larger sizes move a log between the two lanes.
+        let padding = if self.rng.percent(8) { [9000, 40_000][self.rng.index(2)] } else { self.rng.index(600) };
         let frames = (0..self.rng.below(3)).map(|_| {
             self.next_value += 1;
             log.next_frame(self.next_value, padding)

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::test_logs::{
-    DIR, SEGMENT_BYTES, all_ok, append, config, done, frame, identity, open, run_until_taken, steps, syncs_of, values,
+    DIR, Record, SEGMENT_BYTES, all_ok, append, config, done, frame, identity, open, run_until, run_until_taken, steps,
+    syncs_of, values,
 };
 use crate::append_journal::overlay;
 use crate::environment::simulated::{FaultTarget, SimulatedEnvironment};
@@ -109,6 +110,35 @@ fn large_appends_are_written_once() {
     let trace = broker.round(0, 40_000);
     assert_eq!([syncs_of(&trace, 0), syncs_of(&trace, 1)], [1, 1]);
     assert_eq!(journal_files(&broker.machine), [""; 0].map(PathBuf::from));
+}
+
+#[test]
+fn small_append_does_not_wait_for_the_syncs_of_large_ones() {
+    for seed in 0..20 {
+        let broker = Broker::start(SimulatedEnvironment::new(seed), None, 25);
+        let (quiet, bulk) = broker.logs.split_first().unwrap();
+        let completed = Record::default();
+        for log in bulk {
+            log.append(vec![frame(log.identity(), 0, 0, 40_000)], Durability::Synced, completed.note(0)).unwrap();
+        }
+        run_until_taken(&broker.machine, &broker.storage);
+        quiet.append(vec![frame(identity(0), 0, 0, 0)], Durability::Synced, completed.note(1)).unwrap();
+        run_until(&broker.machine, || completed.len() > 0);
+        assert_eq!(completed.take(), [(1, true)], "seed {seed}");
+    }
+}
+
+/// The journal has only the second entry, so its record is useless until the segment has the first.
+#[test]
+fn small_append_waits_for_the_sync_of_a_large_one_in_its_log() {
+    for seed in 0..50 {
+        let broker = Broker::start(SimulatedEnvironment::new(seed), None, 1);
+        broker.logs[0].append(vec![frame(identity(0), 0, 0, 40_000)], Durability::Synced, drop).unwrap();
+        run_until_taken(&broker.machine, &broker.storage);
+        let small = append(&broker.logs[0], 1..2, Durability::Synced);
+        run_until(&broker.machine, || small.try_take().is_some());
+        assert_eq!(recovered(&broker.machine.crash(seed), 0), [0, 1], "seed {seed}");
+    }
 }
 
 #[test]

@@ -48,19 +48,6 @@ fn failed_write_in_a_backlog_fails_only_its_log() {
 }
 
 #[test]
-fn exclusive_requests_run_one_at_a_time_even_in_a_backlog() {
-    let machine = SimulatedEnvironment::new(1);
-    machine.set_processors(4);
-    let (_storage, logs) = start(&machine, &eager(), 6, SEGMENT_BYTES);
-    let record = Record::default();
-    logs.iter().for_each(|(handle, _)| handle.write_checkpoint(record.note(0)).unwrap());
-    while record.len() == 0 {
-        assert!(machine.run_one());
-    }
-    assert_eq!(record.len(), 1);
-}
-
-#[test]
 fn real_threads_write_two_logs_at_the_same_time_and_keep_their_order() {
     const ENTRIES: u64 = 200;
     let dir = tempfile::tempdir().unwrap();

@@ -175,7 +175,7 @@ pub(super) fn run_until(machine: &SimulatedEnvironment, happened: impl Fn() -> b
 /// Runs task steps until a task has taken the next sync but not started it.
 pub(super) fn run_until_taken(machine: &SimulatedEnvironment, storage: &Storage) {
     machine.start_trace();
-    run_until(machine, || storage.shared.lock().syncing.is_some());
+    run_until(machine, || storage.shared.lock().is_syncing());
 }
 
 pub(super) fn syncs_of(trace: &[String], partition: u32) -> usize {

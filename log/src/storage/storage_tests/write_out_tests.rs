@@ -14,7 +14,7 @@ use crate::environment::simulated::{FaultTarget, SimulatedEnvironment};
 use crate::storage::group_commit::GroupCommit;
 use crate::storage::queues::Queues;
 use crate::storage::shared::Shared;
-use crate::storage::sync_job::{SyncJob, SyncRound};
+use crate::storage::sync_job::{Lane, SyncJob, SyncRound};
 use crate::storage::{Durability, LogHandle, StorageConfig, SubmitError, outcome};
 
 #[test]
@@ -89,7 +89,7 @@ fn pieces_are_written_out_under_constant_syncs() {
         let mut rounds = 0;
         while state.ready.write_out.is_some() {
             state.ready.sync = Some(SyncJob::Round(SyncRound::default()));
-            assert!(state.take_job().is_some());
+            assert!(state.ready.take(Lane::Segments).is_some());
             rounds += u32::from(state.ready.sync.is_none());
         }
         assert_eq!(rounds, expected);

@@ -315,7 +315,7 @@ broker_configs! {
         "fetch_partitions_max", number(1, 100_000, "partitions"), Some("1000"),
         "Maximum number of partitions in one fetch stream or Kafka fetch session.";
     BlockingTasksMax blocking_tasks_max: usize = "blocking_tasks_max", number(1, 256, "tasks"), Some("8"),
-        "Maximum number of threads that read from disk or check large batches at the same time.";
+        "Maximum number of threads that read from disk at the same time. As many more may check large batches.";
     ConnectionsMax connections_max: usize = "connections_max", number(1, 1_000_000, "connections"), Some("10000"),
         "Maximum number of open connections to the main port. Further connections are closed, unless another gives \
          way: one without a required login, or an AMQP publisher that waits for a mirror's bindings.";

@@ -28,6 +28,12 @@ use crate::reply_error;
 /// the validation.
 const CHECKED_INLINE_BYTES_MAX: usize = 512 * 1024;
 
+/// The same for the records of a compressed batch, which cost far more for each byte: 64 KB take 250 µs under gzip.
+const DECOMPRESSED_INLINE_BYTES_MAX: u32 = 64 * 1024;
+
+/// A larger compressed batch is unlikely to stay within that, so it is not tried.
+const COMPRESSED_INLINE_BYTES_MAX: usize = 8 * 1024;
+
 /// How long a producer waits before it repeats a batch that a full queue has refused.
 const QUEUE_FULL_RETRY_MS: u32 = 100;
 
@@ -237,7 +243,7 @@ pub(crate) async fn append(
         return Err(Refusal::OldCluster(codec));
     }
     limits.walk_compressed |= is_foreign;
-    let mut batch = check(&plane.blocking, batch, limits).await?;
+    let mut batch = check(&plane.validation, batch, limits).await?;
     if settings.timestamp_type == TimestampType::LogAppendTime {
         // Set the batch's timestamp type to log append time. `now_ms` is provisional: when the log assigns the offset,
         // it replaces `now_ms` with the timestamp of the log entry.
@@ -286,13 +292,19 @@ fn check_room(
 
 async fn check(pool: &BlockingPool, batch: RecordBatch, limits: ProduceLimits) -> Result<RecordBatch, Refusal> {
     let is_compressed = batch.header().compression() != Compression::None;
-    let is_long = batch.bytes().len() > CHECKED_INLINE_BYTES_MAX;
-    let checked = if is_long || (is_compressed && (limits.walk_compressed || limits.compare_compressed_times)) {
-        pool.run(move || validate(batch, limits)).await.ok_or(Refusal::NotChecked)?
-    } else {
-        validate(batch, limits)
-    };
-    checked.map_err(Refusal::Batch)
+    let must_decompress = is_compressed && (limits.walk_compressed || limits.compare_compressed_times);
+    if !must_decompress && batch.bytes().len() <= CHECKED_INLINE_BYTES_MAX {
+        return validate(batch, limits).map_err(Refusal::Batch);
+    }
+    if batch.bytes().len() <= COMPRESSED_INLINE_BYTES_MAX {
+        let mut inline = limits;
+        inline.decode.decompressed_bytes_max = limits.decode.decompressed_bytes_max.min(DECOMPRESSED_INLINE_BYTES_MAX);
+        // Only the real limits may refuse a batch.
+        if let Ok(checked) = validate(batch.clone(), inline) {
+            return Ok(checked);
+        }
+    }
+    pool.run(move || validate(batch, limits)).await.ok_or(Refusal::NotChecked)?.map_err(Refusal::Batch)
 }
 
 /// Validates a batch. A dead letter, which is alone in its batch, gets room for the headers that its queue has added.

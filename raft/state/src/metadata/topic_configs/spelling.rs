@@ -35,7 +35,7 @@ const WITHOUT_COUNTERPART: [(&str, &str); 22] = [
     ("remote_log_copy_disable", "tiered=false stops the uploads"),
     ("remote_log_delete_on_disable", "with tiered=false, objects stay readable until retention deletes them"),
     ("segment_index_bytes", "indexes grow with their segment"),
-    ("segment_jitter_ms", "partitions roll their segments independently"),
+    ("segment_jitter_ms", "brokers spread the rolls of partitions by themselves"),
     ("retention_hours", "retention_ms accepts units, such as 48h"),
     ("retention_minutes", "retention_ms accepts units, such as 90m"),
     ("leader_replication_throttled_replicas", "the broker config reassignment_rate_bytes limits replication"),

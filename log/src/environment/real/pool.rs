@@ -1,0 +1,120 @@
+//! Threads for syncs that overlap. They start on demand, and end when they have been idle for a while.
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::sync::{Arc, mpsc};
+use std::thread;
+use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
+
+use crate::environment::DiskWork;
+
+const IDLE_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// Gives each job a thread at once, so that no job waits for another. The callers limit the number of jobs.
+#[derive(Clone, Default)]
+pub(super) struct Pool(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    state: Mutex<State>,
+    has_job: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    jobs: VecDeque<DiskWork>,
+    /// The threads that are starting, or wait for a job.
+    free_threads: usize,
+}
+
+impl Pool {
+    /// Runs the jobs at the same time, and returns when all have ended. The calling thread runs the last one.
+    ///
+    /// # Panics
+    /// If a job has panicked.
+    pub(super) fn run(&self, mut jobs: Vec<DiskWork>) {
+        let Some(last) = jobs.pop() else { return };
+        let count = jobs.len();
+        let (sender, ended) = mpsc::channel();
+        for job in jobs {
+            let sender = sender.clone();
+            self.start(Box::new(move || {
+                job();
+                // The receiver is gone only if the caller has panicked.
+                sender.send(()).unwrap_or_default();
+            }));
+        }
+        drop(sender);
+        last();
+        assert_eq!(ended.iter().count(), count, "a job has panicked");
+    }
+
+    /// Runs the job on the calling thread if no other can be started.
+    fn start(&self, job: DiskWork) {
+        let mut state = self.0.state.lock();
+        if state.free_threads <= state.jobs.len() {
+            let shared = Arc::clone(&self.0);
+            if thread::Builder::new().name("storage-io".to_owned()).spawn(move || shared.work()).is_err() {
+                drop(state);
+                return job();
+            }
+            state.free_threads += 1;
+        }
+        state.jobs.push_back(job);
+        drop(state);
+        self.0.has_job.notify_one();
+    }
+}
+
+impl Shared {
+    fn work(&self) {
+        let mut state = self.state.lock();
+        loop {
+            if let Some(job) = state.jobs.pop_front() {
+                state.free_threads -= 1;
+                MutexGuard::unlocked(&mut state, job);
+                state.free_threads += 1;
+            } else if self.has_job.wait_for(&mut state, IDLE_TIME_MAX).timed_out() && state.jobs.is_empty() {
+                state.free_threads -= 1;
+                return;
+            }
+        }
+    }
+}
+
+impl fmt::Debug for Pool {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Pool").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::panic::{AssertUnwindSafe, catch_unwind};
+    use std::sync::Barrier;
+
+    use super::*;
+
+    /// Returns jobs that end only if all of them run at the same time.
+    fn meeting(count: usize) -> Vec<DiskWork> {
+        let barrier = Arc::new(Barrier::new(count));
+        let job = |_| -> DiskWork {
+            let barrier = Arc::clone(&barrier);
+            Box::new(move || _ = barrier.wait())
+        };
+        (0..count).map(job).collect()
+    }
+
+    #[test]
+    fn all_jobs_run_at_the_same_time_also_after_a_panic() {
+        let pool = Pool::default();
+        for count in [1, 8, 3, 20] {
+            pool.run(meeting(count));
+        }
+        let failing: Vec<DiskWork> = vec![Box::new(|| panic!("on purpose, in a test")), Box::new(|| ())];
+        assert!(catch_unwind(AssertUnwindSafe(|| pool.run(failing))).is_err());
+        pool.run(meeting(20));
+    }
+}

@@ -1,0 +1,87 @@
+//! Lends logs to the [housekeeper](crate::storage::housekeeper) for work that syncs, so that no other log waits for it.
+//!
+//! A log that is away gets no other work, because its turn has not ended. It keeps its place in the lists of pending
+//! checkpoints, late syncs and write-outs, which wait for its return when they reach it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::GroupCommit;
+use crate::storage::housekeeper::{FinishedHousekeeping, Housekeeping};
+use crate::storage::sync_job::OVERLAPPING_MAX;
+use crate::storage::work::{LogKey, Work};
+
+/// The logs that have left the group commit.
+#[derive(Default)]
+pub(super) struct Away {
+    logs: BTreeMap<LogKey, Missed>,
+    /// Work that waits for more of its kind, so that their syncs overlap.
+    leaving: Vec<Housekeeping>,
+    /// The turns of any logs since the first of that work.
+    turns: usize,
+}
+
+/// What has happened to a log while it was away.
+#[derive(Clone, Copy, Default)]
+struct Missed {
+    /// Its group commit has started.
+    round: bool,
+    /// A `syncfs` has failed.
+    failure: bool,
+}
+
+impl Away {
+    pub(super) fn is_empty(&self) -> bool {
+        self.logs.is_empty()
+    }
+
+    pub(super) fn contains(&self, key: LogKey) -> bool {
+        self.logs.contains_key(&key)
+    }
+
+    pub(super) fn count_turn(&mut self) {
+        self.turns += usize::from(!self.leaving.is_empty());
+    }
+
+    pub(super) fn note_missed_round(&mut self, key: LogKey) {
+        if let Some(missed) = self.logs.get_mut(&key) {
+            missed.round = true;
+        }
+    }
+
+    pub(super) fn poison_all(&mut self) {
+        self.logs.values_mut().for_each(|missed| missed.failure = true);
+    }
+}
+
+impl GroupCommit {
+    pub(super) fn send_away(&mut self, key: LogKey, work: Work) {
+        let log = self.take_log(key);
+        self.away.logs.insert(key, Missed::default());
+        self.away.leaving.push(Housekeeping { key, log, work });
+        self.away.count_turn();
+    }
+
+    /// Returns the work for the housekeeper, unless more may follow at once (`may_wait`) and there is room for it.
+    pub(in crate::storage) fn take_housekeeping(&mut self, may_wait: bool) -> Vec<Housekeeping> {
+        if may_wait && self.away.turns < OVERLAPPING_MAX {
+            return Vec::new();
+        }
+        self.away.turns = 0;
+        std::mem::take(&mut self.away.leaving)
+    }
+
+    /// Takes a log back, and ends its turn.
+    pub(in crate::storage) fn finish_housekeeping(&mut self, finished: FinishedHousekeeping, now: Duration) {
+        let FinishedHousekeeping { key, log, bytes, due } = finished;
+        let missed = self.away.logs.remove(&key).expect("the log was away");
+        self.due.extend(due);
+        let Some(mut log) = log else { return self.note_removed(key) };
+        log.is_deferred |= missed.round;
+        if missed.failure {
+            log.poison(&mut self.due);
+        }
+        self.logs.insert(key, log);
+        self.end_turn(key, bytes, now);
+    }
+}

@@ -1,0 +1,91 @@
+//! The task for work that syncs files of its own: appends that roll a segment or claim a log, exclusive requests, and
+//! closes. It runs beside the group commits, and overlaps the work of up to 64 logs.
+
+use std::sync::Arc;
+
+use super::owned_log::OwnedLog;
+use super::storage_task::TaskParts;
+use super::sync_job::OVERLAPPING_MAX;
+use super::work::{LogKey, ReadyCompletion, Work};
+use crate::environment::{DiskWork, Step, Task};
+use crate::segment::write_buffer::Staging;
+
+/// A log that has no disk job in flight, and its work.
+pub(super) struct Housekeeping {
+    pub(super) key: LogKey,
+    pub(super) log: OwnedLog,
+    pub(super) work: Work,
+}
+
+/// A log on its way back to the group commit.
+pub(super) struct FinishedHousekeeping {
+    pub(super) key: LogKey,
+    /// `None` if the work has ended the log.
+    pub(super) log: Option<OwnedLog>,
+    /// The size of the appended frames.
+    pub(super) bytes: u64,
+    pub(super) due: Vec<ReadyCompletion>,
+}
+
+pub(super) struct Housekeeper {
+    parts: Arc<TaskParts>,
+}
+
+impl Housekeeping {
+    fn run(self) -> FinishedHousekeeping {
+        let Self { key, log, work } = self;
+        let bytes = work.frame_bytes();
+        let mut due = Vec::new();
+        let log = log.execute(work, &mut Staging::new(), &mut due);
+        FinishedHousekeeping { key, log, bytes, due }
+    }
+}
+
+impl Housekeeper {
+    pub(super) fn new(parts: TaskParts) -> Self {
+        Self { parts: Arc::new(parts) }
+    }
+
+    /// Returns a job that gives its log back at once, without waiting for the others that overlap with it.
+    fn job(&self, housekeeping: Housekeeping) -> DiskWork {
+        let parts = Arc::clone(&self.parts);
+        Box::new(move || {
+            let begun = parts.environment.monotonic();
+            let finished = housekeeping.run();
+            if finished.bytes > 0 {
+                parts.metrics.note_write(finished.bytes, parts.environment.monotonic() - begun);
+            }
+            let mut state = parts.shared.lock();
+            if state.has_ended {
+                // Dropping the completions may run code that takes the lock.
+                drop(state);
+                return;
+            }
+            state.returning.push(finished);
+            parts.shared.announce(state);
+        })
+    }
+}
+
+impl Task for Housekeeper {
+    fn step(&mut self) -> Step {
+        let mut state = self.parts.shared.lock();
+        if state.has_ended {
+            return Step::Done;
+        }
+        let count = state.housekeeping.len().min(OVERLAPPING_MAX);
+        if count == 0 {
+            return Step::Wait;
+        }
+        let jobs = state.housekeeping.drain(..count).map(|housekeeping| self.job(housekeeping)).collect();
+        drop(state);
+        self.parts.environment.run_overlapping(jobs);
+        Step::Again
+    }
+}
+
+impl Drop for Housekeeper {
+    fn drop(&mut self) {
+        self.parts.shared.end();
+    }
+}
