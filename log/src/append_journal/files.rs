@@ -229,3 +229,23 @@ impl JournalFile {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::environment::simulated::SimulatedEnvironment;
+
+    /// The two lanes prepare their group commits in one order, and may run them in the other.
+    #[test]
+    fn older_generation_writes_to_the_live_file() {
+        let machine = SimulatedEnvironment::new(1);
+        machine.create_dir_all(Path::new("/data")).unwrap();
+        let mut files = JournalFiles::new(AppendJournal::open(Arc::new(machine), Path::new("/data")).unwrap());
+        let mut marker_after = |generation| {
+            assert!(files.append(Generation(generation), std::iter::empty()));
+            files.live.as_ref().unwrap().marker
+        };
+        let [first, second, late] = [0, 1, 0].map(&mut marker_after);
+        assert!(first != second && late == second);
+    }
+}

@@ -55,7 +55,8 @@ struct Arguments {
     /// The `tidelog` executable to measure [default: the release build beside this program].
     #[arg(long, value_name = "PROGRAM", value_parser = |path: &str| fs::canonicalize(path))]
     tidelog: Option<PathBuf>,
-    /// Another `tidelog` executable, which `replicated`, `everyday` and `fan-out` measure in turns with the first.
+    /// Another `tidelog` executable, which `replicated`, `everyday`, `fan-out` and `housekeeping` measure in turns
+    /// with the first.
     #[arg(long, value_name = "PROGRAM", value_parser = |path: &str| fs::canonicalize(path))]
     baseline: Option<PathBuf>,
     #[command(flatten)]
@@ -100,6 +101,8 @@ enum Part {
     Everyday,
     /// The same figures for an AMQP fan-out to 100 queues, beside RabbitMQ.
     FanOut,
+    /// Latency of a quiet topic while others roll, compact, move, or write in bulk.
+    Housekeeping,
     /// Three brokers, compared with three nodes of Kafka, NATS and RabbitMQ, if they are installed.
     ReplicatedPeers,
 }
@@ -140,6 +143,7 @@ impl Arguments {
                 Part::Replicated => replicated::builds::measure(dir, scale, baseline, report)?,
                 Part::Everyday => everyday.topics(report)?,
                 Part::FanOut => everyday.fan_out(report)?,
+                Part::Housekeeping => everyday.housekeeping(report)?,
                 Part::ReplicatedPeers => replicated::comparison::measure(dir, scale, &self.peers, report)?,
             }
         }

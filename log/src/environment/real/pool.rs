@@ -37,7 +37,7 @@ impl Pool {
     pub(super) fn run(&self, mut jobs: Vec<DiskWork>) {
         let Some(last) = jobs.pop() else { return };
         let count = jobs.len();
-        let (sender, ended) = mpsc::channel();
+        let (sender, ended) = mpsc::sync_channel(count);
         for job in jobs {
             let sender = sender.clone();
             self.start(Box::new(move || {

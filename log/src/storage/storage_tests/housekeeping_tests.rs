@@ -38,6 +38,22 @@ fn rolls_of_many_logs_overlap() {
     assert!(of_many <= 2 * of_one, "{of_one:?}, {of_many:?}");
 }
 
+/// The group commit of an append may start while a later append has taken the log away.
+#[test]
+fn appends_between_rolls_are_all_synced() {
+    for seed in 0..50 {
+        let machine = SimulatedEnvironment::new(seed);
+        let (_storage, logs) = start(&machine, &config(), 3, 512);
+        let mut outcomes = Vec::new();
+        for index in 0..30 {
+            outcomes.extend(logs.iter().map(|(handle, _)| synced(handle, index..index + 1)));
+            steps(&machine, seed % 7);
+        }
+        machine.run_until_idle();
+        all_ok(outcomes);
+    }
+}
+
 #[test]
 fn other_logs_append_while_exclusive_work_blocks() {
     let dir = tempfile::tempdir().unwrap();
@@ -48,8 +64,8 @@ fn other_logs_append_while_exclusive_work_blocks() {
         let log = Log::open(Arc::clone(&environment), &identity.dir(dir.path()), identity, LogConfig::default());
         storage.add(log.unwrap().writer).unwrap()
     });
-    let (begin, begun) = mpsc::channel();
-    let (end, ended) = mpsc::channel();
+    let (begin, begun) = mpsc::sync_channel(1);
+    let (end, ended) = mpsc::sync_channel(1);
     let (completion, waited) = outcome();
     let block = move |_: &mut _| {
         begin.send(()).unwrap();

@@ -4,6 +4,7 @@
 mod cluster;
 mod comparison;
 mod disk;
+mod housekeeping;
 mod keyed_topic;
 mod load;
 mod route;
@@ -13,6 +14,7 @@ mod turn;
 use std::path::Path;
 
 use tidelog_benches::report::{Report, Row, Section};
+use tidelog_benches::spread::Spread;
 use tidelog_benches::{Outcome, broker_process};
 
 use super::driver::Driver;
@@ -21,13 +23,14 @@ use crate::scale::Scale;
 use cluster::Cluster;
 use comparison::{BASELINE, Comparison, Contestant, TESTED};
 use disk::Disk;
+use housekeeping::{Case, Neighbours};
 use load::Load;
 use route::Generator;
 pub(crate) use selection::Selection;
 
 const DRIVER: &str = "EverydayDriver";
 
-/// The settings of the parts `everyday` and `fan-out`.
+/// The settings of the parts `everyday`, `fan-out` and `housekeeping`.
 pub(crate) struct Everyday<'a> {
     pub(crate) dir: &'a Path,
     pub(crate) scale: &'a Scale,
@@ -104,6 +107,46 @@ impl Everyday<'_> {
             report.add(self.table(&plan, disk.name(), library.as_deref(), peer, &mut comparison)?);
         }
         Ok(())
+    }
+
+    /// Measures a quiet topic beside the housekeeping of others, and adds a table for each disk and number of partitions.
+    pub(crate) fn housekeeping(&self, report: &mut Report) -> Outcome<()> {
+        for disk in self.selection.disks(self.scale) {
+            let library = disk.build_library(self.dir)?;
+            for &partitions in self.selection.partitions(self.scale) {
+                let label = format!("{}, partitions {partitions}", disk.name());
+                report.add(self.housekeeping_table(&label, library.as_deref(), partitions)?);
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs all cases on a new cluster, for each build in each round.
+    fn housekeeping_table(&self, label: &str, library: Option<&Path>, partitions: u32) -> Outcome<Section> {
+        let program = broker_process::program()?;
+        let mut builds = vec![(TESTED, program.as_path())];
+        builds.extend(self.baseline.map(|baseline| (BASELINE, baseline)));
+        let mut turns = Vec::new();
+        for _ in 0..self.scale.rounds {
+            for &(build, program) in &builds {
+                let cluster = Cluster::of_tidelog(program, self.dir, library)?;
+                let neighbours = Neighbours::open(cluster.bootstrap(), partitions, self.scale.everyday_seconds)?;
+                for case in Case::ALL {
+                    turns.push((case, build, neighbours.measure(case)?));
+                }
+            }
+        }
+        let mut rows = Vec::new();
+        for case in Case::ALL {
+            for &(build, _) in &builds {
+                let own = || turns.iter().filter(|turn| (turn.0, turn.1) == (case, build)).map(|turn| &turn.2);
+                let cell = |column: usize| Spread::of(own().map(|figures| figures[column]));
+                let cells = (0..housekeeping::COLUMNS.len()).map(cell).collect();
+                rows.push(Row { name: format!("{label}, {}: {build}", case.name()), cells });
+            }
+        }
+        let title = "Acknowledgements of a quiet topic, 3 replicas, during the work of other topics";
+        Ok(Section { title, columns: housekeeping::COLUMNS.to_vec(), charted: 0, rows, targets: Vec::new() })
     }
 
     /// Starts a cluster of each build with `library` preloaded, and measures all loads beside a warm peer.

@@ -9,9 +9,9 @@ use crate::scale::Scale;
 
 /// The loads to measure. Without its flag, a list has all values, or only the first with `--quick`.
 #[derive(Debug, Args)]
-#[command(next_help_heading = "Loads of `everyday` and `fan-out`")]
+#[command(next_help_heading = "Loads of `everyday`, `fan-out` and `housekeeping`")]
 pub(crate) struct Selection {
-    /// Partitions of the topic in `everyday` [default: 1,6,100,1000].
+    /// Partitions of the topic in `everyday` and `housekeeping` [default: 1,6,100,1000].
     #[arg(long, value_delimiter = ',', value_parser = value_parser!(u32).range(1..=1000))]
     partitions: Vec<u32>,
     /// Clients that load Tidelog in `everyday` [default: all].
@@ -39,7 +39,11 @@ enum Client {
 
 impl Selection {
     pub(super) fn topic_loads(&self, scale: &Scale) -> Vec<Load> {
-        self.loads(if self.partitions.is_empty() { scale.everyday_partitions } else { &self.partitions }, scale)
+        self.loads(self.partitions(scale), scale)
+    }
+
+    pub(super) fn partitions(&self, scale: &Scale) -> &[u32] {
+        if self.partitions.is_empty() { scale.everyday_partitions } else { &self.partitions }
     }
 
     pub(super) fn fan_out_loads(&self, scale: &Scale) -> Vec<Load> {
