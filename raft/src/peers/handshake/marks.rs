@@ -79,7 +79,8 @@ impl Peers {
     }
 
     pub(crate) async fn answer_mark(&self, request: peer::MarkRequest) -> Option<Reply> {
-        if request.advance {
+        // A new series is stored before another broker learns it. Otherwise, a crash would make this one look like a copy.
+        if request.advance || self.0.marks.own().count == 0 {
             self.advance_mark().await.ok()?;
         }
         self.0.marks.to_store().map(Reply::Mark)
