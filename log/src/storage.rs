@@ -148,8 +148,8 @@ impl Storage {
         // If a thread cannot be started, its task is dropped. Dropping any task stops the others.
         for number in 0..TASKS {
             let task = Box::new(StorageTask::new(TaskId(number), parts.clone()));
-            let thread = environment.spawn(&format!("storage-{}", number + 1), task).map_err(io_error)?;
-            shared.set_task(TaskId(number), thread);
+            let handle = environment.spawn(&format!("storage-{}", number + 1), task).map_err(io_error)?;
+            shared.set_task(TaskId(number), handle);
         }
         let housekeeper = Box::new(Housekeeper::new(parts));
         shared.set_task(HOUSEKEEPER, environment.spawn("housekeeper", housekeeper).map_err(io_error)?);

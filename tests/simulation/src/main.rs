@@ -13,6 +13,7 @@
 //! | `queues` | a short run with members of queues |
 //! | `transactions` | a short run with transactions |
 //! | `accounts` | a run in which rules remove records, with wrong clocks and configs |
+//! | `long_links` | a run without faults, which counts the round trips of an acknowledgement |
 //! | `store` | an object store with faults |
 //! | `tiering` | compares the state of tiered partitions with the store |
 //! | `replicas` | compares the replicas on all disks at the end |
@@ -24,6 +25,7 @@ mod clock;
 mod cluster;
 mod disk;
 mod faults;
+mod long_links;
 mod network;
 mod queues;
 mod replicas;
@@ -64,7 +66,7 @@ struct Arguments {
     /// Seed that determines the whole run.
     seed: u64,
     /// Output file for the history of the clients.
-    #[arg(long, required_unless_present = "seeds")]
+    #[arg(long, required_unless_present_any = ["seeds", "long_links"])]
     history: Option<PathBuf>,
     /// Tests queues instead of consumer groups, in a shorter run.
     #[arg(long)]
@@ -78,6 +80,9 @@ struct Arguments {
     /// Tiers all topics, with little or no tail, on a store that fails.
     #[arg(long)]
     tiered: bool,
+    /// Injects no faults, and checks that an acknowledgement takes one round trip between distant brokers.
+    #[arg(long, conflicts_with_all = ["history", "queues", "transactions", "accounts", "tiered", "seeds", "trace"])]
+    long_links: bool,
     /// Runs COUNT consecutive seeds, starting at SEED, in parallel on all cores. Prints the seeds that fail.
     #[arg(long, value_name = "COUNT", conflicts_with_all = ["history", "trace", "log"])]
     seeds: Option<u64>,
@@ -118,6 +123,7 @@ fn main() -> ExitCode {
     }));
     let status = match &arguments.history {
         Some(history) => simulate(&arguments, history),
+        None if arguments.long_links => long_links::run(arguments.seed),
         None => simulate_range(&arguments),
     };
     match status {

@@ -109,3 +109,11 @@ fn a_seed_keeps_all_guarantees_and_reproduces_its_history_and_trace() {
         }
     }
 }
+
+#[test]
+#[ignore = "slow; `just slow` runs it"]
+fn an_acknowledgement_takes_one_round_trip_between_distant_brokers() {
+    let output = Command::new(env!("CARGO_BIN_EXE_simulate")).args(["0", "--long-links"]).output().unwrap();
+    let said = [&output.stdout, &output.stderr].map(|said| String::from_utf8_lossy(said)).concat();
+    assert!(output.status.success(), "{said}");
+}

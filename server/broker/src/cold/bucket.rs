@@ -83,6 +83,10 @@ impl Bucket {
         self.access.send_replace(access);
     }
 
+    pub(crate) fn is_undecided(&self) -> bool {
+        *self.access.borrow() == Access::Undecided
+    }
+
     /// Waits until this broker may write to the store.
     pub(crate) async fn writable(&self) {
         // The wait cannot fail, because `self` holds the sender.

@@ -322,11 +322,37 @@ fn validate(batch: RecordBatch, limits: ProduceLimits) -> Result<RecordBatch, ba
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt as _;
+    use tidelog_proto::batch::{BatchBuilder, NewRecord};
     use tidelog_proto::error_code::Stored;
     use tidelog_proto::ids::{LeaderEpoch, ProducerEpoch, Sequence};
     use tidelog_raft::{Leadership, SequenceError};
 
     use super::*;
+
+    #[tokio::test]
+    async fn only_batches_that_decompress_to_much_wait_for_the_pool() {
+        let compressed = |value_bytes: u32| {
+            let mut builder = BatchBuilder::new(Compression::Lz4);
+            let value = vec![0; value_bytes as usize];
+            builder.push(&NewRecord { timestamp: 0, key: None, value: Some(&value), headers: &[] }).unwrap();
+            builder.finish().unwrap()
+        };
+        let limits = ProduceLimits { walk_compressed: true, ..ProduceLimits::default() };
+        let pool = BlockingPool::new(1);
+        let (release, released) = std::sync::mpsc::channel::<()>();
+        assert!(pool.run(move || released.recv()).now_or_never().is_none());
+
+        assert!(matches!(check(&pool, compressed(1000), limits).now_or_never(), Some(Ok(_))));
+        let large = compressed(2 * DECOMPRESSED_INLINE_BYTES_MAX);
+        assert!(large.bytes().len() <= COMPRESSED_INLINE_BYTES_MAX);
+        assert!(check(&pool, large.clone(), limits).now_or_never().is_none());
+
+        drop(release);
+        assert!(check(&pool, large, limits).await.is_ok());
+        let keyed = ProduceLimits { keys_required: true, ..limits };
+        assert!(matches!(check(&pool, compressed(1000), keyed).await, Err(Refusal::Batch(_))));
+    }
 
     #[test]
     fn error_codes_state_whether_the_batch_is_stored() {

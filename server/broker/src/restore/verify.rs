@@ -27,6 +27,9 @@ const FAULTS_MAX: usize = 1000;
 /// How long a call waits for the new uploads of damaged objects.
 const REPLACEMENT_WAIT: Duration = Duration::from_secs(5);
 
+/// So many calls outlast the watch of the heartbeat.
+const FIRST_SAVE_CALLS_MAX: u64 = 15;
+
 /// Verifies some objects of a partition, or the saved state of the cluster.
 pub async fn verify(
     node: &Node,
@@ -36,7 +39,7 @@ pub async fn verify(
     access.permit::<DescribeCluster>(())?;
     let mut response = v1::VerifyTierResponse::default();
     let verified = if request.topic.is_empty() {
-        verify_state(node, &mut response).boxed().await
+        verify_state(node, &request, &mut response).boxed().await
     } else {
         verify_partition(node, access, &request, &mut response).boxed().await
     };
@@ -44,13 +47,28 @@ pub async fn verify(
     Ok(response)
 }
 
-async fn verify_state(node: &Node, response: &mut v1::VerifyTierResponse) -> Result<(), v1::Error> {
+/// The cursor counts the calls that have waited for the first save.
+async fn verify_state(
+    node: &Node,
+    request: &v1::VerifyTierRequest,
+    response: &mut v1::VerifyTierResponse,
+) -> Result<(), v1::Error> {
     source::check_store(node).await?;
     if source::current(node).tier().store_id.is_none() {
         return Err(refused("no topic is tiered, so this cluster saves nothing in the object store"));
     }
     let bucket = &node.plane.cold.bucket;
     let cluster_id = source::own_id(node)?;
+    // The first save follows the first tiered topic, or the check for another cluster that a start begins with.
+    if matches!(saved::read(bucket, cluster_id, Part::Metadata).await, Ok(None)) {
+        let calls = cursor_number(&request.cursor)?;
+        let must_ask_again = bucket.is_undecided() && calls < FIRST_SAVE_CALLS_MAX;
+        sleep(STEP_TIME).await;
+        if must_ask_again {
+            response.cursor = (calls + 1).to_string().into();
+            return Ok(());
+        }
+    }
     let mut parts = vec![Part::Metadata, Part::Amqp];
     parts.extend(saved::coordinators(bucket, cluster_id).await?.into_iter().map(Part::Offsets));
     for part in parts {
@@ -85,10 +103,7 @@ async fn verify_partition(
     if state.tier().topic(topic_id).is_none() {
         return Err(refused(format!("topic {name} is not tiered, so it has no objects")));
     }
-    let from_index = match cursor_text(&request.cursor)? {
-        "" => 0,
-        text => text.parse::<u64>().map_err(|_| invalid_cursor())?,
-    };
+    let from_index = cursor_number(&request.cursor)?;
     let home = Home { cluster_id: source::own_id(node)?, topic_id };
     let open = node.partitions().get(&LogIdentity { topic_id, partition }).cloned();
     let has_objects = open.as_ref().is_some_and(|open| !open.group.tier_state().rows.is_empty());
@@ -197,6 +212,13 @@ async fn read(bucket: &Bucket, row: &Row, partition: PartitionId) -> Result<Vec<
         bucket.chunk(row, partition, chunk).await?;
     }
     Ok(footer.rows)
+}
+
+fn cursor_number(cursor: &[u8]) -> Result<u64, v1::Error> {
+    match cursor_text(cursor)? {
+        "" => Ok(0),
+        text => text.parse().map_err(|_| invalid_cursor()),
+    }
 }
 
 fn fault(message: String) -> v1::TierFault {
