@@ -469,6 +469,9 @@ impl Peers {
             may_end.then(|| status.metadata_mut().insert(MAY_BE_STALE, 1_u32.into()));
             status
         };
+        if let Some(introduction) = introduction {
+            self.check_not_own_copy(introduction).map_err(|reason| refusal(reason, true))?;
+        }
         let caller = self.0.me.judge(introduction, metadata.as_ref()).map_err(|reason| match introduction {
             Some(introduction) if self.0.me.is_for_another(introduction) => Status::not_found(reason),
             _ => refusal(reason, may_be_stale),

@@ -127,6 +127,12 @@ fn copies_never_displace_running_brokers() {
         if broker == 1 {
             poll("the copy is refused", || drill.log(1).contains("tidelog cluster fork").then_some(()));
         }
+        if broker == 2 {
+            // The copy of the metadata's leader is sent to its original to register.
+            poll("the copies form a cluster", || drill.log(1).contains("broker started").then_some(()));
+            let members = live.shell().done("cluster members");
+            assert!(drill.addresses.iter().all(|address| !members.contains(address)), "{members}");
+        }
         live.shell().done(&format!("produce t --value {broker}"));
     }
     live.wait_until_healthy();

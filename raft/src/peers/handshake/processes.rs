@@ -53,6 +53,20 @@ impl Peers {
         process
     }
 
+    /// Refuses a copy of this broker, however old. Another copy may send it here to register, if this broker leads the
+    /// metadata.
+    pub(crate) fn check_not_own_copy(&self, introduction: &peer::Introduction) -> Result<(), String> {
+        let me = self.me();
+        let is_copy = introduction.directory_id == me.identity.directory_id.get()[..]
+            && introduction.fork_id == me.identity.fork.id().unwrap_or(0)
+            && introduction.boot_id != me.boot_id.get()[..];
+        if !is_copy {
+            return Ok(());
+        }
+        let address = self.0.address.as_ref().map(ToString::to_string).unwrap_or_default();
+        Err(refusal_of_copy(me.identity.broker_id, &address))
+    }
+
     /// Returns why the caller must be a copy, if its original is running. That ends with the original, so the caller
     /// tries again.
     pub(crate) fn check_not_running(
@@ -69,11 +83,7 @@ impl Peers {
         if is_registered || !self.is_up(caller) {
             return Ok(());
         }
-        // Earlier releases do not send their address.
-        let place = if running.address.is_empty() { String::new() } else { format!(" at {}", running.address) };
-        Err(format!(
-            "broker {caller} is already running{place}, so this is a copy of its data directory; {FORK_ADVICE}"
-        ))
+        Err(refusal_of_copy(caller, &running.address))
     }
 
     /// Returns why the caller may be a copy, if it comes from a new address without the marks of its original.
@@ -97,6 +107,12 @@ impl Peers {
             introduction.address
         ))
     }
+}
+
+/// Earlier releases do not send their `address`, so it may be empty.
+fn refusal_of_copy(broker: BrokerId, address: &str) -> String {
+    let place = if address.is_empty() { String::new() } else { format!(" at {address}") };
+    format!("broker {broker} is already running{place}, so this is a copy of its data directory; {FORK_ADVICE}")
 }
 
 /// Returns the registration of the caller's data directory. A broker that was replaced has none yet.
