@@ -111,7 +111,7 @@ fn tiered_site(store: &TempDir) -> (Site, [Process; 3]) {
 /// Regression: the copies took the addresses of their originals, which the cluster then refused for good.
 #[test]
 fn copies_never_displace_running_brokers() {
-    let live = Site::new("");
+    let live = Site::new("log=info");
     let brokers = live.start_all();
     live.shell().done("topic create t -p 1");
     live.shell().done("produce t --value before");
