@@ -145,7 +145,7 @@ fn copies_never_displace_running_brokers() {
 /// Regression: a fresh copy with intact marks took the address of its original before it was refused.
 #[test]
 fn a_current_copy_of_one_broker_is_refused() {
-    let live = Site::new("");
+    let live = Site::new("log=info");
     let brokers = live.start_all();
     let drill = live.copy(&brokers);
     let _copy = drill.start(2);
