@@ -243,6 +243,26 @@ fn copies_that_were_not_forked_only_read_the_store() {
     assert_eq!(live.records("cold"), "a\nb\nc\n");
 }
 
+/// Regression: the original was silent while it watched the heartbeat, so the copy's earlier watch ended first.
+#[test]
+fn a_restart_of_the_original_does_not_give_the_store_to_a_copy() {
+    let store = tempfile::tempdir().unwrap();
+    let live = Site::new(&format!("tier_url={} tier_save_interval_ms=2000", store.path().display()));
+    let original = [live.start(1)];
+    poll("the topic is created", || (live.shell().run("topic create cold --tiered").code == 0).then_some(()));
+    poll("the state is saved", || (live.shell().run("tier verify").code == 0).then_some(()));
+    let drill = live.copy(&original);
+
+    original[0].signal(Signal::STOP);
+    let _copy = drill.start(1);
+    drill.wait_until_healthy();
+    tidelog_testkit::pass(Duration::from_secs(1));
+    drop(original);
+    let _original = live.start(1);
+    poll("the copy has given up", || drill.log(1).contains("another cluster with this ID").then_some(()));
+    assert!(!live.log(1).contains("another cluster with this ID"));
+}
+
 #[test]
 fn all_brokers_are_restored_from_snapshots_of_different_times() {
     let lost = Site::new("");

@@ -7,6 +7,7 @@ use tidelog_log::LogConfig;
 use tidelog_log::environment::simulated::{FaultTarget, SimulatedEnvironment};
 use tidelog_proto::ids::Offset;
 
+use super::late_replicas::compact;
 use super::machines::{Machines, fill, leader, open_on, reaches, replicas, until};
 use crate::consensus::progress::STALL_MAX;
 use crate::partition::full_disk_tests::RunningMachine;
@@ -67,8 +68,8 @@ async fn full_follower_stops_no_deletion_and_deletes_without_taking_records() {
     reaches(&follower, 100).await;
 }
 
-/// Checks that the leader deletes segments which a follower lacks, after `fault` has hit the follower's disk.
-async fn deletes_despite(fault: impl FnOnce(&RunningMachine)) {
+/// Lets `fault` hit a follower's disk, appends records, and runs `check` on the other replicas.
+async fn despite(fault: impl FnOnce(&RunningMachine), check: impl AsyncFnOnce(&[Group])) {
     let machines = Machines::new(3);
     let disk = RunningMachine::new(SimulatedEnvironment::new(1));
     let first = machines.start(1, None);
@@ -82,6 +83,12 @@ async fn deletes_despite(fault: impl FnOnce(&RunningMachine)) {
 
     fault(&disk);
     fill(others, 40..100).await;
+    check(others).await;
+    disk.is_stalled.store(false, Ordering::Relaxed);
+}
+
+/// Checks that the leader deletes segments which a follower lacks.
+async fn deletes(others: &[Group]) {
     delete_before(others, 90).await;
     // The leader first waits for the follower.
     clean_up(leader(others).await, &LogConfig::default()).await;
@@ -89,16 +96,21 @@ async fn deletes_despite(fault: impl FnOnce(&RunningMachine)) {
     for group in others {
         frees(group, 70).await;
     }
-    disk.is_stalled.store(false, Ordering::Relaxed);
 }
 
 /// Regression: only followers with a full disk were excused, so the leader kept all entries for this one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_with_a_failed_disk_stops_no_deletion() {
-    deletes_despite(|disk| disk.machine.fail(FaultTarget::Write, 0..u64::MAX / 2)).await;
+    despite(|disk| disk.machine.fail(FaultTarget::Write, 0..u64::MAX / 2), deletes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_whose_syncs_hang_stops_no_deletion() {
-    deletes_despite(|disk| disk.is_stalled.store(true, Ordering::Relaxed)).await;
+    despite(|disk| disk.is_stalled.store(true, Ordering::Relaxed), deletes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn follower_with_a_failed_disk_stops_no_compaction() {
+    let compacts = async |others: &[Group]| compact(leader(others).await).await;
+    despite(|disk| disk.machine.fail(FaultTarget::Write, 0..u64::MAX / 2), compacts).await;
 }

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use siphasher::sip::SipHasher13;
 use tidelog_proto::api::v1;
 use tidelog_raft::metadata::ClusterId;
 use tokio::time::{sleep, timeout};
@@ -21,10 +22,18 @@ const MARGIN_SECONDS: u64 = 2;
 
 const WATCH_SECONDS_MAX: u64 = 2 * INTERVAL_MAX.as_secs() + MARGIN_SECONDS;
 
+/// A heartbeat's number has this many random bits, and above them as many of a hash of the writer's address. Those of
+/// release 0.4.0 are wholly random.
+const RANDOM_BITS: u32 = 24;
+
+/// A broker watches this many times as long if the heartbeat comes from another address. A restarted original is silent
+/// during its own watch, which must end before that of a copy.
+const WATCHES_OF_ANOTHER_ADDRESS: u64 = 3;
+
 /// The wait for a change of the heartbeat. It does not compare the clocks of the two clusters.
 #[derive(Clone, Copy)]
 pub(super) struct Watch {
-    /// The random number of the first heartbeat that was read.
+    /// The number of the first heartbeat that was read.
     pub(super) number: u64,
     pub(super) seconds_left: u64,
 }
@@ -54,7 +63,8 @@ pub(super) async fn run(node: &Node) {
 async fn write(node: &Node, seconds_left: u64) -> Result<(), v1::Error> {
     let bucket = &node.plane.cold.bucket;
     bucket.check().await?;
-    let watch = Watch { number: node.host.environment().random_u64(), seconds_left };
+    let random = node.host.environment().random_u64() % (1 << RANDOM_BITS);
+    let watch = Watch { number: (address_hash(node) << RANDOM_BITS) + random, seconds_left };
     Ok(bucket.put(&key(own_id(node)?), watch.to_string().into()).await?)
 }
 
@@ -82,13 +92,20 @@ pub(super) async fn watch(
 pub(super) async fn is_renewed(node: &Node) -> Result<bool, ColdError> {
     let cluster_id = node.host.me().identity.cluster_id;
     let Some(first) = read(node, cluster_id).await? else { return Ok(false) };
-    for _ in 0..first.seconds_left {
+    let writer = first.number >> RANDOM_BITS;
+    let is_of_another = writer < (1 << RANDOM_BITS) && writer != address_hash(node);
+    let watches = if is_of_another { WATCHES_OF_ANOTHER_ADDRESS } else { 1 };
+    for _ in 0..watches * first.seconds_left {
         sleep(Duration::from_secs(1)).await;
         if read(node, cluster_id).await?.is_some_and(|now| now.number != first.number) {
             return Ok(true);
         }
     }
     Ok(false)
+}
+
+fn address_hash(node: &Node) -> u64 {
+    SipHasher13::new().hash(node.address.to_string().as_bytes()) % (1 << RANDOM_BITS)
 }
 
 async fn read(node: &Node, cluster_id: ClusterId) -> Result<Option<Watch>, ColdError> {

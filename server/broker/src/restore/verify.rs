@@ -28,7 +28,7 @@ const FAULTS_MAX: usize = 1000;
 const REPLACEMENT_WAIT: Duration = Duration::from_secs(5);
 
 /// So many calls outlast the watch of the heartbeat.
-const FIRST_SAVE_CALLS_MAX: u64 = 15;
+const FIRST_SAVE_CALLS_MAX: u64 = 40;
 
 /// Verifies some objects of a partition, or the saved state of the cluster.
 pub async fn verify(
