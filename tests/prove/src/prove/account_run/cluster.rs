@@ -6,6 +6,7 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use tidelog_client::{BrokerId, Client, Credentials, Name, NewPassword, NewToken, Secret};
 use tidelog_prove::{Accounts, persist};
@@ -65,7 +66,7 @@ impl Cluster {
         let connect = |credentials| Client::builder(&bootstrap).credentials(credentials).connect();
         let admin = persist("a login", || connect(Credentials::password("admin", &password))).await?.admin();
         // Unlike a session, a token outlasts the error of a wrong clock.
-        let (admin_token, _) = persist("a token", || admin.create_token(NewToken::default())).await?;
+        let (admin_token, _) = persist("a token", || admin.create_token(lasting_token(None))).await?;
         let client = persist("a login", || connect(Credentials::token(admin_token.expose()))).await?;
         persist("the start", || async {
             let voters = admin.describe_cluster().await.map_or(0, |cluster| cluster.voters.len());
@@ -187,10 +188,15 @@ async fn create_user(client: &Client, number: u32) -> Outcome<Secret> {
     let created = persist("a new user", || async {
         // An earlier attempt may have created the user. If none has, the next call fails.
         drop(admin.create_user(&name, &roles, Some(&salted)).await);
-        admin.create_token(NewToken { user: Some(name.clone()), ..NewToken::default() }).await
+        admin.create_token(lasting_token(Some(name.clone()))).await
     });
     let (token, _) = created.await?;
     Ok(Secret::new(format!("{name} {password} {}", token.expose())))
+}
+
+/// Returns a token that outlasts the suspends of a long run, each of which moves the clocks by weeks.
+fn lasting_token(user: Option<Name>) -> NewToken {
+    NewToken { user, lifetime: Some(Duration::from_hours(50 * 365 * 24)), ..NewToken::default() }
 }
 
 /// Returns a secret that is good enough for brokers on loopback.
