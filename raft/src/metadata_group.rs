@@ -398,6 +398,10 @@ impl MetadataReplica for LocalMetadata {
         self.leadership.borrow().is_serving
     }
 
+    async fn may_be_deposed(&self) -> bool {
+        self.is_serving() && timeout(CONNECT_TIMEOUT, self.replica().read_barrier()).await != Ok(Ok(()))
+    }
+
     async fn propose_for_peer(
         &self,
         command: Bytes,

@@ -99,6 +99,9 @@ pub(crate) trait MetadataReplica: Send + Sync {
     /// Checks whether this replica leads, and has applied all earlier changes.
     fn is_serving(&self) -> bool;
 
+    /// Checks whether this replica believes that it leads, but no majority confirms it.
+    async fn may_be_deposed(&self) -> bool;
+
     /// Proposes a command on behalf of another broker, if this one is the leader.
     async fn propose_for_peer(
         &self,

@@ -25,10 +25,10 @@ use tidelog_state::ReplicaId;
 use tidelog_state::metadata::{METADATA_LOG, SNAPSHOT_BYTES_MAX};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::handshake::Process;
-use super::{Open, PEER_MESSAGE_BYTES_MAX, Peers, wire};
+use super::{MAY_BE_STALE, Open, PEER_MESSAGE_BYTES_MAX, Peers, wire};
 use crate::consensus::history::has_missed_recovery;
 use crate::consensus::type_config::TypeConfig;
 use crate::peers::rpc_stream::{bytes_of, note_group};
@@ -221,8 +221,18 @@ impl Peer for PeerService {
 
     async fn propose(&self, request: Request<peer::ProposeRequest>) -> Result<Response<peer::ProposeResponse>, Status> {
         let request = request.into_inner();
-        self.peers.judge(request.introduction.as_ref())?;
-        let metadata = self.peers.metadata().ok_or_else(|| Status::unavailable("the metadata replica is not open"))?;
+        let metadata = self.peers.metadata();
+        if let Err(mut refusal) = self.peers.judge(request.introduction.as_ref()) {
+            // A leader that was cut off may have missed the replacement of the caller.
+            if let Some(metadata) = metadata
+                && refusal.code() == Code::FailedPrecondition
+                && metadata.may_be_deposed().await
+            {
+                refusal.metadata_mut().insert(MAY_BE_STALE, 1_u32.into());
+            }
+            return Err(refusal);
+        }
+        let metadata = metadata.ok_or_else(|| Status::unavailable("the metadata replica is not open"))?;
         let result = metadata.propose_for_peer(request.command, self.peers.addresses()).await;
         Ok(Response::new(peer::ProposeResponse { result: Some(result?) }))
     }
