@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use std::{env, fmt, thread};
 
+use rustix::process::{Resource, getrlimit};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{oneshot, watch};
@@ -70,7 +71,18 @@ fn runtime() -> Result<Runtime, RunError> {
     if env::var_os("TOKIO_WORKER_THREADS").is_none() {
         builder.worker_threads(thread::available_parallelism().map_or(1, |count| (count.get() - 1).max(1)));
     }
+    if let Some(data_bytes_max) = getrlimit(Resource::Data).current {
+        builder.max_blocking_threads(blocking_threads_max(data_bytes_max));
+    }
     builder.enable_all().build().map_err(RunError::Runtime)
+}
+
+/// Gives the stacks of blocking threads a quarter of the limit of `ulimit -d`, which counts each stack in full. On a busy
+/// machine, Tokio starts threads until none fits, and the next allocation would fail.
+fn blocking_threads_max(data_bytes_max: u64) -> usize {
+    const STACK_BYTES: u64 = 2 * 1024 * 1024;
+    const TOKIO_DEFAULT: usize = 512;
+    usize::try_from(data_bytes_max / 4 / STACK_BYTES).unwrap_or(TOKIO_DEFAULT).clamp(8, TOKIO_DEFAULT)
 }
 
 /// Runs a command without handling signals, so a signal may kill it at any point.

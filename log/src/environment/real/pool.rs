@@ -12,6 +12,9 @@ use crate::environment::DiskWork;
 
 const IDLE_TIME_MAX: Duration = Duration::from_secs(5);
 
+/// The jobs do not recurse. With the default of 2 MiB, 64 threads would take much of a limit such as `ulimit -d`.
+const STACK_BYTES: usize = 256 * 1024;
+
 /// Gives each job a thread at once, so that no job waits for another. The callers limit the number of jobs.
 #[derive(Clone, Default)]
 pub(super) struct Pool(Arc<Shared>);
@@ -56,7 +59,8 @@ impl Pool {
         let mut state = self.0.state.lock();
         if state.free_threads <= state.jobs.len() {
             let shared = Arc::clone(&self.0);
-            if thread::Builder::new().name("storage-io".to_owned()).spawn(move || shared.work()).is_err() {
+            let builder = thread::Builder::new().name("storage-io".to_owned()).stack_size(STACK_BYTES);
+            if builder.spawn(move || shared.work()).is_err() {
                 drop(state);
                 return job();
             }
