@@ -1,7 +1,8 @@
 //! The time of the cluster, which one wrong wall clock cannot move.
 //!
-//! - The cluster's time is what the clocks of a majority show now. While no majority agrees, the clock that is nearest
-//!   to the last agreed time counts. This time stamps records, and fires delays and schedules.
+//! - The cluster's time is what the clocks of a majority show now. A broker that hears no such majority follows another
+//!   that does, or else the clock that is nearest to the last agreed time. This time stamps records, and fires delays
+//!   and schedules.
 //! - Age counts only while the cluster runs, see [`RunningTime`].
 //!
 //! A clock is described by its *origin*: what it read when this machine's monotonic clock was zero. An origin changes
@@ -79,6 +80,8 @@ pub enum ClockDoubt {
 pub(crate) struct Comparison {
     /// The origins of the clocks of the other brokers that are up.
     pub(crate) origins: Vec<i64>,
+    /// The origins of the times on which those brokers have heard a majority agree.
+    pub(crate) agreed_origins: Vec<i64>,
     /// The lists of lost time that other brokers have sent since the last comparison.
     pub(crate) lists: Vec<LostTime>,
     /// The number of registered brokers.
@@ -187,6 +190,11 @@ impl ClusterClock {
         state.confirmed_at.map(|_| state.lost.digest())
     }
 
+    /// Returns the time while this broker hears a majority whose clocks agree.
+    pub(crate) fn agreed_ms(&self) -> Option<i64> {
+        matches!(self.doubt(), None | Some(ClockDoubt::Jump { .. })).then(|| self.now_ms())
+    }
+
     /// Returns the list to store, and to send to other brokers.
     pub(crate) fn lost_time(&self) -> LostTime {
         self.state.read().lost.clone()
@@ -210,7 +218,8 @@ impl ClusterClock {
 
     /// Sets the time by the local wall clock and those of the other brokers, and updates the lost time.
     pub(crate) fn compare(&self, comparison: Comparison) {
-        let Comparison { mut origins, lists, broker_count, is_serving, requires_lost_time } = comparison;
+        let Comparison { mut origins, agreed_origins, lists, broker_count, is_serving, requires_lost_time } =
+            comparison;
         let local = self.local_origin();
         origins.push(local);
         origins.sort_unstable();
@@ -239,11 +248,15 @@ impl ClusterClock {
         let choices = lists.iter().filter_map(|list| Some(self.origin_of(list.until_ms()?)));
         let is_chosen = |origin: i64| choices.clone().any(|choice| choice.abs_diff(origin) <= STEP_MAX_MS);
         let is_earlier = |origin: i64| origin.saturating_add_unsigned(STEP_MAX_MS) < own_choice;
-        let origin = allowed.iter().copied().find(|origin| is_earlier(*origin) && is_chosen(*origin));
-        let origin = origin.unwrap_or(own_choice);
+        let earlier = allowed.iter().copied().find(|origin| is_earlier(*origin) && is_chosen(*origin));
+        // A broker that hears more clocks has no doubt, and never gives way.
+        let spread_ms = allowed[allowed.len() - 1].abs_diff(allowed[0]);
+        let is_agreed = |origin: &i64| agreed_origins.iter().any(|agreed| agreed.abs_diff(*origin) <= STEP_MAX_MS);
+        let agreed_elsewhere = allowed.iter().copied().find(is_agreed).filter(|_| spread_ms > STEP_MAX_MS);
+        let origin = agreed_elsewhere.or(earlier).unwrap_or(own_choice);
         state.origin = Some(origin);
         state.deviation_ms = local.saturating_sub(origin);
-        state.spread_ms = allowed[allowed.len() - 1].abs_diff(allowed[0]);
+        state.spread_ms = spread_ms;
         state.confirmed_at = Some(self.environment.monotonic());
 
         let now_ms = self.read(Some(origin));

@@ -394,6 +394,7 @@ impl Peers {
         origins.retain(|broker, _| metadata.broker(*broker).is_some());
         Comparison {
             lists: origins.keys().filter_map(|broker| heard.take_lost_time(*broker)).collect(),
+            agreed_origins: origins.keys().filter_map(|broker| heard.agreed_origin(*broker)).collect(),
             origins: origins.into_values().collect(),
             broker_count: metadata.brokers().len(),
             is_serving: true,

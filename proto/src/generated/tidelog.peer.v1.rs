@@ -586,6 +586,9 @@ pub struct Heartbeat {
     /// Whether the caller may not write to the object store, or not yet. Otherwise, the receiver may write too.
     #[prost(bool, tag = "10")]
     pub is_store_read_only: bool,
+    /// The cluster's time, in Unix milliseconds. Absent unless the caller hears a majority whose clocks agree.
+    #[prost(int64, optional, tag = "11")]
+    pub agreed_time_ms: ::core::option::Option<i64>,
 }
 /// The difference between two versions of the groups that a broker leads.
 #[derive(Clone, PartialEq, ::prost::Message)]

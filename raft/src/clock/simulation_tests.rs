@@ -131,11 +131,14 @@ impl Cluster {
         let running = self.running();
         let heartbeat = |id: &usize| (*id, self.brokers[*id].machine.now_ms(), self.brokers[*id].clock.lost_time());
         let heartbeats: Vec<_> = running.iter().map(heartbeat).collect();
+        let agreed: Vec<_> = running.iter().map(|id| (*id, self.brokers[*id].clock.agreed_ms())).collect();
         for id in running {
             let clock = &self.brokers[id].clock;
+            let agreed_ms = agreed.iter().filter(|(from, _)| *from != id).filter_map(|(_, time_ms)| *time_ms);
             let others = || heartbeats.iter().filter(|(from, ..)| *from != id);
             clock.compare(Comparison {
                 origins: others().map(|(_, time_ms, _)| clock.origin_of(*time_ms)).collect(),
+                agreed_origins: agreed_ms.map(|time_ms| clock.origin_of(time_ms)).collect(),
                 lists: others().filter_map(|(.., list)| LostTime::decode(&list.encode())).collect(),
                 broker_count: self.brokers.len(),
                 is_serving: true,

@@ -27,6 +27,7 @@ impl Broker {
     fn comparison(&self, others_ms: &[i64]) -> Comparison {
         Comparison {
             origins: others_ms.to_vec(),
+            agreed_origins: Vec::new(),
             lists: Vec::new(),
             broker_count: self.broker_count,
             is_serving: true,
@@ -84,6 +85,19 @@ fn a_new_broker_takes_the_last_agreed_time_from_another_or_else_the_earlier_cloc
     let lists = vec![LostTime::none_until(broker.true_ms())];
     broker.clock.compare(Comparison { lists, ..broker.comparison(&[0]) });
     assert_eq!(broker.clock.now_ms(), broker.true_ms());
+}
+
+/// Regression: behind a cut, a leader stamped records by the earlier clock, while the others counted that time as age.
+#[test]
+fn a_broker_in_doubt_follows_one_that_hears_a_majority() {
+    let broker = Broker::one_of(3);
+    assert_eq!(broker.compare(0, &[-DAY_MS]), Some(-DAY_MS));
+    assert_eq!(broker.clock.agreed_ms(), None);
+
+    broker.clock.compare(Comparison { agreed_origins: vec![0], ..broker.comparison(&[-DAY_MS]) });
+    assert_eq!(broker.clock.now_ms(), broker.true_ms());
+    assert_eq!(broker.compare(0, &[0]), Some(0));
+    assert_eq!(broker.clock.agreed_ms(), Some(broker.true_ms()));
 }
 
 #[test]

@@ -82,6 +82,8 @@ struct Broker {
     leads: BTreeMap<LogIdentity, LeaderClaim>,
     /// Recent readings of the origin of this peer's clock, newest last.
     clock_origins: VecDeque<i64>,
+    /// The origin of the time on which this peer has heard a majority agree, by its last heartbeat.
+    agreed_origin: Option<i64>,
     /// The list that this peer has sent since the last comparison of the clocks.
     lost_time: Option<LostTime>,
 }
@@ -169,6 +171,7 @@ impl Heartbeats {
             if let Some(time_ms) = heartbeat.time_ms {
                 broker.note_clock(self.clock.origin_of(time_ms));
             }
+            broker.agreed_origin = heartbeat.agreed_time_ms.map(|time_ms| self.clock.origin_of(time_ms));
             broker.lost_time = LostTime::decode(&heartbeat.lost_time);
             let changed = broker.update_claims(heartbeat);
             news.groups.extend(&changed);
@@ -221,6 +224,7 @@ impl Heartbeats {
         let lost_time = if is_known { Vec::new() } else { self.clock.lost_time().encode() };
         peer::Heartbeat {
             time_ms: Some(self.environment.now_ms()),
+            agreed_time_ms: self.clock.agreed_ms(),
             lost_time: lost_time.into(),
             is_full: self.is_full.load(Ordering::Relaxed),
             is_low: self.is_low.load(Ordering::Relaxed),
@@ -272,6 +276,11 @@ impl PeerHeartbeats {
     pub(super) fn clock_origins(&self) -> BTreeMap<BrokerId, i64> {
         let up = self.brokers.iter().filter(|(_, broker)| broker.is_up());
         up.filter_map(|(id, broker)| Some((*id, broker.clock_origin()?))).collect()
+    }
+
+    /// Returns the origin of the time on which a broker has heard a majority agree.
+    pub(super) fn agreed_origin(&self, broker: BrokerId) -> Option<i64> {
+        self.brokers.get(&broker)?.agreed_origin
     }
 
     /// Returns the list of lost time that a broker has sent since the last call.
