@@ -29,7 +29,10 @@ impl DiskWrites {
     /// Returns the writes since an earlier reading.
     #[must_use]
     pub fn since(self, earlier: Self) -> Self {
-        Self { requests: self.requests - earlier.requests, bytes: self.bytes - earlier.bytes }
+        Self {
+            requests: self.requests.saturating_sub(earlier.requests),
+            bytes: self.bytes.saturating_sub(earlier.bytes),
+        }
     }
 
     fn parse(stat: &str) -> Option<Self> {

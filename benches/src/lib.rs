@@ -5,6 +5,7 @@
 //! - [`broker_process`], [`cluster_process`], [`process_usage`], [`samples`], [`server_cost`]: broker processes
 //! - [`disk_writes`]: the requests and bytes that reach a disk
 //! - [`kernel_threads`]: the CPU time that the kernel spends in the background
+//! - [`stalls`]: the pauses of the machine itself
 //! - [`rounds`], [`spread`]: measurements in turns, and their summary
 //! - [`program`], [`interrupt`]: the flags and setup that all programs share, and a clean exit after a signal
 //! - [`machine`], [`report`]: tables, charts and JSON
@@ -32,6 +33,7 @@ pub mod rounds;
 pub mod samples;
 pub mod server_cost;
 pub mod spread;
+pub mod stalls;
 
 /// The result of a benchmark step.
 pub type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;

@@ -16,6 +16,7 @@ use std::time::Duration;
 use tidelog_benches::process_usage::group_cpu_seconds;
 use tidelog_benches::raw::settle;
 use tidelog_benches::report::Report;
+use tidelog_benches::stalls::{BareSync, repeat_stalled};
 use tidelog_benches::{Outcome, broker_process, interrupt};
 use tidelog_testkit::{Process, within};
 
@@ -207,10 +208,10 @@ impl Peer {
             for &tool in tools {
                 let is_latency = tool == "acked";
                 self.set("RECORDS", if is_latency { f64::from(2000 * scale.peer_seconds) } else { records });
-                self.set("TOPIC", format!("{}{number}", if is_latency { tool } else { "bench" }));
+                self.set("TOPIC", format!("bench{number}"));
                 settle(dir)?;
                 let before = group_cpu_seconds(server.0.id())?;
-                let found = self.run(tool, dir)?;
+                let found = if is_latency { self.run_unstalled(tool, number, dir)? } else { self.run(tool, dir)? };
                 let cpu_seconds = group_cpu_seconds(server.0.id())? - before;
                 let pair = match found[..] {
                     [median, tail] if is_latency => [median, tail],
@@ -226,6 +227,18 @@ impl Peer {
         drop(server);
         fs::remove_dir_all(dir)?;
         Ok(figures)
+    }
+
+    /// Runs a tool for the workload `number` until the machine does not stall meanwhile, each time on a new topic.
+    fn run_unstalled(&mut self, tool: &str, number: usize, dir: &Path) -> Outcome<Vec<f64>> {
+        let bare_sync = BareSync::new(dir)?;
+        let mut attempts = 0;
+        repeat_stalled(|| {
+            attempts += 1;
+            self.set("TOPIC", format!("{tool}{number}x{attempts}"));
+            let (found, watched) = bare_sync.watch(|| self.run(tool, dir))?;
+            Ok((found, watched.longest))
+        })
     }
 
     /// Runs a tool, and returns the numbers that it prints.

@@ -5,6 +5,7 @@ use std::path::Path;
 use tempfile::TempDir;
 use tidelog_benches::raw::{settle, wait_for_space};
 use tidelog_benches::report::{Bound, Report, Section, Target};
+use tidelog_benches::stalls::{BareSync, repeat_stalled};
 use tidelog_benches::{Outcome, broker_process};
 use tidelog_testkit::Process;
 
@@ -121,15 +122,20 @@ impl Contestant {
             peers::warm_memory(dir, 6 * scale.moved_bytes_min)?;
         }
         settle(dir)?;
+        // In bulk, the load itself would delay a bare sync.
+        let bare_sync = rate.map(|_| BareSync::new(dir)).transpose()?;
         if let Some(driver) = driver.filter(|_| self.client != "Tidelog") {
             return self.with_topic(driver, cluster, rate, |driver| {
                 driver.run(1)?;
-                Figures::measure(&groups, scale.peer_seconds, |seconds| driver.run(seconds))
+                unstalled(bare_sync.as_ref(), || {
+                    Figures::measure(&groups, scale.peer_seconds, |seconds| driver.run(seconds))
+                })
             });
         }
         let own = OwnClient::connect(&broker_process::program()?, format!("127.0.0.1:{}", cluster.first_port), 6)?;
         own.create_topic(3, "commit")?;
-        let figures = Figures::measure(&groups, scale.peer_seconds, |seconds| own.produce(rate, seconds))?;
+        let load = || Figures::measure(&groups, scale.peer_seconds, |seconds| own.produce(rate, seconds));
+        let figures = unstalled(bare_sync.as_ref(), load)?;
         own.delete_topic()?;
         Ok(figures)
     }
@@ -148,4 +154,10 @@ impl Contestant {
         driver.ask("close")?;
         Ok(result)
     }
+}
+
+/// Measures a load, and again if `bare_sync` stalls meanwhile.
+fn unstalled(bare_sync: Option<&BareSync>, mut load: impl FnMut() -> Outcome<Figures>) -> Outcome<Figures> {
+    let Some(bare_sync) = bare_sync else { return load() };
+    repeat_stalled(|| bare_sync.watch(&mut load).map(|(figures, watched)| (figures, watched.longest)))
 }

@@ -15,6 +15,7 @@ use std::path::Path;
 
 use tidelog_benches::report::{Report, Row, Section};
 use tidelog_benches::spread::Spread;
+use tidelog_benches::stalls::BareSync;
 use tidelog_benches::{Outcome, broker_process};
 
 use super::driver::Driver;
@@ -126,13 +127,14 @@ impl Everyday<'_> {
         let program = broker_process::program()?;
         let mut builds = vec![(TESTED, program.as_path())];
         builds.extend(self.baseline.map(|baseline| (BASELINE, baseline)));
+        let bare_sync = BareSync::new(self.dir)?;
         let mut turns = Vec::new();
         for _ in 0..self.scale.rounds {
             for &(build, program) in &builds {
                 let cluster = Cluster::of_tidelog(program, self.dir, library)?;
                 let neighbours = Neighbours::open(cluster.bootstrap(), partitions, self.scale.everyday_seconds)?;
                 for case in Case::ALL {
-                    turns.push((case, build, neighbours.measure(case)?));
+                    turns.push((case, build, neighbours.measure(case, &bare_sync)?));
                 }
             }
         }

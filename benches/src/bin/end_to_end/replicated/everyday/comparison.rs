@@ -6,6 +6,7 @@ use tidelog_benches::Outcome;
 use tidelog_benches::raw::wait_for_space;
 use tidelog_benches::report::Row;
 use tidelog_benches::spread::Spread;
+use tidelog_benches::stalls::repeat_stalled;
 
 use super::cluster::Cluster;
 use super::load::{Load, Rate};
@@ -79,8 +80,12 @@ impl Comparison<'_> {
     }
 
     fn turn(&mut self, contestant: Contestant<'_>, load: Load) -> Outcome<Turn> {
-        let route = contestant.generator.open(&contestant.cluster.bootstrap(), load.width, self.driver.as_mut())?;
-        turn::measure(route, load, contestant.cluster, self.dir, self.scale)
+        let mut attempt = || {
+            let route = contestant.generator.open(&contestant.cluster.bootstrap(), load.width, self.driver.as_mut())?;
+            turn::measure(route, load, contestant.cluster, self.dir, self.scale)
+        };
+        // At the highest rate, the load itself delays a bare sync.
+        if load.rate == Rate::Highest { Ok(attempt()?.0) } else { repeat_stalled(attempt) }
     }
 }
 

@@ -4,13 +4,14 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use tidelog_benches::spread::percentiles;
+use tidelog_benches::stalls::BareSync;
 use tidelog_benches::{Outcome, broker_process, interrupt};
 use tidelog_client::{Producer, Record};
 
 use super::load::{REPLICAS, VALUE_BYTES};
 use crate::replicated::own_client::{OwnClient, TOPIC};
 
-pub(super) const COLUMNS: [&str; 4] = ["p50, ms", "p99, ms", "longest, ms", "elections"];
+pub(super) const COLUMNS: [&str; 5] = ["p50, ms", "p99, ms", "longest, ms", "elections", "longest bare sync, ms"];
 
 /// The quiet topic gets a record at this interval.
 const INTERVAL: Duration = Duration::from_millis(10);
@@ -88,17 +89,21 @@ impl Neighbours {
     }
 
     /// Returns the figures of [`COLUMNS`].
-    pub(super) fn measure(&self, case: Case) -> Outcome<Vec<f64>> {
+    pub(super) fn measure(&self, case: Case, bare_sync: &BareSync) -> Outcome<Vec<f64>> {
         self.prepare(case)?;
         let epochs = self.epochs()?;
-        let waits = thread::scope(|scope| {
-            let work = scope.spawn(|| self.run(case));
-            let waits = self.own.runtime.block_on(self.probe(|| work.is_finished()));
-            work.join().unwrap_or_else(|_| Err("the thread of the load panicked".into()))?;
-            waits
-        })?;
+        let probe_during_work = || {
+            thread::scope(|scope| {
+                let work = scope.spawn(|| self.run(case));
+                let waits = self.own.runtime.block_on(self.probe(|| work.is_finished()));
+                work.join().unwrap_or_else(|_| Err("the thread of the load panicked".into()))?;
+                waits
+            })
+        };
+        let (waits, watched) = bare_sync.watch(probe_during_work)?;
         let mut figures = percentiles(waits, [500, 990, 1000]).map(|nanos| nanos as f64 / 1e6).to_vec();
         figures.push((self.epochs()? - epochs) as f64);
+        figures.push(1e3 * watched.longest.as_secs_f64());
         Ok(figures)
     }
 
