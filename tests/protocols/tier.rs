@@ -3,6 +3,7 @@
 mod brokers;
 mod cluster;
 mod deletion;
+mod downloads;
 mod faults;
 mod queues;
 mod readers;

@@ -21,6 +21,6 @@ mod stored;
 mod tests;
 
 pub use manifest::{Manifest, ManifestName};
-pub use object::{Chunk, Footer, NewObject, OBJECT_BYTES, ObjectBuilder};
+pub use object::{CHUNK_BYTES, Chunk, Footer, NewObject, OBJECT_BYTES, ObjectBuilder};
 pub use row::{ObjectName, Point, Row, Span};
 pub use state::{TierEntry, TierState};

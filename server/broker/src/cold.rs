@@ -4,16 +4,20 @@
 //! - `cache`: the downloads and their memory, both bounded
 //! - `chunk`: reads batches and entries from a downloaded chunk
 //! - `reader`: finds the chunk for an offset, an index or a time, and reads ahead
+//! - `shares`: divides the cache among consumers
 
 mod bucket;
 mod cache;
 mod chunk;
 mod error;
 mod reader;
+mod shares;
 
 pub(crate) use bucket::Access;
 pub use bucket::Bucket;
+pub use cache::Presence;
 pub use chunk::ColdChunk;
 pub use error::{ColdError, ReadFailure};
 pub use reader::ColdReader;
 pub(crate) use reader::Objects;
+pub use shares::{Allowance, Share};

@@ -93,12 +93,13 @@ impl DataPlane {
     #[must_use]
     pub fn new(config: Arc<BrokerConfig>) -> Self {
         let metrics = Metrics::default();
+        let blocking = BlockingPool::new(config.blocking_tasks_max);
         Self {
             table: PartitionTable::default(),
-            cold: ColdReader::new(config.tier_cache_bytes, &metrics),
+            cold: ColdReader::new(config.tier_cache_bytes, blocking.clone(), &metrics),
             gate: Arc::new(Gate::new(Arc::clone(&config), (&metrics).into())),
             metrics,
-            blocking: BlockingPool::new(config.blocking_tasks_max),
+            blocking,
             validation: BlockingPool::new(config.blocking_tasks_max),
             broker_bytes: Arc::new(Semaphore::new(config.in_flight_bytes_max as usize)),
             config,

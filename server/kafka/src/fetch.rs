@@ -2,7 +2,8 @@
 //! reads only the partitions that change.
 //!
 //! If a response cannot hold the records of all partitions, they take turns: the broker reads first what the connection
-//! has waited for the longest.
+//! has waited for the longest. Partitions in the object store take turns in the same order, if the connection's share of
+//! the cache cannot hold a chunk of each.
 //!
 //! The broker leaves aborted batches out of committed reads, so the list of aborted transactions is always empty.
 
@@ -20,6 +21,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
+use tidelog_broker::cold::{Presence, Share};
 use tidelog_broker::limits::ELEMENTS_MAX;
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::IsolationLevel;
@@ -53,6 +55,8 @@ pub(crate) struct Fetching {
     session: Option<Session>,
     locality: Locality,
     redirects: Redirects,
+    /// `None` until the connection reads from the object store.
+    cache_share: Option<Share>,
 }
 
 /// A partition that a request reads.
@@ -134,6 +138,7 @@ impl Fetching {
         let partition_count = self.session.as_ref().map_or(asked.len(), Session::partition_count);
         let mut slots = Vec::with_capacity(asked.len());
         let mut unread = self.open(call, asked, isolation, &mut slots).await;
+        self.admit_cold_reads(call, &mut slots, &unread);
         if slots.len() == partition_count {
             // The other places are of partitions that the client no longer reads.
             self.places.clear();
@@ -145,9 +150,11 @@ impl Fetching {
                 is_complete |= slots[number].fill(call, &mut filling, &goal).await;
             }
             // As in Kafka, a full partition counts with its whole limit.
-            let full = || slots.iter().flat_map(|slot| &slot.reading).filter(|reading| reading.is_full);
-            let available = full().fold(filling.added, |bytes, reading| bytes.saturating_add(reading.room));
-            is_complete |= filling.added > 0 && (filling.room() == 0 || full().count() == partition_count);
+            let readings = || slots.iter().flat_map(|slot| &slot.reading);
+            let full = readings().filter(|reading| reading.is_full);
+            let available = full.fold(filling.added, |bytes, reading| bytes.saturating_add(reading.room));
+            let done = readings().filter(|reading| reading.is_full || reading.awaits_turn);
+            is_complete |= filling.added > 0 && (filling.room() == 0 || done.count() == partition_count);
             if is_complete || available >= goal.min_bytes || Instant::now() >= goal.deadline {
                 slots.iter_mut().for_each(|slot| slot.check_result(call));
                 return slots;
@@ -194,6 +201,36 @@ impl Fetching {
             slots.push(Slot { name: asked.name, leader_epoch: asked.leader_epoch, reading });
         }
         self.in_turns(slots, first)
+    }
+
+    /// Divides the connection's share of the cache among the partitions that are read from the object store. A partition
+    /// whose chunk is in the cache keeps its turn, and the free turns go to the first of the others in `order`.
+    fn admit_cold_reads(&mut self, call: &Call, slots: &mut [Slot], order: &[usize]) {
+        let cold_count = slots.iter().flat_map(|slot| &slot.reading).filter(|reading| reading.is_cold()).count();
+        if cold_count == 0 {
+            return;
+        }
+        let allowance = self.cache_share.get_or_insert_with(|| call.node.plane.cold.share()).divide(cold_count);
+
+        let mut free_turns = allowance.turns;
+        let mut absent = Vec::new();
+        for &number in order {
+            let Some(reading) = slots[number].reading.as_mut().ok().filter(|reading| reading.is_cold()) else {
+                continue;
+            };
+            reading.chunks_ahead = allowance.chunks_ahead;
+            match reading.presence() {
+                Presence::Present => free_turns = free_turns.saturating_sub(1),
+                Presence::Absent => absent.push(number),
+                // The read reports the failure, and needs no memory.
+                Presence::Failed => {}
+            }
+        }
+        for &number in absent.iter().skip(free_turns) {
+            if let Ok(reading) = &mut slots[number].reading {
+                reading.awaits_turn = true;
+            }
+        }
     }
 
     /// Returns the numbers of the slots from `first` on, starting with the one that has waited the longest for its turn.

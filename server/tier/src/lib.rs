@@ -4,6 +4,7 @@
 
 #![forbid(unsafe_code)]
 
+mod background;
 mod config;
 mod directory;
 mod error;
@@ -35,7 +36,11 @@ pub fn open(config: &StoreConfig, tls: rustls::ClientConfig) -> Result<Arc<dyn S
             }
             Ok(Arc::new(Directory::new(root.clone())))
         }
-        Location::S3 { .. } => Ok(Arc::new(s3::S3::new(config, &config::variable, s3::network::client(tls)?)?)),
+        Location::S3 { .. } => {
+            let store = s3::S3::new(config, &config::variable, s3::network::client(tls)?)?;
+            let store = background::Background::new(Arc::new(store));
+            Ok(Arc::new(store.map_err(|error| OpenError::Client { cause: error.to_string() })?))
+        }
     }
 }
 

@@ -22,7 +22,7 @@ use crate::stored::{Stored, StoredError, stored_structs};
 pub const OBJECT_BYTES: usize = 32 * 1024 * 1024;
 
 /// The most bytes in a chunk, unless it has only one frame.
-const CHUNK_BYTES: u64 = 1024 * 1024;
+pub const CHUNK_BYTES: u64 = 1024 * 1024;
 
 /// Room for the footer of a full object, with a bit for each of its frames.
 const FOOTER_BYTES: usize = 128 * 1024;

@@ -1,7 +1,8 @@
 //! The downloads of a broker, and what they have loaded.
 //!
 //! A download reserves its memory first. The memory returns when both the cache and all readers have dropped the piece,
-//! so the limit holds whatever readers do. A download outlives the request that has started it.
+//! so the limit holds whatever readers do. A download outlives the request that has started it. One download may load
+//! several adjacent chunks, whose memory returns with the last of them.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -54,9 +55,21 @@ pub(super) struct Content {
 #[derive(Debug)]
 pub(super) struct Piece {
     pub(super) content: Content,
-    /// Whether it was downloaded before a reader needed it.
-    pub(super) is_ahead: bool,
-    _memory: OwnedSemaphorePermit,
+    /// How many chunks a reader was reading ahead when it started the download; 0 if a reader waited for it.
+    pub(super) chunks_ahead: usize,
+    /// Shared by the pieces of one download, which are slices of one buffer.
+    _memory: Arc<OwnedSemaphorePermit>,
+}
+
+/// What the cache has of a piece.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Presence {
+    /// A read would start a download.
+    Absent,
+    /// The piece is downloaded, or its download has started.
+    Present,
+    /// A read would fail without a download.
+    Failed,
 }
 
 /// Has `None` during the download.
@@ -92,8 +105,17 @@ struct Entry {
 /// The piece with the lowest rank is evicted first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
-    is_unread: bool,
+    stage: Stage,
     last_use: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Stage {
+    /// A consumer has read the chunk to its end.
+    Finished,
+    InUse,
+    /// The piece was read ahead, and is not used yet.
+    Unread,
 }
 
 impl Cache {
@@ -122,25 +144,45 @@ impl Cache {
         let known = self.entries.lock().touch(key);
         let mut outcome = match known {
             Some(outcome) => outcome,
-            None => self.start(key, bytes, false, download).await.ok_or(ColdError::Stopped)?,
+            None => {
+                let download = download.map(|content| vec![content]);
+                self.start(vec![key], bytes, 0, download).await.ok_or(ColdError::Stopped)?
+            }
         };
         let ended = outcome.wait_for(Option::is_some).await;
         ended.ok().and_then(|ended| ended.clone()).unwrap_or(Err(ColdError::Stopped))
     }
 
-    /// Starts a download that no reader waits for yet. Returns `false` if such pieces have their half of the memory.
+    /// Returns the result of a download that has ended, without marking the piece as used.
+    pub(super) fn peek(&self, key: Key) -> Option<Result<Arc<Piece>, ColdError>> {
+        self.entries.lock().by_key.get(&key)?.outcome.borrow().clone()
+    }
+
+    pub(super) fn presence(&self, key: Key) -> Presence {
+        match self.entries.lock().by_key.get(&key) {
+            None => Presence::Absent,
+            Some(entry) if matches!(*entry.outcome.borrow(), Some(Err(_))) => Presence::Failed,
+            Some(_) => Presence::Present,
+        }
+    }
+
+    /// Lets a chunk be evicted before the pieces that readers still need.
+    pub(super) fn finish(&self, key: Key) {
+        self.entries.lock().restage(key, Stage::Finished);
+    }
+
+    /// Starts a download that no reader waits for yet. It must return a result for each of the `keys`, which take
+    /// `bytes` together. Returns `false` if the unread pieces have their half of the memory.
     pub(super) async fn read_ahead(
         self: &Arc<Self>,
-        key: Key,
+        keys: Vec<Key>,
         bytes: u64,
-        download: impl Future<Output = Result<Content, ColdError>> + Send + 'static,
+        chunks_ahead: usize,
+        download: impl Future<Output = Vec<Result<Content, ColdError>>> + Send + 'static,
     ) -> bool {
-        if self.entries.lock().by_key.contains_key(&key) {
-            return true;
-        }
         let has_room = self.entries.lock().unread_units + self.units(bytes) <= self.units_max / 2;
         let has_turn = self.downloads.available_permits() > DOWNLOADS_SPARED;
-        has_room && has_turn && self.start(key, bytes, true, download).await.is_some()
+        has_room && has_turn && self.start(keys, bytes, chunks_ahead, download).await.is_some()
     }
 
     /// Drops the pieces that are no longer used.
@@ -158,35 +200,54 @@ impl Cache {
         u32::try_from(bytes.div_ceil(UNIT_BYTES) + 1).unwrap_or(u32::MAX).min(self.units_max)
     }
 
+    /// Starts a download, unless that of one of its pieces has started meanwhile. Returns the outcome of that piece, or
+    /// of the last one.
     async fn start(
         self: &Arc<Self>,
-        key: Key,
+        keys: Vec<Key>,
         bytes: u64,
-        is_ahead: bool,
-        download: impl Future<Output = Result<Content, ColdError>> + Send + 'static,
+        chunks_ahead: usize,
+        download: impl Future<Output = Vec<Result<Content, ColdError>>> + Send + 'static,
     ) -> Option<Outcome> {
         let units = self.units(bytes);
         let turn = Arc::clone(&self.downloads).acquire_owned().await.ok()?;
-        let memory = self.reserve(units).await?;
+        let memory = Arc::new(self.reserve(units).await?);
         let mut entries = self.entries.lock();
-        if let Some(started_meanwhile) = entries.touch(key) {
-            return Some(started_meanwhile);
+        if let Some(started_meanwhile) = keys.iter().find_map(|key| entries.by_key.get(key)) {
+            return Some(started_meanwhile.outcome.clone());
         }
-        let (sender, outcome) = watch::channel(None);
-        entries.insert(key, outcome.clone(), units, is_ahead);
+
+        let last = *keys.last()?;
+        let stage = if chunks_ahead > 0 { Stage::Unread } else { Stage::InUse };
+        let mut senders = Vec::new();
+        for key in keys {
+            let (sender, outcome) = watch::channel(None);
+            // All the memory counts as unread until a reader reaches the last piece.
+            entries.insert(key, outcome, if key == last { units } else { 0 }, stage);
+            senders.push((key, sender));
+        }
+
         let cache = Arc::clone(self);
         tokio::spawn(async move {
-            let piece = download.await.map(|content| Arc::new(Piece { content, is_ahead, _memory: memory }));
-            let has_failed = piece.is_err();
-            sender.send_replace(Some(piece));
+            let mut failed = Vec::new();
+            for ((key, sender), content) in senders.into_iter().zip(download.await) {
+                if content.is_err() {
+                    failed.push(key);
+                }
+                let piece = content.map(|content| Piece { content, chunks_ahead, _memory: Arc::clone(&memory) });
+                sender.send_replace(Some(piece.map(Arc::new)));
+            }
+            drop(memory);
             drop(turn);
             cache.ended.notify_waiters();
-            if has_failed {
-                sleep(if is_ahead { Duration::ZERO } else { FAILURE_KEPT }).await;
+            if !failed.is_empty() && stage == Stage::InUse {
+                sleep(FAILURE_KEPT).await;
+            }
+            for key in failed {
                 cache.entries.lock().remove(key);
             }
         });
-        Some(outcome)
+        Some(entries.by_key[&last].outcome.clone())
     }
 
     /// Evicts pieces until the memory is free. Readers get it in the order in which they have asked.
@@ -210,15 +271,19 @@ impl Cache {
 impl Entries {
     /// Marks a piece as used, if it is cached or being downloaded.
     fn touch(&mut self, key: Key) -> Option<Outcome> {
+        self.restage(key, Stage::InUse)
+    }
+
+    fn restage(&mut self, key: Key, stage: Stage) -> Option<Outcome> {
         let entry = self.remove(key)?;
-        self.insert(key, entry.outcome.clone(), entry.units, false);
+        self.insert(key, entry.outcome.clone(), entry.units, stage);
         Some(entry.outcome)
     }
 
-    fn insert(&mut self, key: Key, outcome: Outcome, units: u32, is_unread: bool) {
+    fn insert(&mut self, key: Key, outcome: Outcome, units: u32, stage: Stage) {
         self.uses += 1;
-        self.unread_units += if is_unread { units } else { 0 };
-        let rank = Rank { is_unread, last_use: self.uses };
+        self.unread_units += if stage == Stage::Unread { units } else { 0 };
+        let rank = Rank { stage, last_use: self.uses };
         self.by_rank.insert(rank, key);
         self.by_key.insert(key, Entry { outcome, units, rank, used_at: Instant::now() });
     }
@@ -226,7 +291,7 @@ impl Entries {
     fn remove(&mut self, key: Key) -> Option<Entry> {
         let entry = self.by_key.remove(&key)?;
         self.by_rank.remove(&entry.rank);
-        self.unread_units -= if entry.rank.is_unread { entry.units } else { 0 };
+        self.unread_units -= if entry.rank.stage == Stage::Unread { entry.units } else { 0 };
         Some(entry)
     }
 
@@ -262,6 +327,12 @@ mod tests {
         cache.get(key(number), PIECE_BYTES, ready(Ok(Content::default()))).await
     }
 
+    async fn read_ahead(cache: &Arc<Cache>, numbers: &[u64]) -> bool {
+        let keys = numbers.iter().copied().map(key).collect();
+        let contents = numbers.iter().map(|_| Ok(Content::default())).collect();
+        cache.read_ahead(keys, numbers.len() as u64 * PIECE_BYTES, 2, ready(contents)).await
+    }
+
     #[tokio::test(start_paused = true)]
     async fn a_download_waits_for_the_memory_that_readers_hold() {
         let cache = Cache::new(CACHE_BYTES);
@@ -285,12 +356,43 @@ mod tests {
     async fn reading_ahead_takes_half_of_the_memory_and_outlasts_other_readers() {
         let cache = Cache::new(CACHE_BYTES);
         for number in 0..3 {
-            assert_eq!(cache.read_ahead(key(number), PIECE_BYTES, ready(Ok(Content::default()))).await, number < 2);
+            assert_eq!(read_ahead(&cache, &[number]).await, number < 2);
         }
         for number in 10..20 {
             load(&cache, number).await.unwrap();
         }
-        assert!(timeout(IDLE_MAX, cache.get(key(0), PIECE_BYTES, pending())).await.unwrap().unwrap().is_ahead);
+        assert_eq!(cache.presence(key(0)), Presence::Present);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_memory_of_a_download_counts_as_unread_until_its_last_piece_is_used() {
+        let cache = Cache::new(CACHE_BYTES);
+        assert!(read_ahead(&cache, &[0, 1]).await);
+        load(&cache, 0).await.unwrap();
+        assert!(!read_ahead(&cache, &[2]).await);
+        load(&cache, 1).await.unwrap();
+        assert!(read_ahead(&cache, &[2]).await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn finished_chunks_are_evicted_before_an_older_one_in_use() {
+        let cache = Cache::new(CACHE_BYTES);
+        load(&cache, 0).await.unwrap();
+        for number in 1..10 {
+            load(&cache, number).await.unwrap();
+            cache.finish(key(number));
+        }
+        assert_eq!(cache.presence(key(0)), Presence::Present);
+        assert_eq!(cache.presence(key(1)), Presence::Absent);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_damaged_piece_fails_none_of_the_others_in_its_download() {
+        let cache = Cache::new(CACHE_BYTES);
+        let download = ready(vec![Err(ColdError::NoId), Ok(Content::default())]);
+        assert!(cache.read_ahead(vec![key(0), key(1)], PIECE_BYTES, 2, download).await);
+        cache.get(key(1), PIECE_BYTES, pending()).await.unwrap();
+        assert_eq!(cache.presence(key(0)), Presence::Absent);
     }
 
     #[tokio::test(start_paused = true)]
@@ -298,6 +400,7 @@ mod tests {
         let cache = Cache::new(CACHE_BYTES);
         cache.get(key(0), PIECE_BYTES, ready(Err(ColdError::NoId))).await.unwrap_err();
         assert_eq!(load(&cache, 0).await.unwrap_err(), ColdError::NoId);
+        assert_eq!(cache.presence(key(0)), Presence::Failed);
         timeout(2 * FAILURE_KEPT, pending::<()>()).await.unwrap_err();
         load(&cache, 0).await.unwrap();
     }

@@ -11,7 +11,7 @@ use tidelog_proto::frame::{Frame, FrameSeed, FrameView};
 use tidelog_proto::ids::{Offset, RaftIndex};
 use tidelog_raft::tier::Chunk;
 
-use super::cache::{Content, Piece};
+use super::cache::{Cache, Content, Key, Piece};
 
 /// A chunk in memory. It takes room in the cache, so hold it only for one read.
 #[derive(Clone, Debug)]
@@ -19,6 +19,8 @@ pub struct ColdChunk {
     pub(super) piece: Arc<Piece>,
     pub(super) chunk: Chunk,
     pub(super) seed: FrameSeed,
+    pub(super) cache: Arc<Cache>,
+    pub(super) key: Key,
 }
 
 /// Finds the frames in the bytes of a chunk; `None` if one is invalid.
@@ -35,6 +37,13 @@ pub(super) fn parse(seed: FrameSeed, chunk: &Chunk, frames: Bytes) -> Option<Con
 impl ColdChunk {
     pub(crate) fn offsets(&self) -> Range<Offset> {
         self.chunk.span.start.offset..self.chunk.span.end.offset
+    }
+
+    /// Tells the cache that a consumer has read up to `offset`. A chunk that it has passed is evicted first.
+    pub(crate) fn note_progress(&self, offset: Offset) {
+        if offset >= self.offsets().end {
+            self.cache.finish(self.key);
+        }
     }
 
     /// Reads like [`LogReader::read`](tidelog_log::LogReader::read), at most to the end of the chunk. Also returns

@@ -25,6 +25,8 @@ pub struct BatchRead {
     pub isolation: IsolationLevel,
     /// Skips the batches in which no record matches.
     pub filter: Option<Arc<Filter>>,
+    /// How many chunks may be downloaded ahead, if the records are in the object store.
+    pub chunks_ahead: usize,
 }
 
 impl BatchRead {
@@ -46,8 +48,12 @@ impl BatchRead {
     ) -> Result<(Found, ReadPlace), Box<v1::Error>> {
         let own_plane = Arc::clone(plane);
         let own_partition = Arc::clone(partition);
-        let found = partition.read_in(&plane.blocking, move |chunk| {
-            Ok((read_batches(&own_plane, &own_partition, chunk, &self, &mut place)?, place.clone()))
+        let found = partition.read_ahead_in(&plane.blocking, self.chunks_ahead, move |chunk| {
+            let found = read_batches(&own_plane, &own_partition, chunk, &self, &mut place)?;
+            if let Some(chunk) = chunk {
+                chunk.note_progress(found.next_offset);
+            }
+            Ok((found, place.clone()))
         });
         found.await.map_err(|error| {
             let high_watermark = *partition.log().high_watermark().borrow();

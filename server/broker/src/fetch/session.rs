@@ -23,6 +23,7 @@ use tidelog_proto::ids::Offset;
 use tidelog_raft::ProduceError;
 use tokio::sync::watch;
 
+use super::cold_turns::ColdTurns;
 use super::command::command;
 use super::locate;
 use super::read::BatchRead;
@@ -31,6 +32,7 @@ use super::stream_error::{COMMANDS_MAX, StreamError};
 use crate::access::Access;
 use crate::access::permission::ReadTopic;
 use crate::access::permit::Permit;
+use crate::cold::{Allowance, Presence, Share};
 use crate::data_plane::{DataPlane, ended};
 use crate::metrics::OpenStream;
 use crate::partitions::hosted::HostedPartition;
@@ -52,6 +54,8 @@ pub struct FetchSession {
     /// The operations in progress. The whole stream has at most one read. Each partition has at most one of each of
     /// these: looking up a position, waiting for the high watermark to rise, waiting for removal or a leader change.
     events: FuturesUnordered<BoxFuture<'static, Option<Event>>>,
+    cold_turns: ColdTurns,
+    cache_share: Share,
     outgoing: Outgoing,
     ending: watch::Receiver<bool>,
     _counted: OpenStream,
@@ -105,6 +109,7 @@ impl FetchSession {
     pub fn new(plane: Arc<DataPlane>, access: Access, requests: CallStream<v1::FetchRequest>) -> Self {
         let counted = plane.metrics.stream("Fetch");
         let (state, ending) = (FetchState::new(plane.config.fetch_partitions_max), plane.ending());
+        let cache_share = plane.cold.share();
         Self {
             plane,
             access,
@@ -112,6 +117,8 @@ impl FetchSession {
             state,
             open: HashMap::new(),
             events: FuturesUnordered::new(),
+            cold_turns: ColdTurns::default(),
+            cache_share,
             outgoing: Outgoing::default(),
             ending,
             _counted: counted,
@@ -164,6 +171,9 @@ impl FetchSession {
     /// would have to wait.
     fn settle(&mut self) -> Result<(), StreamError> {
         while !self.outgoing.is_full() {
+            if self.cold_turns.has_waiting() {
+                self.admit_cold_reads();
+            }
             if let Some(Some(event)) = self.events.next().now_or_never() {
                 self.on(event)?;
             } else if let Some(read) = self.state.next_read() {
@@ -337,27 +347,29 @@ impl FetchSession {
         };
         let place = open.place.take().filter(|place| place.offset() == read.from);
         let mut place = place.unwrap_or_else(|| ReadPlace::at(read.from));
-        let batches = BatchRead {
+        let mut batches = BatchRead {
             limit: read.limit,
             max_bytes: read.max_bytes,
             isolation: open.isolation,
             filter: open.filter.clone(),
+            chunks_ahead: 0,
         };
         if let Some(found) = batches.try_now(&self.plane, &open.partition, &mut place) {
+            self.cold_turns.end(fetch_id);
             return self.on(Some(Event::Read { fetch_id, token, found: Ok(found), place: Some(place) }));
         }
-        // After one download, the read waits for any further one, so that it ends even if the cache is crowded.
-        if open.downloaded.take() != Some(token)
-            && let Some(download) = open.partition.prefetch(read.from)
-        {
-            let (download, handle) = abortable(download.map(move |()| Event::Downloaded { fetch_id, token }));
-            open.download.replace(handle).inspect(AbortHandle::abort);
-            self.events.push(download.map(Result::ok).boxed());
+
+        let partition = Arc::clone(&open.partition);
+        if !partition.is_cold(read.from) {
+            self.cold_turns.end(fetch_id);
+        } else if self.awaits_store(&read) {
             self.state.postpone_read();
             return Ok(());
+        } else {
+            batches.chunks_ahead = self.allowance().chunks_ahead;
         }
+
         let plane = Arc::clone(&self.plane);
-        let partition = Arc::clone(&open.partition);
         let reading = async move {
             Some(match batches.run(&plane, &partition, place).await {
                 Ok((found, place)) => Event::Read { fetch_id, token, found: Ok(found), place: Some(place) },
@@ -368,7 +380,40 @@ impl FetchSession {
         Ok(())
     }
 
+    /// Returns whether a read from the object store must wait for a turn, or for a download, which this starts.
+    fn awaits_store(&mut self, read: &Read) -> bool {
+        let Read { fetch_id, token, from, .. } = *read;
+        let Some(open) = self.open.get_mut(&fetch_id) else { return false };
+        // After one download, the read waits for any further one, so that it ends even if the cache is crowded.
+        if open.downloaded.take() == Some(token) {
+            return false;
+        }
+        if !self.cold_turns.may_read(fetch_id, open.partition.presence(from) == Presence::Absent) {
+            return true;
+        }
+        let Some(download) = open.partition.prefetch(from) else { return false };
+        let (download, handle) = abortable(download.map(move |()| Event::Downloaded { fetch_id, token }));
+        open.download.replace(handle).inspect(AbortHandle::abort);
+        self.events.push(download.map(Result::ok).boxed());
+        true
+    }
+
+    fn admit_cold_reads(&mut self) {
+        let turns_max = self.allowance().turns;
+        let mut out = Decisions::default();
+        for fetch_id in self.cold_turns.admit(turns_max, |fetch_id| self.state.is_readable(fetch_id)) {
+            self.state.admit_read(fetch_id, &mut out);
+        }
+        self.carry_out(out);
+    }
+
+    fn allowance(&mut self) -> Allowance {
+        let partitions = self.cold_turns.count(|fetch_id| self.state.is_readable(fetch_id));
+        self.cache_share.divide(partitions)
+    }
+
     fn forget(&mut self, fetch_id: u32) {
+        self.cold_turns.remove(fetch_id);
         if let Some(open) = self.open.remove(&fetch_id) {
             open.removal.abort();
             open.download.inspect(AbortHandle::abort);

@@ -287,6 +287,21 @@ impl FetchState {
         }
     }
 
+    /// Queues a partition again that has waited for its turn to download.
+    pub(super) fn admit_read(&mut self, fetch_id: u32, out: &mut Decisions) {
+        self.take_turn(fetch_id, out);
+    }
+
+    /// Returns whether a partition has records to send, and is not paused.
+    pub(super) fn is_readable(&self, fetch_id: u32) -> bool {
+        match self.partitions.get(&fetch_id) {
+            Some(Partition { is_paused: false, phase: Phase::Reading(reading), .. }) => {
+                reading.position < reading.limit()
+            }
+            _ => false,
+        }
+    }
+
     /// Handles the result of a read.
     pub(super) fn read(
         &mut self,

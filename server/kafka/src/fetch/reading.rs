@@ -9,6 +9,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
 use tidelog_broker::access::permission::ReadTopic;
 use tidelog_broker::access::permit::Permit;
+use tidelog_broker::cold::Presence;
 use tidelog_broker::fetch::locate;
 use tidelog_broker::fetch::read::BatchRead;
 use tidelog_broker::partitions::hosted::HostedPartition;
@@ -49,6 +50,10 @@ pub(super) struct Reading {
     place: ReadPlace,
     /// The download of the next records from the object store. The request reads its other partitions meanwhile.
     download: Option<Shared<BoxFuture<'static, ()>>>,
+    /// Whether the request leaves the partition unread, because others use the connection's share of the cache.
+    pub(super) awaits_turn: bool,
+    /// How many chunks may be downloaded ahead of a read from the object store.
+    pub(super) chunks_ahead: usize,
     /// How many more bytes the response may have of this partition.
     pub(super) room: usize,
     /// Whether the next batch exceeds `room`, so that nothing more can be added.
@@ -118,6 +123,8 @@ impl Reading {
             redirect: None,
             place: place.unwrap_or_else(|| ReadPlace::at(offset)),
             download: None,
+            awaits_turn: false,
+            chunks_ahead: 0,
             room: size(asked.max_bytes),
             is_full: false,
             batches: Vec::new(),
@@ -127,6 +134,15 @@ impl Reading {
 
     pub(super) fn offset(&self) -> Offset {
         self.place.offset()
+    }
+
+    /// Checks whether the request reads the partition from the object store.
+    pub(super) fn is_cold(&self) -> bool {
+        self.partition.is_cold(self.offset()) && self.has_more() && self.redirect.is_none()
+    }
+
+    pub(super) fn presence(&self) -> Presence {
+        self.partition.presence(self.offset())
     }
 
     fn readable_end(&self) -> Offset {
@@ -154,7 +170,7 @@ impl Reading {
     pub(super) async fn fill(&mut self, call: &Call, filling: &mut Filling, is_first: bool) -> Result<bool, Refusal> {
         call.access.renew(&mut self.permit)?;
         check_role(call, &self.partition, &self.leadership, self.is_near)?;
-        if self.is_full {
+        if self.is_full || self.awaits_turn {
             return Ok(false);
         }
         // If the read stops before this offset, it has reached a limit. Later records are no reason to stop waiting.
@@ -177,6 +193,7 @@ impl Reading {
                 max_bytes: room.max(1) as u64,
                 isolation: self.isolation,
                 filter: None,
+                chunks_ahead: self.chunks_ahead,
             };
             let mut place = std::mem::replace(&mut self.place, ReadPlace::at(from));
             let (mut found, place) = match read.try_now(plane, &self.partition, &mut place) {
@@ -212,7 +229,7 @@ impl Reading {
 
     /// Reports a failure of the object store as one of storage. The client would otherwise look for another leader.
     fn refusal(&self, error: Box<v1::Error>) -> Refusal {
-        let is_cold = self.place.offset() < self.partition.local_start_offset();
+        let is_cold = self.partition.is_cold(self.offset());
         if is_cold && error.known_code() == Some(ErrorCode::StorageError) { Refusal::of_store() } else { error.into() }
     }
 
@@ -228,7 +245,8 @@ impl Reading {
     /// Waits until the partition has more records, or this broker no longer leads it for a consumer that needs the leader.
     pub(super) fn changed(&self) -> impl Future<Output = ()> + use<> {
         let (mut readable_end, mut leadership) = (self.readable_end.clone(), self.leadership.clone());
-        let (is_full, offset) = (self.is_full, self.place.offset());
+        let takes_more = !self.is_full && !self.awaits_turn;
+        let offset = self.place.offset();
         let is_near = self.is_near;
         let download = self.download.clone().filter(|download| download.peek().is_none());
         async move {
@@ -236,7 +254,7 @@ impl Reading {
                 return download.await;
             }
             let is_stopped = tokio::select! {
-                risen = readable_end.wait_for(|end| !is_full && *end > offset) => risen.is_err(),
+                risen = readable_end.wait_for(|end| takes_more && *end > offset) => risen.is_err(),
                 moved = leadership.wait_for(|leadership| !leadership.is_serving), if !is_near => moved.is_err(),
             };
             if is_stopped {

@@ -20,13 +20,16 @@ use tokio::time::{Instant, sleep};
 
 use super::HostedPartition;
 use crate::blocking_pool::BlockingPool;
-use crate::cold::{ColdChunk, ColdError, Objects, ReadFailure};
+use crate::cold::{ColdChunk, ColdError, Objects, Presence, ReadFailure};
 
 /// A fetch reports a failed download after this time, because clients ask again at once.
 const FAILURE_DELAY: Duration = Duration::from_millis(250);
 
 /// Lost records never come back, so their alert ends once no reader has met them for this long.
 const LOSS_REPORTED: Duration = Duration::from_secs(5 * 60);
+
+/// How many chunks a reader without a share of the cache may read ahead, such as a queue.
+const CHUNKS_AHEAD_MAX: usize = 24;
 
 /// Records that a reader could not get from a working store.
 #[derive(Debug)]
@@ -87,6 +90,16 @@ impl HostedPartition {
     pub(crate) async fn read_in<T: Send + 'static>(
         self: &Arc<Self>,
         pool: &BlockingPool,
+        read: impl FnMut(Option<&ColdChunk>) -> Result<T, ReadFailure> + Send + 'static,
+    ) -> Result<T, ReadFailure> {
+        self.read_ahead_in(pool, CHUNKS_AHEAD_MAX, read).await
+    }
+
+    /// Like [`HostedPartition::read_in`], with a limit for the chunks that are downloaded ahead of the read.
+    pub(crate) async fn read_ahead_in<T: Send + 'static>(
+        self: &Arc<Self>,
+        pool: &BlockingPool,
+        chunks_ahead_max: usize,
         mut read: impl FnMut(Option<&ColdChunk>) -> Result<T, ReadFailure> + Send + 'static,
     ) -> Result<T, ReadFailure> {
         let (mut outcome, mut read) = pool.run(move || (read(None), read)).await.ok_or(ColdError::Stopped)?;
@@ -97,12 +110,23 @@ impl HostedPartition {
         let pool = pool.clone();
         in_task(async move {
             while let Err(ReadFailure::NotLoaded(offsets)) = outcome {
-                let chunk = partition.load(offsets).await?;
+                let chunk = partition.load(offsets, chunks_ahead_max).await?;
                 (outcome, read) = pool.run(move || (read(chunk.as_ref()), read)).await.ok_or(ColdError::Stopped)?;
             }
             outcome
         })
         .await
+    }
+
+    /// Checks whether `offset` is only in the object store, or deleted.
+    pub fn is_cold(&self, offset: Offset) -> bool {
+        offset < self.local_start_offset()
+    }
+
+    /// Returns what the cache has of the chunk for an `offset` that is cold. Starts no download.
+    pub fn presence(&self, offset: Offset) -> Presence {
+        let objects = self.objects().filter(|objects| objects.state.log_start <= offset);
+        objects.map_or(Presence::Failed, |objects| objects.presence(offset))
     }
 
     /// Starts the download that a read at `offset` would wait for, if there is one, so that a fetch can serve its other
@@ -200,13 +224,13 @@ impl HostedPartition {
     pub(crate) async fn recheck_damage(&self) {
         let Some((offsets, ColdError::Unreadable { .. })) = self.damage() else { return };
         let offset = offsets.start.max(self.log.log_start_offset());
-        if self.load(offset..offset).await.is_ok() {
+        if self.load(offset..offset, 0).await.is_ok() {
             *self.damage.lock() = None;
         }
     }
 
     /// Loads the chunk of the first of `offsets`; `None` if retention has just deleted it.
-    async fn load(&self, offsets: Range<Offset>) -> Result<Option<ColdChunk>, ColdError> {
+    async fn load(&self, offsets: Range<Offset>, chunks_ahead_max: usize) -> Result<Option<ColdChunk>, ColdError> {
         let objects = self.objects().ok_or(ColdError::Unlisted { offset: offsets.start })?;
         let loaded = objects.reader.bucket.unless_silent(objects.load_offset(offsets.start)).await;
         if offsets.start < self.log.log_start_offset() {
@@ -214,7 +238,7 @@ impl HostedPartition {
         }
         let chunk = loaded.inspect_err(|error| note_damage(&self.damage, error))?;
         if offsets.start == chunk.offsets().start && chunk.offsets().end < offsets.end {
-            objects.read_ahead(&chunk, offsets.end);
+            objects.read_ahead(&chunk, offsets.end, chunks_ahead_max);
         }
         Ok(Some(chunk))
     }
