@@ -66,6 +66,11 @@ pub trait Environment: fmt::Debug + Send + Sync + 'static {
         });
     }
 
+    /// Like [`Environment::run_overlapping`], but the further threads get little processor time while other threads want it.
+    fn run_in_background(&self, jobs: Vec<DiskWork>) {
+        self.run_overlapping(jobs);
+    }
+
     /// Opens the file at `path`.
     ///
     /// A new file's name is durable only after [`Environment::sync_dir`] is called on its directory.

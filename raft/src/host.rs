@@ -30,7 +30,7 @@ use tidelog_proto::ids::{BrokerId, PartitionId, TopicId};
 use tidelog_state::ReplicaId;
 use tidelog_state::metadata::METADATA_LOG;
 use tidelog_state::metadata::{Address, BootId, ClusterId};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Semaphore, oneshot, watch};
 
 pub use self::ballast::adjust_ballast;
 pub use self::error::HostError;
@@ -51,6 +51,7 @@ use crate::peers::{AddressBook, BrokerStart, Connector, Pace, Peers};
 use crate::replica::{self, Bootstrap, OpenGroupError, ReplicaParts};
 use crate::replicated_log::Leadership;
 use crate::snapshot::files::state_dir;
+use crate::state_machine::SEGMENT_SNAPSHOTS_MAX;
 use crate::tasks::blocking;
 
 /// Segment size of the metadata log. Each segment roll writes a snapshot, so a restart replays at most one segment.
@@ -104,6 +105,7 @@ pub struct Host {
     journal: Journal,
     hard_states: Arc<HardStates>,
     tail_budget: Arc<TailBudget>,
+    snapshot_turns: Arc<Semaphore>,
     peers: OwnedPeers,
 }
 
@@ -167,6 +169,7 @@ impl Host {
             journal,
             hard_states: HardStates::new(hard_states),
             tail_budget: TailBudget::new(config.tail_cache_bytes),
+            snapshot_turns: Arc::new(Semaphore::new(SEGMENT_SNAPSHOTS_MAX)),
             peers: OwnedPeers(peers),
         })
     }
@@ -323,6 +326,7 @@ impl Host {
             hard_states: Arc::clone(&self.hard_states),
             durability,
             tail_budget: Arc::clone(&self.tail_budget),
+            snapshot_turns: Arc::clone(&self.snapshot_turns),
             peers: self.peers.0.clone(),
             leadership: watch::Sender::new(Leadership::UNKNOWN),
         })

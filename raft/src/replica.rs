@@ -29,7 +29,7 @@ use tidelog_log::storage::{Durability, LogHandle, Request};
 use tidelog_log::{LogIdentity, LogReader};
 use tidelog_proto::ids::RaftIndex;
 use tidelog_state::ReplicaId;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::JoinHandle;
 
 pub use self::error::OpenGroupError;
@@ -71,6 +71,7 @@ pub(crate) struct ReplicaParts {
     pub(crate) hard_states: Arc<HardStates>,
     pub(crate) durability: Durability,
     pub(crate) tail_budget: Arc<TailBudget>,
+    pub(crate) snapshot_turns: Arc<Semaphore>,
     pub(crate) peers: Peers,
     /// Receives the leadership of the group.
     pub(crate) leadership: watch::Sender<Leadership>,
@@ -219,8 +220,15 @@ impl Replica {
         let machine = machine(content, &log)?;
         let kind = machine.kind();
         let metadata = peers.metadata().map(|metadata| metadata.state());
-        let state =
-            GroupState::new(applied, machine, Arc::clone(&log), files.clone(), Arc::clone(&chosen_snapshot), metadata);
+        let state = GroupState::new(
+            applied,
+            machine,
+            Arc::clone(&log),
+            files.clone(),
+            Arc::clone(&chosen_snapshot),
+            parts.snapshot_turns,
+            metadata,
+        );
 
         let won = peers.metrics().elections.of(identity, &parts.environment);
         let store = LogStore::open(Arc::clone(&log), peers.clock().clone(), parts.journal, parts.hard_states.clone());

@@ -21,7 +21,7 @@ use tidelog_proto::frame::FrameType;
 use tidelog_proto::ids::{RaftIndex, RaftTerm};
 use tidelog_state::metadata::{ClusterVersion, MetadataState};
 use tidelog_state::tier::TierState;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 
 use crate::consensus::apply_result::{Applied, Outcome};
@@ -36,6 +36,10 @@ use crate::tasks::blocking;
 
 /// Results are published after at most this many entries have been applied, or sooner if no more entries are ready.
 const APPLIED_TOGETHER_MAX: usize = 256;
+
+/// How many groups of a broker write the snapshot of a sealed segment at the same time. When a large topic rolls, a thread
+/// for each of its partitions would leave little processor time to the other topics.
+pub(crate) const SEGMENT_SNAPSHOTS_MAX: usize = 4;
 
 /// The openraft handle of a group.
 pub(crate) type RaftHandle = Raft<TypeConfig, GroupState>;
@@ -55,6 +59,8 @@ pub(crate) struct GroupState {
     has_skipped: bool,
     /// The task that writes a snapshot. While it runs, no other snapshot is started.
     writing: Option<JoinHandle<io::Result<()>>>,
+    /// Shared by all groups of the broker, see [`SEGMENT_SNAPSHOTS_MAX`].
+    snapshot_turns: Arc<Semaphore>,
     /// The first segment boundary after the last applied entry. Cached until that index is reached.
     next_segment: Option<RaftIndex>,
     /// Tells the cluster version to all groups but the metadata group.
@@ -83,6 +89,7 @@ impl GroupState {
         log: Arc<ReplicaLog>,
         files: StateFiles,
         chosen_snapshot: ChosenSnapshot,
+        snapshot_turns: Arc<Semaphore>,
         metadata: Option<watch::Receiver<MetadataState>>,
     ) -> Self {
         let (applied, membership) = stored.map_or_else(Default::default, |(applied, members)| (Some(applied), members));
@@ -96,6 +103,7 @@ impl GroupState {
             chosen_snapshot,
             has_skipped: false,
             writing: None,
+            snapshot_turns,
             next_segment: None,
             metadata,
         };
@@ -222,6 +230,11 @@ impl GroupState {
     }
 
     fn write_in_background(&mut self) {
+        self.start_writing(Arc::clone(&self.snapshot_turns).acquire_owned());
+    }
+
+    /// Writes a snapshot of the present state once `turn` has ended, and holds its result meanwhile.
+    fn start_writing(&mut self, turn: impl Future<Output: Send> + Send + 'static) {
         if self.has_skipped || self.writing.as_ref().is_some_and(|writing| !writing.is_finished()) {
             return;
         }
@@ -229,7 +242,10 @@ impl GroupState {
         let state = self.snapshot(applied);
         let files = self.files.clone();
         let write = move || files.write(RaftIndex::new(state.applied.index()), &state.encode());
-        self.writing = Some(tokio::spawn(async { blocking(write).await? }));
+        self.writing = Some(tokio::spawn(async {
+            let _turn = turn.await;
+            blocking(write).await?
+        }));
     }
 
     /// Waits for any snapshot write in progress. Ignores errors, because the next snapshot replaces a failed one.
@@ -246,7 +262,7 @@ impl GroupState {
     pub(crate) async fn write(&mut self) -> io::Result<()> {
         // Only one snapshot is written at a time.
         self.wait_until_written().await;
-        self.write_in_background();
+        self.start_writing(std::future::ready(()));
         match self.writing.take() {
             Some(writing) => writing.await.map_err(io::Error::other)?,
             None => Ok(()),

@@ -44,6 +44,8 @@ pub struct RealEnvironment {
     removal: Arc<Removal>,
     mappings: MappingCache,
     pool: Pool,
+    /// A pool of its own, because a thread cannot raise its priority again.
+    background_pool: Pool,
 }
 
 impl RealEnvironment {
@@ -55,6 +57,7 @@ impl RealEnvironment {
             removal: Arc::default(),
             mappings: MappingCache::default(),
             pool: Pool::default(),
+            background_pool: Pool::with_lowest_priority(),
         }
     }
 }
@@ -93,6 +96,10 @@ impl Environment for RealEnvironment {
 
     fn run_overlapping(&self, jobs: Vec<DiskWork>) {
         self.pool.run(jobs);
+    }
+
+    fn run_in_background(&self, jobs: Vec<DiskWork>) {
+        self.background_pool.run(jobs);
     }
 
     fn open_file(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn StorageFile>> {

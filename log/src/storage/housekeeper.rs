@@ -10,6 +10,10 @@ use super::work::{LogKey, ReadyCompletion, Work};
 use crate::environment::{DiskWork, Step, Task};
 use crate::segment::write_buffer::Staging;
 
+/// More jobs than this run at the lowest priority. Creating files takes processor time, and so many threads would leave
+/// little of it to those that serve the other logs. A few jobs keep their priority, so that they are quick on a busy broker.
+const FOREGROUND_JOBS_MAX: usize = 8;
+
 /// A log that has no disk job in flight, and its work.
 pub(super) struct Housekeeping {
     pub(super) key: LogKey,
@@ -79,7 +83,11 @@ impl Task for Housekeeper {
         }
         let jobs = state.housekeeping.drain(..count).map(|housekeeping| self.job(housekeeping)).collect();
         drop(state);
-        self.parts.environment.run_overlapping(jobs);
+        if count <= FOREGROUND_JOBS_MAX {
+            self.parts.environment.run_overlapping(jobs);
+        } else {
+            self.parts.environment.run_in_background(jobs);
+        }
         Step::Again
     }
 }

@@ -44,7 +44,8 @@ async fn snapshot_is_visible_only_after_the_log_restarts() {
     let high_watermark = machine.partition().high_watermark.subscribe();
     let log_dir = GROUP.dir(fixture.dir.path());
     let files = StateFiles::open(Arc::new(RealEnvironment::new()), &log_dir).expect("a directory");
-    let mut state = GroupState::new(None, Machine::Data(machine), Arc::clone(&log), files, Arc::default(), None);
+    let turns = Arc::new(tokio::sync::Semaphore::new(1));
+    let mut state = GroupState::new(None, Machine::Data(machine), Arc::clone(&log), files, Arc::default(), turns, None);
 
     let uncommitted = (0..3).map(|index| {
         let batch = Proposal::Batch(batch(&["uncommitted"], None), None, None, None);
