@@ -16,6 +16,8 @@ pub struct ClusterProcess {
     program: PathBuf,
     /// A shared library that is preloaded into each broker.
     library: Option<PathBuf>,
+    /// The directory that the brokers use as their object store.
+    store: Option<PathBuf>,
     dir: PathBuf,
     brokers: Vec<BrokerProcess>,
     addresses: Vec<String>,
@@ -35,17 +37,25 @@ impl ClusterProcess {
     /// # Errors
     /// If a broker does not start.
     pub fn start_program(program: &Path, dir: &Path, count: usize) -> Outcome<Self> {
-        Self::start_preloaded(program, None, dir, count)
+        Self::start_with(program, None, None, dir, count)
     }
 
-    /// Does the same as [`Self::start_program`], and preloads the shared library `library` into the brokers.
+    /// Does the same as [`Self::start_program`], and preloads the shared library `library` into the brokers. They upload
+    /// tiered topics to the directory `store`.
     ///
     /// # Errors
     /// If a broker does not start.
-    pub fn start_preloaded(program: &Path, library: Option<&Path>, dir: &Path, count: usize) -> Outcome<Self> {
+    pub fn start_with(
+        program: &Path,
+        library: Option<&Path>,
+        store: Option<&Path>,
+        dir: &Path,
+        count: usize,
+    ) -> Outcome<Self> {
         let mut cluster = Self {
             program: program.to_owned(),
             library: library.map(Path::to_owned),
+            store: store.map(Path::to_owned),
             dir: dir.to_owned(),
             brokers: Vec::new(),
             addresses: Vec::new(),
@@ -63,7 +73,8 @@ impl ClusterProcess {
         let first = self.addresses.first().map(String::as_str);
         let configs = [("node_id", id.as_str()), ("listen", listen)];
         let join = first.filter(|_| number > 0).map(|first| ("join", first));
-        let configs: Vec<(&str, &str)> = configs.into_iter().chain(join).collect();
+        let store = self.store.as_deref().and_then(Path::to_str).map(|store| ("tier_url", store));
+        let configs: Vec<(&str, &str)> = configs.into_iter().chain(join).chain(store).collect();
         broker_process::start_program(&self.program, self.library.as_deref(), &self.dir.join(&id), &configs)
     }
 

@@ -131,7 +131,7 @@ impl Everyday<'_> {
         let mut turns = Vec::new();
         for _ in 0..self.scale.rounds {
             for &(build, program) in &builds {
-                let cluster = Cluster::of_tidelog(program, self.dir, library)?;
+                let cluster = Cluster::with_store(program, self.dir, library)?;
                 let neighbours = Neighbours::open(cluster.bootstrap(), partitions, self.scale.everyday_seconds)?;
                 for case in Case::ALL {
                     turns.push((case, build, neighbours.measure(case, &bare_sync)?));

@@ -26,8 +26,19 @@ enum Servers {
 impl Cluster {
     /// Starts brokers of the executable `program`, and preloads `library` into them.
     pub(super) fn of_tidelog(program: &Path, dir: &Path, library: Option<&Path>) -> Outcome<Self> {
+        Self::start_tidelog(program, tempfile::tempdir_in(dir)?, library, None)
+    }
+
+    /// Does the same as [`Self::of_tidelog`], and gives the brokers a directory as their object store.
+    pub(super) fn with_store(program: &Path, dir: &Path, library: Option<&Path>) -> Outcome<Self> {
         let dir = tempfile::tempdir_in(dir)?;
-        let brokers = ClusterProcess::start_preloaded(program, library, dir.path(), REPLICAS.try_into()?)?;
+        let store = std::path::absolute(dir.path().join("store"))?;
+        std::fs::create_dir(&store)?;
+        Self::start_tidelog(program, dir, library, Some(&store))
+    }
+
+    fn start_tidelog(program: &Path, dir: TempDir, library: Option<&Path>, store: Option<&Path>) -> Outcome<Self> {
+        let brokers = ClusterProcess::start_with(program, library, store, dir.path(), REPLICAS.try_into()?)?;
         Self { servers: Servers::Tidelog(brokers), _dir: dir }.checked(library)
     }
 

@@ -22,6 +22,9 @@ const SEGMENT_AGE: Duration = Duration::from_secs(1);
 /// The default of `cleanup_interval_ms`, and some time for the compaction.
 const COMPACTION_TIME: Duration = Duration::from_secs(35);
 
+/// How long the uploads may take.
+const UPLOAD_PATIENCE: Duration = Duration::from_secs(300);
+
 /// The work of other topics. Each case uses what the earlier ones have left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Case {
@@ -33,6 +36,7 @@ pub(super) enum Case {
     Bulk,
     Moves,
     Compaction,
+    Uploads,
 }
 
 /// A cluster with the quiet topic, and with the topic `wide`.
@@ -46,7 +50,7 @@ pub(super) struct Neighbours {
 }
 
 impl Case {
-    pub(super) const ALL: [Self; 8] = [
+    pub(super) const ALL: [Self; 9] = [
         Self::Nothing,
         Self::Writes,
         Self::Rolls,
@@ -55,6 +59,7 @@ impl Case {
         Self::Bulk,
         Self::Moves,
         Self::Compaction,
+        Self::Uploads,
     ];
 
     pub(super) const fn name(self) -> &'static str {
@@ -67,6 +72,7 @@ impl Case {
             Self::Bulk => "20 MB/s in large batches",
             Self::Moves => "copying those to new replicas",
             Self::Compaction => "compacting them",
+            Self::Uploads => "uploading as many to a directory",
         }
     }
 }
@@ -114,6 +120,12 @@ impl Neighbours {
                 self.command("topic alter bulk --replication-factor 1")?;
                 self.command("cluster health --exit-when-healthy --timeout 300")
             }
+            Case::Uploads => {
+                self.command("topic create history -p 6 -c segment_bytes=8MiB")?;
+                self.write_bulk("history")?;
+                // This seals the last segments, so that all records can be uploaded.
+                self.command("topic alter history -c segment_ms=1000")
+            }
             _ => Ok(()),
         }
     }
@@ -132,7 +144,7 @@ impl Neighbours {
                 self.command("topic delete passing --yes")?;
                 wait(Duration::from_secs(1))
             }),
-            Case::Bulk => self.write_bulk(time / 2),
+            Case::Bulk => self.write_bulk("bulk"),
             Case::Moves => {
                 self.command(&format!("topic alter bulk --replication-factor {REPLICAS}"))?;
                 self.command("cluster health --exit-when-healthy --timeout 300")
@@ -140,6 +152,10 @@ impl Neighbours {
             Case::Compaction => {
                 self.command("topic alter bulk -c cleanup_policy=compact")?;
                 wait(COMPACTION_TIME.min(2 * time))
+            }
+            Case::Uploads => {
+                self.command("topic alter history -c tiered=true")?;
+                self.await_uploads("history")
             }
         }
     }
@@ -171,7 +187,8 @@ impl Neighbours {
     }
 
     /// Writes 1 MB every 50 ms. Half of the keys repeat, so that compaction has to rewrite the segments.
-    fn write_bulk(&self, time: Duration) -> Outcome<()> {
+    fn write_bulk(&self, topic: &str) -> Outcome<()> {
+        let time = Duration::from_secs(self.seconds.into()) / 2;
         self.own.runtime.block_on(async {
             let mut ticks = tokio::time::interval(Duration::from_millis(50));
             for tick in 0..time.as_millis() / 50 {
@@ -179,11 +196,27 @@ impl Neighbours {
                 interrupt::check()?;
                 for number in 0..100 {
                     let key = format!("{}-{number}", tick / 2);
-                    drop(self.others.send(Record::to("bulk").key(key).value(vec![0; 10_000])).await?);
+                    drop(self.others.send(Record::to(topic).key(key).value(vec![0; 10_000])).await?);
                 }
             }
             Ok(self.others.flush().await?)
         })
+    }
+
+    /// Waits until each partition of `topic` has objects, and no segment waits for its upload.
+    fn await_uploads(&self, topic: &str) -> Outcome<()> {
+        let admin = self.own.client.admin();
+        let topic = self.own.runtime.block_on(admin.describe_topic(topic))?;
+        let deadline = Instant::now() + UPLOAD_PATIENCE;
+        while Instant::now() < deadline {
+            wait(Duration::from_millis(250))?;
+            let tiers = self.own.runtime.block_on(admin.describe_tier(&topic, UPLOAD_PATIENCE));
+            let done = tiers.iter().filter(|tier| tier.stored_bytes > 0 && tier.waiting_bytes == 0);
+            if done.count() == topic.partitions.len() {
+                return Ok(());
+            }
+        }
+        Err("the uploads have not ended in time".into())
     }
 
     /// Returns the sum of the leader epochs of `wide`.
