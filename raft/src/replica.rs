@@ -78,6 +78,12 @@ pub(crate) struct ReplicaParts {
 }
 
 impl ReplicaParts {
+    async fn state_files(&self) -> io::Result<StateFiles> {
+        let environment = Arc::clone(&self.environment);
+        let dir = self.dir.clone();
+        blocking(move || StateFiles::open(environment, &dir)).await?
+    }
+
     fn truncated_records(&self) -> TruncatedRecords {
         let counter = self.peers.metrics().truncated_records.clone();
         TruncatedRecords {
@@ -205,9 +211,7 @@ impl Replica {
         machine: impl FnOnce(Option<StateContent>, &Arc<ReplicaLog>) -> Result<Machine, OpenGroupError>,
     ) -> Result<Self, OpenGroupError> {
         let truncated = parts.truncated_records();
-        let (environment, dir) = (Arc::clone(&parts.environment), parts.dir.clone());
-        let files =
-            blocking(move || StateFiles::open(environment, &dir)).await.flatten().map_err(OpenGroupError::Io)?;
+        let files = parts.state_files().await.map_err(OpenGroupError::Io)?;
         let purged = parts.hard_states.get(parts.identity).purged.map(|mark| mark.index);
         let stored = newest_state(files.clone(), parts.reader.end_index(), purged).await?;
         let (identity, replica, peers) = (parts.identity, parts.replica, parts.peers);
@@ -220,15 +224,9 @@ impl Replica {
         let machine = machine(content, &log)?;
         let kind = machine.kind();
         let metadata = peers.metadata().map(|metadata| metadata.state());
-        let state = GroupState::new(
-            applied,
-            machine,
-            Arc::clone(&log),
-            files.clone(),
-            Arc::clone(&chosen_snapshot),
-            parts.snapshot_turns,
-            metadata,
-        );
+        let chosen = Arc::clone(&chosen_snapshot);
+        let state =
+            GroupState::new(applied, machine, Arc::clone(&log), files.clone(), chosen, parts.snapshot_turns, metadata);
 
         let won = peers.metrics().elections.of(identity, &parts.environment);
         let store = LogStore::open(Arc::clone(&log), peers.clock().clone(), parts.journal, parts.hard_states.clone());

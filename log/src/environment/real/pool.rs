@@ -139,7 +139,7 @@ mod tests {
         let priority = || rustix::process::getpriority_process(None).unwrap();
         let own = priority();
         for (pool, expected) in [(Pool::with_lowest_priority(), LOWEST_PRIORITY), (Pool::default(), own)] {
-            let (sender, found) = mpsc::channel();
+            let (sender, found) = mpsc::sync_channel(1);
             pool.run(vec![Box::new(move || sender.send(priority()).unwrap()), Box::new(|| ())]);
             assert_eq!((found.recv().unwrap(), priority()), (expected, own));
         }

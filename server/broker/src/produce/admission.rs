@@ -340,7 +340,7 @@ mod tests {
         };
         let limits = ProduceLimits { walk_compressed: true, ..ProduceLimits::default() };
         let pool = BlockingPool::new(1);
-        let (release, released) = std::sync::mpsc::channel::<()>();
+        let (release, released) = std::sync::mpsc::sync_channel::<()>(1);
         assert!(pool.run(move || released.recv()).now_or_never().is_none());
 
         assert!(matches!(check(&pool, compressed(1000), limits).now_or_never(), Some(Ok(_))));
