@@ -113,7 +113,8 @@ async fn a_clock_that_is_ahead_from_the_start_deletes_nothing() {
 async fn a_clock_that_is_behind_ages_neither_an_object_nor_a_deleted_topic() {
     let machines = Machine::several(3);
     let store = tempfile::tempdir().unwrap();
-    let configs = [("tier_url", store.path().to_str().unwrap())];
+    // The interval shortens the wait of the restarted brokers for the store.
+    let configs = [("tier_url", store.path().to_str().unwrap()), ("tier_save_interval_ms", "200")];
     run_with(&machines, &configs, async |client| {
         let topic = || NewTopic::new("cold").partitions(1).config("tiered", "true").config("segment_ms", "100");
         until("the topic is created", async || client.admin().create_topic(topic()).await.ok()).await;
