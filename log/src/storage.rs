@@ -30,7 +30,7 @@
 //! | `queues`, `work` | accept or reject requests, and give each log its turn |
 //! | `streak` | detects that only one log is busy |
 //! | `group_commit` | schedules writes and completions, and prepares jobs for the disk |
-//! | `group_commit/away`, `housekeeper` | run work that syncs beside the group commits |
+//! | `group_commit/away`, `housekeeper` | run work that syncs beside the group commits, for the topics in turn |
 //! | `group_commit/parallel` | shares a backlog of appends among several threads |
 //! | `group_commit/rounds`, `group_commit/generations` | choose between a log's segment and the journal |
 //! | `owned_log` | the state of one log: its writer and waiting appends |
@@ -135,7 +135,8 @@ impl Storage {
         let is_reliable = filesystem.flushes_drive() && filesystem.reports_failed_writes();
         let syncfs_files_min = config.syncfs_files_min.filter(|_| is_reliable);
         let config = StorageConfig { syncfs_files_min, ..config };
-        let shared = Arc::new(Shared::new(queues, GroupCommit::new(config, disk_bytes, environment.processors())));
+        let commit = GroupCommit::new(config, disk_bytes, environment.processors());
+        let shared = Arc::new(Shared::new(Arc::clone(&environment), queues, commit));
         let metrics = StorageMetrics::new();
         let parts = TaskParts {
             environment: Arc::clone(&environment),

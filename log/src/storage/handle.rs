@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tidelog_proto::frame::Frame;
 use tidelog_proto::ids::{Offset, RaftIndex};
@@ -40,6 +41,13 @@ impl LogHandle {
     #[must_use]
     pub fn identity(&self) -> LogIdentity {
         self.identity
+    }
+
+    /// Returns how long ago the storage finished one of many rolls or similar jobs, of any log; `None` if it never had
+    /// many. A request may wait for seconds behind those on a healthy disk.
+    #[must_use]
+    pub fn since_housekeeping_progress(&self) -> Option<Duration> {
+        self.shared.since_wave_progress()
     }
 
     /// Submits a request.

@@ -1,17 +1,17 @@
 //! State shared by the log handles and the storage threads.
 
-use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 
 use super::group_commit::GroupCommit;
-use super::housekeeper::{FinishedHousekeeping, Housekeeping};
+use super::housekeeper::{Backlog, FinishedHousekeeping, Housekeeping};
 use super::queues::Queues;
 use super::streak::Streak;
 use super::sync_job::{Lane, ReadyJobs, SyncJob};
 use super::work::LogKey;
-use crate::environment::TaskHandle;
+use crate::environment::{Environment, TaskHandle};
 use crate::identity::LogIdentity;
 use crate::writer::{LogWriter, WriteError};
 
@@ -35,6 +35,7 @@ pub(super) enum Role {
 
 /// State shared by the handles and all threads.
 pub(super) struct Shared {
+    environment: Arc<dyn Environment>,
     /// The lock is held only briefly: never during I/O, while a completion callback runs, or while a thread is being
     /// woken.
     state: Mutex<State>,
@@ -57,8 +58,10 @@ pub(super) struct State {
     pub(super) roles: [Role; TASKS],
     /// Finished disk jobs whose outcomes have yet to be applied to `commit`.
     pub(super) finished: Vec<SyncJob>,
-    /// The logs that wait for the housekeeper, oldest first.
-    pub(super) housekeeping: VecDeque<Housekeeping>,
+    /// The logs that wait for the housekeeper.
+    pub(super) housekeeping: Backlog<Housekeeping>,
+    /// When the housekeeper has last finished one of many jobs.
+    pub(super) wave_progress: Option<Duration>,
     /// The logs that the housekeeper has given back, and that have yet to be handed to `commit`.
     pub(super) returning: Vec<FinishedHousekeeping>,
     /// Whether a [`Plug`](super::Plug) exists, which will wake a thread.
@@ -94,7 +97,7 @@ impl State {
 }
 
 impl Shared {
-    pub(super) fn new(queues: Queues, commit: GroupCommit) -> Self {
+    pub(super) fn new(environment: Arc<dyn Environment>, queues: Queues, commit: GroupCommit) -> Self {
         let state = State {
             queues,
             arriving: Vec::new(),
@@ -102,14 +105,15 @@ impl Shared {
             ready: ReadyJobs::default(),
             roles: [Role::Idle; TASKS],
             finished: Vec::new(),
-            housekeeping: VecDeque::new(),
+            housekeeping: Backlog::new(),
+            wave_progress: None,
             returning: Vec::new(),
             is_plugged: false,
             streak: Streak::default(),
             has_ended: false,
             closed: None,
         };
-        Self { state: Mutex::new(state), tasks: [const { OnceLock::new() }; TASKS + 1] }
+        Self { environment, state: Mutex::new(state), tasks: [const { OnceLock::new() }; TASKS + 1] }
     }
 
     pub(super) fn set_task(&self, id: TaskId, task: Arc<dyn TaskHandle>) {
@@ -118,6 +122,11 @@ impl Shared {
 
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock()
+    }
+
+    pub(super) fn since_wave_progress(&self) -> Option<Duration> {
+        let progress = self.lock().wave_progress?;
+        Some(self.environment.monotonic().saturating_sub(progress))
     }
 
     /// Unlocks the state after work was added, and wakes a thread unless one is already writing. A writing thread
@@ -143,7 +152,7 @@ impl Shared {
         let commit = state.commit.take();
         let requests = state.queues.abandon();
         let jobs = (std::mem::take(&mut state.ready), std::mem::take(&mut state.finished));
-        let away = (std::mem::take(&mut state.housekeeping), std::mem::take(&mut state.returning));
+        let away = (std::mem::replace(&mut state.housekeeping, Backlog::new()), std::mem::take(&mut state.returning));
         let arriving = std::mem::take(&mut state.arriving);
         drop(state);
         drop((commit, requests, jobs, away, arriving));

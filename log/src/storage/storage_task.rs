@@ -174,7 +174,9 @@ impl StorageTask {
         let input = Input::take(&mut state, &mut commit);
         let housekeeping = commit.take_housekeeping(!input.work.is_empty() || commit.has_unparked());
         let housekeeper = (!housekeeping.is_empty()).then_some(HOUSEKEEPER);
-        state.housekeeping.extend(housekeeping);
+        for work in housekeeping {
+            state.housekeeping.push(work.log.identity().topic_id, work);
+        }
         if input.is_some() || commit.has_unparked() || commit.has_due() || housekeeper.is_some() {
             let syncer = state.free_lane().and_then(|_| state.idle_task());
             drop(state);

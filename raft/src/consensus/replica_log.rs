@@ -283,11 +283,12 @@ impl ReplicaLog {
     }
 
     /// Returns for how long the disk has made no progress; `None` if nothing is in flight, or if writes are only
-    /// waiting for free space.
+    /// waiting for free space. When many logs roll at once, this one may wait for its turn, so their rolls count as progress.
     pub(crate) fn stalled_for(&self) -> Option<Duration> {
         let flushing = *self.flushing.borrow();
         let is_waiting = flushing.flushed_end < flushing.appended_end && !self.stalls.is_stalled();
-        is_waiting.then(|| flushing.since.elapsed())
+        let waited = is_waiting.then(|| flushing.since.elapsed())?;
+        Some(self.handle.since_housekeeping_progress().map_or(waited, |since| since.min(waited)))
     }
 
     /// Waits until every entry up to `index` is flushed or truncated. Returns `false` if that will never happen, see
@@ -379,7 +380,43 @@ pub(crate) fn raise_high_watermark(published: &watch::Sender<Offset>, to: Offset
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
+    use tidelog_log::environment::simulated::SimulatedEnvironment;
+    use tidelog_log::storage::{Storage, StorageConfig};
+    use tidelog_log::{Log, LogConfig};
+    use tidelog_proto::ids::{PartitionId, TopicId};
+
     use super::*;
+
+    /// When 1,000 partitions took over 5 s to roll, the brokers gave up all their leaderships.
+    #[tokio::test(start_paused = true)]
+    async fn disk_is_not_stalled_while_many_logs_roll() {
+        let (machine, dir) = (SimulatedEnvironment::new(1), Path::new("/data"));
+        let environment = Arc::new(machine.clone());
+        let open = |partition| {
+            let identity = LogIdentity { topic_id: TopicId::new([1; 16]), partition: PartitionId::new(partition) };
+            Log::open(environment.clone(), &identity.dir(dir), identity, LogConfig::default()).expect("a new log")
+        };
+        let (own, others): (_, Vec<_>) = (open(0), (1..30).map(open).collect());
+        let storage = Storage::start(environment.clone(), dir, StorageConfig::default()).expect("it starts");
+        let add = |writer| storage.add(writer).expect("the storage runs");
+        let others: Vec<_> = others.into_iter().map(|log| add(log.writer)).collect();
+        let handle = add(own.writer);
+        let log = ReplicaLog::new(handle.identity(), own.reader, handle, Durability::Synced, TailBudget::new(0));
+        let stalled_after_rolls = async |rolling: &[LogHandle]| {
+            rolling.iter().for_each(|other| other.roll(drop).expect("the queue has room"));
+            machine.run_until_idle();
+            machine.advance(Duration::from_secs(3));
+            tokio::time::advance(Duration::from_secs(3)).await;
+            log.stalled_for().map(|stalled| stalled.as_secs())
+        };
+
+        log.note_append(1);
+        assert_eq!(stalled_after_rolls(&[]).await, Some(3));
+        assert_eq!(stalled_after_rolls(&others).await, Some(3));
+        assert_eq!(stalled_after_rolls(&others[..1]).await, Some(6), "a single job keeps no log waiting");
+    }
 
     #[test]
     fn slow_flush_outlasts_quick_ones_and_is_then_forgotten() {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::test_logs::{Record, SEGMENT_BYTES, all_ok, config, frame, identity, open, start, synced, values};
 use crate::environment::simulated::{FaultTarget, SimulatedEnvironment};
 use crate::environment::{Environment, RealEnvironment};
-use crate::storage::{Append, Durability, Request, Storage, StorageConfig};
+use crate::storage::{Append, Durability, LogHandle, Request, Storage, StorageConfig};
 use crate::{Log, LogConfig};
 
 /// With this configuration, two logs with appends are a backlog.
@@ -57,14 +57,23 @@ fn real_threads_write_two_logs_at_the_same_time_and_keep_their_order() {
         let log = Log::open(environment.clone(), &identity.dir(dir.path()), identity, LogConfig::default()).unwrap();
         (storage.add(log.writer).unwrap(), log.reader, Record::default())
     });
-    // The third log holds the storage thread until the others have their first appends.
+    // The first append of a log goes to the housekeeper, which is not what this test is about.
+    for (handle, _, _) in &logs {
+        synced(handle, 0..1).wait().unwrap().unwrap();
+    }
+    let append = |handle: &LogHandle, written: Box<dyn FnOnce() + Send>, completion| {
+        let frames = vec![frame(handle.identity(), 1, 1, 0)];
+        let append = Append { frames, durability: Durability::Synced, written: Some(written), completion };
+        handle.submit(Request::Append(append)).unwrap();
+    };
+    // The third log holds the writing thread until the others have their appends.
     let (hold, held) = mpsc::sync_channel(1);
     let (release, released) = mpsc::sync_channel(1);
-    let block = move |_: &mut _| {
+    let block = move || {
         hold.send(()).unwrap();
         released.recv().unwrap();
     };
-    logs[2].0.with_writer(block).unwrap();
+    append(&logs[2].0, Box::new(block), Box::new(drop));
     held.recv().unwrap();
 
     // The write of the first log does not return before that of the second.
@@ -76,17 +85,11 @@ fn real_threads_write_two_logs_at_the_same_time_and_keep_their_order() {
         Box::new(move || _ = second.send(())),
     ];
     for ((handle, _, completions), written) in logs.iter().zip(after_writes) {
-        let append = Append {
-            frames: vec![frame(handle.identity(), 0, 0, 0)],
-            durability: Durability::Synced,
-            written: Some(written),
-            completion: Box::new(completions.note(0)),
-        };
-        handle.submit(Request::Append(append)).unwrap();
+        append(handle, written, Box::new(completions.note(1)));
     }
     release.send(()).unwrap();
     assert_eq!(overlapped.recv().unwrap(), environment.processors() > 1);
-    for index in 1..ENTRIES {
+    for index in 2..ENTRIES {
         for (handle, _, completions) in &logs[..2] {
             let frames = vec![frame(handle.identity(), index, index, 5000)];
             handle.append(frames, Durability::Synced, completions.note(index)).unwrap();
@@ -94,7 +97,7 @@ fn real_threads_write_two_logs_at_the_same_time_and_keep_their_order() {
     }
     storage.shutdown().unwrap();
     for (_, reader, completions) in &logs[..2] {
-        assert_eq!(completions.take(), Vec::from_iter((0..ENTRIES).map(|index| (index, true))));
+        assert_eq!(completions.take(), Vec::from_iter((1..ENTRIES).map(|index| (index, true))));
         assert_eq!(values(reader).1, Vec::from_iter(0..ENTRIES));
     }
 }

@@ -80,7 +80,8 @@ fn pieces_are_written_out_under_constant_syncs() {
     machine.create_dir_all(Path::new(DIR)).unwrap();
     let mut writer = open(Arc::new(machine), 0, SEGMENT_BYTES).writer;
     writer.append(&(0..9).map(|index| frame(identity(0), index, index, 0)).collect::<Vec<_>>()).unwrap();
-    let shared = Shared::new(Queues::new(1, 1), GroupCommit::new(config(), u64::MAX, 1));
+    let commit = GroupCommit::new(config(), u64::MAX, 1);
+    let shared = Shared::new(Arc::new(SimulatedEnvironment::new(1)), Queues::new(1, 1), commit);
     let mut state = shared.lock();
     let key = state.queues.add().unwrap();
     // A write-out lets eight syncs go first, or only one if a request is waiting for the write-out.
