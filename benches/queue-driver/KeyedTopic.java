@@ -17,6 +17,7 @@ import org.apache.kafka.common.serialization.StringSerializer;
 /** A topic with Kafka's default producer, and a consumer of all partitions. Each record has a new key. */
 final class KeyedTopic implements EverydayRoute {
     private static final Duration POLL_TIMEOUT = Duration.ofMillis(100);
+    private static final short REPLICAS = 3;
 
     private final String name;
     private final int partitions;
@@ -32,7 +33,7 @@ final class KeyedTopic implements EverydayRoute {
         this.partitions = partitions;
         Map<String, Object> settings = Map.of("bootstrap.servers", addresses);
         admin = Admin.create(settings);
-        var topic = new NewTopic(name, partitions, ReplicatedTopic.NODES);
+        var topic = new NewTopic(name, partitions, REPLICAS);
         ReplicatedTopic.onceFormed(() -> admin.createTopics(List.of(topic)).all().get());
         producer = new KafkaProducer<>(settings, new StringSerializer(), new ByteArraySerializer());
         reader = new Thread(() -> read(addresses, receiver));

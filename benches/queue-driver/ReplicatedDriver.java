@@ -1,7 +1,6 @@
 import java.util.Map;
 import java.util.Random;
 import java.util.Scanner;
-import java.util.UUID;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.TimeUnit;
@@ -18,6 +17,8 @@ import java.util.concurrent.locks.LockSupport;
  * </pre>
  */
 final class ReplicatedDriver {
+    private static final int NODES = 3;
+    private static final int PARTITIONS = 6;
     private static final long SECOND = 1_000_000_000;
     private static final int REQUEST_SECONDS_MAX = 120;
     /** A bulk run ends early after this many records for each of its seconds, which bounds the disk space. */
@@ -57,21 +58,15 @@ final class ReplicatedDriver {
 
     /** Creates the topic, and waits until each partition has acknowledged a record. */
     private void open(String[] words) throws Exception {
-        String name = "t" + UUID.randomUUID().toString().substring(0, 8);
-        int port = Integer.parseInt(words[2]);
+        var shape = new ReplicatedTopic.Shape(Integer.parseInt(words[2]), NODES, PARTITIONS);
         rate = Integer.parseInt(words[3]);
         Map<String, String> configs = words.length > 4 ? Map.of(words[4], words[5]) : Map.of();
-        topic = switch (words[1]) {
-            case "Kafka" -> new ReplicatedTopic.Kafka(port, name, configs, rate == 0 ? 5 : 0);
-            case "NATS" -> new ReplicatedTopic.Streams(port, name);
-            case "RabbitMQ" -> new ReplicatedTopic.QuorumQueues(port, name);
-            default -> throw new IllegalArgumentException("unknown client " + words[1]);
-        };
+        topic = ReplicatedTopic.create(words[1], shape, configs, rate == 0 ? 5 : 0);
         var acks = new Semaphore(0);
-        for (int partition = 0; partition < ReplicatedTopic.PARTITIONS; partition++) {
+        for (int partition = 0; partition < PARTITIONS; partition++) {
             topic.send(partition, values[0], acks::release);
         }
-        acks.acquire(ReplicatedTopic.PARTITIONS);
+        acks.acquire(PARTITIONS);
     }
 
     /** Produces, and waits for all acks. A latency counts from the time at which the record was due. */
@@ -86,7 +81,7 @@ final class ReplicatedDriver {
                 LockSupport.parkNanos(due - System.nanoTime());
             }
             window.acquire();
-            topic.send(sent % ReplicatedTopic.PARTITIONS, values[sent % values.length], () -> {
+            topic.send(sent % PARTITIONS, values[sent % values.length], () -> {
                 latencies.addSince(due);
                 window.release();
             });
@@ -110,7 +105,7 @@ final class ReplicatedDriver {
             }
         };
         for (int number = first; number < first + BATCH_RECORDS; number++) {
-            topic.send(first / BATCH_RECORDS % ReplicatedTopic.PARTITIONS, values[number % values.length], acked);
+            topic.send(first / BATCH_RECORDS % PARTITIONS, values[number % values.length], acked);
         }
     }
 }

@@ -8,6 +8,7 @@ import io.nats.client.api.StreamConfiguration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
+import java.util.UUID;
 import java.util.concurrent.Callable;
 import java.util.concurrent.ConcurrentSkipListMap;
 import org.apache.kafka.clients.admin.Admin;
@@ -16,10 +17,23 @@ import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.serialization.ByteArraySerializer;
 
-/** Partitions with a replica on each of three nodes, which listen at consecutive ports. Closing deletes them. */
+/** Partitions with a replica on each node of a cluster. Closing deletes them. */
 interface ReplicatedTopic extends AutoCloseable {
-    int PARTITIONS = 6;
-    short NODES = 3;
+    /** The nodes listen at consecutive ports, from {@code port} on. */
+    record Shape(int port, int nodes, int partitions) {}
+
+    /** Creates a topic with a new name. Only Kafka's client uses the configs and the linger. */
+    static ReplicatedTopic create(String client, Shape shape, Map<String, String> configs, int lingerMs)
+            throws Exception {
+        String name = "t" + UUID.randomUUID().toString().substring(0, 8);
+        return switch (client) {
+            case "Kafka" -> new Kafka(shape, name, configs, lingerMs);
+            case "NATS" -> new Streams(shape, name);
+            case "RabbitMQ" -> new QuorumQueues(shape, name);
+            case "Redis" -> new RedisStreams(shape, name);
+            default -> throw new IllegalArgumentException("unknown client " + client);
+        };
+    }
 
     /** Sends a record to the leader of a partition. A failure ends the program. */
     void send(int partition, byte[] value, Runnable acked) throws Exception;
@@ -45,11 +59,11 @@ interface ReplicatedTopic extends AutoCloseable {
         private final Admin admin;
         private final KafkaProducer<byte[], byte[]> producer;
 
-        Kafka(int port, String name, Map<String, String> configs, int lingerMs) throws Exception {
+        Kafka(Shape shape, String name, Map<String, String> configs, int lingerMs) throws Exception {
             this.name = name;
-            String address = "127.0.0.1:" + port;
+            String address = "127.0.0.1:" + shape.port();
             admin = Admin.create(Map.of("bootstrap.servers", address));
-            var topic = new NewTopic(name, PARTITIONS, NODES).configs(configs);
+            var topic = new NewTopic(name, shape.partitions(), (short) shape.nodes()).configs(configs);
             onceFormed(() -> admin.createTopics(List.of(topic)).all().get());
             Map<String, Object> settings =
                 Map.of("bootstrap.servers", address, "acks", "all", "linger.ms", lingerMs, "batch.size", 256 * 1024);
@@ -84,15 +98,16 @@ interface ReplicatedTopic extends AutoCloseable {
         private final List<Connection> nodes = new ArrayList<>();
         private final List<JetStream> leaders = new ArrayList<>();
 
-        Streams(int port, String name) throws Exception {
+        Streams(Shape shape, String name) throws Exception {
             this.name = name;
-            for (int node = 0; node < NODES; node++) {
-                nodes.add(Nats.connect("nats://127.0.0.1:" + (port + node)));
+            for (int node = 0; node < shape.nodes(); node++) {
+                nodes.add(Nats.connect("nats://127.0.0.1:" + (shape.port() + node)));
             }
-            for (int partition = 0; partition < PARTITIONS; partition++) {
-                var stream = StreamConfiguration.builder().name(name + partition).replicas(NODES).build();
+            for (int partition = 0; partition < shape.partitions(); partition++) {
+                var stream = StreamConfiguration.builder().name(name + partition).replicas(shape.nodes()).build();
                 var created = onceFormed(() -> nodes.get(0).jetStreamManagement().addStream(stream));
-                leaders.add(nodes.get(Integer.parseInt(created.getClusterInfo().getLeader()) - port).jetStream());
+                int port = shape.nodes() == 1 ? shape.port() : Integer.parseInt(created.getClusterInfo().getLeader());
+                leaders.add(nodes.get(port - shape.port()).jetStream());
             }
         }
 
@@ -112,7 +127,7 @@ interface ReplicatedTopic extends AutoCloseable {
 
         @Override
         public void close() throws Exception {
-            for (int partition = 0; partition < PARTITIONS; partition++) {
+            for (int partition = 0; partition < leaders.size(); partition++) {
                 nodes.get(0).jetStreamManagement().deleteStream(name + partition);
             }
             for (Connection node : nodes) {
@@ -127,11 +142,11 @@ interface ReplicatedTopic extends AutoCloseable {
 
         private final List<Queue> queues = new ArrayList<>();
 
-        QuorumQueues(int port, String name) throws Exception {
-            for (int partition = 0; partition < PARTITIONS; partition++) {
+        QuorumQueues(Shape shape, String name) throws Exception {
+            for (int partition = 0; partition < shape.partitions(); partition++) {
                 var factory = new ConnectionFactory();
                 factory.setHost("127.0.0.1");
-                factory.setPort(port + partition % NODES);
+                factory.setPort(shape.port() + partition % shape.nodes());
                 Channel channel = factory.newConnection().createChannel();
                 channel.queueDeclare(name + partition, true, false, false, Map.of("x-queue-type", "quorum"));
                 // This fails on a node that has not joined the cluster.
