@@ -296,7 +296,8 @@ async fn check(pool: &BlockingPool, batch: RecordBatch, limits: ProduceLimits) -
     if !must_decompress && batch.bytes().len() <= CHECKED_INLINE_BYTES_MAX {
         return validate(batch, limits).map_err(Refusal::Batch);
     }
-    if batch.bytes().len() <= COMPRESSED_INLINE_BYTES_MAX {
+    // The decoder of zstd fills its window, of up to 128 MiB, before it returns a byte. So no limit bounds its work.
+    if batch.bytes().len() <= COMPRESSED_INLINE_BYTES_MAX && batch.header().compression() != Compression::Zstd {
         let mut inline = limits;
         inline.decode.decompressed_bytes_max = limits.decode.decompressed_bytes_max.min(DECOMPRESSED_INLINE_BYTES_MAX);
         // Only the real limits may refuse a batch.
@@ -352,6 +353,32 @@ mod tests {
         assert!(check(&pool, large, limits).await.is_ok());
         let keyed = ProduceLimits { keys_required: true, ..limits };
         assert!(matches!(check(&pool, compressed(1000), keyed).await, Err(Refusal::Batch(_))));
+    }
+
+    /// Sixteen zstd batches of 4 KB with large windows stopped a broker for 5 s.
+    #[tokio::test]
+    async fn zstd_batches_always_wait_for_the_pool() {
+        let mut builder = BatchBuilder::new(Compression::None);
+        builder.push(&NewRecord { timestamp: 0, key: None, value: Some(b"a"), headers: &[] }).unwrap();
+        let plain = builder.finish().unwrap();
+        let (header, records) = plain.bytes().split_at(61);
+        // A frame with a window of 128 MiB, and one block that holds the records as they are.
+        let block_header = [u8::try_from(records.len() << 3 | 1).unwrap(), 0, 0];
+        let mut bytes = [header, b"\x28\xb5\x2f\xfd\x00\x88", &block_header, records].concat();
+        let length = u32::try_from(bytes.len() - 12).unwrap();
+        bytes[8..12].copy_from_slice(&length.to_be_bytes());
+        bytes[22] = Compression::Zstd.number();
+        let crc = crc32c::crc32c(&bytes[21..]);
+        bytes[17..21].copy_from_slice(&crc.to_be_bytes());
+        let zstd = RecordBatch::parse(bytes.into()).unwrap();
+
+        let limits = ProduceLimits { walk_compressed: true, ..ProduceLimits::default() };
+        let pool = BlockingPool::new(1);
+        let (release, released) = std::sync::mpsc::sync_channel::<()>(1);
+        assert!(pool.run(move || released.recv()).now_or_never().is_none());
+        assert!(check(&pool, zstd.clone(), limits).now_or_never().is_none());
+        drop(release);
+        assert!(check(&pool, zstd, limits).await.is_ok());
     }
 
     #[test]
