@@ -35,6 +35,10 @@ const FAILURE_KEPT: Duration = Duration::from_secs(2);
 /// A piece is dropped if it was not used for this long.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 
+/// A piece that was read ahead stops counting as unread after this long. Its reader may have stalled or gone, and must
+/// not keep the others from reading ahead.
+const UNREAD_MAX: Duration = Duration::from_secs(5);
+
 /// A chunk or a footer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Key {
@@ -193,6 +197,7 @@ impl Cache {
         for key in idle {
             entries.remove(key);
         }
+        entries.demote_overdue();
     }
 
     /// A piece that is larger than the cache takes all of it.
@@ -280,6 +285,18 @@ impl Entries {
         Some(entry.outcome)
     }
 
+    /// Ranks the pieces that stay unread as if they were used when their download started.
+    fn demote_overdue(&mut self) {
+        for (key, entry) in &mut self.by_key {
+            if entry.rank.stage == Stage::Unread && entry.used_at.elapsed() >= UNREAD_MAX {
+                self.by_rank.remove(&entry.rank);
+                entry.rank.stage = Stage::InUse;
+                self.by_rank.insert(entry.rank, *key);
+                self.unread_units -= entry.units;
+            }
+        }
+    }
+
     fn insert(&mut self, key: Key, outcome: Outcome, units: u32, stage: Stage) {
         self.uses += 1;
         self.unread_units += if stage == Stage::Unread { units } else { 0 };
@@ -362,6 +379,19 @@ mod tests {
             load(&cache, number).await.unwrap();
         }
         assert_eq!(cache.presence(key(0)), Presence::Present);
+    }
+
+    /// Two short looks at old records made every replay four times slower for a minute.
+    #[tokio::test(start_paused = true)]
+    async fn pieces_of_a_reader_that_has_gone_soon_let_others_read_ahead() {
+        let cache = Cache::new(CACHE_BYTES);
+        assert!(read_ahead(&cache, &[0, 1]).await);
+        cache.expire();
+        assert!(!read_ahead(&cache, &[2]).await);
+        sleep(UNREAD_MAX).await;
+        cache.expire();
+        assert!(read_ahead(&cache, &[2]).await);
+        assert_eq!(cache.presence(key(1)), Presence::Present, "a slow reader still finds it");
     }
 
     #[tokio::test(start_paused = true)]
