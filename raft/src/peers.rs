@@ -59,7 +59,7 @@ use tidelog_proto::ids::{BrokerId, LeaderEpoch};
 use tidelog_state::ReplicaId;
 use tidelog_state::metadata::METADATA_LOG;
 use tidelog_state::metadata::{Address, ClusterId, ClusterVersion, MetadataState};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 use tonic::Status;
@@ -80,6 +80,7 @@ pub use self::resolver::connect_tcp;
 pub use self::service::{PeerService, Untrusted};
 use crate::clock::{ClusterClock, Comparison};
 use crate::directory::marks::Marks;
+use crate::election::leader_lease::KEPT_LEASES_MAX;
 use crate::metrics::ReplicationMetrics;
 pub use crate::peers::handshake::BrokerStart;
 pub(crate) use crate::peers::heartbeat::{Heartbeats, PeerHeartbeats};
@@ -134,6 +135,8 @@ struct Shared {
     groups: Groups,
     cuts: Cuts,
     pace: Pace,
+    /// A place for each lease that this broker may renew in the background.
+    kept_leases: Arc<Semaphore>,
     marks: Marks,
     space: DiskSpace,
     /// This broker's replica of the metadata group, while it is open.
@@ -174,6 +177,7 @@ impl Peers {
             groups: Groups::new(),
             cuts: Cuts::new(),
             pace,
+            kept_leases: Arc::new(Semaphore::new(KEPT_LEASES_MAX)),
             marks,
             space: DiskSpace::new(),
             metadata: Mutex::default(),
@@ -205,6 +209,10 @@ impl Peers {
 
     pub(crate) fn pace(&self) -> &Pace {
         &self.0.pace
+    }
+
+    pub(crate) fn kept_leases(&self) -> Arc<Semaphore> {
+        Arc::clone(&self.0.kept_leases)
     }
 
     /// Returns this broker's replica of the metadata group; `None` before it is opened and after it is closed.

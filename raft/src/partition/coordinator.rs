@@ -55,7 +55,8 @@ impl Coordinator {
     pub(crate) fn new(groups: SharedGroups, replica: &Replica) -> Self {
         let (commands, waiting) = mpsc::channel(WAITING_MAX);
         let (raft, leadership) = (replica.raft.clone(), replica.leadership.clone());
-        replica.peers.supervisor().spawn(propose_together(raft.clone(), leadership.clone(), waiting));
+        let proposing = propose_together(raft.clone(), replica.peers.kept_leases(), leadership.clone(), waiting);
+        replica.peers.supervisor().spawn(proposing);
         Self { groups, raft, leadership, is_cut_off: replica.is_cut_off.subscribe(), commands }
     }
 
@@ -126,6 +127,7 @@ impl fmt::Debug for Coordinator {
 /// Batches waiting commands into entries and proposes them, until all senders are dropped.
 async fn propose_together(
     raft: RaftHandle,
+    kept_leases: Arc<Semaphore>,
     leadership: watch::Receiver<Leadership>,
     mut waiting: mpsc::Receiver<Waiting>,
 ) {
@@ -134,7 +136,7 @@ async fn propose_together(
     loop {
         let Some(first) = (match next.take() {
             Some(first) => Some(first),
-            None => lease.keep_until(waiting.recv()).await,
+            None => lease.keep_until(&kept_leases, waiting.recv()).await,
         }) else {
             break;
         };

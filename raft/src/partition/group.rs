@@ -20,7 +20,7 @@ use tidelog_state::ReplicaId;
 use tidelog_state::coordinator::CoordinatorState;
 use tidelog_state::tier::TierState;
 use tidelog_state::transactions::{Begin, ProducerIdAndEpoch};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::timeout;
 
 use crate::consensus::entry::Proposal;
@@ -119,7 +119,7 @@ impl Group {
         replica.log.readers.get_or_init(|| Arc::<Partition>::downgrade(&partition));
         let coordinator = groups.map(|groups| Coordinator::new(groups, &replica));
         let (proposals, queue) = mpsc::channel(PROPOSALS_MAX);
-        replica.peers.supervisor().spawn(propose_in_order(replica.raft.clone(), queue));
+        replica.peers.supervisor().spawn(propose_in_order(replica.raft.clone(), replica.peers.kept_leases(), queue));
         Ok(Self {
             replica,
             partition,
@@ -428,9 +428,9 @@ impl fmt::Debug for Group {
 }
 
 /// Proposes batches one after the other, which keeps their order.
-async fn propose_in_order(raft: RaftHandle, mut proposals: mpsc::Receiver<Proposed>) {
+async fn propose_in_order(raft: RaftHandle, kept_leases: Arc<Semaphore>, mut proposals: mpsc::Receiver<Proposed>) {
     let mut lease = Lease::new(raft.clone());
-    while let Some(Proposed { proposal, answer }) = lease.keep_until(proposals.recv()).await {
+    while let Some(Proposed { proposal, answer }) = lease.keep_until(&kept_leases, proposals.recv()).await {
         lease.renew().await;
         if raft.client_write_ff(proposal, Some(answer)).await.is_err() {
             // The Raft group has stopped. Leaving the loop drops the queue, which fails the waiting callers.
