@@ -4,6 +4,7 @@
 //! machine. [`simulated`] has a disk with separate live and durable contents and a seeded scheduler, so that every
 //! crash, torn write and fault can be reproduced from its seed. That works only if tests control all external inputs.
 
+use std::any::Any;
 use std::fmt;
 use std::io;
 use std::ops::Range;
@@ -66,9 +67,16 @@ pub trait Environment: fmt::Debug + Send + Sync + 'static {
         });
     }
 
-    /// Like [`Environment::run_overlapping`], but the further threads get little processor time while other threads want it.
-    fn run_in_background(&self, jobs: Vec<DiskWork>) {
+    /// Like [`Environment::run_overlapping`], but may return before the jobs have ended.
+    fn start_overlapping(&self, jobs: Vec<DiskWork>) {
         self.run_overlapping(jobs);
+    }
+
+    /// Marks this thread's work as one of many jobs that create and sync files, until the result is dropped. Such jobs
+    /// take turns between their syncs, so that they leave processor time to the other threads. Waits for the first turn.
+    #[must_use]
+    fn pace(&self) -> Box<dyn Any> {
+        Box::new(())
     }
 
     /// Opens the file at `path`.

@@ -309,7 +309,12 @@ impl Host {
     ) -> Result<ReplicaParts, HostError> {
         let dir = identity.dir(self.dir.path());
         let append_journal = self.append_journal().clone();
-        let open = move || Log::open_journaled(&append_journal, identity, config);
+        let (environment, log_dir) = (Arc::clone(&self.environment), dir.clone());
+        let open = move || {
+            // A new topic creates many logs. An existing log mostly waits for reads, which should overlap.
+            let _paced = environment.list_files(&log_dir).is_err().then(|| environment.pace());
+            Log::open_journaled(&append_journal, identity, config)
+        };
         let log = blocking(open).await.map_err(|error| HostError::Io { path: dir.clone(), error })?;
         let log = log.map_err(|error| HostError::Log { identity, error })?;
         self.peers().metrics().torn_writes.inc_by(log.report.torn_tail.is_some().into());

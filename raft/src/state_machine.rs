@@ -37,9 +37,8 @@ use crate::tasks::blocking;
 /// Results are published after at most this many entries have been applied, or sooner if no more entries are ready.
 const APPLIED_TOGETHER_MAX: usize = 256;
 
-/// How many groups of a broker write the snapshot of a sealed segment at the same time. When a large topic rolls, a thread
-/// for each of its partitions would leave little processor time to the other topics.
-pub(crate) const SEGMENT_SNAPSHOTS_MAX: usize = 4;
+/// How many groups of a broker write the snapshot of a sealed segment at the same time. Each takes a thread.
+pub(crate) const SEGMENT_SNAPSHOTS_MAX: usize = 16;
 
 /// The openraft handle of a group.
 pub(crate) type RaftHandle = Raft<TypeConfig, GroupState>;
@@ -241,7 +240,7 @@ impl GroupState {
         let Some(applied) = self.applied else { return };
         let state = self.snapshot(applied);
         let files = self.files.clone();
-        let write = move || files.write(RaftIndex::new(state.applied.index()), &state.encode());
+        let write = move || files.write_paced(RaftIndex::new(state.applied.index()), &state.encode());
         self.writing = Some(tokio::spawn(async {
             let _turn = turn.await;
             blocking(write).await?

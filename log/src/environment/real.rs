@@ -1,6 +1,7 @@
 //! The real machine. It uses the standard library for files, clocks and threads, and rustix for a few Linux system
 //! calls.
 
+use std::any::Any;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::hash::{BuildHasher, RandomState};
 use std::io;
@@ -17,6 +18,7 @@ use super::{
 
 mod file;
 mod kernel;
+mod pacer;
 mod pool;
 mod removal;
 mod thread;
@@ -26,6 +28,7 @@ mod real_tests;
 
 use file::RealFile;
 pub use kernel::release_with_silent_syncfs;
+use pacer::{Pacer, syncing};
 use pool::Pool;
 use removal::Removal;
 use thread::TaskThread;
@@ -44,8 +47,7 @@ pub struct RealEnvironment {
     removal: Arc<Removal>,
     mappings: MappingCache,
     pool: Pool,
-    /// A pool of its own, because a thread cannot raise its priority again.
-    background_pool: Pool,
+    pacer: Arc<Pacer>,
 }
 
 impl RealEnvironment {
@@ -57,9 +59,13 @@ impl RealEnvironment {
             removal: Arc::default(),
             mappings: MappingCache::default(),
             pool: Pool::default(),
-            background_pool: Pool::with_lowest_priority(),
+            pacer: Arc::new(Pacer::new(processors())),
         }
     }
+}
+
+fn processors() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
 }
 
 impl Default for RealEnvironment {
@@ -87,7 +93,7 @@ impl Environment for RealEnvironment {
     }
 
     fn processors(&self) -> usize {
-        std::thread::available_parallelism().map_or(1, usize::from)
+        processors()
     }
 
     fn run_together(&self, count: usize, work: &(dyn Fn(usize) + Sync)) {
@@ -98,8 +104,14 @@ impl Environment for RealEnvironment {
         self.pool.run(jobs);
     }
 
-    fn run_in_background(&self, jobs: Vec<DiskWork>) {
-        self.background_pool.run(jobs);
+    fn start_overlapping(&self, jobs: Vec<DiskWork>) {
+        for job in jobs {
+            self.pool.start(job);
+        }
+    }
+
+    fn pace(&self) -> Box<dyn Any> {
+        Box::new(self.pacer.start())
     }
 
     fn open_file(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn StorageFile>> {
@@ -229,8 +241,8 @@ fn create_directory(path: &Path) -> io::Result<()> {
     match path.parent() {
         // The root directory has no parent.
         None => Ok(()),
-        Some(parent) if parent.as_os_str().is_empty() => File::open(".")?.sync_all(),
-        Some(parent) => File::open(parent)?.sync_all(),
+        Some(parent) if parent.as_os_str().is_empty() => syncing(|| File::open(".")?.sync_all()),
+        Some(parent) => syncing(|| File::open(parent)?.sync_all()),
     }
 }
 
@@ -239,7 +251,7 @@ struct RealDirectory(File);
 
 impl Directory for RealDirectory {
     fn sync(&self) -> io::Result<()> {
-        self.0.sync_all().map_err(file::failed_sync)
+        syncing(|| self.0.sync_all()).map_err(file::failed_sync)
     }
 }
 

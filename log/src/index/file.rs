@@ -24,10 +24,18 @@ impl IndexFile {
         if let Some(handle) = self.handle.get() {
             return Ok(handle);
         }
-        let handle = match open_if_there(self.environment.as_ref(), &self.path, OpenMode::ReadWrite)? {
-            Some(handle) => handle,
-            None => self.environment.open_file(&self.path, OpenMode::CreateNew)?,
-        };
+        let handle = self.open_briefly()?;
         Ok(self.handle.get_or_init(|| handle))
+    }
+
+    /// Like [`IndexFile::open`], but a file that was not open closes again when the result is dropped.
+    pub(super) fn open_briefly(&self) -> io::Result<Arc<dyn StorageFile>> {
+        if let Some(handle) = self.handle.get() {
+            return Ok(Arc::clone(handle));
+        }
+        match open_if_there(self.environment.as_ref(), &self.path, OpenMode::ReadWrite)? {
+            Some(handle) => Ok(handle),
+            None => self.environment.open_file(&self.path, OpenMode::CreateNew),
+        }
     }
 }

@@ -296,13 +296,19 @@ impl<E: IndexEntry> SparseIndex<E> {
     /// Writes the buffered entries and the header, truncates the file after the last entry, and syncs it. If an entry
     /// in the file is damaged, the header is left out, so that the index is rebuilt on demand.
     ///
+    /// A small index keeps its entries in memory, and no descriptor. Otherwise, rolls that fail for lack of descriptors
+    /// would hold those that all of them need.
+    ///
     /// # Errors
     /// A write or the sync failed. The index is then invalid.
     pub(crate) fn close(&self, identity: LogIdentity, name: SegmentName, summary: SegmentSummary) -> io::Result<()> {
-        self.write_all_pending()?;
-        let written = self.entries.read().written;
+        if self.entries.read().pending.len() > PENDING_MAX {
+            self.write_all_pending()?;
+        }
+        let file = self.index_file()?.open_briefly()?;
+        self.copy_pending(file.as_ref())?;
+        let written = self.entries.read().len();
         let entry_count = u32::try_from(written).map_err(|_| io::ErrorKind::FileTooLarge)?;
-        let file = self.file()?;
         let header = entries_crc(file.as_ref(), written)?.map(|entries_crc| IndexHeader {
             identity,
             name,
@@ -327,14 +333,18 @@ impl<E: IndexEntry> SparseIndex<E> {
     }
 
     /// Writes the buffered entries while readers continue to search. There is only one writer.
-    fn write_all_pending(&self) -> io::Result<()> {
-        let file = self.file()?;
+    fn copy_pending(&self, file: &dyn StorageFile) -> io::Result<()> {
         let (bytes, position_bytes) = {
             let entries = self.entries.read();
             let bytes: Vec<u8> = entries.pending.iter().flat_map(|entry| entry.encode()).collect();
             (bytes, file_bytes(entries.written))
         };
-        file.write_all_at(&bytes, position_bytes)?;
+        file.write_all_at(&bytes, position_bytes)
+    }
+
+    /// Moves the buffered entries to the file.
+    fn write_all_pending(&self) -> io::Result<()> {
+        self.copy_pending(self.file()?.as_ref())?;
         let mut entries = self.entries.write();
         entries.written += entries.pending.len();
         // Replace the vector instead of clearing it, to free its memory. It can be large: after recovery, it holds the
@@ -344,7 +354,11 @@ impl<E: IndexEntry> SparseIndex<E> {
     }
 
     fn file(&self) -> io::Result<&Arc<dyn StorageFile>> {
-        self.file.get().ok_or(io::ErrorKind::PermissionDenied)?.open()
+        self.index_file()?.open()
+    }
+
+    fn index_file(&self) -> io::Result<&IndexFile> {
+        self.file.get().ok_or_else(|| io::ErrorKind::PermissionDenied.into())
     }
 }
 

@@ -1,22 +1,24 @@
 //! The task for work that syncs files of its own: appends that roll a segment or claim a log, exclusive requests, and
-//! closes. It runs beside the group commits, and overlaps the work of up to 64 logs.
+//! closes. It runs beside the group commits, and overlaps the work of up to 64 logs. A job starts whenever another
+//! has ended, so a slow one keeps no other waiting.
 
 mod backlog;
 
+use std::iter::from_fn;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
 pub(super) use self::backlog::Backlog;
 use super::owned_log::OwnedLog;
+use super::shared::HOUSEKEEPER;
 use super::storage_task::TaskParts;
 use super::sync_job::OVERLAPPING_MAX;
 use super::work::{LogKey, ReadyCompletion, Work};
 use crate::environment::{DiskWork, Step, Task};
 use crate::segment::write_buffer::Staging;
 
-/// More jobs than this are a wave, and run at the lowest priority. Creating files takes processor time, and so many
-/// threads would leave little of it to those that serve the other logs. A few jobs keep their priority, so that they are
-/// quick on a busy broker.
-const FOREGROUND_JOBS_MAX: usize = 8;
+/// More jobs than this at once are a wave, whose last jobs may wait for long.
+const CALM_JOBS_MAX: usize = 8;
 
 /// A log that has no disk job in flight, and its work.
 pub(super) struct Housekeeping {
@@ -54,28 +56,43 @@ impl Housekeeper {
         Self { parts: Arc::new(parts) }
     }
 
-    /// Returns a job that gives its log back at once, without waiting for the others that overlap with it.
-    fn job(&self, housekeeping: Housekeeping, is_wave: bool) -> DiskWork {
+    fn job(&self, housekeeping: Housekeeping) -> DiskWork {
         let parts = Arc::clone(&self.parts);
         Box::new(move || {
-            let begun = parts.environment.monotonic();
-            let finished = housekeeping.run();
-            let ended = parts.environment.monotonic();
-            if finished.bytes > 0 {
-                parts.metrics.note_write(finished.bytes, ended - begun);
+            // A log that is lost in a panic could never be closed.
+            if let Err(panic) = catch_unwind(AssertUnwindSafe(|| run_and_return(&parts, housekeeping))) {
+                parts.shared.end();
+                resume_unwind(panic);
             }
-            let mut state = parts.shared.lock();
-            if state.has_ended {
-                // Dropping the completions may run code that takes the lock.
-                drop(state);
-                return;
-            }
-            if is_wave {
-                state.wave_progress = Some(ended);
-            }
-            state.returning.push(finished);
-            parts.shared.announce(state);
         })
+    }
+}
+
+/// Runs a job, and gives its log back to the group commit.
+fn run_and_return(parts: &TaskParts, housekeeping: Housekeeping) {
+    let paced = parts.environment.pace();
+    let begun = parts.environment.monotonic();
+    let finished = housekeeping.run();
+    let ended = parts.environment.monotonic();
+    drop(paced);
+    if finished.bytes > 0 {
+        parts.metrics.note_write(finished.bytes, ended - begun);
+    }
+    let mut state = parts.shared.lock();
+    if state.has_ended {
+        // Dropping the completions may run code that takes the lock.
+        drop(state);
+        return;
+    }
+    if state.housekeeping_jobs > CALM_JOBS_MAX {
+        state.wave_progress = Some(ended);
+    }
+    state.housekeeping_jobs -= 1;
+    state.returning.push(finished);
+    let has_more = !state.housekeeping.is_empty();
+    parts.shared.announce(state);
+    if has_more {
+        parts.shared.wake(HOUSEKEEPER);
     }
 }
 
@@ -85,18 +102,14 @@ impl Task for Housekeeper {
         if state.has_ended {
             return Step::Done;
         }
-        let taken: Vec<_> = std::iter::from_fn(|| state.housekeeping.pop()).take(OVERLAPPING_MAX).collect();
-        drop(state);
-        if taken.is_empty() {
+        let room = OVERLAPPING_MAX - state.housekeeping_jobs;
+        let jobs: Vec<_> = from_fn(|| state.housekeeping.pop()).take(room).map(|work| self.job(work)).collect();
+        if jobs.is_empty() {
             return Step::Wait;
         }
-        let is_wave = taken.len() > FOREGROUND_JOBS_MAX;
-        let jobs = taken.into_iter().map(|housekeeping| self.job(housekeeping, is_wave)).collect();
-        if is_wave {
-            self.parts.environment.run_in_background(jobs);
-        } else {
-            self.parts.environment.run_overlapping(jobs);
-        }
+        state.housekeeping_jobs += jobs.len();
+        drop(state);
+        self.parts.environment.start_overlapping(jobs);
         Step::Again
     }
 }

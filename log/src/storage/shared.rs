@@ -60,6 +60,8 @@ pub(super) struct State {
     pub(super) finished: Vec<SyncJob>,
     /// The logs that wait for the housekeeper.
     pub(super) housekeeping: Backlog<Housekeeping>,
+    /// The housekeeper's jobs that have started, and have not given their logs back.
+    pub(super) housekeeping_jobs: usize,
     /// When the housekeeper has last finished one of many jobs.
     pub(super) wave_progress: Option<Duration>,
     /// The logs that the housekeeper has given back, and that have yet to be handed to `commit`.
@@ -106,6 +108,7 @@ impl Shared {
             roles: [Role::Idle; TASKS],
             finished: Vec::new(),
             housekeeping: Backlog::new(),
+            housekeeping_jobs: 0,
             wave_progress: None,
             returning: Vec::new(),
             is_plugged: false,

@@ -81,7 +81,7 @@ async fn sample(open: &Open, changed: &impl Fn()) {
         open.progress.is_stuck.store(samples.is_stuck(), Ordering::Relaxed);
         // If the followers cannot write either, a leader with a full disk stays, and serves reads.
         let could_be_replaced = || !open.log.stalls.is_stalled() || committed_end == end;
-        let is_overdue = || SAMPLE * samples.waited >= PATIENCE_MAX.min(3 * open.log.slowest_flush());
+        let is_overdue = || samples.is_overdue(open.log.slowest_flush(), open.log.handle.since_housekeeping_progress());
         let gives_way =
             samples.is_stuck() && is_overdue() && could_be_replaced() && open.raft.voter_ids().nth(1).is_some();
         if open.progress.gives_way.swap(gives_way, Ordering::Relaxed) != gives_way {
@@ -133,6 +133,14 @@ impl Samples {
     fn is_stuck(&self) -> bool {
         self.waited >= STUCK_SAMPLES
     }
+
+    /// Checks whether a stuck leader has run out of patience. It has the most while many logs of its broker roll, because
+    /// its own log or those of its followers may be waiting for their turn.
+    fn is_overdue(&self, slowest_flush: Duration, since_housekeeping: Option<Duration>) -> bool {
+        let is_wave = since_housekeeping.is_some_and(|since| since < SAMPLE * STUCK_SAMPLES);
+        let patience = if is_wave { PATIENCE_MAX } else { PATIENCE_MAX.min(3 * slowest_flush) };
+        SAMPLE * self.waited >= patience
+    }
 }
 
 #[cfg(test)]
@@ -158,6 +166,18 @@ mod tests {
             samples.due_end()
         });
         assert_eq!(due_ends, [0, 0, 0, 0, 3, 3]);
+    }
+
+    /// A wave of 1,000 rolls on a slow disk took 16 s, and changed 307 leaders.
+    #[test]
+    fn stuck_leader_waits_for_a_wave_of_rolls_but_not_forever() {
+        let is_overdue = |waited, since_housekeeping| {
+            Samples { waited, ..Samples::default() }.is_overdue(Duration::ZERO, since_housekeeping)
+        };
+        assert!(is_overdue(16, None));
+        assert!(!is_overdue(16, Some(SAMPLE)));
+        assert!(is_overdue(16, Some(8 * SAMPLE)), "the wave has ended or stalled");
+        assert!(is_overdue(120, Some(SAMPLE)));
     }
 
     #[test]

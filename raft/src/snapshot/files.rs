@@ -81,6 +81,12 @@ impl StateFiles {
         small_file::write(self.environment.as_ref(), &self.path(index), SmallFileKind::GroupState, state)
     }
 
+    /// Like [`StateFiles::write`], for a snapshot that many groups may write at the same time.
+    pub(crate) fn write_paced(&self, index: RaftIndex, state: &[u8]) -> io::Result<()> {
+        let _paced = self.environment.pace();
+        self.write(index, state)
+    }
+
     /// Removes all snapshots below `index` (exclusive). If a file cannot be removed, skips it; the next call tries
     /// again.
     ///

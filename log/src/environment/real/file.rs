@@ -113,7 +113,7 @@ impl StorageFile for RealFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.file.sync_data().map_err(failed_sync)
+        super::syncing(|| self.file.sync_data()).map_err(failed_sync)
     }
 
     fn write_out(&self, range: Range<u64>) -> io::Result<()> {

@@ -15,9 +15,6 @@ const IDLE_TIME_MAX: Duration = Duration::from_secs(5);
 /// The jobs do not recurse. With the default of 2 MiB, 64 threads would take much of a limit such as `ulimit -d`.
 const STACK_BYTES: usize = 256 * 1024;
 
-/// The highest nice value. Linux gives 64 such threads together about the share of one ordinary thread.
-const LOWEST_PRIORITY: i32 = 19;
-
 /// Gives each job a thread at once, so that no job waits for another. The callers limit the number of jobs.
 #[derive(Clone, Default)]
 pub(super) struct Pool(Arc<Shared>);
@@ -26,7 +23,6 @@ pub(super) struct Pool(Arc<Shared>);
 struct Shared {
     state: Mutex<State>,
     has_job: Condvar,
-    has_lowest_priority: bool,
 }
 
 #[derive(Default)]
@@ -37,10 +33,6 @@ struct State {
 }
 
 impl Pool {
-    pub(super) fn with_lowest_priority() -> Self {
-        Self(Arc::new(Shared { has_lowest_priority: true, ..Shared::default() }))
-    }
-
     /// Runs the jobs at the same time, and returns when all have ended. The calling thread runs the last one.
     ///
     /// # Panics
@@ -62,8 +54,8 @@ impl Pool {
         assert_eq!(ended.iter().count(), count, "a job has panicked");
     }
 
-    /// Runs the job on the calling thread if no other can be started.
-    fn start(&self, job: DiskWork) {
+    /// Does not wait for the job, unless no thread can be started for it.
+    pub(super) fn start(&self, job: DiskWork) {
         let mut state = self.0.state.lock();
         if state.free_threads <= state.jobs.len() {
             let shared = Arc::clone(&self.0);
@@ -82,10 +74,6 @@ impl Pool {
 
 impl Shared {
     fn work(&self) {
-        if self.has_lowest_priority {
-            // On Linux, this changes only the calling thread. If a sandbox forbids it, the jobs run all the same.
-            rustix::process::setpriority_process(None, LOWEST_PRIORITY).unwrap_or_default();
-        }
         let mut state = self.state.lock();
         loop {
             if let Some(job) = state.jobs.pop_front() {
@@ -132,16 +120,5 @@ mod tests {
         let failing: Vec<DiskWork> = vec![Box::new(|| panic!("on purpose, in a test")), Box::new(|| ())];
         assert!(catch_unwind(AssertUnwindSafe(|| pool.run(failing))).is_err());
         pool.run(meeting(20));
-    }
-
-    #[test]
-    fn only_the_threads_of_a_background_pool_lose_their_priority() {
-        let priority = || rustix::process::getpriority_process(None).unwrap();
-        let own = priority();
-        for (pool, expected) in [(Pool::with_lowest_priority(), LOWEST_PRIORITY), (Pool::default(), own)] {
-            let (sender, found) = mpsc::sync_channel(1);
-            pool.run(vec![Box::new(move || sender.send(priority()).unwrap()), Box::new(|| ())]);
-            assert_eq!((found.recv().unwrap(), priority()), (expected, own));
-        }
     }
 }

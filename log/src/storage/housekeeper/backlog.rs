@@ -22,6 +22,10 @@ impl<Work> Backlog<Work> {
         }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.topics.is_empty()
+    }
+
     pub(super) fn pop(&mut self) -> Option<Work> {
         let (topic_id, mut waiting) = self.topics.pop_front()?;
         let next = waiting.pop_front();

@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::test_logs::{SEGMENT_BYTES, all_ok, config, frame, identity, start, steps, synced, values_after_crash};
 use crate::environment::simulated::{FaultTarget, SimulatedEnvironment};
 use crate::environment::{Environment, RealEnvironment};
+use crate::identity::{LOG_ENDING, SegmentName};
 use crate::storage::{Durability, LogHandle, Outcome, Storage, StorageConfig, outcome};
 use crate::{AppendError, Appended, Log, LogConfig};
 
@@ -75,6 +76,7 @@ fn other_logs_append_while_exclusive_work_blocks() {
     begun.recv().unwrap();
     let later = synced(&blocked, 0..1);
 
+    // The first append of a log needs the housekeeper too.
     synced(&other, 0..1).wait().unwrap().unwrap();
     assert!(later.try_take().is_none());
     end.send(()).unwrap();
@@ -114,4 +116,25 @@ fn log_that_is_away_when_its_checkpoint_is_due_still_gets_it() {
         machine.run_until_idle();
         assert_eq!(values_after_crash(&machine, seed).1, [0], "seed {seed}");
     }
+}
+
+/// Half-finished rolls held all descriptors of a broker, so that none of them could finish.
+#[test]
+fn failed_roll_holds_no_further_descriptors() {
+    let dir = tempfile::tempdir().unwrap();
+    let (identity, path) = (identity(0), dir.path().canonicalize().unwrap());
+    let log = Log::open(Arc::new(RealEnvironment::new()), &path, identity, LogConfig::default());
+    let mut writer = log.unwrap().writer;
+    writer.append(&[frame(identity, 0, 0, 0)]).unwrap();
+    let held = || {
+        let descriptors = std::fs::read_dir("/proc/self/fd").unwrap();
+        let files = descriptors.filter_map(|descriptor| descriptor.unwrap().path().read_link().ok());
+        files.filter(|file| file.starts_with(&path)).count()
+    };
+    let before = held();
+    // A directory in the place of the next segment fails the roll at its last step.
+    let next = SegmentName { base_offset: writer.end_offset(), base_index: writer.end_index() };
+    std::fs::create_dir(path.join(next.file_name(LOG_ENDING))).unwrap();
+    writer.roll().unwrap_err();
+    assert_eq!(held(), before);
 }
