@@ -122,7 +122,7 @@ mod tests {
             for _ in 0..3 {
                 syncing(|| all_sync.wait());
                 most = most.max(computing.fetch_add(1, Ordering::Relaxed) + 1);
-                thread::sleep(Duration::from_millis(1));
+                thread::yield_now();
                 computing.fetch_sub(1, Ordering::Relaxed);
             }
             most
