@@ -80,7 +80,6 @@ pub use self::resolver::connect_tcp;
 pub use self::service::{PeerService, Untrusted};
 use crate::clock::{ClusterClock, Comparison};
 use crate::directory::marks::Marks;
-use crate::election::leader_lease::KEPT_LEASES_MAX;
 use crate::metrics::ReplicationMetrics;
 pub use crate::peers::handshake::BrokerStart;
 pub(crate) use crate::peers::heartbeat::{Heartbeats, PeerHeartbeats};
@@ -90,6 +89,9 @@ use crate::peers::rpc_stream::Link;
 pub(crate) use crate::peers::throttle::Pace;
 use crate::replicated_log::Leadership;
 use crate::tasks::Supervisor;
+
+/// At most this many groups of a broker renew their leases in the background. The others renew theirs before a write.
+const KEPT_LEASES_MAX: usize = 100;
 
 /// The interface through which peer requests reach this broker's replica of the metadata group.
 #[tonic::async_trait]

@@ -33,9 +33,6 @@ const SLOW_RENEWALS_MIN: u32 = 4;
 /// After a write over a long link, the lease is renewed this often, at intervals of [`RETRY`]: for about 10 s.
 const BACKGROUND_RENEWALS: u32 = 16;
 
-/// At most this many groups of a broker renew their leases in the background. The others renew theirs before a write.
-pub(crate) const KEPT_LEASES_MAX: usize = 100;
-
 /// Renews the leader's lease when the last acknowledgement from a quorum is too old.
 pub(crate) struct Lease {
     raft: RaftHandle,
@@ -70,7 +67,7 @@ impl Lease {
     }
 
     /// Waits for the next write. On a long link, keeps the lease fresh for a while meanwhile, if one of the broker's
-    /// [`KEPT_LEASES_MAX`] `places` is free.
+    /// `places` is free.
     pub(crate) async fn keep_until<T>(&mut self, places: &Semaphore, write: impl Future<Output = T>) -> T {
         if !self.forecast.is_link_long() {
             return write.await;
