@@ -309,7 +309,8 @@ impl Host {
     ) -> Result<ReplicaParts, HostError> {
         let dir = identity.dir(self.dir.path());
         let append_journal = self.append_journal().clone();
-        let (environment, log_dir) = (Arc::clone(&self.environment), dir.clone());
+        let environment = Arc::clone(&self.environment);
+        let log_dir = dir.clone();
         let open = move || {
             // A new topic creates many logs. An existing log mostly waits for reads, which should overlap.
             let _paced = environment.list_files(&log_dir).is_err().then(|| environment.pace());

@@ -392,13 +392,15 @@ mod tests {
     /// When 1,000 partitions took over 5 s to roll, the brokers gave up all their leaderships.
     #[tokio::test(start_paused = true)]
     async fn disk_is_not_stalled_while_many_logs_roll() {
-        let (machine, dir) = (SimulatedEnvironment::new(1), Path::new("/data"));
+        let machine = SimulatedEnvironment::new(1);
+        let dir = Path::new("/data");
         let environment = Arc::new(machine.clone());
         let open = |partition| {
             let identity = LogIdentity { topic_id: TopicId::new([1; 16]), partition: PartitionId::new(partition) };
             Log::open(environment.clone(), &identity.dir(dir), identity, LogConfig::default()).expect("a new log")
         };
-        let (own, others): (_, Vec<_>) = (open(0), (1..30).map(open).collect());
+        let own = open(0);
+        let others: Vec<_> = (1..30).map(open).collect();
         let storage = Storage::start(environment.clone(), dir, StorageConfig::default()).expect("it starts");
         let add = |writer| storage.add(writer).expect("the storage runs");
         let others: Vec<_> = others.into_iter().map(|log| add(log.writer)).collect();

@@ -72,7 +72,8 @@ impl Lease {
         if !self.forecast.is_link_long() {
             return write.await;
         }
-        let (begun, mut write) = (Instant::now(), pin!(write));
+        let begun = Instant::now();
+        let mut write = pin!(write);
         let next = tokio::select! {
             biased;
             next = &mut write => next,

@@ -115,7 +115,8 @@ mod tests {
     #[test]
     fn jobs_sync_together_and_compute_in_turns() {
         let pacer = Arc::new(Pacer { patience: Duration::from_secs(600), ..Pacer::new(2) });
-        let (computing, all_sync) = (AtomicUsize::new(0), Barrier::new(8));
+        let computing = AtomicUsize::new(0);
+        let all_sync = Barrier::new(8);
         let job = || {
             let _job = pacer.start();
             let mut most = 0;

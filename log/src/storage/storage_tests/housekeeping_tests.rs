@@ -122,7 +122,8 @@ fn log_that_is_away_when_its_checkpoint_is_due_still_gets_it() {
 #[test]
 fn failed_roll_holds_no_further_descriptors() {
     let dir = tempfile::tempdir().unwrap();
-    let (identity, path) = (identity(0), dir.path().canonicalize().unwrap());
+    let identity = identity(0);
+    let path = dir.path().canonicalize().unwrap();
     let log = Log::open(Arc::new(RealEnvironment::new()), &path, identity, LogConfig::default());
     let mut writer = log.unwrap().writer;
     writer.append(&[frame(identity, 0, 0, 0)]).unwrap();
