@@ -43,8 +43,8 @@ impl LogHandle {
         self.identity
     }
 
-    /// Returns how long ago the storage finished one of many rolls or similar jobs, of any log; `None` if it never had
-    /// many. A request may wait for seconds behind those on a healthy disk.
+    /// Returns how long ago the storage finished the oldest of many rolls or similar jobs, of any log; `None` if it never
+    /// had many. A request may wait for seconds behind those on a healthy disk.
     #[must_use]
     pub fn since_housekeeping_progress(&self) -> Option<Duration> {
         self.shared.since_wave_progress()

@@ -4,9 +4,11 @@
 
 mod backlog;
 
+use std::collections::BTreeSet;
 use std::iter::from_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
+use std::time::Duration;
 
 pub(super) use self::backlog::Backlog;
 use super::owned_log::OwnedLog;
@@ -37,8 +39,38 @@ pub(super) struct FinishedHousekeeping {
     pub(super) due: Vec<ReadyCompletion>,
 }
 
+/// The jobs that have started, and have not given their logs back.
+#[derive(Default)]
+pub(super) struct RunningJobs {
+    /// The jobs are numbered in the order of their starts.
+    numbers: BTreeSet<u64>,
+    next_number: u64,
+    /// When the oldest job of a wave has last ended. Later jobs do not count, because they would hide one that hangs.
+    pub(super) wave_progress: Option<Duration>,
+}
+
 pub(super) struct Housekeeper {
     parts: Arc<TaskParts>,
+}
+
+impl RunningJobs {
+    fn room(&self) -> usize {
+        OVERLAPPING_MAX - self.numbers.len()
+    }
+
+    /// Returns the number of the new job.
+    fn start(&mut self) -> u64 {
+        self.next_number += 1;
+        self.numbers.insert(self.next_number);
+        self.next_number
+    }
+
+    fn end(&mut self, number: u64, now: Duration) {
+        if self.numbers.len() > CALM_JOBS_MAX && self.numbers.first() == Some(&number) {
+            self.wave_progress = Some(now);
+        }
+        self.numbers.remove(&number);
+    }
 }
 
 impl Housekeeping {
@@ -56,11 +88,11 @@ impl Housekeeper {
         Self { parts: Arc::new(parts) }
     }
 
-    fn job(&self, housekeeping: Housekeeping) -> DiskWork {
+    fn job(&self, number: u64, housekeeping: Housekeeping) -> DiskWork {
         let parts = Arc::clone(&self.parts);
         Box::new(move || {
             // A log that is lost in a panic could never be closed.
-            if let Err(panic) = catch_unwind(AssertUnwindSafe(|| run_and_return(&parts, housekeeping))) {
+            if let Err(panic) = catch_unwind(AssertUnwindSafe(|| run_and_return(&parts, number, housekeeping))) {
                 parts.shared.end();
                 resume_unwind(panic);
             }
@@ -69,7 +101,7 @@ impl Housekeeper {
 }
 
 /// Runs a job, and gives its log back to the group commit.
-fn run_and_return(parts: &TaskParts, housekeeping: Housekeeping) {
+fn run_and_return(parts: &TaskParts, number: u64, housekeeping: Housekeeping) {
     let paced = parts.environment.pace();
     let begun = parts.environment.monotonic();
     let finished = housekeeping.run();
@@ -84,10 +116,7 @@ fn run_and_return(parts: &TaskParts, housekeeping: Housekeeping) {
         drop(state);
         return;
     }
-    if state.housekeeping_jobs > CALM_JOBS_MAX {
-        state.wave_progress = Some(ended);
-    }
-    state.housekeeping_jobs -= 1;
+    state.housekeeping_jobs.end(number, ended);
     state.returning.push(finished);
     let has_more = !state.housekeeping.is_empty();
     parts.shared.announce(state);
@@ -102,12 +131,12 @@ impl Task for Housekeeper {
         if state.has_ended {
             return Step::Done;
         }
-        let room = OVERLAPPING_MAX - state.housekeeping_jobs;
-        let jobs: Vec<_> = from_fn(|| state.housekeeping.pop()).take(room).map(|work| self.job(work)).collect();
-        if jobs.is_empty() {
+        let room = state.housekeeping_jobs.room();
+        let due: Vec<_> = from_fn(|| state.housekeeping.pop()).take(room).collect();
+        if due.is_empty() {
             return Step::Wait;
         }
-        state.housekeeping_jobs += jobs.len();
+        let jobs = due.into_iter().map(|work| self.job(state.housekeeping_jobs.start(), work)).collect();
         drop(state);
         self.parts.environment.start_overlapping(jobs);
         Step::Again
@@ -117,5 +146,25 @@ impl Task for Housekeeper {
 impl Drop for Housekeeper {
     fn drop(&mut self) {
         self.parts.shared.end();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The rolls of one topic hid 30 hanging jobs of another, whose leaders moved after 120 s instead of 5.
+    #[test]
+    fn wave_makes_no_progress_while_its_oldest_job_hangs() {
+        let mut jobs = RunningJobs::default();
+        let numbers: Vec<_> = (0..30).map(|_| jobs.start()).collect();
+        for &number in &numbers[1..10] {
+            jobs.end(number, Duration::from_secs(1));
+        }
+        assert_eq!(jobs.wave_progress, None);
+        jobs.end(numbers[0], Duration::from_secs(2));
+        assert_eq!(jobs.wave_progress, Some(Duration::from_secs(2)));
+        jobs.end(numbers[10], Duration::from_secs(3));
+        assert_eq!(jobs.wave_progress, Some(Duration::from_secs(3)));
     }
 }

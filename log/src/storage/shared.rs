@@ -6,7 +6,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::group_commit::GroupCommit;
-use super::housekeeper::{Backlog, FinishedHousekeeping, Housekeeping};
+use super::housekeeper::{Backlog, FinishedHousekeeping, Housekeeping, RunningJobs};
 use super::queues::Queues;
 use super::streak::Streak;
 use super::sync_job::{Lane, ReadyJobs, SyncJob};
@@ -60,10 +60,7 @@ pub(super) struct State {
     pub(super) finished: Vec<SyncJob>,
     /// The logs that wait for the housekeeper.
     pub(super) housekeeping: Backlog<Housekeeping>,
-    /// The housekeeper's jobs that have started, and have not given their logs back.
-    pub(super) housekeeping_jobs: usize,
-    /// When the housekeeper has last finished one of many jobs.
-    pub(super) wave_progress: Option<Duration>,
+    pub(super) housekeeping_jobs: RunningJobs,
     /// The logs that the housekeeper has given back, and that have yet to be handed to `commit`.
     pub(super) returning: Vec<FinishedHousekeeping>,
     /// Whether a [`Plug`](super::Plug) exists, which will wake a thread.
@@ -108,8 +105,7 @@ impl Shared {
             roles: [Role::Idle; TASKS],
             finished: Vec::new(),
             housekeeping: Backlog::new(),
-            housekeeping_jobs: 0,
-            wave_progress: None,
+            housekeeping_jobs: RunningJobs::default(),
             returning: Vec::new(),
             is_plugged: false,
             streak: Streak::default(),
@@ -128,7 +124,7 @@ impl Shared {
     }
 
     pub(super) fn since_wave_progress(&self) -> Option<Duration> {
-        let progress = self.lock().wave_progress?;
+        let progress = self.lock().housekeeping_jobs.wave_progress?;
         Some(self.environment.monotonic().saturating_sub(progress))
     }
 
