@@ -126,6 +126,14 @@ impl SegmentName {
         Self::parse_file(file_name).filter(|(_, ending)| *ending == LOG_ENDING).map(|(name, _)| name)
     }
 
+    /// Returns the segments among the files of a directory, in the order of the log. That is not the order of their names
+    /// as text, in which the Raft index 10 comes before 2.
+    pub(crate) fn list(file_names: &[String]) -> Vec<Self> {
+        let mut names: Vec<_> = file_names.iter().filter_map(|file_name| Self::parse_log(file_name)).collect();
+        names.sort_unstable();
+        names
+    }
+
     /// Parses the name of any segment file into the segment name and the extension. Returns `None` for other files.
     pub(crate) fn parse_file(file_name: &str) -> Option<(Self, &str)> {
         let (stem, ending) = file_name.rsplit_once('.')?;

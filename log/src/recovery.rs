@@ -235,8 +235,7 @@ impl Opening {
     fn list_segments(&mut self) -> Result<Vec<SegmentName>, OpenError> {
         let environment = self.context.environment.as_ref();
         self.files = environment.list_files(&self.context.dir).map_err(|error| self.io_error(error))?;
-        let mut names: Vec<_> = self.files.iter().filter_map(|file| SegmentName::parse_log(file)).collect();
-        names.sort_unstable();
+        let names = SegmentName::list(&self.files);
         let is_known = |file: &&String| {
             file.ends_with(&format!(".{TEMPORARY_ENDING}"))
                 || SegmentName::parse_file(file).is_some_and(|(_, ending)| SEGMENT_ENDINGS.contains(&ending))

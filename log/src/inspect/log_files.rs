@@ -57,7 +57,7 @@ impl LogFiles {
     pub(super) fn find(environment: &Arc<dyn Environment>, dir: &Path) -> Result<Self, VerifyError> {
         let io_error = |error| VerifyError::Io { path: dir.to_owned(), error };
         let Listing { names, checkpoint } = list(environment.as_ref(), dir).map_err(io_error)?;
-        let segments: Vec<_> = names.iter().filter_map(|name| SegmentName::parse_log(name)).collect();
+        let segments = SegmentName::list(&names);
         let has_checkpoint = names.iter().any(|name| name == CHECKPOINT_FILE);
         if segments.is_empty() && !has_checkpoint {
             return Err(VerifyError::NotALog { dir: dir.to_owned() });

@@ -50,6 +50,20 @@ fn frame_starts(machine: &SimulatedEnvironment, path: &Path) -> Vec<u64> {
     segment.map(position).collect()
 }
 
+/// Sorted as text, the segment `0-10` came before `0-2`, and an intact log counted as damaged.
+#[test]
+fn segments_at_one_offset_are_ordered_by_their_raft_index() {
+    let mut sample = Sample::new(1);
+    for _ in 0..12 {
+        sample.append_no_op();
+        sample.log.writer.roll().unwrap();
+    }
+    sample.log.writer.close().unwrap();
+    let (verified, findings) = verify_on(&sample.machine);
+    assert!(findings.is_empty(), "{findings:#?}");
+    assert_eq!(verified.segments, 13);
+}
+
 #[test]
 fn intact_logs_have_no_findings_and_correct_totals() {
     let machine = Sample::closed();

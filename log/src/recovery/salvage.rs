@@ -75,8 +75,7 @@ impl Salvage {
             read => read.map_err(io::Error::other)?.map(|(checkpoint, _)| checkpoint),
         };
         let files = environment.list_files(dir)?;
-        let mut names: Vec<_> = files.iter().filter_map(|file| SegmentName::parse_log(file)).collect();
-        names.sort_unstable();
+        let mut names = SegmentName::list(&files);
         names.drain(..stored.map_or(0, |stored| deleted_count(&names, &stored)));
         let seed = identity.seed();
         let context = SegmentContext { environment, dir: dir.to_owned(), identity, seed, index_interval_bytes: 0 };
