@@ -44,7 +44,7 @@ pub(super) struct FinishedHousekeeping {
 pub(super) struct RunningJobs {
     /// The jobs are numbered in the order of their starts.
     numbers: BTreeSet<u64>,
-    next_number: u64,
+    last_number: u64,
     /// When the oldest job of a wave has last ended. Later jobs do not count, because they would hide one that hangs.
     pub(super) wave_progress: Option<Duration>,
 }
@@ -60,9 +60,9 @@ impl RunningJobs {
 
     /// Returns the number of the new job.
     fn start(&mut self) -> u64 {
-        self.next_number += 1;
-        self.numbers.insert(self.next_number);
-        self.next_number
+        self.last_number += 1;
+        self.numbers.insert(self.last_number);
+        self.last_number
     }
 
     fn end(&mut self, number: u64, now: Duration) {
