@@ -308,7 +308,7 @@ impl Replica {
             return Err(ProduceError::NoRecords);
         }
         self.accepting()?;
-        Lease::new(self.raft.clone()).renew().await;
+        Lease::new(self.raft.clone(), self.peers.clone()).renew().await;
         let (sender, outcome) = oneshot::channel();
         let answer = WriteResponder::new(move |outcome| drop(sender.send(outcome)));
         self.raft.client_write_ff(proposal, Some(answer)).await.map_err(|_| ProduceError::Stopped)?;

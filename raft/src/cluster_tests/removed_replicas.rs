@@ -16,7 +16,7 @@ async fn members_replace_a_leader_that_is_removed() {
         for other in &groups[1..] {
             other.transfer_leadership(Some(brokers[0].id())).await.ok();
         }
-        Lease::new(first.raft.clone()).renew().await;
+        Lease::new(first.raft.clone(), brokers[0].host.peers().clone()).renew().await;
         first.raft.change_membership(ChangeMembers::RemoveVoters([first.replica].into()), false).await.ok();
         first.raft.voter_ids().all(|voter| voter != first.replica)
     };

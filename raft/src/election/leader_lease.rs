@@ -3,13 +3,16 @@
 //! was written recently renews its lease in the background.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Instant as _, ReadPolicy};
-use tokio::sync::Semaphore;
+use tidelog_state::ReplicaId;
 use tokio::time::{Instant, sleep_until};
 
+use super::situation::is_quorum;
+use crate::peers::Peers;
 use crate::state_machine::RaftHandle;
 
 /// openraft's minimum and maximum election timeout, in milliseconds. The minimum is the timeout of a vote, and so limits
@@ -23,35 +26,24 @@ const FRESH: Duration = Duration::from_millis(ELECTION_TIMEOUT_MS.1 - 400);
 /// The shortest pause between two renewals.
 const RETRY: Duration = Duration::from_millis(600);
 
-/// A link is long if its renewals take this long. On a shorter one, renewals in the background would cost more processor
-/// time than they save waiting.
-const LONG_ROUND_TRIP: Duration = Duration::from_millis(10);
-
-/// A link that was short counts as long after this many slow renewals in a row. Fewer may be due to the load.
-const SLOW_RENEWALS_MIN: u32 = 4;
-
 /// After a write over a long link, the lease is renewed this often, at intervals of [`RETRY`]: for about 10 s.
 const BACKGROUND_RENEWALS: u32 = 16;
 
 /// Renews the leader's lease when the last acknowledgement from a quorum is too old.
 pub(crate) struct Lease {
     raft: RaftHandle,
+    peers: Peers,
     /// When a renewal was last attempted. While no follower is reachable, this keeps writes from each trying again.
     asked: Option<Instant>,
-    forecast: Forecast,
-}
-
-/// Decides from the past whether renewals in the background will save the next write a long wait.
-struct Forecast {
-    /// How many more renewals must be slow until the link counts as long.
-    slow_renewals_missing: u32,
-    /// The time between the last two writes, if the link was long.
+    /// Whether a majority could only be reached over a long link at the last renewal.
+    is_majority_far: bool,
+    /// The time between the last two writes, if the majority was far.
     last_pause: Duration,
 }
 
 impl Lease {
-    pub(crate) fn new(raft: RaftHandle) -> Self {
-        Self { raft, asked: None, forecast: Forecast::new() }
+    pub(crate) fn new(raft: RaftHandle, peers: Peers) -> Self {
+        Self { raft, peers, asked: None, is_majority_far: false, last_pause: Duration::ZERO }
     }
 
     /// If the lease is old, asks the other replicas to confirm this leader. Returns no error: if the renewal fails, the
@@ -66,10 +58,9 @@ impl Lease {
         self.asked = Some(Instant::now());
     }
 
-    /// Waits for the next write. On a long link, keeps the lease fresh for a while meanwhile, if one of the broker's
-    /// `places` is free.
-    pub(crate) async fn keep_until<T>(&mut self, places: &Semaphore, write: impl Future<Output = T>) -> T {
-        if !self.forecast.is_link_long() {
+    /// Waits for the next write. If the majority is far, keeps the lease fresh for a while meanwhile.
+    pub(crate) async fn keep_until<T>(&mut self, write: impl Future<Output = T>) -> T {
+        if !self.is_majority_far {
             return write.await;
         }
         let begun = Instant::now();
@@ -77,19 +68,22 @@ impl Lease {
         let next = tokio::select! {
             biased;
             next = &mut write => next,
-            () = Box::pin(self.keep(begun, places)) => write.await,
+            () = Box::pin(self.keep(begun)) => write.await,
         };
-        self.forecast.last_pause = begun.elapsed();
+        self.last_pause = begun.elapsed();
         next
     }
 
-    async fn keep(&mut self, begun: Instant, places: &Semaphore) {
-        // A busy group needs no place.
+    async fn keep(&mut self, begun: Instant) {
+        if !is_worth_keeping(self.last_pause) {
+            return;
+        }
+        // A busy group needs no place among the kept leases.
         sleep_until(begun + RETRY).await;
-        let Ok(_place) = places.try_acquire() else { return };
+        let Ok(_place) = self.peers.kept_leases().try_acquire_owned() else { return };
         for count in 1..=BACKGROUND_RENEWALS {
             sleep_until(begun + RETRY * count).await;
-            if !self.forecast.is_worth_keeping() || !self.confirm().await {
+            if !self.is_majority_far || !self.confirm().await {
                 return;
             }
         }
@@ -97,33 +91,22 @@ impl Lease {
 
     /// Asks the other voters to confirm this leader. Returns `false` if they have not, or if there are none.
     async fn confirm(&mut self) -> bool {
-        let begun = Instant::now();
         if self.raft.voter_ids().nth(1).is_none() || self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await.is_err()
         {
             return false;
         }
-        self.forecast.note_renewal(begun.elapsed());
+        // The time of this renewal would also count an overload, which more renewals would make worse.
+        let me = self.peers.me().identity.broker_id;
+        let members = Arc::clone(&self.raft.server_metrics().borrow_watched().membership_config);
+        let is_near = |voter: ReplicaId| voter.broker() == me || self.peers.liveness().heard().is_near(voter.broker());
+        self.is_majority_far = !is_quorum(members.membership(), is_near);
         true
     }
 }
 
-impl Forecast {
-    fn new() -> Self {
-        Self { slow_renewals_missing: 1, last_pause: Duration::ZERO }
-    }
-
-    fn note_renewal(&mut self, took: Duration) {
-        self.slow_renewals_missing =
-            if took < LONG_ROUND_TRIP { SLOW_RENEWALS_MIN } else { self.slow_renewals_missing.saturating_sub(1) };
-    }
-
-    fn is_link_long(&self) -> bool {
-        self.slow_renewals_missing == 0
-    }
-
-    fn is_worth_keeping(&self) -> bool {
-        self.is_link_long() && self.last_pause < RETRY * BACKGROUND_RENEWALS + FRESH
-    }
+/// Checks whether the lease would still be fresh for the next write, if that comes after the same pause as the last.
+fn is_worth_keeping(last_pause: Duration) -> bool {
+    last_pause < RETRY * BACKGROUND_RENEWALS + FRESH
 }
 
 #[cfg(test)]
@@ -131,19 +114,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn link_that_becomes_long_is_noticed() {
-        let mut forecast = Forecast::new();
-        let verdicts = [30, 1, 30, 30, 30, 1, 30, 30, 30, 30].map(|took_ms| {
-            forecast.note_renewal(Duration::from_millis(took_ms));
-            forecast.is_worth_keeping()
-        });
-        assert_eq!(verdicts, [true, false, false, false, false, false, false, false, false, true]);
-    }
-
-    #[test]
     fn lease_is_not_kept_for_writes_that_would_come_too_late() {
-        let after = |seconds| Forecast { slow_renewals_missing: 0, last_pause: Duration::from_secs(seconds) };
-        assert!(after(10).is_worth_keeping());
-        assert!(!after(11).is_worth_keeping());
+        assert!(is_worth_keeping(Duration::from_secs(10)));
+        assert!(!is_worth_keeping(Duration::from_secs(11)));
     }
 }

@@ -14,6 +14,7 @@ use crate::consensus::apply_result::Outcome;
 use crate::consensus::entry::Proposal;
 use crate::consensus::responder::WriteResponder;
 use crate::election::leader_lease::Lease;
+use crate::peers::Peers;
 use crate::replica::{Replica, applied, read_barrier};
 use crate::replicated_log::{Leadership, ProduceError};
 use crate::state_machine::RaftHandle;
@@ -55,7 +56,7 @@ impl Coordinator {
     pub(crate) fn new(groups: SharedGroups, replica: &Replica) -> Self {
         let (commands, waiting) = mpsc::channel(WAITING_MAX);
         let (raft, leadership) = (replica.raft.clone(), replica.leadership.clone());
-        let proposing = propose_together(raft.clone(), replica.peers.kept_leases(), leadership.clone(), waiting);
+        let proposing = propose_together(raft.clone(), replica.peers.clone(), leadership.clone(), waiting);
         replica.peers.supervisor().spawn(proposing);
         Self { groups, raft, leadership, is_cut_off: replica.is_cut_off.subscribe(), commands }
     }
@@ -127,16 +128,17 @@ impl fmt::Debug for Coordinator {
 /// Batches waiting commands into entries and proposes them, until all senders are dropped.
 async fn propose_together(
     raft: RaftHandle,
-    kept_leases: Arc<Semaphore>,
+    peers: Peers,
     leadership: watch::Receiver<Leadership>,
     mut waiting: mpsc::Receiver<Waiting>,
 ) {
-    let (mut lease, room) = (Lease::new(raft.clone()), Arc::new(Semaphore::new(ENTRIES_MAX)));
+    let mut lease = Lease::new(raft.clone(), peers);
+    let room = Arc::new(Semaphore::new(ENTRIES_MAX));
     let mut next = None;
     loop {
         let Some(first) = (match next.take() {
             Some(first) => Some(first),
-            None => lease.keep_until(&kept_leases, waiting.recv()).await,
+            None => lease.keep_until(waiting.recv()).await,
         }) else {
             break;
         };

@@ -20,7 +20,7 @@ use tidelog_state::ReplicaId;
 use tidelog_state::coordinator::CoordinatorState;
 use tidelog_state::tier::TierState;
 use tidelog_state::transactions::{Begin, ProducerIdAndEpoch};
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use crate::consensus::entry::Proposal;
@@ -31,6 +31,7 @@ use crate::consensus::storage_requests::{end_log, with_writer};
 use crate::consensus::type_config::TypeConfig;
 use crate::election::leader_lease::Lease;
 use crate::partition::coordinator::Coordinator;
+use crate::peers::Peers;
 use crate::replica::health::GroupHealth;
 use crate::replica::leadership_transfer::TransferError;
 use crate::replica::reconfiguration::{MembershipChangeError, Reconfiguration};
@@ -119,7 +120,7 @@ impl Group {
         replica.log.readers.get_or_init(|| Arc::<Partition>::downgrade(&partition));
         let coordinator = groups.map(|groups| Coordinator::new(groups, &replica));
         let (proposals, queue) = mpsc::channel(PROPOSALS_MAX);
-        replica.peers.supervisor().spawn(propose_in_order(replica.raft.clone(), replica.peers.kept_leases(), queue));
+        replica.peers.supervisor().spawn(propose_in_order(replica.raft.clone(), replica.peers.clone(), queue));
         Ok(Self {
             replica,
             partition,
@@ -428,9 +429,9 @@ impl fmt::Debug for Group {
 }
 
 /// Proposes batches one after the other, which keeps their order.
-async fn propose_in_order(raft: RaftHandle, kept_leases: Arc<Semaphore>, mut proposals: mpsc::Receiver<Proposed>) {
-    let mut lease = Lease::new(raft.clone());
-    while let Some(Proposed { proposal, answer }) = lease.keep_until(&kept_leases, proposals.recv()).await {
+async fn propose_in_order(raft: RaftHandle, peers: Peers, mut proposals: mpsc::Receiver<Proposed>) {
+    let mut lease = Lease::new(raft.clone(), peers);
+    while let Some(Proposed { proposal, answer }) = lease.keep_until(proposals.recv()).await {
         lease.renew().await;
         if raft.client_write_ff(proposal, Some(answer)).await.is_err() {
             // The Raft group has stopped. Leaving the loop drops the queue, which fails the waiting callers.

@@ -22,6 +22,9 @@ use crate::clock::{ClusterClock, LostTime, STEP_MAX_MS};
 /// A broker counts as down if this broker has listened for this long, and no request has arrived from it.
 pub(super) const SILENCE: Duration = Duration::from_millis(1000);
 
+/// A broker is far if no heartbeat is answered in less than this.
+const LONG_ROUND_TRIP: Duration = Duration::from_millis(10);
+
 /// The number of clock readings kept per broker. Several are needed, because a delayed heartbeat distorts its reading.
 const CLOCK_READINGS: usize = 4;
 
@@ -73,6 +76,8 @@ struct Broker {
     is_gone: bool,
     /// Whether the last heartbeat to this peer got no answer.
     is_unanswered: bool,
+    /// The shortest round trip of a heartbeat since the connection was opened. Longer ones only show the load.
+    round_trip: Option<Duration>,
     /// Whether this peer rejects records for lack of disk space.
     is_full: bool,
     is_low: bool,
@@ -234,10 +239,11 @@ impl Heartbeats {
         }
     }
 
-    /// Records whether a broker has answered a heartbeat.
-    pub(super) fn note_answer(&self, from: BrokerId, has_answered: bool) {
+    /// Records after how long a broker has answered a heartbeat; `None` if it has not.
+    pub(super) fn note_answer(&self, from: BrokerId, round_trip: Option<Duration>) {
         if let Some(broker) = self.heard().brokers.get_mut(&from) {
-            broker.is_unanswered = !has_answered;
+            broker.is_unanswered = round_trip.is_none();
+            broker.round_trip = broker.round_trip.into_iter().chain(round_trip).min();
         }
     }
 
@@ -263,13 +269,22 @@ impl Heartbeats {
 
     /// Records that a connection to a broker was opened.
     pub(crate) fn note_linked(&self, to: BrokerId) {
-        self.heard().news.linked.insert(to);
+        let mut heard = self.heard();
+        heard.news.linked.insert(to);
+        if let Some(broker) = heard.brokers.get_mut(&to) {
+            broker.round_trip = None;
+        }
     }
 }
 
 impl PeerHeartbeats {
     pub(crate) fn is_up(&self, broker: BrokerId) -> bool {
         self.brokers.get(&broker).is_some_and(Broker::is_up)
+    }
+
+    /// Checks whether a broker is up, and not known to be behind a long link.
+    pub(crate) fn is_near(&self, broker: BrokerId) -> bool {
+        self.brokers.get(&broker).is_some_and(|broker| broker.is_up() && broker.round_trip < Some(LONG_ROUND_TRIP))
     }
 
     /// Returns the origin of each broker's clock. Only covers live brokers that report their time.
@@ -388,6 +403,21 @@ mod tests {
         liveness.expire(Duration::ZERO);
         liveness.note_requests(PEER);
         assert!(!liveness.heard().is_up(PEER), "only a heartbeat brings it back");
+    }
+
+    /// Regression: an overloaded broker took its peers for distant, and added renewals of leases to its load.
+    #[test]
+    fn broker_is_far_only_if_no_answer_on_its_connection_was_fast() {
+        let liveness = Heartbeats::new(Arc::new(SimulatedEnvironment::new(1)));
+        let is_near_after = |round_trip_ms: Option<u64>| {
+            liveness.note_answer(PEER, round_trip_ms.map(Duration::from_millis));
+            liveness.heard().is_near(PEER)
+        };
+        assert!(!liveness.heard().is_near(PEER), "it is not up");
+        answer(&liveness, peer::Heartbeat::default());
+        assert_eq!([Some(30), Some(1), Some(500), None].map(is_near_after), [false, true, true, true]);
+        liveness.note_linked(PEER);
+        assert!(!is_near_after(Some(30)), "the new connection takes another route");
     }
 
     #[test]

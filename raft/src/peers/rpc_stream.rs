@@ -15,7 +15,7 @@ use tidelog_proto::api::{link_body, peer};
 use tidelog_proto::ids::BrokerId;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{AbortHandle, JoinHandle};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::body::Body;
 use tonic::codegen::http::Request;
 use tonic::{Status, Streaming};
@@ -173,15 +173,16 @@ async fn beat(peers: Peers, to: BrokerId, lane: Arc<Lane>) {
     loop {
         // The heartbeat carries the time, so it must not wait for the stream.
         if lane.open(SILENCE).await.is_none() {
-            peers.liveness().note_answer(to, false);
+            peers.liveness().note_answer(to, None);
             sleep(BEAT_MIN).await;
             continue;
         }
         let heartbeat = peers.liveness().message(&led.borrow_and_update(), known);
         let version = heartbeat.version;
         let request = peer::Request { message: Some(Message::Heartbeat(heartbeat)), ..peer::Request::default() };
+        let sent = Instant::now();
         let answered = timeout(SILENCE, lane.ask(request, SILENCE)).await;
-        peers.liveness().note_answer(to, matches!(answered, Ok(Some(_))));
+        peers.liveness().note_answer(to, matches!(answered, Ok(Some(_))).then(|| sent.elapsed()));
         sleep(BEAT_MIN).await;
         if let Ok(Some(Reply::Heartbeat(answer))) = answered {
             // A broker that has restarted, or whose last answer was lost, gets its claims without further delay.

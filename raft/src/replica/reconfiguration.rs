@@ -210,7 +210,7 @@ impl Replica {
             Step::SetVoters(ids) => ChangeMembers::ReplaceAllVoters(ids),
             Step::Remove(ids) => ChangeMembers::RemoveNodes(ids),
         };
-        Lease::new(self.raft.clone()).renew().await;
+        Lease::new(self.raft.clone(), self.peers.clone()).renew().await;
         self.raft
             .change_membership(change, retain)
             .await
