@@ -4,12 +4,11 @@
 //! machine. [`simulated`] has a disk with separate live and durable contents and a seeded scheduler, so that every
 //! crash, torn write and fault can be reproduced from its seed. That works only if tests control all external inputs.
 
-use std::any::Any;
 use std::fmt;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -67,16 +66,10 @@ pub trait Environment: fmt::Debug + Send + Sync + 'static {
         });
     }
 
-    /// Like [`Environment::run_overlapping`], but may return before the jobs have ended.
-    fn start_overlapping(&self, jobs: Vec<DiskWork>) {
+    /// Like [`Environment::run_overlapping`], for jobs that create and sync files, and may come in large numbers. These
+    /// leave most of the CPU time to other threads that need it. May return before the jobs have ended.
+    fn start_paced(&self, jobs: Vec<DiskWork>) {
         self.run_overlapping(jobs);
-    }
-
-    /// Marks this thread's work as one of many jobs that create and sync files, until the result is dropped. Such jobs
-    /// take turns between their syncs, so that they leave processor time to the other threads. Waits for the first turn.
-    #[must_use]
-    fn pace(&self) -> Box<dyn Any> {
-        Box::new(())
     }
 
     /// Opens the file at `path`.
@@ -192,6 +185,17 @@ where
     };
     environment.run_overlapping(items.into_iter().enumerate().map(job).collect());
     results.iter().map(|result| result.lock().take().expect("the work has run once for each item")).collect()
+}
+
+/// Runs `work` by [`Environment::start_paced`], and waits for its result.
+///
+/// # Panics
+/// If the work has panicked.
+pub fn run_paced<T: Send + 'static>(environment: &dyn Environment, work: impl FnOnce() -> T + Send + 'static) -> T {
+    let (sender, result) = mpsc::sync_channel(1);
+    // The send cannot fail, because the receiver waits.
+    environment.start_paced(vec![Box::new(move || drop(sender.send(work())))]);
+    result.recv().expect("the work has not panicked")
 }
 
 /// Opens a file if it exists.

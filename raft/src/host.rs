@@ -23,7 +23,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tidelog_log::append_journal::AppendJournal;
 use tidelog_log::data_dir::DataDir;
-use tidelog_log::environment::Environment;
+use tidelog_log::environment::{Environment, run_paced};
 use tidelog_log::storage::{Durability, LogHandle, Request, Storage, StorageConfig, StorageMetrics};
 use tidelog_log::{Log, LogConfig, LogIdentity};
 use tidelog_proto::ids::{BrokerId, PartitionId, TopicId};
@@ -312,9 +312,10 @@ impl Host {
         let environment = Arc::clone(&self.environment);
         let log_dir = dir.clone();
         let open = move || {
+            let open = move || Log::open_journaled(&append_journal, identity, config);
             // A new topic creates many logs. An existing log mostly waits for reads, which should overlap.
-            let _paced = environment.list_files(&log_dir).is_err().then(|| environment.pace());
-            Log::open_journaled(&append_journal, identity, config)
+            let is_new = environment.list_files(&log_dir).is_err();
+            if is_new { run_paced(environment.as_ref(), open) } else { open() }
         };
         let log = blocking(open).await.map_err(|error| HostError::Io { path: dir.clone(), error })?;
         let log = log.map_err(|error| HostError::Log { identity, error })?;

@@ -240,7 +240,7 @@ impl GroupState {
         let Some(applied) = self.applied else { return };
         let state = self.snapshot(applied);
         let files = self.files.clone();
-        let write = move || files.write_paced(RaftIndex::new(state.applied.index()), &state.encode());
+        let write = move || files.write_paced(RaftIndex::new(state.applied.index()), state.encode());
         self.writing = Some(tokio::spawn(async {
             let _turn = turn.await;
             blocking(write).await?

@@ -1,7 +1,6 @@
 //! The real machine. It uses the standard library for files, clocks and threads, and rustix for a few Linux system
 //! calls.
 
-use std::any::Any;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::hash::{BuildHasher, RandomState};
 use std::io;
@@ -47,6 +46,8 @@ pub struct RealEnvironment {
     removal: Arc<Removal>,
     mappings: MappingCache,
     pool: Pool,
+    /// The threads for paced jobs. They cannot run others, because a thread may not raise its priority again.
+    paced_pool: Pool,
     pacer: Arc<Pacer>,
 }
 
@@ -59,6 +60,7 @@ impl RealEnvironment {
             removal: Arc::default(),
             mappings: MappingCache::default(),
             pool: Pool::default(),
+            paced_pool: Pool::with_lower_priority(),
             pacer: Arc::new(Pacer::new(processors())),
         }
     }
@@ -104,14 +106,14 @@ impl Environment for RealEnvironment {
         self.pool.run(jobs);
     }
 
-    fn start_overlapping(&self, jobs: Vec<DiskWork>) {
+    fn start_paced(&self, jobs: Vec<DiskWork>) {
         for job in jobs {
-            self.pool.start(job);
+            let pacer = Arc::clone(&self.pacer);
+            self.paced_pool.start(Box::new(move || {
+                let _paced = pacer.start();
+                job();
+            }));
         }
-    }
-
-    fn pace(&self) -> Box<dyn Any> {
-        Box::new(self.pacer.start())
     }
 
     fn open_file(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn StorageFile>> {

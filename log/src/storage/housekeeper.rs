@@ -102,11 +102,9 @@ impl Housekeeper {
 
 /// Runs a job, and gives its log back to the group commit.
 fn run_and_return(parts: &TaskParts, number: u64, housekeeping: Housekeeping) {
-    let paced = parts.environment.pace();
     let begun = parts.environment.monotonic();
     let finished = housekeeping.run();
     let ended = parts.environment.monotonic();
-    drop(paced);
     if finished.bytes > 0 {
         parts.metrics.note_write(finished.bytes, ended - begun);
     }
@@ -138,7 +136,7 @@ impl Task for Housekeeper {
         }
         let jobs = due.into_iter().map(|work| self.job(state.housekeeping_jobs.start(), work)).collect();
         drop(state);
-        self.parts.environment.start_overlapping(jobs);
+        self.parts.environment.start_paced(jobs);
         Step::Again
     }
 }

@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use tidelog_log::environment::Environment;
+use tidelog_log::environment::{Environment, run_paced};
 use tidelog_log::small_file::{self, SmallFileError, SmallFileKind};
 use tidelog_proto::ids::RaftIndex;
 
@@ -82,9 +82,9 @@ impl StateFiles {
     }
 
     /// Like [`StateFiles::write`], for a snapshot that many groups may write at the same time.
-    pub(crate) fn write_paced(&self, index: RaftIndex, state: &[u8]) -> io::Result<()> {
-        let _paced = self.environment.pace();
-        self.write(index, state)
+    pub(crate) fn write_paced(&self, index: RaftIndex, state: Vec<u8>) -> io::Result<()> {
+        let files = self.clone();
+        run_paced(self.environment.as_ref(), move || files.write(index, &state))
     }
 
     /// Removes all snapshots below `index` (exclusive). If a file cannot be removed, skips it; the next call tries

@@ -2,7 +2,7 @@
 //!
 //! Such a job alternates between computing and waiting for syncs. Many must overlap on a slow disk, but dozens of
 //! computing threads would leave little time to those that serve clients. So a job needs a turn to compute, and gives it
-//! up for each sync. A lower priority would not do: on a busy machine, it starves jobs for which acknowledgements wait.
+//! up for each sync. A lower priority alone would not do: it must be mild, or a busy machine starves the jobs.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -46,10 +46,9 @@ struct Turn {
 pub(super) struct PacedJob(());
 
 impl Pacer {
-    /// Gives the jobs half of the processors.
-    pub(super) fn new(processors: usize) -> Self {
+    pub(super) fn new(turns_max: usize) -> Self {
         Self {
-            turns_max: (processors / 2).max(1),
+            turns_max,
             patience: PATIENCE,
             line: FairMutex::new(()),
             turns: Mutex::default(),
@@ -114,7 +113,7 @@ mod tests {
 
     #[test]
     fn jobs_sync_together_and_compute_in_turns() {
-        let pacer = Arc::new(Pacer { patience: Duration::from_secs(600), ..Pacer::new(2) });
+        let pacer = Arc::new(Pacer { patience: Duration::from_secs(600), ..Pacer::new(1) });
         let computing = AtomicUsize::new(0);
         let all_sync = Barrier::new(8);
         let job = || {
@@ -134,7 +133,7 @@ mod tests {
 
     #[test]
     fn job_that_blocks_loses_its_turn_and_frees_no_other() {
-        let pacer = &Arc::new(Pacer::new(2));
+        let pacer = &Arc::new(Pacer::new(1));
         let blocked = pacer.start();
         let (start, started) = mpsc::sync_channel(1);
         let (end, ended) = mpsc::sync_channel::<()>(1);

@@ -15,6 +15,10 @@ const IDLE_TIME_MAX: Duration = Duration::from_secs(5);
 /// The jobs do not recurse. With the default of 2 MiB, 64 threads would take much of a limit such as `ulimit -d`.
 const STACK_BYTES: usize = 256 * 1024;
 
+/// What a pool with a lower priority adds to the nice value of its threads. Each then gets a third of the CPU time of a
+/// thread with which it competes. Much less would starve the jobs on a busy machine, and acknowledgements wait for them.
+const NICE_STEP: i32 = 5;
+
 /// Gives each job a thread at once, so that no job waits for another. The callers limit the number of jobs.
 #[derive(Clone, Default)]
 pub(super) struct Pool(Arc<Shared>);
@@ -23,6 +27,7 @@ pub(super) struct Pool(Arc<Shared>);
 struct Shared {
     state: Mutex<State>,
     has_job: Condvar,
+    has_lower_priority: bool,
 }
 
 #[derive(Default)]
@@ -33,6 +38,10 @@ struct State {
 }
 
 impl Pool {
+    pub(super) fn with_lower_priority() -> Self {
+        Self(Arc::new(Shared { has_lower_priority: true, ..Shared::default() }))
+    }
+
     /// Runs the jobs at the same time, and returns when all have ended. The calling thread runs the last one.
     ///
     /// # Panics
@@ -74,6 +83,11 @@ impl Pool {
 
 impl Shared {
     fn work(&self) {
+        // Only on Linux does a thread have a nice value of its own.
+        if self.has_lower_priority && cfg!(target_os = "linux") {
+            // If a sandbox forbids this, the jobs run all the same.
+            rustix::process::nice(NICE_STEP).unwrap_or_default();
+        }
         let mut state = self.state.lock();
         loop {
             if let Some(job) = state.jobs.pop_front() {
@@ -120,5 +134,17 @@ mod tests {
         let failing: Vec<DiskWork> = vec![Box::new(|| panic!("on purpose, in a test")), Box::new(|| ())];
         assert!(catch_unwind(AssertUnwindSafe(|| pool.run(failing))).is_err());
         pool.run(meeting(20));
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn only_the_threads_of_its_own_pool_have_a_lower_priority() {
+        let priority = || rustix::process::getpriority_process(None).unwrap();
+        let own = priority();
+        for (pool, expected) in [(Pool::with_lower_priority(), (own + NICE_STEP).min(19)), (Pool::default(), own)] {
+            let (sender, found) = mpsc::sync_channel(1);
+            pool.start(Box::new(move || sender.send(priority()).unwrap()));
+            assert_eq!((found.recv().unwrap(), priority()), (expected, own));
+        }
     }
 }
