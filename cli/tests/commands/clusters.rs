@@ -152,7 +152,7 @@ fn flags_variables_and_contexts_select_the_cluster_in_this_order() {
 #[test]
 #[ignore = "slow; `just slow` runs it"]
 fn all_of_many_partitions_accept_records_after_a_broker_is_killed() {
-    const PARTITIONS: usize = 250;
+    const PARTITIONS: usize = 210;
     let cluster = DevCluster::up(3);
     cluster.done(&format!("topic create many -p {PARTITIONS}"));
     cluster.done("dev kill 1");

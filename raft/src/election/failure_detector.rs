@@ -52,7 +52,8 @@ impl Detector {
             }
             news.borrow_and_update();
             for raft in self.check(std::mem::take(&mut ended), now) {
-                // The trigger fails only if its group has stopped.
+                // The triggers fail only if their group has stopped.
+                drop(raft.trigger().reset_backoff([]).await);
                 drop(raft.trigger().heartbeat().await);
             }
             while let Some((group, need)) = self.schedule.start_next(now) {
@@ -72,7 +73,7 @@ impl Detector {
     }
 
     /// Checks the groups that may have changed, and those whose attempts have `ended`. Returns the leaders that must
-    /// send Raft heartbeats, because they or their followers may have missed a message.
+    /// contact their followers at once, because either side may have missed a message.
     fn check(&mut self, ended: Vec<(LogIdentity, Need, bool)>, now: Instant) -> Vec<RaftHandle> {
         let peers = self.peers.clone();
         let mut groups = peers.groups().changed.take();

@@ -87,7 +87,13 @@ impl NetBackoff<TypeConfig> for PeerNetwork {
     fn backoff(&self) -> Option<Backoff> {
         const FIRST: Duration = Duration::from_millis(20);
         const MOST: Duration = Duration::from_secs(1);
-        Some(Backoff::new(std::iter::successors(Some(FIRST), |delay| Some((*delay * 2).min(MOST)))))
+        /// Each attempt reads entries, and costs as much as a write. The failure detector ends this wait when the stream
+        /// opens again.
+        const WITHOUT_STREAM: Duration = Duration::from_secs(5);
+        let link = Arc::clone(&self.link);
+        let delays = std::iter::successors(Some(FIRST), |delay| Some((*delay * 2).min(MOST)));
+        let delays = delays.map(move |delay| if delay < MOST || link.bulk.is_open() { delay } else { WITHOUT_STREAM });
+        Some(Backoff::new(delays))
     }
 }
 
