@@ -19,7 +19,7 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::{self, BoxFuture};
 use http::StatusCode;
-use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
 use object_store::client::HttpClient;
 use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
 use object_store::path::Path;
@@ -69,6 +69,8 @@ impl S3 {
             .with_region(region)
             .with_endpoint(&endpoint)
             .with_virtual_hosted_style_request(is_in_host)
+            // A bucket with Object Lock refuses an upload without a checksum. The signature needs the same hash.
+            .with_checksum_algorithm(Checksum::SHA256)
             .with_disable_bulk_delete(true)
             .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() })
             .with_crypto_provider(Arc::new(crypto::Crypto))

@@ -31,6 +31,15 @@ fn page(content: &str) -> HttpResponse {
     response(200, &format!("<ListBucketResult>{content}</ListBucketResult>"))
 }
 
+/// Regression: a bucket with Object Lock refused every upload.
+#[tokio::test(start_paused = true)]
+async fn upload_has_a_checksum() {
+    let network = Scripted::new([response(200, "")]);
+    network.store().put("a/b", Bytes::from("abc")).await.unwrap();
+    let sha256_of_abc = "ungWv48Bz+pBQUDeXa4iI7ADYaOWF3qctBD/YfIAFa0=";
+    assert_eq!(network.requests()[0].headers()["x-amz-checksum-sha256"], sha256_of_abc);
+}
+
 #[tokio::test(start_paused = true)]
 async fn refusals_name_their_cause_and_are_not_repeated() {
     let cases = [
