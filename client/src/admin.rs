@@ -4,6 +4,7 @@ pub(crate) mod access;
 mod cluster;
 mod cluster_configs;
 mod configs;
+pub(crate) mod difference;
 mod error;
 mod groups;
 pub(crate) mod holds;

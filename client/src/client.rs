@@ -14,7 +14,7 @@ use crate::connection::backoff::Backoff;
 use crate::connection::bootstrap;
 use crate::connection::connector::Connector;
 use crate::connection::pool::{ConnectionSettings, Connections, KEEP_ALIVE_INTERVAL};
-use crate::queue::{QueueOwner, list_owned_queues, list_queues};
+use crate::queue::{QueueDetails, QueueOwner, list_queue_details, list_queues};
 use crate::setters::setters;
 use crate::{
     Admin, CallError, ConsumerBuilder, Credentials, ProducerBuilder, Queue, QueueBuilder, QueueError, QueueListing,
@@ -114,7 +114,15 @@ impl Client {
     /// # Errors
     /// If the call fails.
     pub async fn queues_with_owners(&self) -> Result<Vec<(QueueListing, Option<QueueOwner>)>, CallError> {
-        list_owned_queues(&self.cluster).await
+        Ok(self.queue_details().await?.into_iter().map(|queue| (queue.listing, queue.owner)).collect())
+    }
+
+    /// Lists the queues like [`Client::queues`], each with its owner and the protocol that manages it.
+    ///
+    /// # Errors
+    /// If the call fails.
+    pub async fn queue_details(&self) -> Result<Vec<QueueDetails>, CallError> {
+        list_queue_details(&self.cluster).await
     }
 
     /// Turns an entry from [`Client::queues`] into a queue handle, without contacting a broker.

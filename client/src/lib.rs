@@ -76,6 +76,7 @@ mod transaction;
 mod user_tests;
 
 pub use admin::access::{AccessDescription, Caller, NewToken, TokenListing, UnauthorizedCaller};
+pub use admin::difference::Difference;
 pub use admin::holds::RetentionHold;
 pub use admin::mirrors::description::{
     MirrorDescription, MirrorListing, MirrorSettings, MirrorState, MirroredGroup, MirroredPartition, MirroredTopic,
@@ -115,9 +116,10 @@ pub use producer::{
 pub use queue::{
     ChangeSummary, ChangedRecords, DeadLetter, DeadLetterSource, DeadLetters, DeliveryState, FailedAttempt, Failure,
     Interruption, Job, JobBatch, JobContext, OpenedQueue, Pace, Queue, QueueBuilder, QueueConsumer,
-    QueueConsumerBuilder, QueueDescription, QueueError, QueueListing, QueueMember, QueueOwner, QueuePartition,
-    QueueReading, QueueRecord, QueueStart, RecordAction, RecordPages, RecordSelection, RecordState, RecordStatus,
-    SavedRecord, Schedule, ScheduleListing, SettleError, Task, TaskId, TaskIdError, TaskResult, TaskStatus, Worker,
+    QueueConsumerBuilder, QueueDescription, QueueDetails, QueueError, QueueListing, QueueMember, QueueOwner,
+    QueuePartition, QueueReading, QueueRecord, QueueStart, RecordAction, RecordPages, RecordSelection, RecordState,
+    RecordStatus, SavedRecord, Schedule, ScheduleListing, SettleError, Task, TaskId, TaskIdError, TaskResult,
+    TaskStatus, Worker,
 };
 pub use record::{Record, RecordRef};
 pub use replay::{Replay, ReplayBound, ReplayBuilder, ReplayCursor, ReplayCursorError, ReplayError, ReplayProgress};

@@ -11,6 +11,7 @@ use tonic::Code;
 use self::description::{MirrorDescription, MirrorListing, MirrorSettings, MirroredPartition};
 use super::{Admin, AdminError, Subject};
 use crate::CallError;
+use crate::admin::difference::Difference;
 use crate::cluster::Target;
 
 /// A promotion, which [`Admin::promote_mirror`] carries out.
@@ -32,6 +33,8 @@ pub struct PromotionStep {
     pub has_begun: bool,
     /// The promoted partitions with their ends, once the promotion is complete.
     pub partitions: Vec<MirroredPartition>,
+    /// What will differ in the chosen topics. Only the steps up to the one that begins the promotion return it.
+    pub differences: Vec<Difference>,
 }
 
 /// The result of comparing a partition with its source.
@@ -67,6 +70,13 @@ impl Promotion {
         self
     }
 
+    /// Makes the promotion wait while a [`Difference`] is a loss, unless its kind is among the `accepted` ones.
+    pub fn stop_at_losses(mut self, accepted: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        self.request.stops_at_losses = true;
+        self.request.accepted_losses = accepted.into_iter().map(Into::into).collect();
+        self
+    }
+
     /// Sets for how long the source must have got no record. The default is 10 s.
     pub fn idle_for(mut self, time: Duration) -> Self {
         self.request.quiet_ms = Some(millis(time));
@@ -83,7 +93,7 @@ impl Admin {
         self.put_mirror(name, settings, true).await
     }
 
-    /// Changes the settings that are present. The caller becomes the mirror's owner.
+    /// Changes the settings that are present. The caller becomes the mirror's owner, unless it changes only the rate.
     ///
     /// # Errors
     /// The mirror does not exist, or a setting is invalid.
@@ -144,9 +154,9 @@ impl Admin {
     pub async fn promote_mirror(&self, promotion: &Promotion) -> Result<PromotionStep, AdminError> {
         let waited_ms = millis(promotion.began_at.elapsed());
         let request = v1::PromoteMirrorRequest { waited_ms, ..promotion.request.clone() };
-        let read = |v1::PromoteMirrorResponse { waiting_for, has_begun, partitions }| {
+        let read = |v1::PromoteMirrorResponse { waiting_for, has_begun, partitions, differences }| {
             let partitions = partitions.into_iter().map(MirroredPartition::read).collect();
-            Ok(PromotionStep { waiting_for, has_begun, partitions })
+            Ok(PromotionStep { waiting_for, has_begun, partitions, differences: Difference::read_all(differences) })
         };
         self.about(Subject::Cluster, Target::Any, mirrors_client::PROMOTE_MIRROR, request, read).await
     }

@@ -4,10 +4,9 @@ use tidelog_proto::api::v1::queues_client;
 use tidelog_proto::api::{FieldError, v1};
 use tidelog_proto::security::Name;
 
-use super::definition::{Queue, QueueListing, queue_messages};
+use super::definition::Queue;
 use super::error::QueueError;
-use crate::CallError;
-use crate::cluster::{Cluster, Target};
+use crate::cluster::Target;
 
 /// The user with whose permissions a queue reads its topic and writes dead letters.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,13 +45,4 @@ impl Queue {
             self.cluster.call(Target::Any, queues_client::PUT_QUEUE, request).await?.queue.unwrap_or_default();
         Ok(owner.map(|user| QueueOwner { user, suspension }))
     }
-}
-
-/// Lists all queues with their owners, ordered by name.
-pub(crate) async fn list_owned_queues(cluster: &Cluster) -> Result<Vec<(QueueListing, Option<QueueOwner>)>, CallError> {
-    let split = |mut queue: v1::QueueListing| {
-        let owner = queue.owner.take().map(|user| QueueOwner { user, suspension: queue.suspension.take() });
-        (queue.into(), owner)
-    };
-    Ok(queue_messages(cluster).await?.into_iter().map(split).collect())
 }

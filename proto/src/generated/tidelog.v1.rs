@@ -964,6 +964,9 @@ pub struct SavedOffset {
     /// Whether the group had read beyond the restored end.
     #[prost(bool, tag = "6")]
     pub is_lowered: bool,
+    /// The committed offset before it was lowered. The partition had records up to there.
+    #[prost(uint64, tag = "7")]
+    pub saved_offset: u64,
 }
 /// Reads some of the objects that the newest manifest of a partition names, and verifies their checksums.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5744,6 +5747,28 @@ pub mod broker_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// Something that is otherwise in this cluster than in the one that it replaces.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Difference {
+    /// A short name, such as `topic-config`, by which a caller accepts losses. Later releases add kinds.
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    /// The topics of this cluster that it concerns, ordered by name; empty if it concerns the whole cluster.
+    #[prost(string, repeated, tag = "2")]
+    pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The group or queue that it concerns.
+    #[prost(string, optional, tag = "3")]
+    pub group: ::core::option::Option<::prost::alloc::string::String>,
+    /// Whether records or jobs would be missing, skipped or dropped.
+    #[prost(bool, tag = "4")]
+    pub is_loss: bool,
+    /// What differs, in words. It names neither the topics nor the group.
+    #[prost(string, tag = "5")]
+    pub message: ::prost::alloc::string::String,
+    /// What an operator can do about it.
+    #[prost(string, tag = "6")]
+    pub remedy: ::prost::alloc::string::String,
+}
 /// Request of a group member.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct JoinRequest {
@@ -6969,7 +6994,8 @@ pub struct PutMirrorRequest {
     /// The settings.
     #[prost(message, optional, tag = "2")]
     pub settings: ::core::option::Option<MirrorSettings>,
-    /// Whether to create the mirror. Otherwise it must exist. Either way, the caller becomes its owner.
+    /// Whether to create the mirror. Otherwise it must exist. The caller becomes its owner, unless it changes only
+    /// the rate.
     #[prost(bool, tag = "3")]
     pub is_new: bool,
 }
@@ -7071,6 +7097,9 @@ pub struct DescribeMirrorResponse {
     /// The oldest metadata version of the brokers that have answered.
     #[prost(uint64, tag = "9")]
     pub metadata_version: u64,
+    /// What will differ after a promotion, losses first, as the brokers have last read it from the source.
+    #[prost(message, repeated, tag = "10")]
+    pub differences: ::prost::alloc::vec::Vec<Difference>,
 }
 /// The progress of one partition.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7181,6 +7210,12 @@ pub struct PromoteMirrorRequest {
     /// The time since the caller's first request. Only what the brokers have seen since then counts.
     #[prost(uint64, tag = "5")]
     pub waited_ms: u64,
+    /// Whether the promotion waits while a difference is a loss that `accepted_losses` does not name. `force` overrides it.
+    #[prost(bool, tag = "6")]
+    pub stops_at_losses: bool,
+    /// The kinds of the losses that the caller accepts.
+    #[prost(string, repeated, tag = "7")]
+    pub accepted_losses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The response of `Mirrors.PromoteMirror`.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7194,6 +7229,9 @@ pub struct PromoteMirrorResponse {
     /// The partitions of the topics, once the promotion is complete.
     #[prost(message, repeated, tag = "3")]
     pub partitions: ::prost::alloc::vec::Vec<MirroredPartition>,
+    /// What will differ in these topics. Only the calls up to the one that begins the promotion return it.
+    #[prost(message, repeated, tag = "4")]
+    pub differences: ::prost::alloc::vec::Vec<Difference>,
 }
 /// A request for `Mirrors.VerifyMirror`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -8596,6 +8634,13 @@ pub struct QueueListing {
     /// them to the dead-letter topic. Members, which have permissions of their own, still receive records.
     #[prost(string, optional, tag = "6")]
     pub suspension: ::core::option::Option<::prost::alloc::string::String>,
+    /// The protocol whose clients and policies define the queue, such as `amqp`. Absent: its users define it, or the
+    /// broker is older than 0.5.0.
+    #[prost(string, optional, tag = "7")]
+    pub managed_by: ::core::option::Option<::prost::alloc::string::String>,
+    /// Whether that protocol has created the topic for the queue, and deletes both together.
+    #[prost(bool, tag = "8")]
+    pub owns_topic: bool,
 }
 /// A config of a queue.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

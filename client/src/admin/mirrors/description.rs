@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use tidelog_proto::api::v1;
 
+use crate::admin::difference::Difference;
+
 /// The settings of a mirror. `None` keeps a value, or stands for its default. Patterns are regular expressions that
 /// must match a whole name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -74,6 +76,8 @@ pub struct MirrorDescription {
     pub queues: Vec<RestingQueue>,
     /// The problems that concern no single partition.
     pub problems: Vec<String>,
+    /// What will differ after a promotion, losses first, as the brokers have last read it from the source.
+    pub differences: Vec<Difference>,
     /// The time since the last complete copy of topics, configs and queues began.
     pub topics_age: Option<Duration>,
     /// The time since the last complete copy of the groups began.
@@ -218,6 +222,7 @@ impl MirrorDescription {
             groups: it.groups.into_iter().map(group).collect(),
             queues: it.queues.into_iter().map(queue).collect(),
             problems: it.problems,
+            differences: Difference::read_all(it.differences),
             topics_age: it.topics_age_ms.map(Duration::from_millis),
             groups_age: it.groups_age_ms.map(Duration::from_millis),
         }

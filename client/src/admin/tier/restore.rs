@@ -187,6 +187,9 @@ impl Admin {
             .filter(|partition| partition.committed.is_some())
             .filter_map(|partition| Some((partition.topic.as_ref()?.to_string(), partition.partition.get())))
             .collect();
+        for lowered in offsets.iter().filter(|offset| offset.is_lowered) {
+            report.note_read_up_to(lowered);
+        }
         let counts = report.groups.entry(group_id.to_owned()).or_default();
         let mut missing = Vec::new();
         for v1::SavedOffset { topic, partition, offset, metadata, is_lowered, .. } in offsets {
@@ -210,6 +213,16 @@ impl Admin {
             }
         }
         Ok(())
+    }
+}
+
+impl RestoreReport {
+    /// Raises the high watermark of a partition to what a group had read. Manifests follow only the uploads.
+    fn note_read_up_to(&mut self, offset: &v1::SavedOffset) {
+        let topic = self.topics.iter_mut().find(|topic| topic.name == offset.topic);
+        if let Some(partition) = topic.and_then(|topic| topic.saved.partitions.get_mut(offset.partition as usize)) {
+            partition.high_watermark = partition.high_watermark.max(Offset::new(offset.saved_offset));
+        }
     }
 }
 
