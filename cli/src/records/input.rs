@@ -22,7 +22,7 @@ use self::input_format::{InputError, InputRecord, find};
 pub(crate) use self::parser::RecordFormat;
 use self::parser::RecordParser;
 use self::text_input::TextReader;
-pub(crate) use self::text_input::{read_bytes, read_to_string};
+pub(crate) use self::text_input::{read_bytes, read_document, read_to_string};
 use super::error::RunError;
 use super::text::Quoted;
 

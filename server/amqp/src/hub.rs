@@ -16,6 +16,7 @@ mod exchanges;
 mod history;
 mod length;
 pub(crate) mod log;
+mod managed;
 pub(crate) mod mirrored;
 pub(crate) mod permitted;
 mod policies;
@@ -38,7 +39,7 @@ use tidelog_broker::access::Access;
 use tidelog_broker::connections::Attempts;
 use tidelog_broker::connections::origin::Origin;
 use tidelog_broker::finding::Finding;
-use tidelog_broker::queues::owner::SelfContained;
+use tidelog_broker::queues::managed::RegisteredManager;
 use tidelog_broker::removal::Removal;
 use tidelog_broker::replicas::Node;
 use tidelog_link::{Home, OwnClient, OwnProducer, ProducerSettings, WhenFull};
@@ -164,9 +165,7 @@ impl Hub {
         });
         let extensions = &hub.node().plane.extensions;
         let weak = extensions.get_or_init(|| Arc::downgrade(&hub)).clone();
-        extensions.get_or_init(|| {
-            SelfContained(Box::new(move |native| weak.upgrade().is_some_and(|hub| hub.is_self_contained(native))))
-        });
+        extensions.get_or_init(|| RegisteredManager(weak));
         hub.home.spawn(Arc::clone(&hub).follow());
         hub.home.spawn(Arc::clone(&hub).sweep());
         hub.home.spawn(Arc::clone(&hub).supervise_dead_letters());

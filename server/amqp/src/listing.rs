@@ -1,6 +1,7 @@
 //! Describes the topology for operators, from the records of `__amqp`. The command line reaches this crate only here.
 
 use tidelog_client::ConsumedRecord;
+use tidelog_proto::ids::TopicId;
 
 use crate::definitions::fields::to_object;
 use crate::definitions::{File, NativeState, Plan, export};
@@ -22,6 +23,8 @@ pub struct Listed {
     pub name: String,
     /// The name in rules, and that of the native queue.
     pub native: String,
+    /// The topics that were created for a queue, and end with it.
+    pub own_topics: Vec<TopicId>,
     /// `None` for a queue.
     pub exchange_type: Option<String>,
     /// Of `durable`, `auto-delete`, `internal` and `exclusive`; `expired` while an unused queue waits for its last
@@ -142,6 +145,7 @@ impl Listing {
             virtual_host: it.virtual_host.clone(),
             name: it.name.clone(),
             native: it.native.to_string(),
+            own_topics: self.0.own_topics(it),
             exchange_type: (it.kind() == Kind::Exchange).then(|| it.exchange_type.clone()),
             flags: flags.into_iter().filter_map(|(name, is_set)| is_set.then_some(name)).collect(),
             arguments: json(Value(b'F', &it.arguments)),

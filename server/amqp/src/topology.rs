@@ -25,6 +25,7 @@ use std::sync::atomic::Ordering;
 use directory::Directory;
 use entry::{Declared, Entry, Id, Kind};
 use policy::{Policies, Policy};
+use tidelog_proto::ids::TopicId;
 
 use self::arguments::QUEUE_TYPE;
 use crate::wire::table::Value;
@@ -119,6 +120,12 @@ impl Topology {
     /// Returns the first exchange or queue with a native name, in any virtual host, even if it has ended.
     pub(crate) fn holder(&self, kind: Kind, native: &str) -> Option<&Arc<Declared>> {
         self.get(self.directory(kind).holder(native)?)
+    }
+
+    /// Returns the topics that were created for a queue, and end with it.
+    pub(crate) fn own_topics(&self, queue: &Declared) -> Vec<TopicId> {
+        let marks = [Kind::Created, Kind::LetterTopic].into_iter().filter_map(|kind| self.mark(queue.id, kind));
+        marks.flat_map(|mark| mark.own_topics()).collect()
     }
 
     /// Lists the virtual hosts that have an exchange or a queue, as [`names::host`] spells them. Some come twice.

@@ -12,10 +12,13 @@ use tidelog_server::amqp_listing::definitions::{File, Finding, NativeState, Plan
 use super::management::Management;
 use crate::error::{AmqpError, CommandError};
 use crate::options::{Options, Outcome};
-use crate::records::input::read_to_string;
+use crate::records::input::read_document;
 use crate::session::Connection;
 use crate::terminal::{Output, note, printable};
 use crate::views::amqp::listing;
+
+/// The most values of a file: enough for 100,000 queues with two bindings each.
+const VALUES_MAX: usize = 2_000_000;
 
 /// The kinds of objects, in the singular and the plural.
 const KINDS: [[&str; 2]; 5] = [
@@ -67,7 +70,7 @@ pub(crate) struct Export {
 impl Import {
     pub(super) async fn run(&self, options: Options) -> Result<Outcome, CommandError> {
         let refused = |problem: String| AmqpError::Definitions { path: self.file.clone(), problem };
-        let file = File::parse(&read_to_string(&self.file)?).map_err(|error| refused(error.to_string()))?;
+        let file = File::parse(&read_document(&self.file, VALUES_MAX)?).map_err(|error| refused(error.to_string()))?;
         if self.vhost.is_some() && file.names_virtual_hosts() {
             return Err(refused("it names its virtual hosts itself, so --vhost cannot choose one".to_owned()).into());
         }

@@ -61,7 +61,7 @@ impl Apply {
                 note_if_open(&client.admin()).await;
             }
             let mut output = Output::new(options.output);
-            self.carry_out(&client, &source, &plan.changes, &mut output).await?;
+            self.carry_out(&client, &source, &plan, &mut output).await?;
             output.finish().map(|()| Outcome::Done)
         })
     }
@@ -71,9 +71,10 @@ impl Apply {
         &self,
         client: &Client,
         source: &Source,
-        changes: &[Change],
+        plan: &Plan,
         output: &mut Output,
     ) -> Result<(), CommandError> {
+        let Plan { changes, extras, skipped, .. } = plan;
         let planned = changes.len();
         for (done, change) in changes.iter().enumerate() {
             let subject = &change.subject;
@@ -106,7 +107,16 @@ impl Apply {
             _ if self.dry_run => format!("{counted} to make; nothing was changed: this was a dry run"),
             _ => format!("{counted} made"),
         };
-        output.line(text, || json!({ "type": "applied", "change_count": planned, "dry_run": self.dry_run }))
+        output.line(text, || {
+            json!({
+                "type": "applied",
+                "change_count": planned,
+                "dry_run": self.dry_run,
+                "extra_count": extras.iter().map(|extra| extra.values.len()).sum::<usize>(),
+                "extras": extras,
+                "skipped": skipped,
+            })
+        })
     }
 }
 

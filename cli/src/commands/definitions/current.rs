@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt as _, stream};
-use tidelog_client::{Admin, Client, QueueError, RoleListing, Rule, ScheduleListing, UserListing};
+use tidelog_client::{Admin, Client, QueueDetails, QueueError, RoleListing, Rule, ScheduleListing, UserListing};
 
 use super::configs::Settings;
 use crate::error::CommandError;
@@ -29,6 +29,8 @@ pub(super) struct Current {
 
 #[derive(Default)]
 pub(super) struct Topic {
+    /// Whether the topic exists already, and so may have records that are older than the command.
+    pub(super) exists: bool,
     pub(super) is_internal: bool,
     pub(super) partitions: u32,
     pub(super) replicas: u32,
@@ -48,6 +50,10 @@ pub(super) struct Queue {
     pub(super) schedules: Vec<ScheduleListing>,
     /// Why the queue writes no dead letters, if its owner lacks permissions.
     pub(super) suspension: Option<String>,
+    /// The protocol whose clients and policies define the queue.
+    pub(super) managed_by: Option<String>,
+    /// Whether that protocol has created the topic for the queue.
+    pub(super) owns_topic: bool,
 }
 
 impl Current {
@@ -68,6 +74,7 @@ impl Current {
             let own = own_configs(&described);
             let effective = described.configs.into_iter().filter_map(|it| Some((it.key, it.value?))).collect();
             let topic = Topic {
+                exists: true,
                 is_internal: described.internal,
                 partitions: u32::try_from(described.partitions.len()).unwrap_or(u32::MAX),
                 replicas: described.replication_factor,
@@ -87,16 +94,16 @@ impl Current {
     ) -> Result<(), CommandError> {
         let scheduled = client.scheduled_queues().await.map_err(QueueError::Call)?;
         let scheduled: BTreeSet<String> = scheduled.into_iter().map(|listing| listing.name).collect();
-        let lookups =
-            client.queues_with_owners().await.map_err(QueueError::Call)?.into_iter().map(async |(listing, owner)| {
-                let mut schedules = Vec::new();
-                if is_selected(&listing.name) && scheduled.contains(&listing.name) {
-                    schedules = client.listed_queue(listing.clone())?.schedules().await?;
-                }
-                Ok::<_, QueueError>((listing, owner, schedules))
-            });
+        let lookups = client.queue_details().await.map_err(QueueError::Call)?.into_iter().map(async |details| {
+            let mut schedules = Vec::new();
+            if is_selected(&details.listing.name) && scheduled.contains(&details.listing.name) {
+                schedules = client.listed_queue(details.listing.clone())?.schedules().await?;
+            }
+            Ok::<_, QueueError>((details, schedules))
+        });
         let mut answers = stream::iter(lookups).buffer_unordered(LOOKUPS_MAX);
-        while let Some((listing, owner, schedules)) = answers.next().await.transpose()? {
+        while let Some((details, schedules)) = answers.next().await.transpose()? {
+            let QueueDetails { listing, owner, managed_by, owns_topic, .. } = details;
             let mut settings = Settings::default();
             for (key, (value, is_default)) in listing.configs {
                 if !is_default {
@@ -104,10 +111,16 @@ impl Current {
                 }
                 settings.effective.insert(key, value);
             }
-            let dead_letter_topic = listing.dead_letter_topic;
-            let suspension = owner.and_then(|owner| owner.suspension);
-            let queue =
-                Queue { exists: true, topic: listing.topic, dead_letter_topic, settings, schedules, suspension };
+            let queue = Queue {
+                exists: true,
+                topic: listing.topic,
+                dead_letter_topic: listing.dead_letter_topic,
+                settings,
+                schedules,
+                suspension: owner.and_then(|owner| owner.suspension),
+                managed_by,
+                owns_topic,
+            };
             self.queues.insert(listing.name, queue);
         }
         Ok(())

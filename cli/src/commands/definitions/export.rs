@@ -2,14 +2,14 @@
 
 use clap::{Args, ValueEnum};
 use serde_json::json;
-use tidelog_client::{Rule, Schedule};
+use tidelog_client::{QueueError, Rule, Schedule};
 use tidelog_proto::queue::DLQ_SUFFIX;
 use tidelog_proto::security::AMQP_TOPIC;
 
 use super::configs;
 use super::current::{self, Current};
 use super::file::{self, Content, File, Header, Named, Start, Text, unplaced};
-use super::queues::initial_configs;
+use super::queues::{STATES, initial_configs};
 use crate::error::{CommandError, DefinitionsError};
 use crate::options::{Options, Outcome};
 use crate::session::{Connection, running};
@@ -18,7 +18,8 @@ use crate::views::queues::NONE;
 
 /// Print topics, queues, schedules and access rules as a file for `tidelog apply`.
 ///
-/// The file has no records, passwords or tokens. Of the configs, it has those that are set on a topic or queue itself.
+/// The file has what people define. It has no records, passwords or tokens, no pauses, and no queues that belong to AMQP
+/// or to share groups. Of the configs, it has those that are set on a topic or queue itself.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "Examples:
   tidelog export > cluster.toml
@@ -50,18 +51,39 @@ impl Export {
             }
             if includes(Part::Topics) {
                 current.read_topics(&client.admin(), |_| true).await?;
+                // AMQP clients may have declared further queues meanwhile.
+                let queues = client.queue_details().await.map_err(QueueError::Call)?;
+                for queue in queues.iter().filter(|queue| queue.owns_topic) {
+                    current.topics.remove(&queue.listing.topic);
+                }
             }
             if includes(Part::Access) {
                 let read = current.read_access(&client.admin()).await;
                 read.inspect_err(|_| note("to leave out the access rules, add --only topics,queues"))?;
             }
             if current.topics.contains_key(AMQP_TOPIC) {
-                note("to copy the queues of AMQP clients with their policies, run tidelog amqp import before apply");
+                note("the queues of AMQP clients are left out; to copy them, run tidelog amqp import before apply");
             }
+            omit_managed(&mut current);
             let file = to_file(current)?;
             let text = toml::to_string_pretty(&file).expect("TOML has a form for each field");
             options.print_line(text.trim_end(), || json!({ "type": "definitions", "definitions": file }))
         })
+    }
+}
+
+/// Removes the queues that AMQP clients and share groups define, and the topics that end with them. A queue with
+/// schedules stays, because people define those.
+fn omit_managed(current: &mut Current) {
+    for queue in current.queues.values().filter(|queue| queue.owns_topic) {
+        current.topics.remove(&queue.topic);
+    }
+    let is_managed = |queue: &current::Queue| {
+        queue.managed_by.is_some() || queue.settings.get("share_group").is_some_and(|group| group != NONE)
+    };
+    let omitted = current.queues.extract_if(.., |_, queue| is_managed(queue) && queue.schedules.is_empty());
+    for (name, _) in omitted.collect::<Vec<_>>() {
+        current.queues.remove(&format!("{name}{DLQ_SUFFIX}"));
     }
 }
 
@@ -116,10 +138,13 @@ fn to_queue(name: &str, mut queue: current::Queue) -> Result<file::Queue, Defini
         schedules.insert(unplaced(name), written);
     }
     let initial = initial_configs(name);
-    queue.settings.own.retain(|key, value| initial.get(key) != Some(&*value));
+    let is_managed = queue.managed_by.is_some();
+    let is_defined = |key: &String| !is_managed && !STATES.contains(&key.as_str());
+    queue.settings.own.retain(|key, value| is_defined(key) && initial.get(key) != Some(&*value));
+    let dead_letter_topic = queue.dead_letter_topic.unwrap_or_else(|| NONE.to_owned());
     Ok(file::Queue {
         topic: unplaced(queue.topic),
-        dead_letter_topic: Some(unplaced(queue.dead_letter_topic.unwrap_or_else(|| NONE.to_owned()))),
+        dead_letter_topic: (!is_managed).then(|| unplaced(dead_letter_topic)),
         start: Start::default(),
         configs: configs::write(&queue.settings.own, configs::of_queue),
         schedules,

@@ -10,8 +10,11 @@ use serde::{Deserialize, Serialize};
 use toml::Spanned;
 
 use crate::error::{CommandError, DefinitionsError};
-use crate::records::input::read_to_string;
+use crate::records::input::read_document;
 use crate::terminal::printable;
+
+/// The most values of a file. Each takes up to 200 bytes while the file is parsed.
+const VALUES_MAX: usize = 1_000_000;
 
 /// How many problems an error lists.
 const PROBLEMS_MAX: usize = 20;
@@ -140,7 +143,7 @@ impl Source {
     pub(super) fn read(path: &Path) -> Result<Self, CommandError> {
         let name = if path == Path::new("-") { "standard input".to_owned() } else { path.display().to_string() };
         // A text of several lines must not depend on the system that has saved the file.
-        Ok(Self { name, text: read_to_string(path)?.replace("\r\n", "\n") })
+        Ok(Self { name, text: read_document(path, VALUES_MAX)?.replace("\r\n", "\n") })
     }
 
     pub(super) fn parse(&self) -> Result<File, CommandError> {

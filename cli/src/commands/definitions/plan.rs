@@ -17,6 +17,18 @@ pub(super) struct Plan {
     /// With any of these, no change is made.
     pub(super) problems: Vec<Problem>,
     pub(super) notes: Vec<String>,
+    pub(super) extras: Vec<Extra>,
+    /// The subjects that the plan leaves as they are, whatever the file says.
+    pub(super) skipped: Vec<Subject>,
+}
+
+/// What a subject has only in the cluster.
+#[derive(Serialize)]
+pub(super) struct Extra {
+    #[serde(flatten)]
+    subject: Subject,
+    field: &'static str,
+    pub(super) values: Vec<String>,
 }
 
 /// One call to the cluster, and what it changes.
@@ -27,11 +39,12 @@ pub(super) struct Change {
 }
 
 /// What a table of the file defines.
-#[derive(Clone)]
+#[derive(Clone, Serialize)]
 pub(super) struct Subject {
     pub(super) kind: &'static str,
     pub(super) name: String,
     /// The position of the name in the file.
+    #[serde(skip)]
     pub(super) position: usize,
 }
 
@@ -69,11 +82,17 @@ impl Plan {
     }
 
     /// Notes what a subject has only in the cluster. The author of the file may believe that it is gone.
-    pub(super) fn keep(&mut self, subject: &Subject, what: &str, items: impl Iterator<Item = impl Display>) {
-        let items = listed(items);
-        if !items.is_empty() {
-            self.notes.push(format!("{subject} keeps {what} that the file lacks: {items}"));
+    pub(super) fn keep(&mut self, subject: &Subject, field: &'static str, items: impl Iterator<Item = impl Display>) {
+        let values: Vec<String> = items.map(|item| item.to_string()).collect();
+        if !values.is_empty() {
+            self.notes.push(format!("{subject} keeps {field} that the file lacks: {}", listed(&values)));
+            self.extras.push(Extra { subject: subject.clone(), field, values });
         }
+    }
+
+    pub(super) fn skip(&mut self, subject: &Subject, reason: &str) {
+        self.notes.push(format!("{subject} is skipped: {reason}"));
+        self.skipped.push(subject.clone());
     }
 }
 

@@ -14,11 +14,21 @@ use crate::losses::readers::may_be_stricter;
 use crate::topic_configs::{Configs, Limit};
 use crate::views::queues::NONE;
 
+/// The configs that hold a passing state of a queue, and are no part of its definition.
+pub(super) const STATES: [&str; 2] = ["amqp_bound", "paused"];
+
 pub(super) fn plan(file: &file::File, current: &mut Current, plan: &mut Plan) {
     // In the order of names, a queue comes before the queue of its dead letters.
     for (name, queue) in &file.queues {
         let subject = Subject::new("queue", name);
         let wanted = configs::read(&subject, &queue.configs, configs::of_queue, plan);
+        if let Some(protocol) = current.queues.get(&subject.name).and_then(|queue| queue.managed_by.as_ref()) {
+            // A table with only a topic and schedules asks for no change of the queue itself.
+            if !wanted.is_empty() || queue.dead_letter_topic.is_some() {
+                plan.skip(&subject, &format!("clients and policies of {protocol} define it"));
+            }
+            continue;
+        }
         check_hold(&subject, queue.topic.get_ref(), &wanted, current, plan);
         let planned = match current.queues.get(&subject.name).cloned() {
             Some(mut existing) => {
@@ -63,9 +73,11 @@ fn create(
         let named = queue.dead_letter_topic.as_ref().map(|name| subject.at(name));
         add_dead_letters(named.as_ref().unwrap_or(subject), &topic, letters, current, plan);
     }
+    // Programs may write to a new topic before its queue exists.
+    let is_topic_new = current.topics.get(&topic).is_some_and(|topic| !topic.exists);
     let (start, start_text) = match queue.start {
-        Start::Earliest => (QueueStart::Earliest, "earliest"),
-        Start::Latest => (QueueStart::Latest, "latest"),
+        Start::Latest if !is_topic_new => (QueueStart::Latest, "latest"),
+        Start::Latest | Start::Earliest => (QueueStart::Earliest, "earliest"),
     };
     let mut differences = vec![
         Difference::added("topic", &topic),
@@ -90,7 +102,7 @@ fn alter(subject: &Subject, wanted: &Wanted, queue: &mut current::Queue, plan: &
     }
     let initial = initial_configs(&subject.name);
     let unlisted = queue.settings.own.keys().filter(|key| !wanted.contains_key(*key) && !initial.contains_key(*key));
-    plan.keep(subject, "configs", unlisted);
+    plan.keep(subject, "configs", unlisted.filter(|key| !STATES.contains(&key.as_str())));
     for (key, value) in wanted.iter().filter(|(key, value)| may_lose(queue, key, value.get_ref())) {
         let reason = format!(
             "this change can drop records or results, which apply never does; to make it, run: tidelog queue alter {} \

@@ -92,6 +92,20 @@ pub(crate) fn read_to_string(path: &Path) -> Result<String, RunError> {
     Ok(text)
 }
 
+/// Like [`read_to_string`], for a document in TOML or JSON. A parser needs many times the size of a short value, so this
+/// also limits the number of values, as the commas and equal signs count them.
+///
+/// # Errors
+/// The input cannot be read or decoded, or is too large.
+pub(crate) fn read_document(path: &Path, values_max: usize) -> Result<String, RunError> {
+    let text = read_to_string(path)?;
+    if text.bytes().filter(|byte| matches!(byte, b',' | b'=')).count() > values_max {
+        let problem = format!("the text has more than {values_max} values; split it into several files");
+        return Err(RunError::at(path)(io::Error::other(problem)));
+    }
+    Ok(text)
+}
+
 /// Reads the exact bytes of a file, or of the standard input for `-`.
 ///
 /// # Errors

@@ -109,6 +109,19 @@ fn amqp_queues_keep_their_messages_and_policies_also_under_other_native_names() 
     assert_eq!(take(&to, "shop.dead"), "work\n");
 }
 
+/// Regression: a changed config made the restore take the topic for one that no declaration had created.
+#[test]
+fn a_restored_amqp_queue_owns_its_topic_whatever_its_configs() {
+    let from = Broker::start();
+    import(&from, &json!({ "queues": [{ "vhost": "/", "name": "work" }] }));
+    assert_eq!(from.run("topic alter work -c queue_hold_max_ms=3000d").code, 0);
+    let dir = from.path("backup");
+    from.done(&format!("backup --cluster {dir}"));
+    let to = Broker::start();
+    to.done(&format!("restore --cluster {dir}"));
+    assert_eq!(to.run("export --only topics").stdout.trim(), "", "the topic belongs to AMQP");
+}
+
 #[test]
 fn a_damaged_backup_is_refused_before_anything_changes() {
     let from = Broker::start();

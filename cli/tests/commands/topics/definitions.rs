@@ -1,7 +1,9 @@
 //! `apply` and `export`.
 
+use serde_json::json;
+
 use crate::broker::Broker;
-use crate::shell::Run;
+use crate::shell::{Run, Shell};
 
 const SHOP: &str = r#"
 [topics.orders]
@@ -185,4 +187,71 @@ fn a_rule_that_would_miss_its_resource_is_refused() {
     for resource in ["group:pay ", "group: pay", "group:pay* ", "group:a,group:b"] {
         broker.run_with_input("apply -", format!("[users.ana]\nrules = ['deny read {resource}']")).is_refused("line 2");
     }
+}
+
+/// Regression: the queue skipped the jobs that programs had written since the same run had created its topic.
+#[test]
+fn a_queue_starts_at_the_first_record_of_a_topic_that_the_same_run_creates() {
+    let broker = Broker::start();
+    broker.done("topic create old -p 1");
+    let text = "[topics.new]\n[queues.of-new]\ntopic = 'new'\n[queues.of-old]\ntopic = 'old'";
+    let changes = apply(&broker, "--output json", text).objects_of("change");
+    let starts: Vec<_> = changes[1..].iter().map(|queue| &queue["differences"][1]).collect();
+    assert_eq!(
+        starts,
+        ["earliest", "latest"].map(|start| json!({ "field": "start", "old": null, "new": start })).each_ref()
+    );
+}
+
+/// Regression: the file revived deleted AMQP queues without their policies, fought the policies, and repeated a pause.
+#[test]
+fn an_export_has_only_what_people_define() {
+    let broker = Broker::start();
+    let arguments = json!({ "x-max-length": 10, "x-dead-letter-exchange": "amq.fanout" });
+    let queues = ["work", "timed"].map(|name| json!({ "vhost": "/", "name": name, "arguments": arguments }));
+    broker.done(&format!("amqp import {}", broker.file("amqp.json", json!({ "queues": queues }).to_string())));
+    broker.done("queue schedule create timed leap '0 0 29 2 *' -v task");
+    broker.done("topic create mail -p 1");
+    broker.done("queue create mail --topic mail");
+    broker.done("queue create shared --topic mail -c share_group=workers");
+    broker.done("queue pause mail");
+
+    let exported = broker.run("export --only topics,queues").stdout;
+    let file: toml::Table = exported.parse().unwrap();
+    let names = |table: &toml::Value| table.as_table().unwrap().keys().cloned().collect::<Vec<_>>();
+    assert_eq!(names(&file["topics"]), ["mail", "mail.dlq", "shared.dlq"]);
+    assert_eq!(names(&file["queues"]), ["mail", "timed"]);
+    assert!(
+        !exported.contains("paused") && !exported.contains("length_max") && exported.contains("leap"),
+        "{exported}"
+    );
+    let again = apply(&broker, "", &exported);
+    assert_eq!(again.stderr + &again.stdout, "nothing to change\n");
+
+    let of_earlier_release = "[queues.work]\ntopic = 'work'\nconfigs.length_max = 5";
+    let applied = apply(&broker, "--output json", of_earlier_release).objects_of("applied").remove(0);
+    assert_eq!(applied["skipped"], json!([{ "kind": "queue", "name": "work" }]));
+    assert_eq!(applied["change_count"], 0);
+}
+
+/// Regression: the check for drift passed after a user had got further permissions by hand.
+#[test]
+fn json_lists_what_the_cluster_has_beyond_the_file() {
+    let broker = Broker::start();
+    let text = "[users.ana]\nrules = ['allow read topic:orders']";
+    let applied = || apply(&broker, "--output json", text).objects_of("applied").remove(0);
+    assert_eq!(applied()["extra_count"], 0);
+    assert_eq!(broker.run("acl allow ana write topic:*").code, 0);
+    let drifted = applied();
+    let extra = json!({ "kind": "user", "name": "ana", "field": "rules", "values": ["allow write topic:*"] });
+    assert_eq!([&drifted["extra_count"], &drifted["extras"]], [&json!(1), &json!([extra])]);
+}
+
+/// Regression: the parser ran out of memory.
+#[test]
+fn a_file_with_too_many_values_is_refused_before_it_is_parsed() {
+    let shell = Shell::default();
+    let list = format!("[{}1]", "1,".repeat(2_000_001));
+    shell.run_with_input("apply -", format!("x = {list}")).is_refused("more than 1000000 values");
+    shell.run_with_input("amqp import -", list).is_refused("more than 2000000 values");
 }

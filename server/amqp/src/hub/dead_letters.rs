@@ -21,6 +21,7 @@ use tidelog_broker::access::Access;
 use tidelog_broker::connections::Attempts;
 use tidelog_broker::finding::{AlertRule, Finding};
 use tidelog_broker::queues::calls::definition::put_queue;
+use tidelog_broker::queues::managed::QueueManager as _;
 use tidelog_broker::queues::owner::barred_from;
 use tidelog_broker::removal::Removal;
 use tidelog_client::{Job, Operation, Resource};

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tidelog_broker::access::permission::DeleteGroup;
 use tidelog_broker::access::permit::Permit;
+use tidelog_broker::queues::managed::QueueManager as _;
 use tidelog_broker::queues::share::handover;
 use tidelog_broker::removal::Removal;
 use tokio::time::timeout;

@@ -223,16 +223,7 @@ impl Hub {
     }
 
     pub(super) fn own_topics(&self, queue: &Declared) -> Vec<TopicId> {
-        let topology = self.topology.read();
-        let marks = [Kind::Created, Kind::LetterTopic].into_iter().filter_map(|kind| topology.mark(queue.id, kind));
-        marks.flat_map(|mark| mark.own_topics()).collect()
-    }
-
-    /// Checks whether all topics of a native queue were created for it by a declaration.
-    pub(super) fn is_self_contained(&self, native: &Queue) -> bool {
-        let own =
-            self.holder(Kind::Queue, native.name.as_str()).map(|queue| self.own_topics(&queue)).unwrap_or_default();
-        own.contains(&native.topic_id) && native.dead_letter_topic.is_none_or(|topic_id| own.contains(&topic_id))
+        self.topology.read().own_topics(queue)
     }
 
     /// Returns the native queue that holds the letters for a queue's dead-letter exchange.

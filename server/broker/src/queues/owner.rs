@@ -19,6 +19,7 @@ use tidelog_raft::ReplicatedLog as _;
 use tidelog_raft::metadata::security::{Roles, Security};
 use tidelog_raft::metadata::{ClusterVersion, MetadataState, Queue, QueueOwner, Schedule};
 
+use super::managed::manager;
 use crate::access::Access;
 use crate::access::gate::Requirement;
 use crate::access::identity::{Credential, Identity};
@@ -35,9 +36,6 @@ pub(super) struct Topics {
     written: Option<TopicName>,
 }
 
-/// Tells whether a protocol has created all topics of a queue for that queue. The protocol stores it as an extension.
-pub struct SelfContained(pub Box<dyn Fn(&Queue) -> bool + Send + Sync>);
-
 /// Returns why a queue is suspended, if it is.
 pub(crate) fn suspension(node: &Node, state: &MetadataState, queue: &Queue) -> Option<String> {
     (state.security().mode == AccessMode::Login).then(|| lacking(node, state, queue))?
@@ -47,7 +45,7 @@ pub(crate) fn suspension(node: &Node, state: &MetadataState, queue: &Queue) -> O
 pub fn lacking(node: &Node, state: &MetadataState, queue: &Queue) -> Option<String> {
     let owner = queue.owner.as_ref()?;
     let reason = Topics::of(state, queue)?.lacking(state.security(), owner, None)?;
-    let is_self_contained = node.plane.extensions.get::<SelfContained>().is_some_and(|it| it.0(queue));
+    let is_self_contained = manager(node).is_some_and(|manager| manager.is_self_contained(queue));
     (!is_self_contained).then_some(reason)
 }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tidelog_client::{Client, TopicDescription};
-use tidelog_proto::queue::DLQ_SUFFIX;
+use tidelog_proto::ids::TopicId;
 use tidelog_server::amqp_listing::definitions::{File, NativeState, Request, Step};
 use tidelog_server::amqp_listing::{Listed, Listing};
 
@@ -21,11 +21,7 @@ use crate::error::{AmqpError, BackupError, CommandError};
 use crate::options::Options;
 use crate::session::Connection;
 use crate::terminal::{Counted, Progress, printable};
-use crate::topic_configs::config;
 use crate::views::amqp::listing;
-
-/// The `queue_hold_max_ms` by which brokers, too, recognize a topic that a declaration has created.
-const DECLARED_HOLD_MS: &str = "315360000000";
 
 /// How often a restore declares the queues again that expire when they are unused.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(500);
@@ -57,15 +53,18 @@ pub(super) async fn export(
     // A backup that no restore would accept must fail now.
     calls(&file, Listing::default(), &new_cluster())?;
 
-    let others = topics.iter().filter(|topic| config(topic, "queue_hold_max_ms") != Some(DECLARED_HOLD_MS));
-    let others: BTreeSet<&str> = others.map(|topic| topic.name.as_str()).collect();
+    let topic_ids: BTreeMap<&str, TopicId> = topics.iter().map(|topic| (topic.name.as_str(), topic.id)).collect();
     for (number, queue) in definitions["queues"].as_array().into_iter().flatten().enumerate() {
         let text = |field: &str| queue[field].as_str().unwrap_or_default();
         let listed = queues.remove(&key(text("vhost"), text("name")));
         let listed = listed.ok_or_else(|| refusal(&format!("queue '{}' is declared twice", text("name"))))?;
         let takes_policies = !ungoverned.contains(&place(number));
         let mut policies = listed.policy.iter().chain(&listed.operator_policy);
-        let has_own_topic = native.topics.contains(&listed.native) && !others.contains(listed.native.as_str());
+        let has_own_topic = match topic_ids.get(listed.native.as_str()) {
+            Some(topic_id) => listed.own_topics.contains(topic_id),
+            // The queue is newer than the list of topics.
+            None => native.topics.contains(&listed.native),
+        };
         index.amqp_queues.push(AmqpQueue {
             owns_topic: takes_policies && has_own_topic,
             takes_policies,
@@ -172,12 +171,8 @@ fn omit_temporary(listing: &Listing, topics: &mut Vec<TopicDescription>, index: 
     }
     // A successor may need their names.
     let deleted: BTreeSet<_> =
-        all.iter().filter(|it| it.flags.contains(&"deleted")).map(|it| it.native.as_str()).collect();
-    let omitted = topics.extract_if(.., |topic| {
-        let name = topic.name.as_str();
-        deleted.contains(name.strip_suffix(DLQ_SUFFIX).unwrap_or(name))
-            && config(topic, "queue_hold_max_ms") == Some(DECLARED_HOLD_MS)
-    });
+        all.iter().filter(|it| it.flags.contains(&"deleted")).flat_map(|it| &it.own_topics).collect();
+    let omitted = topics.extract_if(.., |topic| deleted.contains(&topic.id));
     index.omissions.extend(omitted.map(|topic| format!("topic {} of a deleted AMQP queue", topic.name)));
 }
 

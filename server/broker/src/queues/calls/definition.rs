@@ -28,6 +28,7 @@ use crate::cluster::change::propose;
 use crate::cluster::create_topics::create;
 use crate::cluster::describe;
 use crate::queues::commands::Command;
+use crate::queues::managed::manager;
 use crate::queues::record::{delay_max, retention_of};
 use crate::queues::{holds, owner};
 use crate::replicas::Node;
@@ -433,6 +434,7 @@ fn listing(node: &Node, state: &MetadataState, queue: &Queue) -> v1::QueueListin
         value: queue.configs.in_force(key).to_string(),
         is_default: queue.configs.iter().all(|(name, _)| name != key.name),
     };
+    let management = manager(node).and_then(|manager| manager.management(queue));
     v1::QueueListing {
         name: queue.name.to_string(),
         topic: topic(queue.topic_id).unwrap_or_default(),
@@ -440,5 +442,7 @@ fn listing(node: &Node, state: &MetadataState, queue: &Queue) -> v1::QueueListin
         configs: QUEUE_CONFIGS.iter().map(config).collect(),
         owner: queue.owner.as_ref().map(|owner| owner.user.to_string()),
         suspension: owner::suspension(node, state, queue),
+        managed_by: management.map(|it| it.protocol.to_owned()),
+        owns_topic: management.is_some_and(|it| it.owns_topic),
     }
 }
