@@ -55,4 +55,6 @@ pub(crate) enum UsageError {
         "AMQP consumers read the headers from amqp-properties; to replace that, add --remove-header amqp-properties"
     )]
     AmqpHeaders,
+    #[error("--resume-at: {topic}/{partition} is not among the partitions to verify")]
+    UnknownResumePoint { topic: String, partition: u32 },
 }

@@ -10,7 +10,9 @@
 //! - `lookup`: retention and times, from the rows alone
 //! - `object`: the bytes of an object
 //! - `manifest`: the copy of the state in the store
+//! - `chain`: the objects that a restore finds beyond a manifest, or without one
 
+mod chain;
 mod lookup;
 mod manifest;
 mod object;
@@ -20,6 +22,7 @@ mod stored;
 #[cfg(test)]
 mod tests;
 
+pub use chain::Chain;
 pub use manifest::{Manifest, ManifestName};
 pub use object::{CHUNK_BYTES, Chunk, Footer, NewObject, OBJECT_BYTES, ObjectBuilder};
 pub use row::{ObjectName, Point, Row, Span};

@@ -7,6 +7,7 @@
 //! - `ownership`: whether this broker may write to the store
 //! - `owners`: the clusters that have taken those topics over
 //! - `steps`: `Admin.RestoreFromTier`, whose steps are in `topics`, `offsets`, `amqp` and `settings`
+//! - `manifests`, `follow`: the objects of a topic, by its manifests and beyond them
 //! - `gaps`: finds the objects that a restored topic lacks
 //! - `list`, `verify`: `Admin.ListTier` and `Admin.VerifyTier`
 //!
@@ -14,6 +15,7 @@
 
 mod amqp;
 mod error;
+mod follow;
 mod gaps;
 mod heartbeat;
 pub mod list;

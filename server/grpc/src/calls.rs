@@ -85,8 +85,9 @@ calls! {
         SetLinkCuts: Rescuers, Request, "`alter` on `cluster`";
         ListTier: Users, Request, "`describe` on `cluster`; lists the topics with `describe`";
         RestoreFromTier: Users, Request,
-            "`alter` on `cluster`, `read` and `create` on each topic, and `read` on each group; for queues or a whole \
-             cluster, `alter` on `security`; for its configs, `alter-configs` on `cluster`";
+            "`alter` on `cluster`, `read` and `create` on each topic, and `read` on each group; to take over a topic's \
+             objects, `delete` on it; for queues or a whole cluster, `alter` on `security`; for its configs, \
+             `alter-configs` on `cluster`";
         VerifyTier: Users, Request, "`describe` on `cluster`, and `read` on the topic";
     }
     "tidelog.v1.Groups" {

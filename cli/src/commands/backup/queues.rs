@@ -36,6 +36,9 @@ pub(super) struct SavedQueue {
     /// The configs that differ from their defaults.
     pub(super) configs: BTreeMap<String, String>,
     schedules: Vec<SavedSchedule>,
+    /// The names of the schedules whose owners may not write. Only the index of a cluster's backup stores them.
+    #[serde(skip)]
+    pub(super) suspended_schedules: Vec<String>,
     /// The delivery state, by partition.
     partitions: Vec<DeliveryState>,
 }
@@ -108,12 +111,19 @@ impl SavedQueue {
         }
         let set = queue.listing().configs.iter().filter(|(_, (_, is_default))| !is_default);
         let configs = set.map(|(key, (value, _))| (key.clone(), value.clone())).collect();
-        let schedules = queue.schedules().await?.into_iter().map(|listed| {
+        let listed = queue.schedules().await?;
+        let suspended = listed.iter().filter(|listed| listed.suspension.is_some());
+        let suspended_schedules = suspended.map(|listed| listed.schedule.name.clone()).collect();
+        let schedules = listed.into_iter().map(|listed| {
             let Schedule { name, cron, time_zone, key, value, headers, .. } = listed.schedule;
             let headers = headers.into_iter().map(|(name, value)| (name, value.map(Base64))).collect();
             SavedSchedule { name, cron, time_zone, key: key.map(Base64), value: value.map(Base64), headers }
         });
-        Ok(Self { summary, configs, schedules: schedules.collect(), partitions })
+        Ok(Self { summary, configs, schedules: schedules.collect(), suspended_schedules, partitions })
+    }
+
+    pub(super) fn remove_schedule(&mut self, name: &str) {
+        self.schedules.retain(|schedule| schedule.name != name);
     }
 
     /// Lists the old offsets of a partition that [`SavedQueue::restore`] must convert.

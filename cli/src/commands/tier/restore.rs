@@ -164,7 +164,7 @@ fn print_details(report: &RestoreReport, output: &mut Output) -> Result<(), Comm
     for (name, group) in &report.groups {
         print_group(name, group, output)?;
     }
-    for warning in &report.warnings {
+    for warning in report.warnings.iter().chain(&uneven_ends(report)) {
         let text = format!("warning: {}", printable(warning));
         output.line(text, || json!({ "type": "warning", "message": warning }))?;
     }
@@ -173,6 +173,18 @@ fn print_details(report: &RestoreReport, output: &mut Output) -> Result<(), Comm
             .heading("this cluster never deletes objects of another; once that is gone for good, restore with --own")?;
     }
     Ok(())
+}
+
+/// Returns a warning if groups may resume after the input of records that are lost.
+fn uneven_ends(report: &RestoreReport) -> Option<String> {
+    let partitions = report.topics.iter().flat_map(|topic| &topic.saved.partitions);
+    let shortened = partitions.filter(|partition| partition.high_watermark > partition.offsets.end);
+    let oldest_ms = shortened.map(|partition| partition.last_append_ms).min().filter(|_| !report.groups.is_empty())?;
+    let position = oldest_ms.map_or("start".to_owned(), |ms| format!("'{}'", LocalTimestamp(ms)));
+    Some(format!(
+        "a group that has written some of the lost records resumes after their input; to let it write them again, run: \
+         tidelog group seek GROUP --to {position}"
+    ))
 }
 
 fn print_topic(topic: &RestoredTopic, output: &mut Output) -> Result<(), CommandError> {

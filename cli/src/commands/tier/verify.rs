@@ -1,18 +1,25 @@
 //! `tidelog tier verify`.
 
 use clap::Args;
+use futures_util::{StreamExt as _, stream};
 use serde_json::json;
 use tidelog_client::{Admin, TierVerification};
 
-use crate::error::CommandError;
+use crate::error::{CommandError, UsageError};
 use crate::options::{Options, Outcome};
 use crate::session::Connection;
 use crate::terminal::{ByteCount, Counted, Output, Progress, note};
+
+/// How many partitions are verified at a time.
+const AT_ONCE: usize = 4;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Verify {
     /// The topic. Default: all tiered topics, and the saved state of the cluster.
     topic: Option<String>,
+    /// Skip what comes before this partition. An interrupted run names it.
+    #[arg(long, value_name = "TOPIC/PARTITION", value_parser = place)]
+    resume_at: Option<(String, u32)>,
     #[command(flatten)]
     connection: Connection,
 }
@@ -29,23 +36,20 @@ impl Verify {
         let admin = self.connection.admin().await?;
         let mut output = Output::new(options.output);
         let mut totals = Totals::default();
-        if self.topic.is_none() {
+        if self.topic.is_none() && self.resume_at.is_none() {
             totals.add(None, &admin.verify_saved_state().await?, &mut output)?;
         }
         let progress = Progress::bytes(options.quiet);
-        // Unlike a description, the list needs no leaders.
-        let listed = admin.list_topics(false).await?;
-        for topic in self.topics(&admin).await? {
-            let partition_count = match listed.iter().find(|it| it.name.as_str() == topic) {
-                Some(known) => known.partition_count,
-                None => admin.describe_topic(&topic).await?.partitions.len().try_into().unwrap_or(u32::MAX),
-            };
-            for partition in 0..partition_count {
-                let verified = admin.verify_objects(&topic, partition, |bytes| progress.advance(bytes)).await;
-                let verified = verified
-                    .inspect_err(|_| progress.aside(|| note(format_args!("stopped at {topic}/{partition}"))))?;
-                progress.aside(|| totals.add(Some((topic.as_str(), partition)), &verified, &mut output))?;
-            }
+        let partitions = self.partitions(&admin).await?;
+        let verify = async |(topic, partition): &(String, u32)| {
+            admin.verify_objects(topic, *partition, |bytes| progress.advance(bytes)).await
+        };
+        let mut results = stream::iter(&partitions).map(verify).buffered(AT_ONCE).zip(stream::iter(&partitions));
+        while let Some((verified, (topic, partition))) = results.next().await {
+            let stopped =
+                format!("stopped at {topic}/{partition}; to continue there, add --resume-at {topic}/{partition}");
+            let verified = verified.inspect_err(|_| progress.aside(|| note(stopped)))?;
+            progress.aside(|| totals.add(Some((topic.as_str(), *partition)), &verified, &mut output))?;
         }
         progress.finish();
         let Totals { object_count, bytes, fault_count } = totals;
@@ -56,6 +60,26 @@ impl Verify {
         )?;
         output.finish()?;
         Ok(if fault_count == 0 { Outcome::Done } else { Outcome::Damaged })
+    }
+
+    /// Lists the partitions to verify, ordered by topic and number.
+    async fn partitions(&self, admin: &Admin) -> Result<Vec<(String, u32)>, CommandError> {
+        // Unlike a description, the list needs no leaders.
+        let listed = admin.list_topics(false).await?;
+        let mut partitions = Vec::new();
+        for topic in self.topics(admin).await? {
+            let partition_count = match listed.iter().find(|it| it.name.as_str() == topic) {
+                Some(known) => known.partition_count,
+                None => admin.describe_topic(&topic).await?.partitions.len().try_into().unwrap_or(u32::MAX),
+            };
+            partitions.extend((0..partition_count).map(|partition| (topic.clone(), partition)));
+        }
+        partitions.sort();
+        let Some(first) = &self.resume_at else { return Ok(partitions) };
+        // A mistyped name would skip partitions without a word.
+        let unknown = || UsageError::UnknownResumePoint { topic: first.0.clone(), partition: first.1 };
+        let skipped = partitions.binary_search(first).map_err(|_| unknown())?;
+        Ok(partitions.split_off(skipped))
     }
 
     async fn topics(&self, admin: &Admin) -> Result<Vec<String>, CommandError> {
@@ -100,4 +124,9 @@ impl Totals {
         }
         Ok(())
     }
+}
+
+fn place(text: &str) -> Result<(String, u32), &'static str> {
+    let parsed = text.rsplit_once('/').and_then(|(topic, number)| Some((topic.to_owned(), number.parse().ok()?)));
+    parsed.ok_or("expected a topic and a partition, such as orders/3")
 }

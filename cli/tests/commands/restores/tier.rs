@@ -171,6 +171,8 @@ fn a_deleted_topic_returns_and_damage_to_its_objects_is_found() {
     assert!(broker.done("tier restore again").contains("not uploaded before the deletion are lost"));
     assert_eq!(broker.done("consume again -o :end -f %o%v"), "0a1b");
     assert!(broker.done("tier verify").contains(", 0 missing or damaged"));
+    assert_eq!(broker.done("tier verify --resume-at again/0"), broker.done("tier verify again"));
+    assert!(broker.run("tier verify --resume-at typo/0").stderr.contains("not among the partitions"));
 
     for path in store.objects("data") {
         let Ok(mut bytes) = fs::read(&path) else { continue };
@@ -411,9 +413,58 @@ fn an_object_that_fails_its_verification_is_uploaded_again_from_the_tail() {
     poll("the objects are intact", || (broker.run("tier verify orders").code == 0).then_some(()));
 }
 
+/// Regression: a synced copy of a bucket had all objects but no manifest, and restored empty topics.
+#[test]
+fn a_restore_without_manifests_follows_the_objects_and_names_a_gap() {
+    let store = Store::new();
+    let old = store.cluster();
+    create_orders(&old);
+    for end in 1..=3 {
+        old.produce("orders", format!("{end}\n"));
+        wait_until_uploaded(&old, end);
+    }
+    store.wait_until_saved("cluster", "orders");
+    old.end(Signal::KILL);
+    store.objects("manifest").into_iter().for_each(|path| fs::remove_file(path).unwrap());
+
+    let whole = store.cluster();
+    let restored = whole.run("tier restore --output json");
+    assert!(restored.stdout.contains("from its objects alone") && !restored.stdout.contains("lacks"), "{restored:?}");
+    whole.done("produce orders -v 4");
+    assert_eq!(whole.done("consume orders -o :end -f %o:%v,"), "0:1,1:2,2:3,3:4,");
+
+    store.ending_at(2).for_each(|path| fs::remove_file(path).unwrap());
+    let gapped = store.cluster();
+    let lost = restored.objects_of("restored").remove(0);
+    let text = gapped.done(&format!("tier restore --from {}", lost["cluster_id"].as_str().unwrap()));
+    assert!(text.contains("missing or damaged for 1 of the offsets from 1 on"), "{text}");
+    assert_eq!(["0:1", "2:3"].map(|range| gapped.done(&format!("consume orders -p 0 -o {range}"))), ["1\n", "3\n"]);
+}
+
+/// Regression: the restore counted no loss, although a saved group had read further.
+#[test]
+fn a_restore_counts_what_a_group_had_read_as_lost() {
+    let store = Store::new();
+    let old = store.cluster();
+    create_orders(&old);
+    old.produce("orders", "a\n");
+    wait_until_uploaded(&old, 1);
+    old.done("topic alter orders -c segment_ms=1h");
+    old.produce("orders", "b\nc\n");
+    old.done("group seek audit --topics orders --to 3");
+    store.wait_until_saved("offsets", "audit");
+    store.wait_until_saved("cluster", "orders");
+    old.end(Signal::KILL);
+
+    let restored = store.cluster().run("tier restore --output json");
+    let partition = restored.objects_of("partition").remove(0);
+    assert_eq!([&partition["end_offset"], &partition["former_high_watermark"]], [1, 3]);
+    assert!(restored.stdout.contains("tidelog group seek GROUP"), "{restored:?}");
+}
+
 /// Regression: the restore reported no loss.
 #[test]
-fn a_restore_warns_of_a_missing_newest_manifest_folder_or_offsets() {
+fn a_restore_continues_an_old_manifest_and_warns_of_a_missing_folder_or_offsets() {
     let store = Store::new();
     let old = store.cluster();
     create_orders(&old);
@@ -434,8 +485,10 @@ fn a_restore_warns_of_a_missing_newest_manifest_folder_or_offsets() {
     }
     fs::write(path, older).unwrap();
 
-    let text = store.cluster().done("tier restore");
-    assert!(text.contains("it ends at offset 1, although") && text.contains("objects up to offset 2"), "{text}");
+    let new = store.cluster();
+    let text = new.done("tier restore");
+    assert!(!text.contains("lacks records"), "{text}");
+    assert_eq!(new.done("consume orders -o :end"), "a\nb\n");
     assert!(text.contains("topic idle starts empty"), "{text}");
     assert!(text.contains("groups may lack their offsets"), "{text}");
 }

@@ -100,6 +100,7 @@ fn an_interrupted_restore_of_a_cluster_starts_nothing_and_can_be_resumed() {
     assert!(!admin.done("queue schedule list work").contains("leap"));
     assert!(admin.run("topic describe first").stderr.contains("unfinished restore"));
     admin.refuses(&format!("backup --cluster {dir}-2"), "unfinished restore");
+    admin.refuses("topic alter first -c headers_max=4000", "is being restored");
 
     // The restart discards the requests that the quota has held up.
     let to = secured_in(to.end(Signal::KILL).1, "");
@@ -113,4 +114,39 @@ fn an_interrupted_restore_of_a_cluster_starts_nothing_and_can_be_resumed() {
     assert!(admin.done("queue describe work").contains("ana"));
     let export = "export --only topics,queues";
     assert_eq!(admin.run(export).stdout, from.run(export).stdout);
+}
+
+/// Regression: the schedule ran again, with the permissions of the user that had restored it.
+#[test]
+fn a_restore_names_a_suspended_schedule_and_does_not_start_it() {
+    let (from, there) = secured("");
+    there.done("topic create t -p 1");
+    there.done("queue create q --topic t");
+    there.done("queue schedule create q kept '0 0 1 1 *' -v tick");
+    let ana = from.shell(&format!("token={}", token(&there, "ana")));
+    there.done("acl allow ana all topic:* group:*");
+    ana.done("queue schedule create q withdrawn '0 0 1 1 *' -v tick");
+    there.done("acl deny ana all topic:t");
+    let dir = from.path("backup");
+    there.done(&format!("backup --cluster {dir}"));
+
+    let (_to, admin) = secured("");
+    let report = admin.done(&format!("restore --cluster {dir}"));
+    assert!(report.contains("schedule withdrawn of queue q, which was suspended"), "{report}");
+    let schedules = admin.json("queue schedule list q", "schedule");
+    assert!(schedules.len() == 1 && schedules[0].to_string().contains("kept"), "{schedules:?}");
+}
+
+/// Regression: with `read`, a user could take the objects of another team's deleted topic, and then purge them.
+#[test]
+fn only_a_user_that_may_delete_a_topic_takes_its_objects_over() {
+    let (broker, admin) = secured("tier_url=DIR/store tier_save_interval_ms=100");
+    poll("the topic is created", || (admin.run("topic create b.pay -p 1 --tiered").code == 0).then_some(()));
+    assert_eq!(admin.run("topic delete b.pay --yes").code, 0);
+    admin.done("role create team-a --prefix a.");
+    let roles = "ana --role operator --role reader --role team-a";
+    let ana = broker.shell(&format!("token={}", token(&admin, roles)));
+    ana.refuses("tier restore b.pay --as a.look", "not authorized to delete topic:b.pay");
+    admin.done("acl allow ana delete topic:b.pay");
+    assert_eq!(ana.run("tier restore b.pay --as a.look").code, 0);
 }

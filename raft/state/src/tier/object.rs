@@ -91,6 +91,27 @@ impl Footer {
     }
 }
 
+impl Row {
+    /// How many bytes at the end of an object hold all that [`Row::from_tail`] needs.
+    pub const TAIL_BYTES: u64 = (FOOTER_BYTES + size_of::<u32>() + MAGIC.len()) as u64;
+
+    /// Returns the row of an object from its last bytes. Returns `None` if they do not fit its name and size, and for
+    /// an object that stands for lost entries.
+    #[must_use]
+    pub fn from_tail(home: Home, name: ObjectName, size_bytes: u64, tail: &[u8]) -> Option<Self> {
+        let (before, footer_bytes) = tail.strip_suffix(MAGIC)?.split_last_chunk()?;
+        let footer_bytes = u32::from_le_bytes(*footer_bytes);
+        let footer_start = before.len().checked_sub(footer_bytes as usize)?;
+        let Footer { chunks, rows } = decode::<Footer, messages::Footer>(&before[footer_start..]).ok()?;
+        let spans = chunks.iter().map(|chunk| chunk.span).chain(rows.iter().map(|row| row.span));
+        let span = spans.reduce(Span::join).filter(|span| span.end.offset == name.end_offset)?;
+        let footer_crc = crc32fast::hash(&before[footer_start..]);
+        let row = Self { span, home, name, is_list: !rows.is_empty(), footer_bytes, footer_crc };
+        let trailer_bytes = (tail.len() - before.len()) as u64;
+        (row.footer_range().end.checked_add(trailer_bytes) == Some(size_bytes)).then_some(row)
+    }
+}
+
 impl Chunk {
     /// Returns its positions in the object.
     #[must_use]

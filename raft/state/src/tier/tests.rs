@@ -1,5 +1,7 @@
 //! Tests of the state and of the formats of tiered storage.
 
+mod chain_tests;
+
 use proptest::prelude::*;
 use tidelog_log::LogConfig;
 use tidelog_proto::frame::{Frame, FrameSeed, FrameStamp, FrameType};

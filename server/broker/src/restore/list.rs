@@ -86,13 +86,14 @@ async fn topics(
             response.cursor = topic_id.to_string().into();
             break;
         }
-        let described = match manifests::survey(&node.plane.cold.bucket, &topic, None).await {
-            Ok(survey) => survey.topic,
-            Err(error) if error.is_damage() => {
-                v1::SavedTopic { fault: Some(error.to_string()), ..manifests::describe(&topic) }
-            }
-            Err(error) => return Err(error.into()),
-        };
+        let described =
+            match manifests::survey(&node.plane.cold.bucket, &topic, manifests::Depth::Manifests, None).await {
+                Ok(survey) => survey.topic,
+                Err(error) if error.is_damage() => {
+                    v1::SavedTopic { fault: Some(error.to_string()), ..manifests::describe(&topic) }
+                }
+                Err(error) => return Err(error.into()),
+            };
         bytes += described.encoded_len();
         response.topics.push(described);
     }

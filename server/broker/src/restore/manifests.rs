@@ -10,6 +10,7 @@ use tidelog_raft::metadata::{Home, MetadataLimit};
 use tidelog_raft::queues::QueueNumber;
 use tidelog_raft::tier::{Manifest, ManifestName, TierEntry};
 
+use super::follow::follow;
 use super::saved;
 use super::source::SourceTopic;
 use crate::cold::{Bucket, ColdError};
@@ -26,11 +27,28 @@ pub(super) struct Destination {
     pub(super) metadata_version: RaftIndex,
 }
 
+/// What a survey reads.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Depth {
+    Manifests,
+    /// Also the objects that the manifests do not name. Not for a compacted topic, whose objects may be of several copies.
+    Objects,
+}
+
 /// What the manifests of a topic say.
 pub(super) struct Survey {
     pub(super) topic: v1::SavedTopic,
     /// The folders of the objects that they name.
     pub(super) homes: BTreeSet<Home>,
+    /// The number of partitions that have objects, but no manifest.
+    pub(super) rebuilt_count: usize,
+}
+
+/// The manifest of a partition.
+struct Found {
+    manifest: Manifest,
+    /// Whether it was made from the objects alone.
+    is_rebuilt: bool,
 }
 
 /// Describes a topic without its partitions.
@@ -51,9 +69,10 @@ pub(super) fn describe(topic: &SourceTopic) -> v1::SavedTopic {
 pub(super) async fn survey(
     bucket: &Bucket,
     topic: &SourceTopic,
+    depth: Depth,
     destination: Option<&Destination>,
 ) -> Result<Survey, ColdError> {
-    let mut survey = Survey { topic: describe(topic), homes: BTreeSet::new() };
+    let mut survey = Survey { topic: describe(topic), homes: BTreeSet::new(), rebuilt_count: 0 };
     if !topic.is_tiered {
         return Ok(survey);
     }
@@ -65,11 +84,13 @@ pub(super) async fn survey(
     }
     let partitions: Vec<_> = (0..survey.topic.partition_count).map(PartitionId::new).collect();
     for chunk in partitions.chunks(AT_ONCE) {
-        let reads: Vec<_> = chunk.iter().map(|partition| read(bucket, topic.home, *partition, destination)).collect();
+        let reads: Vec<_> =
+            chunk.iter().map(|partition| read(bucket, topic.home, *partition, depth, destination)).collect();
         let manifests = try_join_all(reads).await?;
-        for (partition, manifest) in chunk.iter().zip(manifests) {
+        for (partition, found) in chunk.iter().zip(manifests) {
             let mut described = v1::SavedPartition { partition: partition.get(), ..Default::default() };
-            if let Some(Manifest { state, high_watermark, .. }) = manifest {
+            if let Some(Found { manifest: Manifest { state, high_watermark, .. }, is_rebuilt }) = found {
+                survey.rebuilt_count += usize::from(is_rebuilt);
                 described.start_offset =
                     if state.rows.is_empty() { state.covered_end() } else { state.log_start }.get();
                 described.end_offset = state.covered_end().get();
@@ -88,11 +109,16 @@ async fn read(
     bucket: &Bucket,
     home: Home,
     partition: PartitionId,
+    depth: Depth,
     destination: Option<&Destination>,
-) -> Result<Option<Manifest>, ColdError> {
-    let Some((name, mut manifest)) = bucket.newest_manifest(home, partition).await? else { return Ok(None) };
+) -> Result<Option<Found>, ColdError> {
+    let (name, mut manifest) = bucket.newest_manifest(home, partition).await?.unzip();
+    if depth == Depth::Objects {
+        manifest = follow(bucket, home, partition, manifest).await?;
+    }
+    let Some(mut manifest) = manifest else { return Ok(None) };
     if let Some(destination) = destination {
-        let recovery = name.recovery.max(manifest.state.recovery).saturating_add(1);
+        let recovery = name.map_or(0, |name| name.recovery).max(manifest.state.recovery).saturating_add(1);
         manifest.state.apply(&TierEntry::Branch { recovery });
         manifest.queues = manifest.queues.renumbered(|number| destination.queues.get(&number).copied());
         manifest.queues.forget_dead_letter_writers();
@@ -100,5 +126,5 @@ async fn read(
         let name = ManifestName { recovery, epoch: LeaderEpoch::new(0), sequence: destination.metadata_version.get() };
         bucket.put_manifest(destination.home, partition, name, &manifest).await?;
     }
-    Ok(Some(manifest))
+    Ok(Some(Found { manifest, is_rebuilt: name.is_none() }))
 }

@@ -84,6 +84,7 @@ pub(super) async fn page(
                 offset: committed.offset.min(end).get(),
                 metadata: committed.metadata.clone(),
                 is_lowered: end < committed.offset,
+                saved_offset: committed.offset.get(),
             };
             bytes += offset.encoded_len();
             response.offsets.push(offset);

@@ -14,7 +14,7 @@ use tidelog_raft::queues::QueueNumber;
 
 use super::error::{of_store, refused};
 use super::gaps::Restored;
-use super::manifests::{self, Destination, Survey};
+use super::manifests::{self, Depth, Destination, Survey};
 use super::owners;
 use super::source::{self, Source, SourceTopic, current};
 use crate::access::permit::Permit;
@@ -45,7 +45,13 @@ impl TopicRestore<'_> {
         access: &Access,
         warnings: &mut Vec<String>,
     ) -> Result<v1::RestoredTopic, v1::Error> {
-        access.topic::<permission::ReadTopic>(&TopicSelector::Name(self.topic.name.clone()), None)?;
+        let former = TopicSelector::Name(self.topic.name.clone());
+        access.topic::<permission::ReadTopic>(&former, None)?;
+        let takes_objects = self.request.own || self.source.is_own();
+        if takes_objects && self.topic.is_tiered {
+            // The owner of the objects can delete them, and the former topic cannot be restored again.
+            access.topic::<permission::DeleteTopic>(&former, None)?;
+        }
         let permit = access.topic::<permission::CreateTopic>(&TopicSelector::Name(self.name.clone()), None)?;
         owners::check(self.node, self.source, self.topic)?;
         let existing = current(self.node).topic_by_name(self.name).map(|topic| topic.id);
@@ -68,13 +74,20 @@ impl TopicRestore<'_> {
                 ));
             }
         }
+        if survey.rebuilt_count > 0 {
+            warnings.push(format!(
+                "topic {} is restored from its objects alone in {} of its partitions, because no manifest names the \
+                 objects; there, its queues deliver all records again, and deleted records may be back",
+                self.name, survey.rebuilt_count
+            ));
+        }
         if !self.request.validate_only {
             self.restore_schedules(&permit).await?;
             warnings.extend(self.gaps(&survey.topic).await);
         }
         let state = current(self.node);
         let stored = state.topic_by_name(self.name).and_then(|topic| state.tier().topic(topic.id));
-        let mut owned = if self.request.own || self.source.is_own() { self.homes() } else { Vec::new() };
+        let mut owned = if takes_objects { self.homes() } else { Vec::new() };
         owned.extend(stored.iter().flat_map(|stored| &stored.owned));
         let mut former_retention = Vec::new();
         for key in RETENTION {
@@ -98,6 +111,13 @@ impl TopicRestore<'_> {
             queues: queues.iter().map(|queue| queue.name.to_string()).collect(),
             schedule_count: u32::try_from(schedule_count).unwrap_or(u32::MAX),
         })
+    }
+
+    async fn survey(&self, destination: Option<&Destination>) -> Result<Survey, v1::Error> {
+        let is_compacted =
+            self.source.former(self.topic, TopicConfigKey::CleanupPolicy).to_string().contains("compact");
+        let depth = if is_compacted { Depth::Manifests } else { Depth::Objects };
+        manifests::survey(&self.node.plane.cold.bucket, self.topic, depth, destination).await.map_err(of_store)
     }
 
     /// Returns warnings about the records that a tiered topic lacks, or may lack.
@@ -124,7 +144,7 @@ impl TopicRestore<'_> {
             let remedy = "delete it, or restore the saved topic alone with --as NAME";
             return Err(refused(format!("another topic has the name {}; {remedy}", self.name)));
         }
-        let mut survey = manifests::survey(&self.node.plane.cold.bucket, self.topic, None).await.map_err(of_store)?;
+        let mut survey = self.survey(None).await?;
         let homes = self.claimed_homes()?;
         if !homes.is_empty() {
             if !stored.is_some_and(|it| it.owned.contains(&self.topic.home)) {
@@ -175,10 +195,10 @@ impl TopicRestore<'_> {
         draft.encode().map_err(refused)?;
         state.validate(&draft).map_err(|error| v1::Error::from(&error))?;
         if self.request.validate_only {
-            return manifests::survey(bucket, self.topic, None).await.map_err(of_store);
+            return self.survey(None).await;
         }
 
-        let survey = manifests::survey(bucket, self.topic, Some(&destination)).await.map_err(of_store)?;
+        let survey = self.survey(Some(&destination)).await?;
         let command = self.command(&state, &destination, &survey.topic)?;
         if home.topic_id == self.topic.home.topic_id {
             let key = format!("{}/used", self.mark_folder()?);

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use futures_util::future::try_join_all;
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::ids::{PartitionId, TopicName};
@@ -23,6 +24,9 @@ use crate::reply_error::CallError;
 
 /// The most faults in one response.
 const FAULTS_MAX: usize = 1000;
+
+/// How many chunks of an object are downloaded at a time. Each has about 1 MiB.
+const CHUNKS_AT_ONCE: usize = 8;
 
 /// How long a call waits for the new uploads of damaged objects.
 const REPLACEMENT_WAIT: Duration = Duration::from_secs(5);
@@ -208,8 +212,9 @@ async fn verify_objects(
 /// Reads a whole object. Returns its rows if it is a list.
 async fn read(bucket: &Bucket, row: &Row, partition: PartitionId) -> Result<Vec<Row>, ColdError> {
     let footer = bucket.footer(row, partition).await?;
-    for chunk in &footer.chunks {
-        bucket.chunk(row, partition, chunk).await?;
+    for chunks in footer.chunks.chunks(CHUNKS_AT_ONCE) {
+        let reads: Vec<_> = chunks.iter().map(|chunk| bucket.chunk(row, partition, chunk)).collect();
+        try_join_all(reads).await?;
     }
     Ok(footer.rows)
 }

@@ -6,7 +6,7 @@ use tidelog_client::{Client, ErrorCode, Name, Queue, QueueError};
 use tidelog_proto::ids::TopicId;
 use tidelog_proto::queue::DLQ_SUFFIX;
 
-use super::index::Index;
+use super::index::{Index, TOPICS_DIR};
 use super::journal::{Journal, Step};
 use super::verified::Topic;
 use crate::commands::backup::groups;
@@ -101,6 +101,21 @@ pub(super) fn pause_suspended(topics: &mut [Topic], index: &mut Index) {
         if index.owners.get(name).is_some_and(|owner| owner.is_suspended) {
             queue.configs.insert("paused".to_owned(), "true".to_owned());
             index.omissions.push(format!("the suspension of queue {name}, which is paused instead"));
+        }
+    }
+}
+
+/// Leaves out the schedules that were suspended, because they would run with the permissions of the caller.
+pub(super) fn omit_suspended_schedules(topics: &mut [Topic], index: &mut Index) {
+    for topic in topics {
+        for queue in &mut topic.saved.queues {
+            for name in index.suspended_schedules.get(&queue.summary.queue).into_iter().flatten() {
+                queue.remove_schedule(name);
+                index.omissions.push(format!(
+                    "schedule {name} of queue {}, which was suspended; its definition is in {TOPICS_DIR}/{}/queues.json",
+                    queue.summary.queue, topic.name
+                ));
+            }
         }
     }
 }

@@ -33,6 +33,9 @@ pub(super) struct Index {
     pub(super) topics: BTreeMap<String, IndexedTopic>,
     /// By the name of the queue.
     pub(super) owners: BTreeMap<String, Owner>,
+    /// The schedules whose owners had lost the permission to write, by the name of the queue. Since 0.5.0.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) suspended_schedules: BTreeMap<String, Vec<String>>,
     /// In the order of `amqp.json`.
     pub(super) amqp_queues: Vec<AmqpQueue>,
     pub(super) access_checksum: u32,

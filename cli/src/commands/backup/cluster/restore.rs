@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use tidelog_client::{AccessMode, Admin, Client};
 
 use super::amqp::Definitions;
-use super::delivery::{Target, pause_suspended, set_owners};
+use super::delivery::{Target, omit_suspended_schedules, pause_suspended, set_owners};
 use super::index::{ACCESS_FILE, Index};
 use super::journal::{self, Journal};
 use super::verified::Verified;
@@ -57,6 +57,7 @@ impl ClusterRestore {
         amqp: &Definitions,
         options: Options,
     ) -> Result<(), CommandError> {
+        omit_suspended_schedules(&mut backup.topics, &mut backup.index);
         let journal = Journal::open(client, backup.index.id).await?;
         let mut target = Target { client, journal, filled: BTreeMap::new(), options };
         if !backup.index.configs.is_empty() {

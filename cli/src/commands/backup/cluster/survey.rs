@@ -77,6 +77,11 @@ impl Survey {
                 Err(error) => omit_if_deleted(&admin, &source.topic, error, &mut index).await?,
             }
         }
+        for queue in sources.iter().flat_map(|source| &source.queues.saved) {
+            if !queue.suspended_schedules.is_empty() {
+                index.suspended_schedules.insert(queue.summary.queue.clone(), queue.suspended_schedules.clone());
+            }
+        }
         Ok(Self { index, access, amqp, sources })
     }
 }

@@ -1,6 +1,7 @@
 //! The configs that mark a topic while `tidelog restore` fills it.
 
 use super::{TopicConfigKey, TopicConfigs};
+use crate::metadata::ConfigChange;
 
 /// Permissive topic configs for the duration of a restore, so that no restored record is rejected, changed or deleted.
 /// The configs from the backup replace them once all records are written.
@@ -26,5 +27,13 @@ impl TopicConfigs {
     #[must_use]
     pub fn is_restoring(&self) -> bool {
         is_restoring(|key| Some(self.get(TopicConfigKey::from_key(key)?)?.to_string()))
+    }
+
+    /// Checks whether changes would make an unfinished restore look finished, although they name only some of its
+    /// configs. The last step of a restore names all.
+    #[must_use]
+    pub fn is_restore_ended_by_part(&self, changes: &[ConfigChange]) -> bool {
+        let names_all = || RESTORING.iter().all(|(key, _)| changes.iter().any(|change| change.key == *key));
+        self.is_restoring() && !names_all() && self.altered(changes).is_ok_and(|altered| !altered.is_restoring())
     }
 }

@@ -5,7 +5,7 @@ use tidelog_proto::ids::TopicId;
 use tidelog_proto::queue::DLQ_SUFFIX;
 use tidelog_proto::security::{Operation, Resource};
 use tidelog_raft::metadata::{
-    MetadataCommand, ORDINARY_BATCH_BYTES_MAX, TOPIC_BATCH_BYTES_MAX, TopicConfigs, canonical_config,
+    MetadataCommand, ORDINARY_BATCH_BYTES_MAX, RESTORING, TOPIC_BATCH_BYTES_MAX, TopicConfigs, canonical_config,
 };
 
 use crate::access::Access;
@@ -49,6 +49,15 @@ async fn alter(
     let (found, permit) = find_topic::<AlterTopicConfigs>(node, access, topic.topic.as_ref(), &path)?;
     let mut changes: Vec<_> =
         topic.changes.into_iter().map(|change| canonical_config(change.key, change.value)).collect();
+    if found.configs.is_restore_ended_by_part(&changes) {
+        let message = format!(
+            "topic {} is being restored, and needs its temporary configs; change them afterwards, or, if the restore \
+             was killed, delete the topic and restore it again; to keep it as it is, set or reset all of {}",
+            found.name,
+            RESTORING.map(|(key, _)| key).join(", ")
+        );
+        return Err(invalid(format!("{path}.changes"), message));
+    }
     node.defaults().pin_policy(&found.configs, &mut changes);
     let compacts = |configs: &TopicConfigs| node.defaults().settings(configs).cleanup_policy.compacts();
     if !compacts(&found.configs) && found.configs.altered(&changes).is_ok_and(|configs| compacts(&configs)) {
