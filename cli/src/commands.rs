@@ -10,6 +10,7 @@ pub(crate) mod context;
 pub(crate) mod definitions;
 pub(crate) mod demo;
 pub(crate) mod dev;
+pub(crate) mod differences;
 pub(crate) mod group;
 pub(crate) mod log;
 pub(crate) mod mirror;

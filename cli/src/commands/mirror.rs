@@ -21,7 +21,9 @@ pub(crate) enum MirrorCommand {
   tidelog mirror create kafka
   tidelog mirror create shop --source kafka --topics 'orders.*' --groups billing")]
     Create(change::Put),
-    /// Change settings of a mirror, and become its owner. Topics that it has created stay in it.
+    /// Change settings of a mirror. Topics that it has created stay in it.
+    ///
+    /// You become the mirror's owner, unless you change only the rate.
     #[command(after_help = "Example:
   tidelog mirror alter kafka --rate 20MiB")]
     Alter(change::Put),
@@ -44,8 +46,9 @@ pub(crate) enum MirrorCommand {
     #[command(after_help = "Example:
   tidelog mirror resume kafka")]
     Resume(change::Resume),
-    /// Compare the copied records with those of the source. Exit with code 1 if they differ, or if the mirror has a
-    /// problem.
+    /// Compare the copied records with those of the source, and list what else will differ after a promotion.
+    ///
+    /// Exits with code 1 if records differ, if the mirror has a problem, or for a loss that --accept does not name.
     #[command(after_help = "Examples:
   tidelog mirror verify kafka
   tidelog mirror verify kafka orders")]

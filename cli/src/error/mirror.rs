@@ -10,6 +10,8 @@ pub(crate) enum MirrorError {
         "nothing was promoted: {reasons}; stop the source's clients and try again; for a frequent schedule, lower --idle; if the source is lost, add --force"
     )]
     NotPromoted { reasons: String },
+    #[error("nothing was promoted, because of the losses above; remove their causes, or add --accept {kinds}")]
+    Unaccepted { kinds: String },
     #[error("the promotion has begun, but is not complete: {reasons}; the brokers complete it once they can")]
     Unfinished { reasons: String },
 }

@@ -32,22 +32,27 @@ impl Summary {
 
     /// Also takes account of topics, groups and queues that are not copied.
     pub(crate) fn of_mirror(described: &MirrorDescription) -> Self {
-        let MirrorDescription { mirror, partitions, problems, topics_age, groups_age, .. } = described;
+        let MirrorDescription { mirror, partitions, problems, .. } = described;
         let mut summary = Self::of(partitions);
-        let lacks_groups = groups_age.is_none() && mirror.settings.groups.as_deref() != Some("");
         summary.state = if mirror.is_promoted {
             if mirror.topics.iter().all(|it| it.is_promoted) { MirrorState::Promoted } else { MirrorState::Promoting }
         } else if mirror.is_paused {
             summary.state.max(MirrorState::Paused)
         } else if !problems.is_empty() {
             summary.state.max(MirrorState::Waiting)
-        } else if topics_age.is_none() || lacks_groups {
+        } else if !is_surveyed(described) {
             summary.state.max(MirrorState::Copying)
         } else {
             summary.state.max(MirrorState::CaughtUp)
         };
         summary
     }
+}
+
+/// Checks whether the present brokers have once read all topics and groups that the mirror copies.
+pub(crate) fn is_surveyed(described: &MirrorDescription) -> bool {
+    let has_groups = described.groups_age.is_some() || described.mirror.settings.groups.as_deref() == Some("");
+    described.topics_age.is_some() && has_groups
 }
 
 pub(crate) fn by_topic(partitions: &[MirroredPartition]) -> impl Iterator<Item = (&str, &[MirroredPartition])> {

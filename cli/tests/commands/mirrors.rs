@@ -1,6 +1,7 @@
 //! Mirrors between Tidelog clusters. `tests/interop/kafka` has Kafka as the source.
 
 mod amqp;
+mod differences;
 mod faults;
 mod loops;
 mod queues;

@@ -77,7 +77,7 @@ async fn shorter_at_source(
 /// Checks whether a copy has stopped because the source has deleted records. Its leader then compares nothing.
 fn lacks_records(state: &MetadataState, log: LogIdentity) -> bool {
     let stop = state.mirrors().topic(log.topic_id).and_then(|topic| topic.stops.get(&log.partition));
-    stop.is_some_and(|stop| stop.cause != StopCause::Diverged)
+    stop.is_some_and(|stop| stop.cause != StopCause::Diverged && !stop.is_accepted)
 }
 
 /// Waits until the leaders have got good answers to fetches that they sent after `since`. Returns the other partitions.

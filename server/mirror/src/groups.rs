@@ -3,6 +3,8 @@
 //! An offset is lowered to the end of the copy. After a forced promotion, new records follow there, and the group must
 //! not skip them.
 
+mod compare;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -16,6 +18,7 @@ use tidelog_raft::coordinator::CommittedOffset;
 use tidelog_raft::metadata::{MirrorPhase, Topic};
 use tokio::time::{Instant, sleep, timeout};
 
+use self::compare::differences;
 use crate::doubt;
 use crate::progress::GroupsRound;
 use crate::run::{ROUND_INTERVAL, ROUND_INTERVAL_MIN, Run, coordinator_topic};
@@ -32,6 +35,10 @@ struct Wanted {
     coordinator: Arc<Groups>,
     has_members: bool,
     positions: BTreeMap<LogIdentity, Position>,
+    /// The other topics in which it has offsets.
+    other_topics: BTreeSet<String>,
+    /// The other groups whose names start with this one's.
+    namesakes: Vec<GroupId>,
 }
 
 pub(crate) async fn run(run: Arc<Run>) {
@@ -50,7 +57,10 @@ pub(crate) async fn run(run: Arc<Run>) {
         }
         let mut problems = Vec::new();
         let copied = match read_all(&run, &mut source, &led, &mut problems).await {
-            Ok((wanted, layout)) => Some(store_all(&run, &mut source, &layout, &wanted, &mut problems).await),
+            Ok((wanted, layout)) => {
+                run.progress.groups.lock().round.differences = differences(&run, &wanted, &layout).into_report();
+                Some(store_all(&run, &mut source, &layout, &wanted, &mut problems).await)
+            }
             Err(problem) => {
                 run.changes.note_source_groups(None);
                 problems.push(problem);
@@ -79,13 +89,12 @@ async fn read_all(
 ) -> Result<(Vec<Wanted>, Layout), String> {
     let state = run.changes.state();
     let copies = run.topics_in(&state, MirrorPhase::Copying);
-    let names: Vec<_> = copies.iter().map(|copy| copy.topic.name.clone()).collect();
-    let mut all = Vec::new();
-    if names.is_empty() {
+    let mut all = Vec::<Wanted>::new();
+    if copies.is_empty() {
         return Ok((all, Layout::default()));
     }
     let topics: BTreeMap<_, _> = copies.iter().map(|copy| (copy.topic.name.as_str(), &**copy.topic)).collect();
-    let mut listed = BTreeSet::new();
+    let mut listed = BTreeSet::<GroupId>::new();
     for address in source.layout(Some(&[])).await?.brokers.values() {
         let groups = source.groups(address).await.inspect_err(|error| problems.push(error.to_string()));
         for group in groups.unwrap_or_default() {
@@ -97,7 +106,11 @@ async fn read_all(
         }
     }
     // Offsets name their topic only, so its ID is checked after they were read.
-    let layout = source.layout(Some(&names)).await?;
+    let layout = source.layout(None).await?;
+    for group in &mut all {
+        let later = listed.range(&group.id..).skip(1);
+        group.namesakes = later.take_while(|other| other.as_str().starts_with(group.id.as_str())).cloned().collect();
+    }
     run.changes.note_source_groups(problems.is_empty().then_some(listed));
     let followed: BTreeSet<_> = copies.iter().filter(|copy| copy.follows(&layout)).map(|copy| copy.topic.id).collect();
     all.iter_mut().for_each(|group| group.positions.retain(|log, _| followed.contains(&log.topic_id)));
@@ -119,10 +132,13 @@ async fn read(
         return Ok(None);
     }
     let mut positions = BTreeMap::new();
+    let mut other_topics = BTreeSet::new();
     for position in source.committed(group).await? {
         if let Some(topic) = topics.get(position.topic.as_str()).filter(|it| it.partition(position.partition).is_some())
         {
             positions.insert(LogIdentity { topic_id: topic.id, partition: position.partition }, position);
+        } else {
+            other_topics.insert(position.topic);
         }
     }
     if positions.is_empty() {
@@ -130,7 +146,7 @@ async fn read(
     }
     let id = id.map_err(|error| error.to_string())?;
     let coordinator = run.changes.coordinator(&id).ok_or("its coordinator is changing")?;
-    Ok(Some(Wanted { id, coordinator, has_members: group.has_members, positions }))
+    Ok(Some(Wanted { id, coordinator, has_members: group.has_members, positions, other_topics, namesakes: Vec::new() }))
 }
 
 async fn store_all(

@@ -7,6 +7,7 @@
 //! - `batches`, `compare`: turn a fetch into a dense log, and compare two logs. Pure
 //! - `groups`: each coordinator copies the offsets of its groups
 //! - `doubt`: finds where the source may have diverged, so that groups and queues do not follow it
+//! - `differences`: what the survey and the groups find that a promotion will change
 //! - `promotion`: ends the copy
 //! - `status`, `monitor`: reports, metrics and alerts
 //! - `calls`: the gRPC service
@@ -21,6 +22,7 @@ mod batches;
 mod calls;
 mod compare;
 mod copier;
+mod differences;
 mod doubt;
 mod groups;
 mod monitor;

@@ -41,6 +41,8 @@ pub(crate) struct Round {
     /// When the last round without a problem began.
     pub(crate) complete_at: Option<Instant>,
     pub(crate) problems: Vec<String>,
+    /// What the last round that could read the source has found.
+    pub(crate) differences: Vec<v1::Difference>,
 }
 
 #[derive(Clone, Debug, Default)]

@@ -1,6 +1,6 @@
 //! A client of the source cluster, which speaks Kafka's protocol also to Tidelog. Each task has its own.
 
-mod configs;
+pub(crate) mod configs;
 mod connection;
 pub(crate) mod error;
 mod file;
@@ -179,7 +179,7 @@ impl Source {
     }
 
     /// Reads the file again, so that a new password or address needs no restart.
-    async fn file(&mut self) -> Result<SourceFile, SourceError> {
+    pub(crate) async fn file(&mut self) -> Result<SourceFile, SourceError> {
         let directory = self.directory.clone();
         let name = self.name.clone();
         let read = blocking(move || SourceFile::read(directory.as_deref(), &name)).await;

@@ -17,6 +17,7 @@ use tokio::time::timeout;
 use tonic::Status;
 use tonic::transport::Channel;
 
+use crate::differences;
 use crate::progress::Progress;
 use crate::run::{TopicCopy, coordinator_topic, topics_of};
 
@@ -57,6 +58,13 @@ pub(crate) fn local(node: &Node, name: &Name, refresh: bool) -> v1::DescribeMirr
     }
     let survey = progress.survey.lock().clone();
     let groups = progress.groups.lock().clone();
+    let mut differences = [survey.differences, groups.round.differences].concat();
+    let copied: BTreeSet<_> = topics_of(&state, name)
+        .filter(|copy| copy.mirrored.phase == MirrorPhase::Copying)
+        .map(|copy| copy.topic.name.as_str())
+        .collect();
+    differences::retain_topics(&mut differences, |topic| copied.contains(topic));
+    differences.retain(|_| !copied.is_empty());
     let problems =
         progress.promotion_problems.lock().clone().into_iter().chain(survey.problems).chain(groups.round.problems);
     v1::DescribeMirrorResponse {
@@ -67,6 +75,7 @@ pub(crate) fn local(node: &Node, name: &Name, refresh: bool) -> v1::DescribeMirr
         groups_age_ms: groups.round.complete_at.map(|at| millis(at.elapsed())),
         coordinators: groups.coordinators,
         metadata_version: state.metadata_version().get(),
+        differences,
         ..Default::default()
     }
 }
@@ -95,6 +104,8 @@ pub(crate) async fn gather(node: &Node, name: &Name, refresh: bool) -> v1::Descr
     }
     let groups: BTreeMap<_, _> = reports.iter().flat_map(|it| &it.groups).map(|it| (&it.name, it.clone())).collect();
     let problems: BTreeSet<_> = reports.iter().flat_map(|report| report.problems.clone()).collect();
+    let mut differences: Vec<_> = reports.iter().flat_map(|report| report.differences.clone()).collect();
+    differences::sort(&mut differences);
     let coordinators: BTreeSet<_> = reports.iter().flat_map(|report| report.coordinators.clone()).collect();
     let has_all = coordinator_topic(&state).is_some_and(|topic| topic.partitions.len() == coordinators.len());
     v1::DescribeMirrorResponse {
@@ -105,6 +116,7 @@ pub(crate) async fn gather(node: &Node, name: &Name, refresh: bool) -> v1::Descr
         groups_age_ms: reports.iter().filter_map(|report| report.groups_age_ms).max().filter(|_| has_all),
         coordinators: coordinators.into_iter().collect(),
         metadata_version: reports.iter().map(|report| report.metadata_version).min().unwrap_or(0),
+        differences,
         ..Default::default()
     }
 }
@@ -162,7 +174,8 @@ fn with_progress(
             _ if progress.final_end.is_some() => MirrorState::Promoting,
             Some(problem) if problem.needs_operator => MirrorState::Stopped,
             Some(_) => MirrorState::Waiting,
-            None if is_level => MirrorState::CaughtUp,
+            // As long as a loss is accepted, the copy could still skip records.
+            None if is_level && !copy.mirrored.stops.contains_key(&log.partition) => MirrorState::CaughtUp,
             None => MirrorState::Copying,
         });
         report.problem = problem.map(|problem| problem.text);

@@ -1,6 +1,7 @@
 //! Follows the source's topics, partitions, configs and queues, while this broker leads the metadata group.
 
 mod queues;
+mod share_groups;
 mod unlisted;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,11 +17,14 @@ use tidelog_raft::metadata::{MetadataState, MirrorChange, MirrorPhase, TopicConf
 use tokio::time::{Instant, sleep, timeout};
 
 use self::queues::Queues;
+use self::share_groups::ShareGroups;
+use crate::differences::{Difference, Differences};
 use crate::doubt;
 use crate::progress::Round;
 use crate::run::{ROUND_INTERVAL, ROUND_INTERVAL_MIN, Run, TopicCopy, coordinator_topic, topics_of};
 use crate::selection::Selection;
 use crate::source::Source;
+use crate::source::configs::BROKER;
 use crate::source::layout::Layout;
 use crate::source::native::Kind;
 use crate::source::records::Bound;
@@ -44,6 +48,8 @@ struct Survey<'a> {
     kind: Kind,
     queues: Queues,
     problems: Vec<String>,
+    /// The differences that only a thorough round finds again.
+    lasting: Differences,
 }
 
 pub(crate) async fn run(run: Arc<Run>) {
@@ -55,6 +61,7 @@ pub(crate) async fn run(run: Arc<Run>) {
             kind: Kind::Unknown,
             queues: Queues::default(),
             problems: Vec::new(),
+            lasting: Differences::default(),
         };
         tokio::select! {
             () = survey.repeat() => {}
@@ -182,7 +189,10 @@ impl Survey<'_> {
         copies.retain(|copy| copy.follows(&offer.layout));
         let mut names = offer.new_topics.clone();
         names.extend(copies.iter().filter(|_| is_thorough).map(|copy| copy.topic.name.clone()));
-        let mut configs = self.source.configs(&names).await?;
+        let mut lasting =
+            if is_thorough { self.general_differences(&offer.layout).await? } else { self.lasting.clone() };
+        let mut configs = self.source.configs(&names, &mut lasting).await?;
+        self.lasting = lasting;
 
         for name in &offer.new_topics {
             let created = async {
@@ -199,14 +209,46 @@ impl Survey<'_> {
                 self.problems.push(format!("changes of topic {} are not copied: {reason}", copy.topic.name));
             }
         }
+        let mut differences = self.copy_queues(&offer).await?;
+        differences.merge(self.lasting.clone());
+        self.run.progress.survey.lock().differences = differences.into_report();
+        Ok(())
+    }
+
+    async fn copy_queues(&mut self, offer: &Offer) -> Result<Differences, String> {
         let Self { run, source, queues, problems, .. } = self;
         match &self.kind {
-            Kind::Tidelog(native) => queues.copy(run, source, native, &offer, problems).await,
-            Kind::Kafka if !changes.definition.groups.is_empty() => {
-                queues::copy_share_groups(run, source, &offer.layout, problems).await
+            Kind::Tidelog(native) => queues.copy(run, source, native, offer, problems).await,
+            Kind::Kafka if !run.changes.definition.groups.is_empty() => {
+                let differences = Differences::default();
+                ShareGroups { run, source, layout: &offer.layout, differences }.copy(problems).await
             }
-            Kind::Kafka | Kind::Unknown => Ok(()),
+            Kind::Kafka | Kind::Unknown => Ok(Differences::default()),
         }
+    }
+
+    /// Compares what concerns all clients of the source.
+    async fn general_differences(&mut self, layout: &Layout) -> Result<Differences, String> {
+        let mut differences = Differences::default();
+        if self.source.file().await?.login.is_some() {
+            let message = "users, passwords, tokens, rules and quotas are not copied";
+            differences.add_general(Difference::change("logins", message, "create those of the applications here"));
+        }
+        let broker = layout.brokers.first_key_value().filter(|_| matches!(self.kind, Kind::Kafka));
+        let Some((id, address)) = broker.filter(|_| !self.run.node().config.auto_create_topics) else {
+            return Ok(differences);
+        };
+        // A broker that is down must not hold up the round.
+        let configs = self.source.configs_of(address, BROKER, &id.to_string()).await.ok().flatten();
+        let at_source = match configs.as_ref().and_then(|configs| configs.get("auto.create.topics.enable")) {
+            Some(enabled) if enabled == "false" => return Ok(differences),
+            Some(_) => "creates",
+            None => "may create",
+        };
+        let message = format!("Kafka {at_source} topics when clients use them, and this cluster does not");
+        let remedy = "create new topics beforehand, or set auto_create_topics";
+        differences.add_general(Difference::change("topic-creation", message, remedy));
+        Ok(differences)
     }
 
     /// Replaces the changed configs of topics by an error if the source may have diverged in them.

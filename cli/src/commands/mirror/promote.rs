@@ -9,14 +9,18 @@ use tidelog_client::{Admin, Client, MirrorDescription, MirrorState, MirroredPart
 use tokio::time::{Instant, sleep};
 
 use super::show::partition_object;
+use crate::commands::differences::{self, Accepted};
 use crate::error::{CommandError, MirrorError};
 use crate::options::{Options, Outcome};
 use crate::session::Connection;
-use crate::terminal::{Counted, Table, note, or_dash, printable};
-use crate::views::mirrors::by_topic;
+use crate::terminal::{Counted, Output, Table, note, or_dash, printable, rounded_duration};
+use crate::views::mirrors::{Summary, by_topic, is_surveyed};
 use crate::views::values;
 
 const POLL: Duration = Duration::from_millis(400);
+
+/// How long the brokers usually need to read the source again. Until then, they may report a loss whose cause is gone.
+const REFRESH_TIME: Duration = Duration::from_secs(3);
 
 /// How often the command says what it waits for. An ordinary promotion ends before the first time.
 const NOTE_INTERVAL: Duration = Duration::from_secs(15);
@@ -36,6 +40,8 @@ pub(crate) struct Promote {
     /// Do not wait for the source. Records that are not copied yet are missing, and groups may repeat records.
     #[arg(long)]
     force: bool,
+    #[command(flatten)]
+    accepted: Accepted,
     /// How long the source must have got no record.
     #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = values::seconds, conflicts_with = "force")]
     idle: Duration,
@@ -52,7 +58,9 @@ impl Promote {
         let admin = client.admin();
         // An ordinary promotion waits until no problem is left. The promotion reports any error of this call too.
         let described = if self.force { admin.describe_mirror(&self.name).await.ok() } else { None };
-        let partitions = self.promote(&admin).await?;
+        let mut output = Output::new(options.output);
+        let partitions = self.promote(&admin, &mut output).await?;
+        let before = described.as_ref().and_then(|described| note_age(described, &partitions));
         for problem in described.iter().flat_map(unsolved) {
             note(format_args!("unsolved at the promotion: {}", printable(&problem)));
         }
@@ -67,22 +75,38 @@ impl Promote {
             );
         }
         let count = by_topic(&partitions).count() as u64;
-        options.print(|output| {
-            table.write(output)?;
-            output.line(
-                format_args!("{} promoted", Counted(count, "topic was", "topics were")),
-                || json!({ "type": "promoted", "mirror": self.name, "topic_count": count }),
-            )
-        })
+        table.write(&mut output)?;
+        output.line(format_args!("{} promoted", Counted(count, "topic was", "topics were")), || {
+            json!({
+                "type": "promoted",
+                "mirror": self.name,
+                "topic_count": count,
+                "state_before": before.map(|summary| summary.state.to_string()),
+                "behind_ms": before.and_then(|summary| summary.behind_ms),
+            })
+        })?;
+        output.finish().map(|()| Outcome::Done)
     }
 
-    async fn promote(&self, admin: &Admin) -> Result<Vec<MirroredPartition>, CommandError> {
+    /// Writes the differences with which the promotion begins, or at which it stops.
+    async fn promote(&self, admin: &Admin, output: &mut Output) -> Result<Vec<MirroredPartition>, CommandError> {
         let promotion = self.topics.iter().fold(Promotion::new(&self.name), Promotion::topic);
-        let promotion = promotion.force(self.force).idle_for(self.idle);
+        let promotion = promotion.force(self.force).idle_for(self.idle).stop_at_losses(&self.accepted.kinds);
         let began = Instant::now();
         let mut noted_at = began;
+        let mut is_reported = false;
         loop {
             let step = admin.promote_mirror(&promotion).await?;
+            let is_current = !step.has_begun && began.elapsed() >= REFRESH_TIME.min(self.timeout);
+            let unaccepted = self.accepted.missing(&step.differences).filter(|_| is_current);
+            if !is_reported && (step.has_begun || unaccepted.is_some()) {
+                differences::write(&step.differences, output)?;
+                output.flush()?;
+                is_reported = true;
+            }
+            if let Some(kinds) = unaccepted {
+                return Err(MirrorError::Unaccepted { kinds }.into());
+            }
             if step.waiting_for.is_empty() {
                 return Ok(step.partitions);
             }
@@ -102,6 +126,22 @@ impl Promote {
             sleep(POLL).await;
         }
     }
+}
+
+/// Says how old the copy of the `promoted` partitions was before a forced promotion. Their lags are no newer.
+fn note_age(described: &MirrorDescription, promoted: &[MirroredPartition]) -> Option<Summary> {
+    let topics: BTreeSet<_> = promoted.iter().map(|partition| &partition.topic).collect();
+    let before: Vec<_> = described.partitions.iter().filter(|it| topics.contains(&it.topic)).cloned().collect();
+    let summary = Some(Summary::of(&before)).filter(|it| !before.is_empty() && it.state >= MirrorState::CaughtUp)?;
+    let age = match summary.behind_ms {
+        Some(behind_ms) => format!("was last level with the source {} before", rounded_duration(behind_ms)),
+        None => "had an unknown age".to_owned(),
+    };
+    note(format_args!("the copy was {}, and {age}; later records of the source may be missing", summary.state));
+    if !is_surveyed(described) {
+        note("the brokers had not read all configs and groups of the source, so more may differ");
+    }
+    Some(summary)
 }
 
 /// Checks whether promoted topics have a queue of AMQP. Those that it has created hold their messages for ten years.

@@ -1,18 +1,26 @@
 //! `tidelog mirror verify`.
 
+use std::time::Duration;
+
 use clap::Args;
 use futures_util::{StreamExt as _, stream};
 use serde_json::json;
-use tidelog_client::MirrorState;
+use tidelog_client::{Admin, MirrorDescription, MirrorState};
+use tokio::time::{Instant, sleep};
 
+use crate::commands::differences::{self, Accepted};
 use crate::error::{CommandError, MirrorError};
 use crate::options::{Options, Outcome};
 use crate::session::Connection;
-use crate::terminal::{Counted, Output, Progress};
-use crate::views::mirrors::{Summary, problems};
+use crate::terminal::{Counted, Output, Progress, note};
+use crate::views::mirrors::{Summary, is_surveyed, problems};
 
 /// How many partitions are compared at a time.
 const AT_ONCE: usize = 4;
+
+/// How long the command waits for a new mirror to read the source's configs and groups, and how often it asks.
+const SURVEY_WAIT: Duration = Duration::from_secs(15);
+const POLL: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Verify {
@@ -21,22 +29,15 @@ pub(crate) struct Verify {
     /// Topics to compare [default: all].
     topics: Vec<String>,
     #[command(flatten)]
+    accepted: Accepted,
+    #[command(flatten)]
     connection: Connection,
 }
 
 impl Verify {
     pub(super) async fn run(&self, options: Options) -> Result<Outcome, CommandError> {
         let admin = &self.connection.admin().await?;
-        let mut described = admin.describe_mirror(&self.name).await?;
-        if let Some(topic) = self.topics.iter().find(|name| described.partitions.iter().all(|it| it.topic != **name)) {
-            return Err(MirrorError::NoTopic { name: self.name.clone(), topic: topic.clone() }.into());
-        }
-        if !self.topics.is_empty() {
-            described.partitions.retain(|partition| self.topics.contains(&partition.topic));
-            described.problems.clear();
-        } else {
-            described.partitions.retain(|partition| partition.state != MirrorState::Orphaned);
-        }
+        let described = self.describe(admin).await?;
         let partitions = &described.partitions;
         let mut output = Output::new(options.output);
         let progress = Progress::step("partitions", partitions.len(), options.quiet);
@@ -61,6 +62,10 @@ impl Verify {
 
         let problems = problems(&described);
         super::show::write_problems(&problems, &mut output)?;
+        differences::write(&described.differences, &mut output)?;
+        if !is_surveyed(&described) && !described.mirror.is_promoted {
+            note("the brokers have not read all configs and groups of the source, so more may differ");
+        }
         let Summary { state, lag, .. } = Summary::of(partitions);
         let mut text = format!(
             "{} equal in {}",
@@ -81,6 +86,31 @@ impl Verify {
         }
         output.line(text, || json!({ "type": "verified", "equal": equal, "compacted": compacted, "differing": differing, "lag": lag }))?;
         output.finish()?;
-        Ok(if differing == 0 && problems.is_empty() { Outcome::Done } else { Outcome::Damaged })
+        let has_losses = self.accepted.missing(&described.differences).is_some();
+        Ok(if differing == 0 && problems.is_empty() && !has_losses { Outcome::Done } else { Outcome::Damaged })
+    }
+
+    /// Describes the chosen topics of the mirror.
+    async fn describe(&self, admin: &Admin) -> Result<MirrorDescription, CommandError> {
+        let began = Instant::now();
+        let mut described = admin.describe_mirror(&self.name).await?;
+        let will_survey =
+            |it: &MirrorDescription| !it.mirror.is_paused && !it.mirror.is_promoted && it.problems.is_empty();
+        while !is_surveyed(&described) && will_survey(&described) && began.elapsed() < SURVEY_WAIT {
+            sleep(POLL).await;
+            described = admin.describe_mirror(&self.name).await?;
+        }
+        if let Some(topic) = self.topics.iter().find(|name| described.partitions.iter().all(|it| it.topic != **name)) {
+            return Err(MirrorError::NoTopic { name: self.name.clone(), topic: topic.clone() }.into());
+        }
+        if self.topics.is_empty() {
+            described.partitions.retain(|partition| partition.state != MirrorState::Orphaned);
+        } else {
+            let is_chosen = |topic: &String| self.topics.contains(topic);
+            described.partitions.retain(|partition| is_chosen(&partition.topic));
+            described.differences.retain(|it| it.topics.is_empty() || it.topics.iter().any(is_chosen));
+            described.problems.clear();
+        }
+        Ok(described)
     }
 }

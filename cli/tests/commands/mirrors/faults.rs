@@ -60,6 +60,22 @@ fn records_that_were_deleted_before_their_copy_are_passed_only_on_request() {
     assert!(get(&target.http_address, "/metrics", "localhost").1.contains("reason=\"not-mirrored\"} 2"));
 }
 
+/// Regression: ordinary retention at the source stopped the first copy of a large topic.
+#[test]
+fn a_first_copy_passes_what_the_source_deletes_meanwhile() {
+    let (sources, source, target) = two_clusters();
+    // At this rate, the copy cannot reach the last record.
+    source.produce("t -z none --batch-bytes 128", format!("{}\n", "x".repeat(900_000)).repeat(20));
+    target.done("mirror create a --rate 1000");
+    poll("the topic is created", || described(&target, "partition").pop());
+    let (_, dir) = target.end(Signal::KILL);
+    source.done("produce t -v last");
+    source.done("topic delete-records t/0 --before 23");
+    let target = sources.start_in("b", dir);
+    await_end(&target, "t", 24);
+    assert!(get(&target.http_address, "/metrics", "localhost").1.contains("reason=\"not-mirrored\"}"));
+}
+
 #[test]
 fn a_source_that_returns_is_followed_unless_it_has_diverged_or_is_another() {
     let (sources, source, target) = two_clusters();
@@ -121,7 +137,9 @@ fn a_forced_promotion_of_a_paused_mirror_names_what_it_has_left_behind() {
     source.done("topic add-partitions t 2");
     source.done("produce t -p 1 -v late");
     source.done("produce t -p 0 -v late");
-    promote(&target, "--force");
+    let forced = target.run("mirror promote a --force --timeout 60");
+    assert!(forced.code == 0 && forced.stderr.contains("the copy was paused, and was last level"), "{forced:?}");
+    target.refuses("mirror resume a", "is promoted");
     assert!(target.run("mirror verify a").stdout.contains("from offset 3 to before 4, which the copy lacks"));
     await_problem(&target, "t/1 from offset 0");
 }

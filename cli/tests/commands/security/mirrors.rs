@@ -42,6 +42,12 @@ fn a_mirror_needs_only_read_access_at_its_source_and_waits_while_either_side_ref
     await_end(&admin, "t", 1);
     await_problem(&admin, "RESTING QUEUE");
 
+    // Regression: an operator became the owner, and so stopped the copy.
+    let operator = target.shell(&format!("token={}", token(&admin, "oncall --role operator")));
+    operator.done("mirror alter a --rate 20MiB");
+    operator.refuses("mirror alter a --groups none", "its owner oncall is not authorized to write");
+    assert_eq!(admin.json("mirror list", "mirror")[0]["owner"], "ops");
+
     admin.done("user delete ops");
     await_problem(&admin, "more: the mirror is suspended: its owner ops was deleted");
     there.done("produce t -v two");

@@ -100,7 +100,8 @@ pub struct Stop {
     pub cause: StopCause,
     /// The first offset that is known to be affected.
     pub offset: Offset,
-    /// Whether an operator has accepted the loss. The leader then passes it, and removes the stop.
+    /// Whether the loss is accepted, by an operator or for a first copy. The leader then passes it, and removes the stop
+    /// once it has caught up.
     pub is_accepted: bool,
 }
 

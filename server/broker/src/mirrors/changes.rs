@@ -13,8 +13,8 @@ use tidelog_proto::security::{Name, Operation, Resource};
 use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::coordinator::{CommittedOffset, GroupChange};
 use tidelog_raft::metadata::{
-    ConfigChange, CreateTopic, MetadataCommand, MetadataLimit, MetadataState, MirrorChange, MirrorDefinition, Queue,
-    QueueConfigs, QueueOwner, Schedule, ScheduleCursor, Topic, TopicConfigKey, TopicConfigs,
+    ConfigChange, CreateTopic, MetadataCommand, MetadataLimit, MetadataState, MirrorChange, MirrorDefinition,
+    MirrorPhase, Queue, QueueConfigs, QueueOwner, Schedule, ScheduleCursor, Topic, TopicConfigKey, TopicConfigs,
 };
 use tidelog_raft::queues::QueueNumber;
 
@@ -88,6 +88,27 @@ impl Changes {
         check(Operation::Alter, Resource::Cluster).and_then(|()| check(operation, resource))
     }
 
+    /// Checks that the owner may continue the copy of the mirror's present topics and queues.
+    pub fn authorize_present_work(&self) -> Result<(), String> {
+        let state = self.state();
+        let copying = state.mirrors().topics_of(&self.name).filter(|(_, it)| it.phase == MirrorPhase::Copying);
+        let topics: BTreeMap<_, _> = copying.filter_map(|(id, _)| Some((id, &state.topic(id)?.name))).collect();
+        for topic in topics.values() {
+            self.authorize(Operation::Write, Resource::Topic(topic.as_str()))?;
+        }
+        for queue in state.mirrors().resting_queues() {
+            if let Some(topic) = topics.get(&queue.topic_id) {
+                self.authorize_queue(&queue.name, topic)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn authorize_queue(&self, queue: &GroupId, topic: &TopicName) -> Result<(), String> {
+        self.authorize(Operation::Alter, Resource::Group(queue.as_str()))?;
+        self.authorize(Operation::Read, Resource::Topic(topic.as_str()))
+    }
+
     fn authorize_creation(&self, topic: &TopicName) -> Result<(), String> {
         self.authorize(Operation::Create, Resource::Cluster)
             .or_else(|_| self.authorize(Operation::Create, Resource::Topic(topic.as_str())))
@@ -149,8 +170,7 @@ impl Changes {
 
     /// Stores a resting queue, unless it is unchanged.
     pub async fn put_queue(&self, source: &SourceQueue) -> Result<(), String> {
-        self.authorize(Operation::Alter, Resource::Group(source.name.as_str()))?;
-        self.authorize(Operation::Read, Resource::Topic(source.topic.as_str()))?;
+        self.authorize_queue(&source.name, &source.topic)?;
         let configs = QueueConfigs::default().altered(&source.configs).map_err(|error| error.to_string())?;
         if let Some(group) = configs.share_group() {
             self.authorize(Operation::Alter, Resource::Group(group))?;

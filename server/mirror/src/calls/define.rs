@@ -14,6 +14,7 @@ use tidelog_proto::ids::TopicName;
 use tidelog_raft::metadata::{MetadataCommand, MirrorChange, MirrorDefinition, canonical_config};
 
 use super::{apply, existing, invalid, mirror_name};
+use crate::differences::Differences;
 use crate::run::topics_of;
 use crate::selection::Selection;
 use crate::source::Source;
@@ -49,12 +50,21 @@ pub(super) async fn put_mirror(
     let settings = request.settings.unwrap_or_default();
     // The other settings can be changed while the source is down.
     let needs_source = is_new || settings.source.is_some() || settings.topics.is_some();
-    let definition = MirrorDefinition { owner: owner::of_caller(&state, access), ..altered(before, settings)? };
+    // Each other setting decides what the mirror does with its owner's permissions.
+    let rate_only = v1::MirrorSettings { rate_bytes: settings.rate_bytes, ..Default::default() };
+    let keeps_owner = !is_new && settings.rate_bytes.is_some() && settings == rate_only;
+    let owner = if keeps_owner { before.owner.clone() } else { owner::of_caller(&state, access) };
+    let definition = MirrorDefinition { owner, ..altered(before, settings)? };
     let selection = Selection::of(&definition).map_err(invalid)?;
     let mut changes = Changes { node: Arc::clone(node), name: name.clone(), definition };
     let put = |changes: &Changes| MirrorChange::PutMirror { definition: changes.definition.clone(), is_new };
     let command = MetadataCommand::ChangeMirror { name: name.clone(), change: put(&changes) };
     state.validate(&command).map_err(|error| v1::Error::from(&error))?;
+    if !keeps_owner {
+        let refusal =
+            |reason| format!("the caller would become the mirror's owner, and it would be suspended: {reason}");
+        changes.authorize_present_work().map_err(|reason| invalid(refusal(reason)))?;
+    }
 
     let mut topics: Vec<_> = topics_of(&state, &name).map(|copy| copy.topic.name.clone()).collect();
     if needs_source {
@@ -131,7 +141,8 @@ async fn check_topics(changes: &Changes, selection: &Selection, put: MirrorChang
     }
     if let Some(topic) = offer.new_topics.iter().find(|topic| offer.layout.places(topic).is_ok()) {
         let tried = async {
-            let configs = source.configs(std::slice::from_ref(topic)).await?.remove(topic.as_str());
+            let mut configs = source.configs(std::slice::from_ref(topic), &mut Differences::default()).await?;
+            let configs = configs.remove(topic.as_str());
             let creation = changes.new_topic(offer.topic(&mut source, &state, topic, configs).await?)?;
             state.validate(&command(creation)).map_err(|error| error.to_string())
         };
@@ -159,7 +170,10 @@ pub(super) async fn pause_mirror(
     request: v1::PauseMirrorRequest,
 ) -> Result<v1::PauseMirrorResponse, v1::Error> {
     let permit = access.permit(())?;
-    let (name, _) = existing(node, &request.name).await?;
+    let (name, mirror) = existing(node, &request.name).await?;
+    if mirror.is_promoted && !request.is_paused {
+        return Err(invalid(format!("mirror {name} is promoted, and copies nothing any more; create a new mirror")));
+    }
     let change = MirrorChange::PauseMirror { is_paused: request.is_paused, accepts_loss: request.accept_loss };
     apply(node, &permit, &name, change).await.map(|()| v1::PauseMirrorResponse {})
 }

@@ -11,7 +11,7 @@ use tidelog_raft::metadata::{MetadataState, Mirror, MirrorPhase};
 
 use super::existing;
 use crate::run::topics_of;
-use crate::status;
+use crate::{differences, status};
 
 pub(super) async fn list_mirrors(
     node: &Node,
@@ -40,6 +40,7 @@ pub(super) async fn describe_mirror(
     report.partitions.retain(|partition| access.sees_topic(&partition.topic));
     report.groups.retain(|group| access.sees_group(&group.name));
     report.groups.iter_mut().for_each(|group| group.topics.retain(|topic| access.sees_topic(topic)));
+    differences::retain_visible(&mut report.differences, access);
     if request.only_local {
         return Ok(report);
     }

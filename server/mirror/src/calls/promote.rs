@@ -11,7 +11,7 @@ use tidelog_raft::metadata::{MetadataState, Mirror, MirrorChange, MirrorPhase};
 
 use super::{apply, existing, invalid};
 use crate::run::{TopicCopy, topics_of};
-use crate::status;
+use crate::{differences, status};
 
 const QUIET_MS: u64 = 10_000;
 const REASONS_MAX: usize = 20;
@@ -35,12 +35,15 @@ pub(super) async fn promote_mirror(
     let has_begun = copying.is_empty() && (mirror.is_promoted || !is_whole);
     let mut report = status::gather(node, &name, !has_begun && !request.force).await;
     report.partitions.retain(|partition| is_whole || chosen.contains_key(partition.topic.as_str()));
+    differences::retain_topics(&mut report.differences, |topic| copying.contains(topic));
+    let mut differences = if has_begun { Vec::new() } else { report.differences.clone() };
+    differences::retain_visible(&mut differences, access);
 
     if !has_begun {
         let mut waiting_for = if request.force { Vec::new() } else { obstacles(&mirror, &report, &copying, &request)? };
         if !waiting_for.is_empty() {
             waiting_for.truncate(REASONS_MAX);
-            return Ok(v1::PromoteMirrorResponse { waiting_for, ..Default::default() });
+            return Ok(v1::PromoteMirrorResponse { waiting_for, differences, ..Default::default() });
         }
         let topic_ids = chosen.values().filter(|_| !is_whole).map(|copy| copy.topic.id).collect();
         apply(node, &access.permit(())?, &name, MirrorChange::BeginPromotion { topic_ids }).await?;
@@ -60,7 +63,7 @@ pub(super) async fn promote_mirror(
         report.partitions.clear();
     }
     report.partitions.retain(|partition| access.sees_topic(&partition.topic));
-    Ok(v1::PromoteMirrorResponse { waiting_for, has_begun: true, partitions: report.partitions })
+    Ok(v1::PromoteMirrorResponse { waiting_for, has_begun: true, partitions: report.partitions, differences })
 }
 
 fn unfinished(partition: &v1::MirroredPartition) -> String {
@@ -161,5 +164,8 @@ fn obstacles(
             obstacles.push("the brokers are reading the source's last state".to_owned());
         }
     }
+    let losses = report.differences.iter().filter(|it| it.is_loss && request.stops_at_losses).map(|it| &it.kind);
+    let unaccepted: BTreeSet<_> = losses.filter(|kind| !request.accepted_losses.contains(kind)).collect();
+    obstacles.extend(unaccepted.into_iter().map(|kind| format!("a loss of the kind {kind} is not accepted")));
     Ok(obstacles)
 }

@@ -44,7 +44,7 @@ pub(super) struct Assignment {
     pub(super) first_offset: Offset,
     /// How long the source keeps tombstones; `None` unless the topic is compacted.
     pub(super) tombstones_kept: Option<Duration>,
-    /// Whether an operator lets the copy pass deleted records, until it has caught up.
+    /// Whether the copy may pass deleted records, until it has caught up.
     pub(super) accepts_loss: bool,
     /// Whether the source deletes only records that its application no longer needs.
     pub(super) is_transient: bool,

@@ -1,5 +1,7 @@
 //! Reads the groups of the source, and their offsets.
 
+use std::collections::BTreeMap;
+
 use tidelog_kafka::codec::{describe_share_group_offsets as share_offsets, list_groups, offset_fetch};
 use tidelog_proto::ids::{Offset, PartitionId};
 
@@ -19,7 +21,7 @@ pub(crate) struct SourceGroup {
     pub(crate) has_members: bool,
     pub(crate) is_share_group: bool,
     /// The address of its coordinator.
-    address: String,
+    pub(crate) address: String,
 }
 
 /// Where a group continues in a partition.
@@ -30,6 +32,9 @@ pub(crate) struct Position {
     pub(crate) offset: Offset,
     pub(crate) metadata: String,
 }
+
+/// Where a share group continues in the partitions of a topic.
+pub(crate) type Starts = BTreeMap<PartitionId, Offset>;
 
 impl Source {
     /// Lists the groups that one broker coordinates.
@@ -85,25 +90,22 @@ impl Source {
         Ok(positions)
     }
 
-    /// Returns the first unsettled offsets of a share group.
-    pub(crate) async fn unsettled(&mut self, group: &SourceGroup) -> Result<Vec<Position>, SourceError> {
+    /// Returns the first unsettled offsets of a share group. Kafka may lack them for partitions without a settled record.
+    pub(crate) async fn unsettled(&mut self, group: &SourceGroup) -> Result<BTreeMap<String, Starts>, SourceError> {
         let action = "describe the offsets of a share group";
         let asked = share_offsets::DescribeShareGroupOffsetsRequestGroup { group_id: group.name.clone(), topics: None };
-        let mut positions = Vec::new();
+        let mut topics = BTreeMap::<String, Starts>::new();
         for described in self.call(&group.address, &share_offsets::Request { groups: vec![asked] }, 0).await?.groups {
             check(action, described.error_code)?;
             for topic in described.topics {
                 for answer in topic.partitions {
                     check(action, answer.error_code)?;
-                    positions.push(Position {
-                        topic: topic.topic_name.clone(),
-                        partition: PartitionId::new(answer.partition_index.cast_unsigned()),
-                        offset: offset(answer.start_offset).unwrap_or(Offset::ZERO),
-                        metadata: String::new(),
-                    });
+                    let partition = PartitionId::new(answer.partition_index.cast_unsigned());
+                    let starts = topics.entry(topic.topic_name.clone()).or_default();
+                    starts.extend(offset(answer.start_offset).map(|start| (partition, start)));
                 }
             }
         }
-        Ok(positions)
+        Ok(topics)
     }
 }

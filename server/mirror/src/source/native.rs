@@ -13,6 +13,7 @@ use tidelog_proto::security::Name;
 use tidelog_raft::metadata::ConfigChange;
 
 use super::Source;
+use crate::differences::{Difference, Differences};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -61,8 +62,12 @@ impl Native {
         self.0.queues().await.map_err(failed)
     }
 
-    /// Reads the positions and the schedules of queues, in their order.
-    pub(crate) async fn read(&self, queues: &[&QueueListing]) -> Result<Vec<Result<SourceQueue, String>>, String> {
+    /// Reads the positions and the schedules of queues, in their order. Adds the jobs that will repeat to `differences`.
+    pub(crate) async fn read(
+        &self,
+        queues: &[&QueueListing],
+        differences: &mut Differences,
+    ) -> Result<Vec<Result<SourceQueue, String>>, String> {
         if queues.is_empty() {
             return Ok(Vec::new());
         }
@@ -72,6 +77,14 @@ impl Native {
         let suspended = self.suspended_owners().await?;
         let mut all = Vec::new();
         for queue in queues {
+            let settled = described.get(&queue.name).map_or(0, settled_out_of_order);
+            if settled > 0 {
+                let message =
+                    format!("up to {settled} settled jobs will run again, because an earlier one is unsettled");
+                let remedy = "let the workers finish the earlier jobs at the source, or cancel those";
+                differences
+                    .add(Difference::change("queue-state", message, remedy).of_group(&queue.name), [&queue.topic]);
+            }
             let read = self.read_one(queue, described.get(&queue.name), scheduled.contains(&queue.name)).await;
             all.push(read.map(|read| SourceQueue { suspended_owner: suspended.get(&queue.name).cloned(), ..read }));
         }
@@ -115,6 +128,15 @@ impl Native {
                 .collect::<Result<_, _>>()?,
         })
     }
+}
+
+/// Counts the offsets after the first unsettled one of each partition that have no unsettled job.
+fn settled_out_of_order(queue: &QueueDescription) -> u64 {
+    let settled = queue.partitions.iter().map(|it| {
+        let unsettled = it.undelivered + it.available + it.acquired + it.backoff + it.dead + it.delayed + it.blocked;
+        it.end_offset.saturating_sub(it.first_unsettled_offset).saturating_sub(unsettled)
+    });
+    settled.sum()
 }
 
 /// Converts a schedule; `None` if it has no further tick.

@@ -1,4 +1,4 @@
-//! Copies the queues of Tidelog and the share groups of Kafka, as resting queues.
+//! Copies the queues of Tidelog, as resting queues.
 //!
 //! A position may pass a job only once that job's dead letter is copied, and a schedule may pass a tick only once its
 //! task is. So a new state of a queue is held back until its topics have reached the ends that the source had after it.
@@ -10,15 +10,15 @@ use tidelog_broker::mirrors::{self, SourceQueue};
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::v1;
 use tidelog_proto::group::GroupId;
-use tidelog_proto::ids::{Offset, TopicName};
+use tidelog_proto::ids::Offset;
 use tidelog_proto::queue::DLQ_SUFFIX;
-use tidelog_raft::metadata::{MetadataState, MirrorPhase, Queue, Topic, canonical_queue_config};
+use tidelog_raft::metadata::{MetadataState, MirrorPhase, Queue, Topic};
 
 use super::{Offer, unlisted};
+use crate::differences::Differences;
 use crate::doubt;
 use crate::run::Run;
 use crate::source::Source;
-use crate::source::groups::SourceGroup;
 use crate::source::layout::Layout;
 use crate::source::native::Native;
 use crate::source::records::Bound;
@@ -44,7 +44,7 @@ impl Queues {
         native: &Native,
         offer: &Offer,
         problems: &mut Vec<String>,
-    ) -> Result<(), String> {
+    ) -> Result<Differences, String> {
         let state = run.changes.state();
         let followed = followed(run, &state, &offer.layout);
         let listings: Vec<_> =
@@ -60,7 +60,8 @@ impl Queues {
         self.held.retain(|name, _| resting.mirrors().resting_queue(name).is_some());
 
         let mut changed = Vec::new();
-        let read = native.read(&listings).await?;
+        let mut differences = Differences::default();
+        let read = native.read(&listings, &mut differences).await?;
         // The brokers themselves read the dead letters of AMQP.
         let busy = read.iter().flatten().filter(|it| it.has_members && !it.name.as_str().ends_with(DLQ_SUFFIX));
         *run.progress.busy_queues.lock() =
@@ -99,7 +100,7 @@ impl Queues {
                 Err(reason) => problems.push(format!("queue {} is not copied: {reason}", queue.name)),
             }
         }
-        Ok(())
+        Ok(differences)
     }
 
     /// Returns the newest state of a queue that the copy supports. Configs, and moves backwards, never wait.
@@ -150,80 +151,12 @@ async fn store(run: &Run, queue: &SourceQueue) -> Result<(), String> {
     run.changes.put_queue(queue).await
 }
 
-/// Stores a resting queue for each topic of each share group. The group takes it over after the promotion.
-pub(super) async fn copy_share_groups(
-    run: &Run,
-    source: &mut Source,
-    layout: &Layout,
-    problems: &mut Vec<String>,
-) -> Result<(), String> {
-    let state = run.changes.state();
-    let followed = followed(run, &state, layout);
-    let mut busy = Vec::new();
-    for address in layout.brokers.values() {
-        let mut groups = source.groups(address).await?;
-        groups.retain(|group| group.is_share_group && run.selection.has_group(&group.name));
-        for group in groups {
-            match copy_share_group(run, source, &group, &followed).await {
-                Ok(topics) => {
-                    busy.extend((group.has_members && !topics.is_empty()).then(|| running(&group.name, topics)));
-                }
-                Err(reason) => problems.push(format!("share group {} is not copied: {reason}", group.name)),
-            }
-        }
-    }
-    *run.progress.busy_queues.lock() = busy;
-    Ok(())
-}
-
 /// Reports a queue with members at the source like such a group, so that a promotion waits for them.
-fn running(name: &str, topics: Vec<String>) -> v1::MirroredGroup {
+pub(super) fn running(name: &str, topics: Vec<String>) -> v1::MirroredGroup {
     v1::MirroredGroup { name: name.to_owned(), topics, has_members_at_source: true, ..Default::default() }
 }
 
-/// Returns the mirrored topics that the group reads.
-async fn copy_share_group(
-    run: &Run,
-    source: &mut Source,
-    group: &SourceGroup,
-    followed: &Followed<'_>,
-) -> Result<Vec<String>, String> {
-    let mut by_topic = BTreeMap::<&TopicName, Vec<Offset>>::new();
-    for position in source.unsettled(group).await? {
-        let Some(topic) = followed.get(position.topic.as_str()) else { continue };
-        let starts = by_topic.entry(&topic.name).or_insert_with(|| vec![Offset::ZERO; topic.partitions.len()]);
-        starts.get_mut(position.partition.get() as usize).into_iter().for_each(|start| *start = position.offset);
-    }
-    let topics = by_topic.keys().map(ToString::to_string).collect();
-    for (topic, starts) in by_topic {
-        let id = GroupId::new(group.name.as_str()).map_err(|error| error.to_string())?;
-        let name = run.changes.state().share_queue_name(&id, followed[topic.as_str()]).ok_or("its names are taken")?;
-        // Like the queue that a share group creates, it does no more than Kafka does.
-        let lock_ms = run.node().config.kafka_share_lock.as_millis().to_string();
-        let configs = [
-            ("backoff_ms", "0"),
-            ("retention_hold_ms", "0"),
-            ("reconnect_timeout_ms", "0"),
-            ("lock_ms", &lock_ms),
-            ("share_group", &group.name),
-        ];
-        let configs = configs.map(|(key, value)| canonical_queue_config(key, Some(value.to_owned()))).into();
-        let queue = SourceQueue {
-            name,
-            topic: topic.clone(),
-            dead_letter_topic: None,
-            configs,
-            starts,
-            schedules: Vec::new(),
-            has_members: group.has_members,
-            suspended_owner: None,
-        };
-        run.changes.put_queue(&queue).await?;
-    }
-    Ok(topics)
-}
-
-fn followed<'a>(run: &'a Run, state: &'a MetadataState, layout: &Layout) -> Followed<'a> {
+pub(super) fn followed<'a>(run: &'a Run, state: &'a MetadataState, layout: &Layout) -> Followed<'a> {
     let copies = run.topics_in(state, MirrorPhase::Copying).into_iter().filter(|copy| copy.follows(layout));
     copies.map(|copy| (copy.topic.name.as_str(), &**copy.topic)).collect()
 }

@@ -82,3 +82,19 @@ fn a_resting_queue_keeps_its_name_until_its_topic_is_deleted() {
     cluster.apply(&own).unwrap();
     assert_eq!(cluster.state.check(), Ok(()));
 }
+
+#[test]
+fn a_first_copy_may_pass_deleted_records_from_version_5_on_unless_it_is_compacted() {
+    let mut cluster = mirroring();
+    change(&mut cluster, copy_topic(2)).unwrap();
+    cluster.apply(&MetadataCommand::SetClusterVersion { cluster_version: ClusterVersion::FIFTH }).unwrap();
+    change(&mut cluster, copy_topic(3)).unwrap();
+    let mut compacted = copy_topic(4);
+    let MirrorChange::CopyTopic { source_configs, .. } = &mut compacted else { unreachable!() };
+    source_configs.set("cleanup_policy", Some("compact,delete")).unwrap();
+    change(&mut cluster, compacted).unwrap();
+    let accepted = |number| {
+        cluster.state.mirrors().topic(topic_id(number)).unwrap().stops.values().filter(|stop| stop.is_accepted).count()
+    };
+    assert_eq!([2, 3, 4].map(accepted), [0, 2, 0]);
+}

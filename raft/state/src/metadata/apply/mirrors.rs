@@ -3,16 +3,27 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tidelog_proto::ids::{Offset, TopicId};
+use tidelog_proto::ids::{Offset, PartitionId, TopicId};
 use tidelog_proto::security::Name;
 
 use super::{Applied, MetadataError, MetadataLimit, MetadataOutcome, MetadataState};
 use crate::metadata::state::Cluster;
 use crate::metadata::{
     ClusterVersion, ConfigChange, Mirror, MirrorChange, MirrorDefinition, MirrorError, MirrorPhase, MirroredTopic,
-    Mirrors, Queue, QueueOwner, StopCause, TopicConfigs,
+    Mirrors, Queue, QueueOwner, Stop, StopCause, TopicConfigKey, TopicConfigs,
 };
 use crate::queues::QueueNumber;
+
+/// Lets the first copy of each partition pass what the source's retention deletes meanwhile, until it has caught up. A
+/// compacted topic gets no such leave, because its copy could then keep deleted keys.
+fn first_stops(cluster: Cluster, starts: &[Offset], source_configs: &TopicConfigs) -> BTreeMap<PartitionId, Stop> {
+    let policy = source_configs.get(TopicConfigKey::CleanupPolicy);
+    if cluster.require(ClusterVersion::FIFTH).is_err() || policy.is_some_and(|it| it.to_string().contains("compact")) {
+        return BTreeMap::new();
+    }
+    let accepted = |offset: &Offset| Stop { cause: StopCause::RecordsDeleted, offset: *offset, is_accepted: true };
+    (0..).map(PartitionId::new).zip(starts.iter().map(accepted)).collect()
+}
 
 impl MetadataState {
     pub(super) fn change_mirror(&mut self, cluster: Cluster, name: &Name, change: &MirrorChange) -> Applied {
@@ -52,7 +63,7 @@ impl MetadataState {
                     origins: origins.clone(),
                     starts: starts.clone(),
                     source_configs: source_configs.clone(),
-                    stops: BTreeMap::new(),
+                    stops: first_stops(cluster, starts, source_configs),
                     phase: MirrorPhase::Copying,
                     ends: Vec::new(),
                 };
