@@ -180,10 +180,13 @@ fn uneven_ends(report: &RestoreReport) -> Option<String> {
     let partitions = report.topics.iter().flat_map(|topic| &topic.saved.partitions);
     let shortened = partitions.filter(|partition| partition.high_watermark > partition.offsets.end);
     let oldest_ms = shortened.map(|partition| partition.last_append_ms).min().filter(|_| !report.groups.is_empty())?;
-    let position = oldest_ms.map_or("start".to_owned(), |ms| format!("'{}'", LocalTimestamp(ms)));
+    let position = match oldest_ms {
+        Some(ms) => format!("what it was reading at {}", LocalTimestamp(ms)),
+        None => "the start".to_owned(),
+    };
     Some(format!(
-        "a group that has written some of the lost records resumes after their input; to let it write them again, run: \
-         tidelog group seek GROUP --to {position}"
+        "a group that has written some of the lost records resumes after their input; to let it write them again, move \
+         it back to {position} with tidelog group seek"
     ))
 }
 

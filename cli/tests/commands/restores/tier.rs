@@ -459,7 +459,7 @@ fn a_restore_counts_what_a_group_had_read_as_lost() {
     let restored = store.cluster().run("tier restore --output json");
     let partition = restored.objects_of("partition").remove(0);
     assert_eq!([&partition["end_offset"], &partition["former_high_watermark"]], [1, 3]);
-    assert!(restored.stdout.contains("tidelog group seek GROUP"), "{restored:?}");
+    assert!(restored.stdout.contains("move it back to what it was reading"), "{restored:?}");
 }
 
 /// Regression: the restore reported no loss.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::ids::{Offset, TopicId, TopicName};
+use tidelog_proto::security::{Operation, Resource};
 use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::metadata::{
     ConfigChange, ConfigValue, CreateTopic, Home, MetadataCommand, MetadataState, Origin, Queue, QueueOwner,
@@ -48,8 +49,12 @@ impl TopicRestore<'_> {
         let former = TopicSelector::Name(self.topic.name.clone());
         access.topic::<permission::ReadTopic>(&former, None)?;
         let takes_objects = self.request.own || self.source.is_own();
-        if takes_objects && self.topic.is_tiered {
-            // The owner of the objects can delete them, and the former topic cannot be restored again.
+        // The owner of the objects can delete them, and the former topic cannot be restored again. Only a refusal asks
+        // for the permit, or the audit log would show a deletion.
+        if takes_objects
+            && self.topic.is_tiered
+            && !access.may(Operation::Delete, Resource::Topic(self.topic.name.as_str()))
+        {
             access.topic::<permission::DeleteTopic>(&former, None)?;
         }
         let permit = access.topic::<permission::CreateTopic>(&TopicSelector::Name(self.name.clone()), None)?;
