@@ -42,6 +42,9 @@ struct Record {
     key: String,
     client: String,
     sent: Duration,
+    /// Whether it was sent around a suspend. A broker that has just woken stamps it with the time before the jump of the
+    /// clocks, until it has compared them. That jump counts towards a time to live that ends in a dead letter.
+    may_precede_jump: bool,
     confirmed: Option<Duration>,
     is_accepted: bool,
     is_rejected: bool,
@@ -71,7 +74,8 @@ impl Ledger {
             }
             Action::Send { account, record, key, client } => {
                 self.statement.confirmed.entry(client.clone()).or_default();
-                let sent = Record { key, client, sent: now, ..Record::default() };
+                let may_precede_jump = self.active_faults > 0 && self.faults.iter().any(|fault| fault == "suspend");
+                let sent = Record { key, client, sent: now, may_precede_jump, ..Record::default() };
                 self.accounts.get_mut(&account)?.records.insert(record, sent);
                 self.homes.insert(record, account);
             }
@@ -141,6 +145,7 @@ impl Ledger {
         let account = self.accounts.get(self.homes.get(&id)?)?;
         let record = account.records.get(&id)?;
         let is_due = match cause.as_str() {
+            "expired" if record.may_precede_jump => account.rules.ttl_ms.is_some(),
             "expired" => record.has_outlived(account.rules.ttl_ms, now),
             "overflow" => account.rules.length_max.is_some_and(|max| account.successors(id, record).count() >= max),
             "rejected" => record.is_rejected,

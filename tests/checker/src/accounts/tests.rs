@@ -136,6 +136,15 @@ fn expiry_must_be_due_and_drops_only_on_request() {
 }
 
 #[test]
+fn a_suspend_may_make_a_dead_letter_of_a_new_record_but_drops_none() {
+    let suspend = json!({ "action": "fault", "name": "suspend", "state": "begun" });
+    let woken = |rules: Value| History::new(&rules).add(suspend.clone()).store(1, "k");
+    assert_eq!(woken(json!({ "is_queue": true, "ttl_ms": 5000 })).dead(1, "expired").close(&[1]), "valid");
+    assert!(woken(json!({ "is_queue": true })).dead(1, "expired").close(&[1]).starts_with("undue-dead-letter"));
+    assert!(woken(json!({ "is_queue": true, "ttl_ms": 5000, "drops_expired": true })).close(&[]).starts_with("lost"));
+}
+
+#[test]
 fn overflow_needs_a_full_queue_of_later_records() {
     let history = History::new(&json!({ "is_queue": true, "length_max": 2 })).store(1, "k").store(2, "k").send(3, "k");
     assert_eq!(history.dead(1, "overflow").note("accept", 2).close(&[1]), "valid");
