@@ -20,8 +20,6 @@ pub struct Chain {
     /// The newest manifest, unless there is none.
     manifest: Option<Manifest>,
     recovery: u32,
-    /// Whether there are objects of earlier recoveries.
-    has_earlier: bool,
     /// Newest first.
     rows: Vec<Row>,
 }
@@ -32,8 +30,7 @@ impl Chain {
     pub fn new(manifest: Option<Manifest>, names: &[ObjectName]) -> Self {
         let highest = names.iter().map(|name| name.recovery).max().unwrap_or(0);
         let recovery = manifest.as_ref().map_or(highest, |manifest| manifest.state.recovery);
-        let has_earlier = names.iter().any(|name| name.recovery < recovery);
-        Self { manifest, recovery, has_earlier, rows: Vec::new() }
+        Self { manifest, recovery, rows: Vec::new() }
     }
 
     /// Checks whether an object may still belong to the chain.
@@ -83,7 +80,8 @@ impl Chain {
 
     /// Marks the offsets between the rows as lost. To start the log after a gap would delete the objects before it.
     fn bridge_gaps(&mut self) {
-        let mut end = self.has_earlier.then(Point::default);
+        // Earlier recoveries may have left objects, also in the folders of the clusters that the topic was restored from.
+        let mut end = (self.recovery > 0).then(Point::default);
         for row in std::mem::take(&mut self.rows) {
             if let Some(start) = end.filter(|end| end.offset < row.span.start.offset) {
                 let span = Span { start, end: row.span.start, last_append_ms: row.span.first_append_ms, ..row.span };

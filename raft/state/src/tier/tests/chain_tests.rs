@@ -62,6 +62,13 @@ fn objects_of_two_recoveries_are_never_joined() {
     assert_eq!(rebuilt.state.log_start, Offset::ZERO, "a new owner must not delete the earlier objects");
 }
 
+/// Regression: the log started after the objects in the folder of the former cluster, so a new owner deleted them.
+#[test]
+fn topic_that_was_restored_before_keeps_the_offsets_of_its_former_folder() {
+    let rebuilt = follow(None, vec![of_recovery(1, row(2))]).0.unwrap();
+    assert_eq!((rebuilt.state.log_start, readable(&rebuilt)), (Offset::ZERO, vec![2]));
+}
+
 #[test]
 fn repeated_upload_counts_once_and_a_list_spares_its_footers() {
     let again = Row { name: ObjectName { epoch: LeaderEpoch::new(2), ..row(9).name }, ..row(9) };
