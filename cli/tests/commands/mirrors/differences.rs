@@ -50,7 +50,8 @@ fn a_group_that_commits_on_both_sides_is_reported_until_it_is_deleted_here() {
     source.done("consume t --group billing -o start -n 1");
     target.done("mirror create a");
     await_end(&target, "t", 3);
-    poll("the group is copied", || target.json("mirror describe a", "group").pop());
+    // An offset that is copied before its records is lowered at first.
+    poll("the offset is copied", || target.json("mirror describe a", "group").pop().filter(|it| it["exact"] == 1));
     assert_eq!(target.done("consume t --group billing -n 1"), "1\n");
     source.done("consume t --group billing -n 2");
     assert_eq!(await_report(&target, &[json!(["group-on-both-sides", "billing", ["t"]])]).code, 0);

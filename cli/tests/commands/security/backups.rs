@@ -141,7 +141,13 @@ fn a_restore_names_a_suspended_schedule_and_does_not_start_it() {
 #[test]
 fn only_a_user_that_may_delete_a_topic_takes_its_objects_over() {
     let (broker, admin) = secured("tier_url=DIR/store tier_save_interval_ms=100");
-    poll("the topic is created", || (admin.run("topic create b.pay -p 1 --tiered").code == 0).then_some(()));
+    let create = "topic create b.pay -p 1 --tiered -c segment_ms=1";
+    poll("the topic is created", || (admin.run(create).code == 0).then_some(()));
+    admin.done("produce b.pay -v salary");
+    poll("the record is uploaded", || {
+        let topics = admin.run("tier list --output json").objects_of("topic");
+        topics.into_iter().find(|topic| topic["partitions"][0]["end_offset"] == 1)
+    });
     assert_eq!(admin.run("topic delete b.pay --yes").code, 0);
     admin.done("role create team-a --prefix a.");
     let roles = "ana --role operator --role reader --role team-a";
