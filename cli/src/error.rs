@@ -99,6 +99,8 @@ pub(crate) enum CommandError {
     /// The user did not confirm a deletion.
     #[error("{what} is not deleted; to use another cluster, add --context NAME")]
     NotConfirmed { what: String },
+    #[error("nothing was claimed, because of the losses above; to give those up, add --accept {kinds}")]
+    NotClaimed { kinds: String },
     #[error("{0}")]
     Request(#[from] RequestError),
     #[error(

@@ -33,6 +33,11 @@ pub async fn call<Q: Payload, R>(
     client.cluster.call_once(Target::Broker(broker), 0, method, request).await
 }
 
+/// Calls any broker, with the client's retries.
+pub async fn call_any<Q: Payload, R: Send>(client: &Client, method: Method<Q, R>, request: Q) -> Result<R, CallError> {
+    client.cluster.call(Target::Any, method, request).await
+}
+
 /// Sends a record without waiting. Returns `None` if the topic is unknown, or the buffer is full.
 #[must_use]
 pub fn try_send(producer: &Producer, topic: &str, record: &RecordRef<'_>) -> Option<Result<Delivery, SendError>> {

@@ -82,7 +82,7 @@ pub use admin::mirrors::description::{
     MirrorDescription, MirrorListing, MirrorSettings, MirrorState, MirroredGroup, MirroredPartition, MirroredTopic,
     RestingQueue,
 };
-pub use admin::mirrors::{MirrorVerification, Promotion, PromotionStep};
+pub use admin::mirrors::{MirrorVerification, Promotion, PromotionStep, Replacement};
 pub use admin::moves::PartitionMove;
 pub use admin::offset_check::OffsetCheck;
 pub use admin::tier::restore::{RestoreReport, RestoredGroup, RestoredTopic, TierRestore};

@@ -56,6 +56,7 @@ pub struct Broker {
     kafka: KafkaServer,
     amqp: Running,
     web: Running,
+    mirrors: Running,
     node: Arc<Node>,
     address: SocketAddr,
     http_address: SocketAddr,
@@ -121,11 +122,11 @@ impl Broker {
             let routes = port::routes(&node);
             let signpost = Box::new(move |headers: &_| greeting::pointer(headers, Some(http_address)));
             let web = tidelog_web::start(&node, connector.clone(), routes.clone(), signpost);
-            let (amqp, routes) = tidelog_amqp::start(&node, connector, routes);
+            let (amqp, routes) = tidelog_amqp::start(&node, connector.clone(), routes);
             let (routes, health) = grpc::with_tools(routes);
             let routes = routes.add_service(SecurityService::server(Arc::clone(&node)));
             let routes = routes.add_service(TrustService::server(Arc::clone(&node)));
-            let routes = tidelog_mirror::start(&node, routes);
+            let (mirrors, routes) = tidelog_mirror::start(&node, connector, routes);
             spawn_tasks(&node);
             visitors::attach(&node);
             // Start serving before joining: other brokers must be able to reach this one for it to join the cluster.
@@ -133,7 +134,7 @@ impl Broker {
             let named = std::mem::take(&mut ports.extra);
             ports.grpc = extra_ports::joined(&node, ports.grpc, ports.web.take(), named, &extra);
             let process = Process::start(ports, (routes, health), plane, environment);
-            let broker = Self { process, kafka, amqp, web, node, address, http_address, web_address, exporter, dialer };
+            let broker = Self { process, kafka, amqp, web, mirrors, node, address, http_address, web_address, exporter, dialer };
             let joined = tokio::select! {
                 joined = broker.node.join_or_found(first_admin) => joined,
                 () = broker.failed() => Err(broker.node.supervisor().panic().map_or(StartError::Stopped, StartError::Panic)),
@@ -234,7 +235,7 @@ impl Broker {
     /// A partition or a port failed to close. Acknowledged records are on disk nevertheless.
     pub fn stop(self) -> BoxFuture<'static, Result<(), BrokerError>> {
         async move {
-            tokio::join!(self.amqp.stop(), self.web.stop(), self.kafka.drain_share_sessions());
+            tokio::join!(self.amqp.stop(), self.web.stop(), self.mirrors.stop(), self.kafka.drain_share_sessions());
             self.node.transfer_leadership(2).await;
             self.kafka.wait_for_new_members().await;
             self.node.peers().end_streams();

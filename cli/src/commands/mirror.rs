@@ -1,6 +1,7 @@
 //! `tidelog mirror`: makes the brokers copy another cluster.
 
 mod change;
+mod create;
 mod promote;
 mod show;
 mod verify;
@@ -16,11 +17,13 @@ pub(crate) enum MirrorCommand {
     /// Start copying topics with their configs and groups; from Tidelog also queues and schedules.
     ///
     /// Each broker needs a file SOURCE.toml in its mirror_sources_dir, with at least: bootstrap = "HOST:PORT". The
-    /// topics must not exist here. They are read-only until they are promoted.
+    /// topics must not exist here, unless you add --replace. They are read-only until they are promoted.
     #[command(after_help = "Examples:
   tidelog mirror create kafka
-  tidelog mirror create shop --source kafka --topics 'orders.*' --groups billing")]
-    Create(change::Put),
+  tidelog mirror create shop --source kafka --topics 'orders.*' --groups billing
+  tidelog mirror create east --standby
+  tidelog mirror create west --standby --replace")]
+    Create(create::Create),
     /// Change settings of a mirror. Topics that it has created stay in it.
     ///
     /// You become the mirror's owner, unless you change only the rate.
@@ -72,7 +75,7 @@ impl MirrorCommand {
     pub(crate) fn run(&self, options: Options) -> Result<Outcome, CommandError> {
         running::run(async {
             match self {
-                Self::Create(verb) => verb.create(options).await,
+                Self::Create(verb) => verb.run(options).await,
                 Self::Alter(verb) => verb.alter(options).await,
                 Self::List(verb) => verb.run(options).await,
                 Self::Describe(verb) => verb.run(options).await,

@@ -1,5 +1,6 @@
-//! `tidelog tier`: lists, restores and verifies what the object store has.
+//! `tidelog tier`: lists, restores, verifies and claims what the object store has.
 
+mod claim;
 mod list;
 mod restore;
 mod verify;
@@ -34,6 +35,14 @@ pub(crate) enum TierCommand {
   tidelog tier verify
   tidelog tier verify orders")]
     Verify(verify::Verify),
+    /// Let brokers that have lost the lease on their objects upload again.
+    ///
+    /// Brokers lose it if they start from older copies of their disks, or if a copy of the cluster has run. The command
+    /// shows what the store has beyond them, and changes nothing until --accept names those losses.
+    #[command(after_help = "Examples:
+  tidelog tier claim --dry-run
+  tidelog tier claim --accept records")]
+    Claim(claim::Claim),
 }
 
 impl TierCommand {
@@ -42,6 +51,7 @@ impl TierCommand {
             match self {
                 Self::List(verb) => verb.run(options).await,
                 Self::Restore(verb) => verb.run(options).await,
+                Self::Claim(verb) => verb.run(options).await,
                 Self::Verify(verb) => verb.run(options).await,
             }
         })

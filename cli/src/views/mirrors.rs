@@ -77,6 +77,7 @@ pub(crate) fn settings(mirror: &MirrorListing) -> String {
     let it = &mirror.settings;
     let parts = [
         it.source.as_ref().map(|source| format!("source {source}")),
+        it.standby.filter(|is_standby| *is_standby).map(|_| "standby".to_owned()),
         it.topics.as_ref().map(|pattern| format!("topics '{pattern}'")),
         it.excluded_topics.as_ref().filter(|pattern| !pattern.is_empty()).map(|pattern| format!("without '{pattern}'")),
         it.groups.as_ref().map(|pattern| format!("groups '{pattern}'")),

@@ -263,6 +263,37 @@ fn a_restart_of_the_original_does_not_give_the_store_to_a_copy() {
     assert!(!live.log(1).contains("another cluster with this ID"));
 }
 
+/// Regression: brokers from a snapshot were healthy, and hid the later records from every restore.
+#[test]
+fn brokers_from_an_older_snapshot_write_nothing_until_they_claim_the_store() {
+    let store = tempfile::tempdir().unwrap();
+    let live =
+        Site::new(&format!("tier_url={} tier_save_interval_ms=200 cleanup_interval_ms=200", store.path().display()));
+    let original = [live.start(1)];
+    let create = "topic create cold -p 1 -c tiered=true -c segment_ms=1 -c local_retention_bytes=0";
+    poll("the topic is created", || (live.shell().run(create).code == 0).then_some(()));
+    live.upload("first", 1);
+    assert_eq!(live.shell().done("tier claim"), "this cluster has the lease on its objects\n");
+    let mut snapshot = live.copy(&original);
+    live.shell().done("topic create later --tiered");
+    live.upload("second", 2);
+    live.upload("third", 3);
+    poll("the topic is saved", || live.shell().json("tier list", "cluster").pop().filter(|it| it["topic_count"] == 2));
+    drop(original);
+
+    snapshot.addresses.clone_from(&live.addresses);
+    let _restarted = snapshot.start(1);
+    poll("the broker says why it waits", || snapshot.log(1).contains("tier claim").then_some(()));
+    let refused = snapshot.shell().run("tier claim --output json");
+    let losses: Vec<_> = refused.objects_of("change_at_switch").iter().map(|it| it["message"].to_string()).collect();
+    assert!(refused.code == 1 && losses.len() == 2 && losses[1].contains("up to 2 records"), "{refused:?}");
+
+    snapshot.shell().done("tier claim --accept records,topics");
+    snapshot.upload("other", 2);
+    assert_eq!(snapshot.records("cold"), "first\nother\n");
+    snapshot.shell().done("tier verify");
+}
+
 #[test]
 fn all_brokers_are_restored_from_snapshots_of_different_times() {
     let lost = Site::new("");

@@ -5,6 +5,7 @@ mod differences;
 mod faults;
 mod loops;
 mod queues;
+mod standby;
 
 use std::fs;
 

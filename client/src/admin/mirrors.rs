@@ -35,6 +35,20 @@ pub struct PromotionStep {
     pub partitions: Vec<MirroredPartition>,
     /// What will differ in the chosen topics. Only the steps up to the one that begins the promotion return it.
     pub differences: Vec<Difference>,
+    /// What the promotions of this mirror could not import, once the promotion is complete.
+    pub omissions: Vec<String>,
+    /// Whether the promotion has imported AMQP's exchanges and bindings.
+    pub has_bindings: bool,
+}
+
+/// What must be deleted so that a new mirror can copy topics which this cluster has too.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Replacement {
+    /// The topics, ordered by name.
+    pub topics: Vec<String>,
+    /// The records that would be lost with them, because the source may lack these.
+    pub differences: Vec<Difference>,
 }
 
 /// The result of comparing a partition with its source.
@@ -91,6 +105,18 @@ impl Admin {
     /// A broker cannot reach the source, a topic exists here already, or the mirror would form a loop.
     pub async fn create_mirror(&self, name: &str, settings: MirrorSettings) -> Result<Vec<String>, AdminError> {
         self.put_mirror(name, settings, true).await
+    }
+
+    /// Checks a new mirror like [`Admin::create_mirror`], and lists the topics that are in its way. Changes nothing.
+    ///
+    /// # Errors
+    /// The brokers are older than 0.5.0, one cannot reach the source, or the mirror would form a loop.
+    pub async fn plan_replacement(&self, name: &str, settings: MirrorSettings) -> Result<Replacement, AdminError> {
+        let request = v1::PlanReplacementRequest { name: name.to_owned(), settings: Some(settings.into_message()) };
+        let read = |v1::PlanReplacementResponse { topics, differences }| {
+            Ok(Replacement { topics, differences: Difference::read_all(differences) })
+        };
+        self.about(Subject::Cluster, Target::Any, mirrors_client::PLAN_REPLACEMENT, request, read).await
     }
 
     /// Changes the settings that are present. The caller becomes the mirror's owner, unless it changes only the rate.
@@ -154,9 +180,15 @@ impl Admin {
     pub async fn promote_mirror(&self, promotion: &Promotion) -> Result<PromotionStep, AdminError> {
         let waited_ms = millis(promotion.began_at.elapsed());
         let request = v1::PromoteMirrorRequest { waited_ms, ..promotion.request.clone() };
-        let read = |v1::PromoteMirrorResponse { waiting_for, has_begun, partitions, differences }| {
-            let partitions = partitions.into_iter().map(MirroredPartition::read).collect();
-            Ok(PromotionStep { waiting_for, has_begun, partitions, differences: Difference::read_all(differences) })
+        let read = |answer: v1::PromoteMirrorResponse| {
+            Ok(PromotionStep {
+                waiting_for: answer.waiting_for,
+                has_begun: answer.has_begun,
+                partitions: answer.partitions.into_iter().map(MirroredPartition::read).collect(),
+                differences: Difference::read_all(answer.differences),
+                omissions: answer.omissions,
+                has_bindings: answer.has_bindings,
+            })
         };
         self.about(Subject::Cluster, Target::Any, mirrors_client::PROMOTE_MIRROR, request, read).await
     }

@@ -1,5 +1,6 @@
 //! Lists and verifies what the object store of tiered storage has.
 
+mod claim;
 pub(crate) mod restore;
 
 use std::ops::Range;

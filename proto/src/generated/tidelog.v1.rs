@@ -1013,6 +1013,23 @@ pub struct TierFault {
     #[prost(uint64, optional, tag = "3")]
     pub end_offset: ::core::option::Option<u64>,
 }
+/// A request for `Admin.ClaimTier`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClaimTierRequest {
+    /// Whether to leave the lease as it is.
+    #[prost(bool, tag = "1")]
+    pub validate_only: bool,
+}
+/// The response of `Admin.ClaimTier`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClaimTierResponse {
+    /// Whether this cluster had the lease before the call. The call then changes nothing.
+    #[prost(bool, tag = "1")]
+    pub was_held: bool,
+    /// Up to 1,000 topics that the saved metadata have, and this cluster lacks.
+    #[prost(string, repeated, tag = "2")]
+    pub unknown_topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
 /// Creates topics.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateTopicsRequest {
@@ -1902,6 +1919,10 @@ pub mod admin_client {
     pub const VERIFY_TIER: Method<super::VerifyTierRequest, super::VerifyTierResponse> = Method::new(
         "/tidelog.v1.Admin/VerifyTier",
     );
+    /// The method `ClaimTier`.
+    pub const CLAIM_TIER: Method<super::ClaimTierRequest, super::ClaimTierResponse> = Method::new(
+        "/tidelog.v1.Admin/ClaimTier",
+    );
     /// Manages topics, configs and brokers. Every broker serves it.
     ///
     /// A successful change is committed to the cluster metadata. Other brokers, and later calls to the same broker, may see
@@ -2585,6 +2606,32 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("tidelog.v1.Admin", "VerifyTier"));
             self.inner.unary(req, path, codec).await
         }
+        /// Takes the lease on this cluster's folder in the object store, after another cluster with its ID has had it. Needs
+        /// cluster version 5.
+        pub async fn claim_tier(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ClaimTierRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ClaimTierResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::api::grpc::codec::BytesCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Admin/ClaimTier",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Admin", "ClaimTier"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -2849,6 +2896,17 @@ pub mod admin_server {
             request: tonic::Request<super::VerifyTierRequest>,
         ) -> std::result::Result<
             tonic::Response<super::VerifyTierResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Takes the lease on this cluster's folder in the object store, after another cluster with its ID has had it. Needs
+        /// cluster version 5.
+        async fn claim_tier(
+            &self,
+            request: tonic::Request<super::ClaimTierRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ClaimTierResponse>,
             tonic::Status,
         > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
@@ -3992,6 +4050,49 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = VerifyTierSvc(inner);
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Admin/ClaimTier" => {
+                    #[allow(non_camel_case_types)]
+                    struct ClaimTierSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::ClaimTierRequest>
+                    for ClaimTierSvc<T> {
+                        type Response = super::ClaimTierResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ClaimTierRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::claim_tier(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ClaimTierSvc(inner);
                         let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -6984,6 +7085,10 @@ pub struct MirrorSettings {
     /// The most bytes that each broker fetches in a second; 0, the default, for no limit.
     #[prost(uint64, optional, tag = "8")]
     pub rate_bytes: ::core::option::Option<u64>,
+    /// Whether this cluster is the standby of a Tidelog source, and takes over its logins, cluster configs and AMQP
+    /// topology at the promotion. Needs cluster version 5. A broker before 0.5.0 ignores it.
+    #[prost(bool, optional, tag = "9")]
+    pub standby: ::core::option::Option<bool>,
 }
 /// A request for `Mirrors.PutMirror`.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7053,6 +7158,12 @@ pub struct MirroredTopic {
     /// The IDs of the clusters through which its records arrive, the source last.
     #[prost(string, repeated, tag = "3")]
     pub origins: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The ID of the topic at the source.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub source_topic_id: ::prost::bytes::Bytes,
+    /// Where the promotion has ended the copy of each partition; empty before that.
+    #[prost(uint64, repeated, tag = "5")]
+    pub promoted_ends: ::prost::alloc::vec::Vec<u64>,
 }
 /// A request for `Mirrors.DescribeMirror`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7232,6 +7343,12 @@ pub struct PromoteMirrorResponse {
     /// What will differ in these topics. Only the calls up to the one that begins the promotion return it.
     #[prost(message, repeated, tag = "4")]
     pub differences: ::prost::alloc::vec::Vec<Difference>,
+    /// What the promotions of this mirror could not import, once the promotion is complete.
+    #[prost(string, repeated, tag = "5")]
+    pub omissions: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether the promotion has imported AMQP's topology.
+    #[prost(bool, tag = "6")]
+    pub has_bindings: bool,
 }
 /// A request for `Mirrors.VerifyMirror`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7294,6 +7411,43 @@ pub struct CheckMirrorSourceResponse {
     /// The ID of the source cluster.
     #[prost(string, tag = "1")]
     pub cluster_id: ::prost::alloc::string::String,
+}
+/// A request for `Mirrors.PlanReplacement`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PlanReplacementRequest {
+    /// The name of the new mirror. A promoted mirror may still have it.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The settings of the new mirror.
+    #[prost(message, optional, tag = "2")]
+    pub settings: ::core::option::Option<MirrorSettings>,
+}
+/// The response of `Mirrors.PlanReplacement`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PlanReplacementResponse {
+    /// The topics that both clusters have, and that the mirror would copy, ordered by name.
+    #[prost(string, repeated, tag = "1")]
+    pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The records that would be lost with these topics, because the source may lack them.
+    #[prost(message, repeated, tag = "2")]
+    pub differences: ::prost::alloc::vec::Vec<Difference>,
+}
+/// A request for `Mirrors.ExportLogins`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExportLoginsRequest {
+    /// The version that the caller has.
+    #[prost(uint64, optional, tag = "1")]
+    pub known_version: ::core::option::Option<u64>,
+}
+/// The response of `Mirrors.ExportLogins`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExportLoginsResponse {
+    /// The number of changes of the logins so far.
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+    /// The logins in a format for brokers; absent if the caller has this version.
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub logins: ::core::option::Option<::prost::bytes::Bytes>,
 }
 /// What a mirror does with a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -7405,6 +7559,16 @@ pub mod mirrors_client {
         super::CheckMirrorSourceRequest,
         super::CheckMirrorSourceResponse,
     > = Method::new("/tidelog.v1.Mirrors/CheckMirrorSource");
+    /// The method `PlanReplacement`.
+    pub const PLAN_REPLACEMENT: Method<
+        super::PlanReplacementRequest,
+        super::PlanReplacementResponse,
+    > = Method::new("/tidelog.v1.Mirrors/PlanReplacement");
+    /// The method `ExportLogins`.
+    pub const EXPORT_LOGINS: Method<
+        super::ExportLoginsRequest,
+        super::ExportLoginsResponse,
+    > = Method::new("/tidelog.v1.Mirrors/ExportLogins");
     /// Manages mirrors. Any broker answers each call. Changes need cluster version 4.
     #[derive(Debug, Clone)]
     pub struct MirrorsClient<T> {
@@ -7675,6 +7839,57 @@ pub mod mirrors_client {
                 .insert(GrpcMethod::new("tidelog.v1.Mirrors", "CheckMirrorSource"));
             self.inner.unary(req, path, codec).await
         }
+        /// Checks a new mirror, and lists the topics of this cluster that must be deleted for it. Changes nothing.
+        pub async fn plan_replacement(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PlanReplacementRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PlanReplacementResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::api::grpc::codec::BytesCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Mirrors/PlanReplacement",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Mirrors", "PlanReplacement"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns this cluster's users, roles, rules, quotas, password verifiers and token hashes, for its standby. Needs
+        /// cluster version 5, and TLS once there is a user.
+        pub async fn export_logins(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ExportLoginsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExportLoginsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::api::grpc::codec::BytesCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tidelog.v1.Mirrors/ExportLogins",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tidelog.v1.Mirrors", "ExportLogins"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -7768,6 +7983,27 @@ pub mod mirrors_server {
             request: tonic::Request<super::CheckMirrorSourceRequest>,
         ) -> std::result::Result<
             tonic::Response<super::CheckMirrorSourceResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Checks a new mirror, and lists the topics of this cluster that must be deleted for it. Changes nothing.
+        async fn plan_replacement(
+            &self,
+            request: tonic::Request<super::PlanReplacementRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PlanReplacementResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Returns this cluster's users, roles, rules, quotas, password verifiers and token hashes, for its standby. Needs
+        /// cluster version 5, and TLS once there is a user.
+        async fn export_logins(
+            &self,
+            request: tonic::Request<super::ExportLoginsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExportLoginsResponse>,
             tonic::Status,
         > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
@@ -8193,6 +8429,96 @@ pub mod mirrors_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CheckMirrorSourceSvc(inner);
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Mirrors/PlanReplacement" => {
+                    #[allow(non_camel_case_types)]
+                    struct PlanReplacementSvc<T: Mirrors>(pub Arc<T>);
+                    impl<
+                        T: Mirrors,
+                    > tonic::server::UnaryService<super::PlanReplacementRequest>
+                    for PlanReplacementSvc<T> {
+                        type Response = super::PlanReplacementResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PlanReplacementRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Mirrors>::plan_replacement(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PlanReplacementSvc(inner);
+                        let codec = crate::api::grpc::codec::BytesCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tidelog.v1.Mirrors/ExportLogins" => {
+                    #[allow(non_camel_case_types)]
+                    struct ExportLoginsSvc<T: Mirrors>(pub Arc<T>);
+                    impl<
+                        T: Mirrors,
+                    > tonic::server::UnaryService<super::ExportLoginsRequest>
+                    for ExportLoginsSvc<T> {
+                        type Response = super::ExportLoginsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ExportLoginsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Mirrors>::export_logins(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ExportLoginsSvc(inner);
                         let codec = crate::api::grpc::codec::BytesCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -6,6 +6,7 @@
 //! - `virtual_hosts`: which of them a user may open or manage; `policies`, `connections`: what operators change
 //! - `dead_letters`, `sweep`, `history`: work without a connection
 //! - `endings`: deletes stored queues; `backlog`: what they still have to forward
+//! - `saved`: the topology for restores and standbys
 //! - `mirrored`: keeps messages for the queues of a mirror until they have their bindings
 
 mod backlog;
@@ -22,6 +23,7 @@ pub(crate) mod permitted;
 mod policies;
 mod queues;
 pub(crate) mod relay;
+pub(crate) mod saved;
 pub(crate) mod send;
 pub(crate) mod storage;
 mod sweep;

@@ -5,6 +5,7 @@ pub(crate) mod api;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use tidelog_broker::amqp_topology::RegisteredTopology;
 use tidelog_broker::connections::origin::Origin;
 use tidelog_broker::connections::{Attempts, ByteStream, Caller, Head, Listener};
 use tidelog_broker::limits::MESSAGE_BYTES_MAX;
@@ -17,7 +18,7 @@ use tonic::service::Routes;
 
 use crate::connection;
 use crate::hub::relay::RelayService;
-use crate::hub::{Hub, log, mirrored};
+use crate::hub::{Hub, log, mirrored, saved};
 use crate::metrics::Metrics;
 
 enum Accepted {
@@ -38,6 +39,7 @@ struct AmqpListener {
 pub fn start(node: &Arc<Node>, connector: Connector, services: Routes) -> (Running, Routes) {
     let ((sender, accepted), relay) = (mpsc::unbounded_channel(), RelayService::default());
     node.plane.extensions.get_or_init(|| api::Api::new(sender.clone()));
+    node.plane.extensions.get_or_init(|| RegisteredTopology(&saved::Saved));
     mirrored::guard_mirrors(node);
     let server = node.config.amqp.then_some(sender);
     node.plane.listeners.register(Arc::new(AmqpListener {

@@ -27,6 +27,7 @@
 pub mod access;
 pub mod admin;
 pub mod alert_book;
+pub mod amqp_topology;
 mod blocking_pool;
 pub mod clock;
 pub mod cluster;

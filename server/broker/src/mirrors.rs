@@ -18,10 +18,13 @@ use tidelog_raft::metadata::MetadataState;
 use tidelog_raft::{Group, Hold, ReplicatedLog as _, RunningTime};
 use tokio::time::timeout;
 
-pub use self::changes::{Changes, SourceQueue, SourceSchedule, SourceTopic};
+pub use self::changes::{Changes, SourceOwner, SourceQueue, SourceSchedule, SourceTopic};
 pub use self::target::{Reserved, Target};
 use crate::replicas::Node;
 use crate::replicas::feature::Feature;
+
+/// The internal topic with the state that mirrors import at a promotion. It has secrets, so only brokers may read it.
+pub const IMAGE_TOPIC: &str = "__tidelog_image";
 
 /// How many partitions one request for ends names, and how long it may take.
 const QUERIES_MAX: usize = 500;

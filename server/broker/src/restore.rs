@@ -5,6 +5,7 @@
 //! - `source`: a saved cluster and its topics
 //! - `heartbeat`: tells a running cluster from a lost one
 //! - `ownership`: whether this broker may write to the store
+//! - `lease`: keeps an outdated copy of this cluster from writing; `claim` is `Admin.ClaimTier`
 //! - `owners`: the clusters that have taken those topics over
 //! - `steps`: `Admin.RestoreFromTier`, whose steps are in `topics`, `offsets`, `amqp` and `settings`
 //! - `manifests`, `follow`: the objects of a topic, by its manifests and beyond them
@@ -14,10 +15,12 @@
 //! Every step of a restore adds only what is missing, so it can be repeated on any broker.
 
 mod amqp;
+pub mod claim;
 mod error;
 mod follow;
 mod gaps;
 mod heartbeat;
+mod lease;
 pub mod list;
 mod manifests;
 mod offsets;

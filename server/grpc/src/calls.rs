@@ -88,6 +88,7 @@ calls! {
             "`alter` on `cluster`, `read` and `create` on each topic, and `read` on each group; to take over a topic's \
              objects, `delete` on it; for queues or a whole cluster, `alter` on `security`; for its configs, \
              `alter-configs` on `cluster`";
+        ClaimTier: Users, Request, "`alter` on `cluster`; `describe` on it for a dry run";
         VerifyTier: Users, Request, "`describe` on `cluster`, and `read` on the topic";
     }
     "tidelog.v1.Groups" {
@@ -134,7 +135,7 @@ calls! {
     }
     "tidelog.v1.Mirrors" {
         PutMirror: Users, Request,
-            "`alter` on `cluster`; the mirror then needs its owner's `create`, `write` and `read` on topics, `read` on groups and `alter` on queues";
+            "`alter` on `cluster`; the mirror then needs its owner's `create`, `write` and `read` on topics, `read` on groups and `alter` on queues; a standby also needs `alter` on `security`";
         ListMirrors: Users, Request, "lists the topics with `describe`; `describe` on `cluster` for the settings";
         DescribeMirror: Users, Request, "`describe` on `cluster`; lists the topics and groups with `describe`";
         PauseMirror: Users, Request, "`alter` on `cluster`";
@@ -142,6 +143,8 @@ calls! {
         VerifyMirror: Users, Request, "`alter` on `cluster`, and `describe` on the topic";
         DeleteMirror: Users, Request, "`alter` on `cluster`";
         CheckMirrorSource: Users, Request, "`alter` on `cluster`";
+        PlanReplacement: Users, Request, "as `PutMirror`";
+        ExportLogins: Users, Request, "`read` on `security` and TLS, even in an open cluster once it has a user";
     }
     "tidelog.v1.Security" {
         Login: Everyone, Essential, "nothing";

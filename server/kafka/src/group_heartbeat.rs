@@ -67,7 +67,7 @@ async fn served(call: &Call, request: Request) -> Result<Option<Alive>, Failure>
         let message = "group.protocol=consumer needs cluster version 3; run \"tidelog cluster upgrade\"";
         return Err(Failure::new(ErrorCode::UnsupportedVersion, message));
     }
-    call.node.check_not_queue(&groups, &group_id)?;
+    call.node.check_usable(&groups, &group_id)?;
     groups.heartbeat(&group_id, &call.access, parsed(call, request)?).await.map_err(|error| {
         let message = Some(error.to_string());
         let code = match error {

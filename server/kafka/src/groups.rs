@@ -143,7 +143,7 @@ async fn joined(call: &Call, request: join_group::Request, is_new: bool) -> Resu
     if !call.node.plane.has_second_version() {
         return Err(Failure::new(ErrorCode::UnsupportedVersion, ""));
     }
-    call.node.check_not_queue(&groups, &group_id)?;
+    call.node.check_usable(&groups, &group_id)?;
     let session_timeout_ms =
         u32::try_from(request.session_timeout_ms).ok().filter(|ms| SESSION_TIMEOUTS_MS.contains(ms));
     let session_timeout_ms = session_timeout_ms.ok_or_else(|| Failure::new(ErrorCode::InvalidSessionTimeout, ""))?;

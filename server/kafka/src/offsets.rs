@@ -93,7 +93,7 @@ async fn store(
     let claim = claim(&request.member_id, request.group_instance_id.as_deref(), request.generation_id_or_member_epoch);
     let (groups, group_id, Author { by, is_stale }) = if claim.generation < 0 {
         let (groups, group_id) = coordinator::<SeekGroup>(call, &request.group_id).await?;
-        call.node.check_not_queue(&groups, &group_id)?;
+        call.node.check_usable(&groups, &group_id)?;
         // Without a generation, any client may commit to an empty group. A group with members says why it refuses.
         groups.with_classic(false, |classic| match classic.get(&group_id) {
             Some(_) => classic.existing(&group_id)?.commit(&claim, Instant::now()).map(drop),

@@ -152,7 +152,7 @@ async fn stage(
 ) -> Result<(), Failure> {
     let transaction = authorized(call, &request.transactional_id, request.producer_id, request.producer_epoch)?;
     let (groups, group_id) = groups::coordinator::<ReadGroup>(call, &request.group_id).await?;
-    call.node.check_not_queue(&groups, &group_id)?;
+    call.node.check_usable(&groups, &group_id)?;
     if offsets.is_empty() && !request.topics.is_empty() {
         return Ok(());
     }

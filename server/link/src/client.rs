@@ -57,6 +57,7 @@ pub trait Needs<P: Permission>: Payload {}
 
 impl Needs<ReadGroup> for v1::AwaitRecordRequest {}
 impl Needs<SeekGroup> for v1::ChangeRecordsRequest {}
+impl Needs<SeekGroup> for v1::ImportQueueRequest {}
 impl Needs<SeekGroup> for v1::ListRecordsRequest {}
 impl Needs<SeekGroup> for v1::SeekQueueRequest {}
 
@@ -120,6 +121,11 @@ impl OwnClient {
             };
         }
         builder.build().await
+    }
+
+    /// Reads the first partition of the permit's topic from its start, up to `end`.
+    pub async fn read_to(&self, permit: &Permit<ReadTopic>, end: Offset) -> Result<Consumer, ConsumerConfigError> {
+        self.0.consumer().assign_until(permit.target().name.as_str(), 0, Position::Start, end).build().await
     }
 
     /// Reads the first partition of the permit's topic from an offset, or from its start if that offset is missing.

@@ -2,7 +2,9 @@
 
 mod define;
 mod describe;
+mod logins;
 mod promote;
+mod replace;
 mod verify;
 
 use std::sync::Arc;
@@ -48,6 +50,8 @@ calls! {
     define::check_mirror_source(CheckMirrorSourceRequest) -> CheckMirrorSourceResponse;
     describe::list_mirrors(ListMirrorsRequest) -> ListMirrorsResponse;
     describe::describe_mirror(DescribeMirrorRequest) -> DescribeMirrorResponse;
+    logins::export_logins(ExportLoginsRequest) -> ExportLoginsResponse;
+    replace::plan_replacement(PlanReplacementRequest) -> PlanReplacementResponse;
     promote::promote_mirror(PromoteMirrorRequest) -> PromoteMirrorResponse;
     verify::verify_mirror(VerifyMirrorRequest) -> VerifyMirrorResponse;
 }

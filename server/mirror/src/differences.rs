@@ -11,6 +11,9 @@ const REPORTED_MAX: usize = 1000;
 /// The kind of the difference that also raises an alert.
 pub(crate) const GROUP_ON_BOTH_SIDES: &str = "group-on-both-sides";
 
+/// The kind of the difference by which a source refuses its standby something. It raises an alert too.
+pub(crate) const STANDBY_DENIED: &str = "permission";
+
 /// A difference without its topics.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Difference {

@@ -8,7 +8,8 @@
 //! - `groups`: each coordinator copies the offsets of its groups
 //! - `doubt`: finds where the source may have diverged, so that groups and queues do not follow it
 //! - `differences`: what the survey and the groups find that a promotion will change
-//! - `promotion`: ends the copy
+//! - `image`: the internal topic with what a promotion imports; `delivery` is the state of a queue in it. Pure
+//! - `promotion`: ends the copy, and imports the image
 //! - `status`, `monitor`: reports, metrics and alerts
 //! - `calls`: the gRPC service
 //!
@@ -22,9 +23,11 @@ mod batches;
 mod calls;
 mod compare;
 mod copier;
+mod delivery;
 mod differences;
 mod doubt;
 mod groups;
+mod image;
 mod monitor;
 mod progress;
 mod promotion;
@@ -38,18 +41,19 @@ mod survey;
 use std::sync::Arc;
 
 use tidelog_broker::replicas::Node;
+use tidelog_link::{Home, Running};
 use tidelog_proto::api::v1::mirrors_server::MirrorsServer;
-use tokio::sync::mpsc;
+use tidelog_raft::peers::Connector;
 use tonic::service::Routes;
 
 pub use self::monitor::findings;
 
-/// Runs the mirrors until the broker stops, and adds their service to `routes`.
-pub fn start(node: &Arc<Node>, routes: Routes) -> Routes {
+/// Runs the mirrors, which call `routes` as the broker's own client. Returns these with the service of the mirrors.
+pub fn start(node: &Arc<Node>, connector: Connector, routes: Routes) -> (Running, Routes) {
     node.plane.metrics.register_collector(monitor::Gauges(Arc::downgrade(node)));
     let fetched = node.plane.metrics.add("mirror_fetched_bytes", "Bytes of batches that mirrors have fetched");
-    let (alive, mut ended) = mpsc::channel(1);
-    node.spawn(runner::run(Arc::clone(node), fetched, alive));
-    node.stop_after(async move { ended.recv().await.unwrap_or(()) });
-    routes.add_service(MirrorsServer::new(calls::Service(Arc::clone(node))))
+    let (home, running) = Home::new(node, connector, routes.clone());
+    home.spawn(runner::run(Arc::clone(&home), fetched));
+    home.spawn(image::remove_unused(Arc::clone(&home)));
+    (running, routes.add_service(MirrorsServer::new(calls::Service(Arc::clone(node)))))
 }

@@ -15,7 +15,7 @@ use tidelog_broker::replicas::Node;
 use tidelog_proto::api::v1::{self, MirrorState};
 use tidelog_proto::security::Name;
 
-use crate::differences::GROUP_ON_BOTH_SIDES;
+use crate::differences::{GROUP_ON_BOTH_SIDES, STANDBY_DENIED};
 use crate::progress::Progress;
 use crate::run::topics_of;
 use crate::status;
@@ -95,6 +95,9 @@ pub fn findings(node: &Node) -> Vec<Finding> {
         for split in share.report.differences.iter().filter(|difference| difference.kind == GROUP_ON_BOTH_SIDES) {
             let group = split.group.as_deref().unwrap_or_default();
             add(AlertRule::MirrorGroupSplit, &format!("group {group}: {}; {}", split.message, split.remedy));
+        }
+        for denied in share.report.differences.iter().filter(|difference| difference.kind == STANDBY_DENIED) {
+            add(AlertRule::MirrorWaiting, &format!("{}; {}", denied.message, denied.remedy));
         }
         if share.behind > BEHIND_MAX {
             let seconds = share.behind.as_secs();

@@ -1,5 +1,11 @@
 //! Finishes the promotions that the metadata asks for: each leader ends its copy, and the metadata leader then stores
-//! the ends, which opens the topic for producers. So no copy and no producer ever write at the same time.
+//! the ends, imports the image, and opens the topic for producers. So no copy and no producer ever write at the same time.
+//!
+//! Every step of an import can be repeated, by any leader. What can never be imported becomes an *omission*, because it
+//! must not keep a standby closed when it is needed.
+
+mod queues;
+pub(crate) mod standby;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,9 +16,10 @@ use tidelog_broker::mirrors::Target;
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::v1::MirrorState;
 use tidelog_proto::ids::Offset;
-use tidelog_raft::metadata::{MirrorChange, MirrorPhase};
+use tidelog_raft::metadata::{MetadataState, MirrorChange, MirrorPhase};
 use tokio::time::{sleep, timeout};
 
+use crate::image::Parts;
 use crate::run::{Run, TopicCopy};
 use crate::status;
 
@@ -22,6 +29,9 @@ const RETRY: Duration = Duration::from_millis(200);
 const AT_ONCE: usize = 64;
 const END_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The most omissions that an import reports.
+const OMISSIONS_MAX: usize = 50;
+
 pub(crate) async fn run(run: Arc<Run>) {
     let mut metadata = run.node().metadata.state();
     loop {
@@ -29,11 +39,13 @@ pub(crate) async fn run(run: Arc<Run>) {
         let copies = run.topics_in(&state, MirrorPhase::Promoting);
         let logs: Vec<_> = copies.iter().flat_map(|copy| copy.topic.partitions()).map(|(log, _)| log).collect();
         stream::iter(logs).for_each_concurrent(AT_ONCE, |log| end_copy(&run, log)).await;
-        let finishes = !copies.is_empty() && run.node().metadata.leadership().borrow().is_serving;
-        let problems = if finishes { finish(&run, &copies).await } else { Vec::new() };
+        let is_due = !copies.is_empty() || is_import_due(&run, &state);
+        let finishes = is_due && run.node().metadata.leadership().borrow().is_serving;
+        let problems =
+            if finishes { finish(&run, &copies).await.unwrap_or_else(|problem| vec![problem]) } else { Vec::new() };
         *run.progress.promotion_problems.lock() = problems;
         sleep(RETRY).await;
-        if copies.is_empty() && metadata.changed().await.is_err() {
+        if !is_due && metadata.changed().await.is_err() {
             return;
         }
     }
@@ -48,23 +60,70 @@ async fn end_copy(run: &Run, log: LogIdentity) {
     }
 }
 
-/// Opens the topics whose copies have all ended. Returns why any of them stays closed.
-async fn finish(run: &Run, copies: &[TopicCopy<'_>]) -> Vec<String> {
-    let mut ended = BTreeMap::<String, Vec<Offset>>::new();
-    for partition in status::gather(run.node(), &run.changes.name, false).await.partitions {
-        if partition.state() == MirrorState::Promoting {
-            ended.entry(partition.topic).or_default().extend(partition.end_offset.map(Offset::new));
+/// Checks whether topics wait for their import. A standby imports once all its copies have ended, even if it has none.
+fn is_import_due(run: &Run, state: &MetadataState) -> bool {
+    match state.mirrors().get(&run.changes.name) {
+        Some(mirror) if mirror.standby_id().is_some() => {
+            mirror.is_promoted && run.topics_in(state, MirrorPhase::Promoting).is_empty()
         }
+        _ => !run.topics_in(state, MirrorPhase::Importing).is_empty(),
     }
+}
+
+/// Opens the topics whose copies have all ended. Returns why any of them stays closed.
+async fn finish(run: &Run, copies: &[TopicCopy<'_>]) -> Result<Vec<String>, String> {
+    let ended = ended(run, copies).await;
+    if ended.is_empty() && !is_import_due(run, &run.changes.state()) {
+        return Ok(Vec::new());
+    }
+    let parts = Parts::read(&run.home).await?;
     let mut problems = Vec::new();
-    for TopicCopy { topic, .. } in copies {
-        let Some(ends) = ended.remove(topic.name.as_str()).filter(|it| it.len() == topic.partitions.len()) else {
-            continue;
+    for (TopicCopy { topic, .. }, ends) in ended {
+        let topic_id = topic.id;
+        let positions = queues::positions(&run.changes.state(), &parts, topic_id, &ends);
+        let change = if positions.is_empty() && run.changes.definition.standby_id.is_none() {
+            MirrorChange::FinishPromotion { topic_id, ends }
+        } else {
+            MirrorChange::BeginImport { topic_id, ends, positions }
         };
-        match run.changes.propose(MirrorChange::FinishPromotion { topic_id: topic.id, ends }).await {
-            Ok(()) => tracing::info!(mirror = %run.changes.name, topic = %topic.name, "topic promoted"),
+        match run.changes.propose(change).await {
+            Ok(()) => tracing::info!(mirror = %run.changes.name, topic = %topic.name, "copy ended"),
             Err(reason) => problems.push(format!("topic {} is not promoted yet: {reason}", topic.name)),
         }
     }
-    problems
+    let state = run.changes.state();
+    if is_import_due(run, &state) {
+        problems.extend(import(run, &state, &parts).await.err());
+    }
+    Ok(problems)
+}
+
+/// Returns the topics in which every leader has ended its copy, with their ends.
+async fn ended<'a>(run: &Run, copies: &[TopicCopy<'a>]) -> Vec<(TopicCopy<'a>, Vec<Offset>)> {
+    let mut ends = BTreeMap::<String, Vec<Offset>>::new();
+    for partition in status::gather(run.node(), &run.changes.name, false).await.partitions {
+        if partition.state() == MirrorState::Promoting {
+            ends.entry(partition.topic).or_default().extend(partition.end_offset.map(Offset::new));
+        }
+    }
+    let with_ends = copies.iter().filter_map(|copy| Some((*copy, ends.remove(copy.topic.name.as_str())?)));
+    with_ends.filter(|(copy, ends)| ends.len() == copy.topic.partitions.len()).collect()
+}
+
+/// Imports the image for the topics that wait for it, and opens them.
+async fn import(run: &Run, state: &MetadataState, parts: &Parts) -> Result<(), String> {
+    let copies = run.topics_in(state, MirrorPhase::Importing);
+    let mut omissions = queues::import(run, state, &copies, parts).await?;
+    let mut topic_ids = Vec::new();
+    let mut has_bindings = false;
+    match run.changes.definition.standby_id {
+        Some(id) => has_bindings = standby::import(run, id, &copies, parts, &mut omissions).await?,
+        None => topic_ids.extend(copies.iter().map(|copy| copy.topic.id)),
+    }
+    omissions.truncate(OMISSIONS_MAX);
+    for omission in &omissions {
+        tracing::warn!(mirror = %run.changes.name, omission, "promotion cannot import everything");
+    }
+    tracing::info!(mirror = %run.changes.name, topics = copies.len(), "state imported");
+    run.changes.propose(MirrorChange::FinishImport { topic_ids, has_bindings, omissions }).await
 }

@@ -7,13 +7,14 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tidelog_broker::mirrors::Changes;
 use tidelog_broker::replicas::Node;
+use tidelog_link::Home;
 use tidelog_proto::group::COORDINATOR_TOPIC;
 use tidelog_proto::ids::TopicName;
 use tidelog_proto::security::Name;
 use tidelog_raft::metadata::{
     ConfigValue, MetadataState, MirrorPhase, MirroredTopic, StopCause, Topic, TopicConfigKey,
 };
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::progress::Progress;
@@ -27,7 +28,6 @@ pub(crate) const ROUND_INTERVAL: Duration = Duration::from_secs(5);
 /// The shortest pause, for a promotion that asks for one round after the other.
 pub(crate) const ROUND_INTERVAL_MIN: Duration = Duration::from_millis(250);
 
-#[derive(Debug)]
 pub(crate) struct Run {
     pub(crate) changes: Changes,
     pub(crate) selection: Selection,
@@ -37,8 +37,8 @@ pub(crate) struct Run {
     pub(crate) layout_is_outdated: Notify,
     /// When the fetched bytes are within `rate_bytes` again.
     pub(crate) paced_until: Mutex<Instant>,
-    /// Never sends. The broker stops only once all are dropped, so this must come after the node.
-    pub(crate) _alive: mpsc::Sender<()>,
+    /// The broker stops only once nothing holds this, so it must come after the node.
+    pub(crate) home: Arc<Home>,
 }
 
 /// A topic of a mirror.
@@ -96,4 +96,11 @@ impl TopicCopy<'_> {
             [&self.topic.configs, &self.mirrored.source_configs].map(|it| it.get(TopicConfigKey::CleanupPolicy));
         policies.into_iter().flatten().any(|policy| policy.to_string().contains("compact"))
     }
+}
+
+/// Lists the topics of clients that a mirror has not created.
+pub(crate) fn other_topics<'a>(state: &'a MetadataState, name: &'a Name) -> impl Iterator<Item = &'a Arc<Topic>> {
+    state
+        .topics()
+        .filter(|topic| !topic.internal && state.mirrors().topic(topic.id).is_none_or(|it| it.mirror != *name))
 }

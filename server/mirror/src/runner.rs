@@ -6,10 +6,10 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tidelog_broker::mirrors::Changes;
-use tidelog_broker::replicas::Node;
+use tidelog_link::Home;
 use tidelog_proto::security::Name;
 use tidelog_raft::metadata::Mirror;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -18,18 +18,17 @@ use crate::run::Run;
 use crate::selection::Selection;
 use crate::{copier, groups, promotion, survey};
 
-pub(crate) async fn run(node: Arc<Node>, fetched_bytes: Counter, alive: mpsc::Sender<()>) {
+pub(crate) async fn run(home: Arc<Home>, fetched_bytes: Counter) {
+    let node = &home.node;
     node.joined().await;
     let mut metadata = node.metadata.state();
     let mut running = BTreeMap::<Name, (Mirror, JoinSet<()>)>::new();
     loop {
         let mirrors = Arc::clone(metadata.borrow_and_update().mirrors());
         running.retain(|name, (started, _)| mirrors.get(name) == Some(started));
-        AllProgress::of(&node).0.lock().retain(|name, _| mirrors.get(name).is_some());
+        AllProgress::of(node).0.lock().retain(|name, _| mirrors.get(name).is_some());
         for (name, mirror) in mirrors.all() {
-            running
-                .entry(name.clone())
-                .or_insert_with(|| (mirror.clone(), start(&node, name, mirror, &fetched_bytes, &alive)));
+            running.entry(name.clone()).or_insert_with(|| (mirror.clone(), start(&home, name, mirror, &fetched_bytes)));
         }
         if metadata.changed().await.is_err() {
             return;
@@ -37,13 +36,8 @@ pub(crate) async fn run(node: Arc<Node>, fetched_bytes: Counter, alive: mpsc::Se
     }
 }
 
-fn start(
-    node: &Arc<Node>,
-    name: &Name,
-    mirror: &Mirror,
-    fetched_bytes: &Counter,
-    alive: &mpsc::Sender<()>,
-) -> JoinSet<()> {
+fn start(home: &Arc<Home>, name: &Name, mirror: &Mirror, fetched_bytes: &Counter) -> JoinSet<()> {
+    let node = &home.node;
     let mut tasks = JoinSet::new();
     let progress = Arc::clone(AllProgress::of(node).0.lock().entry(name.clone()).or_default());
     *progress.survey.lock() = Round::default();
@@ -63,7 +57,7 @@ fn start(
         fetched_bytes: fetched_bytes.clone(),
         layout_is_outdated: Notify::new(),
         paced_until: Mutex::new(Instant::now()),
-        _alive: alive.clone(),
+        home: Arc::clone(home),
     });
     let supervisor = node.supervisor();
     tasks.spawn(supervisor.watch(promotion::run(Arc::clone(&run))));

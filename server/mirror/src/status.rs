@@ -64,7 +64,7 @@ pub(crate) fn local(node: &Node, name: &Name, refresh: bool) -> v1::DescribeMirr
         .map(|copy| copy.topic.name.as_str())
         .collect();
     differences::retain_topics(&mut differences, |topic| copied.contains(topic));
-    differences.retain(|_| !copied.is_empty());
+    differences.retain(|_| !copied.is_empty() || state.mirrors().standby().is_some_and(|(it, _)| it == name));
     let problems =
         progress.promotion_problems.lock().clone().into_iter().chain(survey.problems).chain(groups.round.problems);
     v1::DescribeMirrorResponse {
@@ -131,6 +131,7 @@ fn from_metadata(
     let is_paused = state.mirrors().get(&mirrored.mirror).is_some_and(|mirror| mirror.is_paused);
     let known = match mirrored.phase {
         MirrorPhase::Promoted => MirrorState::Promoted,
+        MirrorPhase::Importing => MirrorState::Promoting,
         MirrorPhase::Copying if stop.is_some() => MirrorState::Stopped,
         MirrorPhase::Copying if is_paused => MirrorState::Paused,
         MirrorPhase::Copying | MirrorPhase::Promoting => MirrorState::Unspecified,
@@ -156,7 +157,7 @@ fn with_progress(
     let progress = progress.partition(log, |progress| progress.clone());
     report.leader_epoch = target.epoch.get();
     report.source_end_offset = progress.seen.map(|seen| seen.end.get());
-    if copy.mirrored.phase == MirrorPhase::Promoted {
+    if copy.mirrored.phase >= MirrorPhase::Importing {
         return report;
     }
     let end = progress.final_end.unwrap_or(target.offsets().end);

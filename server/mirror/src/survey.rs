@@ -2,6 +2,7 @@
 
 mod queues;
 mod share_groups;
+mod standby;
 mod unlisted;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,11 +14,12 @@ use tidelog_broker::mirrors::SourceTopic;
 use tidelog_client::QueueListing;
 use tidelog_proto::ids::TopicName;
 use tidelog_proto::security::{Name, Operation, Resource};
-use tidelog_raft::metadata::{MetadataState, MirrorChange, MirrorPhase, TopicConfigs};
+use tidelog_raft::metadata::{ClusterVersion, MetadataState, MirrorChange, MirrorPhase, TopicConfigs};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::queues::Queues;
 use self::share_groups::ShareGroups;
+use self::standby::Standby;
 use crate::differences::{Difference, Differences};
 use crate::doubt;
 use crate::progress::Round;
@@ -26,11 +28,17 @@ use crate::selection::Selection;
 use crate::source::Source;
 use crate::source::configs::BROKER;
 use crate::source::layout::Layout;
-use crate::source::native::Kind;
+use crate::source::native::{Extent, Kind, Native};
 use crate::source::records::Bound;
 
 /// How often the configs of all topics are read, and the ends of promoted ones.
 const THOROUGH_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The pause after a round is at least this many times as long as the source took to return its queues.
+const PAUSE_PER_READING: u32 = 9;
+
+/// The longest such pause, because revocations and new topics wait for the next round too.
+const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// What the source has for a mirror.
 pub(crate) struct Offer {
@@ -47,6 +55,7 @@ struct Survey<'a> {
     source: Source,
     kind: Kind,
     queues: Queues,
+    standby: Option<Standby>,
     problems: Vec<String>,
     /// The differences that only a thorough round finds again.
     lasting: Differences,
@@ -59,7 +68,8 @@ pub(crate) async fn run(run: Arc<Run>) {
             run: &run,
             source: run.source(),
             kind: Kind::Unknown,
-            queues: Queues::default(),
+            queues: Queues::new(&run),
+            standby: run.changes.definition.standby_id.map(|id| Standby::new(&run, id)),
             problems: Vec::new(),
             lasting: Differences::default(),
         };
@@ -124,15 +134,23 @@ impl Offer {
 
     /// Checks that a topic can be created, and returns the clusters through which its records arrive.
     pub(crate) fn check_new(&self, state: &MetadataState, name: &TopicName) -> Result<Vec<String>, String> {
+        let origins = self.check_no_loop(state, name)?;
+        if state.topic_by_name(name).is_some() {
+            return Err(
+                "a topic with this name exists here; delete it, leave it out by --exclude, or see --replace".into()
+            );
+        }
+        Ok(origins)
+    }
+
+    /// Checks that the records of a topic do not come from this cluster, and returns the clusters that they pass.
+    pub(crate) fn check_no_loop(&self, state: &MetadataState, name: &TopicName) -> Result<Vec<String>, String> {
         let mut origins = self.origins.get(name.as_str()).cloned().unwrap_or_default();
         origins.push(self.layout.cluster_id.clone());
         if origins.contains(&describe::cluster_id(state)) {
             return Err("the source copies it from this cluster, so the mirror would form a loop; promote it there \
                         first, or leave it out by --exclude"
                 .into());
-        }
-        if state.topic_by_name(name).is_some() {
-            return Err("a topic with this name exists here; delete it, or leave it out by --exclude".into());
         }
         Ok(origins)
     }
@@ -163,7 +181,8 @@ impl Survey<'_> {
             }
             progress.survey.lock().problems = std::mem::take(&mut self.problems);
             sleep(ROUND_INTERVAL_MIN).await;
-            if timeout(ROUND_INTERVAL, refresh.changed()).await.is_ok() {
+            let pause = (self.queues.reading_time * PAUSE_PER_READING).clamp(ROUND_INTERVAL, PAUSE_MAX);
+            if timeout(pause, refresh.changed()).await.is_ok() {
                 thorough_at = began;
             }
         }
@@ -184,6 +203,8 @@ impl Survey<'_> {
         if !changes.definition.groups.is_empty() && coordinator_topic(&state).is_none() {
             changes.create_coordinators().await?;
         }
+        let mut differences = self.copy_for_standby().await?;
+        let state = changes.state();
         let offer = Offer::read(&mut self.source, &mut self.kind, selection, &state, &changes.name).await?;
         let mut copies = self.run.topics_in(&state, MirrorPhase::Copying);
         copies.retain(|copy| copy.follows(&offer.layout));
@@ -209,16 +230,38 @@ impl Survey<'_> {
                 self.problems.push(format!("changes of topic {} are not copied: {reason}", copy.topic.name));
             }
         }
-        let mut differences = self.copy_queues(&offer).await?;
+        differences.merge(self.copy_queues(&offer).await?);
+        if let Some(standby) = &self.standby {
+            standby.follow_temporaries(self.run, &mut self.source, &offer.layout).await?;
+            standby.compare_topics(self.run, &offer.layout, &mut differences);
+        }
         differences.merge(self.lasting.clone());
         self.run.progress.survey.lock().differences = differences.into_report();
         Ok(())
     }
 
+    /// Copies what only a standby takes. This comes before the topics, so that each copied binding finds its queue.
+    async fn copy_for_standby(&mut self) -> Result<Differences, String> {
+        let Some(standby) = &mut self.standby else { return Ok(Differences::default()) };
+        let authorized = self.run.changes.authorize(Operation::Alter, Resource::Security);
+        authorized.map_err(|reason| format!("the standby is suspended: {reason}"))?;
+        // This checks that the source is still the same cluster.
+        self.source.layout(Some(&[])).await?;
+        if !matches!(self.kind, Kind::Tidelog(_)) {
+            self.kind = Kind::Tidelog(Native::connect(&mut self.source).await?);
+        }
+        let Kind::Tidelog(native) = &self.kind else { return Ok(Differences::default()) };
+        Ok(standby.copy(self.run, native, &mut self.problems).await)
+    }
+
     async fn copy_queues(&mut self, offer: &Offer) -> Result<Differences, String> {
-        let Self { run, source, queues, problems, .. } = self;
+        let Self { run, source, queues, standby, problems, .. } = self;
+        let extent = Extent {
+            has_image: run.changes.state().cluster_version() >= Some(ClusterVersion::FIFTH),
+            users: &standby.as_ref().map(|standby| standby.users.clone()).unwrap_or_default(),
+        };
         match &self.kind {
-            Kind::Tidelog(native) => queues.copy(run, source, native, offer, problems).await,
+            Kind::Tidelog(native) => queues.copy(run, source, native, offer, extent, problems).await,
             Kind::Kafka if !run.changes.definition.groups.is_empty() => {
                 let differences = Differences::default();
                 ShareGroups { run, source, layout: &offer.layout, differences }.copy(problems).await
@@ -230,9 +273,11 @@ impl Survey<'_> {
     /// Compares what concerns all clients of the source.
     async fn general_differences(&mut self, layout: &Layout) -> Result<Differences, String> {
         let mut differences = Differences::default();
-        if self.source.file().await?.login.is_some() {
+        if self.standby.is_none() && self.source.file().await?.login.is_some() {
             let message = "users, passwords, tokens, rules and quotas are not copied";
-            differences.add_general(Difference::change("logins", message, "create those of the applications here"));
+            let or_standby = if matches!(self.kind, Kind::Kafka) { "" } else { ", or give the mirror --standby" };
+            let remedy = format!("create those of the applications here{or_standby}");
+            differences.add_general(Difference::change("logins", message, remedy));
         }
         let broker = layout.brokers.first_key_value().filter(|_| matches!(self.kind, Kind::Kafka));
         let Some((id, address)) = broker.filter(|_| !self.run.node().config.auto_create_topics) else {

@@ -107,7 +107,7 @@ fn mirror() -> Result<[MetadataCommand; 4], Box<dyn Error>> {
             starts: offsets.clone(),
             source_configs: Default::default(),
         },
-        MirrorChange::BeginPromotion { topic_ids: Vec::new() },
+        MirrorChange::BeginPromotion { topic_ids: Vec::new(), promoter: None },
         MirrorChange::FinishPromotion { topic_id, ends: offsets },
     ];
     let name = Name::new("m")?;

@@ -218,6 +218,7 @@ fn cluster(names: &Names) -> Vec<Row> {
         row!("Admin/RestoreFromTier", RestoreFromTierRequest {}
             -> RestoreFromTierResponse, "alter cluster", "alter security")
         .fails("tier_url"),
+        row!("Admin/ClaimTier", ClaimTierRequest {} -> ClaimTierResponse, "alter cluster").fails("tier_url"),
         row!("Admin/VerifyTier", VerifyTierRequest {} -> VerifyTierResponse, "describe cluster").fails("tier_url"),
         row!("Admin/SpreadReplicas", SpreadReplicasRequest {} -> SpreadReplicasResponse, "alter cluster"),
         row!("Admin/ReplaceBroker", ReplaceBrokerRequest { broker_id: 77 } -> ReplaceBrokerResponse, "alter cluster")
@@ -339,6 +340,7 @@ fn transactions(names: &Names) -> Vec<Row> {
 fn mirrors(names: &Names) -> Vec<Row> {
     let nameless = [
         row!("Mirrors/PutMirror", PutMirrorRequest {} -> PutMirrorResponse, "alter cluster"),
+        row!("Mirrors/PlanReplacement", PlanReplacementRequest {} -> PlanReplacementResponse, "alter cluster"),
         row!("Mirrors/DescribeMirror", DescribeMirrorRequest {} -> DescribeMirrorResponse, "describe cluster"),
         row!("Mirrors/PauseMirror", PauseMirrorRequest {} -> PauseMirrorResponse, "alter cluster"),
         row!("Mirrors/PromoteMirror", PromoteMirrorRequest {} -> PromoteMirrorResponse, "alter cluster"),
@@ -348,7 +350,8 @@ fn mirrors(names: &Names) -> Vec<Row> {
         row!("Mirrors/CheckMirrorSource", CheckMirrorSourceRequest {} -> CheckMirrorSourceResponse, "alter cluster"),
     ];
     let list = row!("Mirrors/ListMirrors", ListMirrorsRequest {} -> ListMirrorsResponse);
-    nameless.into_iter().map(|row| row.fails("name of")).chain([list]).collect()
+    let export = row!("Mirrors/ExportLogins", ExportLoginsRequest {} -> ExportLoginsResponse, "read security");
+    nameless.into_iter().map(|row| row.fails("name of")).chain([list, export.fails("TLS")]).collect()
 }
 
 fn queues(names: &Names) -> Vec<Row> {

@@ -18,7 +18,7 @@ const LAYERS: [(&str, &str, &str); 26] = [
     ("server/amqp", "tidelog-amqp", "proto log state raft broker link client tokio tonic prost"),
     ("server/port", "tidelog-port", "proto log raft broker tokio tonic hyper"),
     ("server/grpc", "tidelog-grpc", "proto log state raft broker port tokio tonic hyper prost"),
-    ("server/mirror", "tidelog-mirror", "proto log raft broker grpc kafka client tokio tonic"),
+    ("server/mirror", "tidelog-mirror", "proto log raft broker grpc kafka link client tokio tonic prost"),
     (
         "server",
         "tidelog-server",

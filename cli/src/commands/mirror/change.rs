@@ -1,28 +1,20 @@
-//! `tidelog mirror create`, `alter`, `pause`, `resume` and `delete`.
-
-use std::collections::BTreeSet;
-use std::time::Duration;
+//! `tidelog mirror alter`, `pause`, `resume` and `delete`.
 
 use clap::Args;
 use serde_json::json;
 use tidelog_client::{Admin, MirrorSettings, MirrorState};
-use tokio::time::{Instant, sleep};
 
 use crate::commands::topic::configs::key_value;
 use crate::error::{CommandError, MirrorError};
 use crate::flags::values;
 use crate::options::{Options, Outcome};
 use crate::session::Connection;
-use crate::terminal::{Counted, note};
-
-/// How long `create` waits for the next of its topics.
-const TOPIC_TIMEOUT: Duration = Duration::from_secs(30);
-const POLL: Duration = Duration::from_millis(250);
+use crate::terminal::note;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Put {
     /// Name of the mirror.
-    name: String,
+    pub(super) name: String,
     /// File in the brokers' mirror_sources_dir, without .toml [default: the name of the mirror].
     #[arg(long, value_name = "SOURCE")]
     source: Option<String>,
@@ -47,8 +39,12 @@ pub(crate) struct Put {
     /// Most bytes that each broker fetches in a second, such as 20MiB; 0 for no limit [default: 0].
     #[arg(long, value_name = "SIZE", value_parser = values::bytes)]
     rate: Option<u32>,
+    /// Make this cluster the standby of a Tidelog source. Its promotion then also takes over the source's logins,
+    /// cluster configs and AMQP topology. Until then, it refuses AMQP clients and the source's groups.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub(super) standby: Option<bool>,
     #[command(flatten)]
-    connection: Connection,
+    pub(super) connection: Connection,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -69,25 +65,25 @@ pub(crate) struct Resume {
 }
 
 impl Put {
-    pub(super) async fn create(&self, options: Options) -> Result<Outcome, CommandError> {
-        let admin = self.connection.admin().await?;
-        let topics = admin.create_mirror(&self.name, self.settings()).await?;
-        if topics.is_empty() {
-            note("no topic matches yet, or the source's user may describe none");
-        }
-        self.await_topics(&admin, topics.iter().cloned().collect()).await?;
-        options.print_line(
-            format_args!("mirror {} copies {}", self.name, Counted(topics.len() as u64, "topic", "topics")),
-            || json!({ "type": "created", "mirror": self.name, "topics": topics }),
-        )
-    }
-
     pub(super) async fn alter(&self, options: Options) -> Result<Outcome, CommandError> {
-        self.connection.admin().await?.alter_mirror(&self.name, self.settings()).await?;
+        let admin = self.connection.admin().await?;
+        admin.alter_mirror(&self.name, self.settings()).await?;
+        self.check_standby(&admin).await?;
         done(options, &self.name, "altered")
     }
 
-    fn settings(&self) -> MirrorSettings {
+    /// Fails if a broker of an earlier release has ignored `--standby`.
+    pub(super) async fn check_standby(&self, admin: &Admin) -> Result<(), CommandError> {
+        if self.standby == Some(true) {
+            let settings = admin.describe_mirror(&self.name).await?.mirror.settings;
+            if settings.source.is_some() && settings.standby.is_none() {
+                return Err(MirrorError::NoStandby { name: self.name.clone() }.into());
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn settings(&self) -> MirrorSettings {
         let mut settings = MirrorSettings::default();
         settings.source.clone_from(&self.source);
         settings.topics.clone_from(&self.topics);
@@ -97,30 +93,8 @@ impl Put {
         settings.configs.clone_from(&self.config);
         settings.own_retention = self.own_retention;
         settings.rate_bytes = self.rate.map(u64::from);
+        settings.standby = self.standby;
         settings
-    }
-
-    /// Waits until the source has answered a fetch for each topic, so that success means that it can be read.
-    async fn await_topics(&self, admin: &Admin, mut missing: BTreeSet<String>) -> Result<(), CommandError> {
-        let mut deadline = Instant::now() + TOPIC_TIMEOUT;
-        while !missing.is_empty() {
-            sleep(POLL).await;
-            let described = admin.describe_mirror(&self.name).await?;
-            for partition in &described.partitions {
-                let has_begun = partition.source_end_offset.is_some() || partition.state == MirrorState::Promoted;
-                if has_begun && missing.remove(&partition.topic) {
-                    deadline = Instant::now() + TOPIC_TIMEOUT;
-                }
-            }
-            if let Some(topic) = missing.first().filter(|_| described.mirror.is_paused || Instant::now() > deadline) {
-                let of_topic =
-                    described.partitions.into_iter().filter(|it| it.topic == *topic).filter_map(|it| it.problem);
-                let otherwise = if described.mirror.is_paused { "it is paused" } else { "no broker has fetched it" };
-                let reason = of_topic.chain(described.problems).next().unwrap_or_else(|| otherwise.to_owned());
-                return Err(MirrorError::NotCopying { name: self.name.clone(), topic: topic.clone(), reason }.into());
-            }
-        }
-        Ok(())
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use serde_json::json;
-use tidelog_client::{Admin, Client, MirrorDescription, MirrorState, MirroredPartition, Promotion};
+use tidelog_client::{Admin, Client, MirrorDescription, MirrorState, MirroredPartition, Promotion, PromotionStep};
 use tokio::time::{Instant, sleep};
 
 use super::show::partition_object;
@@ -59,12 +59,16 @@ impl Promote {
         // An ordinary promotion waits until no problem is left. The promotion reports any error of this call too.
         let described = if self.force { admin.describe_mirror(&self.name).await.ok() } else { None };
         let mut output = Output::new(options.output);
-        let partitions = self.promote(&admin, &mut output).await?;
+        let PromotionStep { partitions, omissions, has_bindings, .. } = self.promote(&admin, &mut output).await?;
         let before = described.as_ref().and_then(|described| note_age(described, &partitions));
         for problem in described.iter().flat_map(unsolved) {
             note(format_args!("unsolved at the promotion: {}", printable(&problem)));
         }
-        if has_amqp_queues(&client, &partitions).await {
+        for omission in &omissions {
+            let text = format!("warning: {}", printable(omission));
+            output.line(text, || json!({ "type": "warning", "message": omission }))?;
+        }
+        if !has_bindings && has_amqp_queues(&client, &partitions).await {
             note(format_args!("{BINDINGS}"));
         }
         let mut table = Table::new(&["TOPIC", "PARTITION", "END", "LAST KNOWN LAG"]);
@@ -89,7 +93,7 @@ impl Promote {
     }
 
     /// Writes the differences with which the promotion begins, or at which it stops.
-    async fn promote(&self, admin: &Admin, output: &mut Output) -> Result<Vec<MirroredPartition>, CommandError> {
+    async fn promote(&self, admin: &Admin, output: &mut Output) -> Result<PromotionStep, CommandError> {
         let promotion = self.topics.iter().fold(Promotion::new(&self.name), Promotion::topic);
         let promotion = promotion.force(self.force).idle_for(self.idle).stop_at_losses(&self.accepted.kinds);
         let began = Instant::now();
@@ -108,7 +112,7 @@ impl Promote {
                 return Err(MirrorError::Unaccepted { kinds }.into());
             }
             if step.waiting_for.is_empty() {
-                return Ok(step.partitions);
+                return Ok(step);
             }
             let reasons = printable(&step.waiting_for[..step.waiting_for.len().min(3)].join("; "));
             if began.elapsed() > self.timeout {

@@ -97,6 +97,7 @@ fn mirror_object(described: &MirrorDescription) -> Value {
         "configs": settings.configs.iter().cloned().collect::<Value>(),
         "own_retention": settings.own_retention,
         "rate_bytes": settings.rate_bytes,
+        "standby": settings.standby,
         "owner": mirror.owner,
     })
 }

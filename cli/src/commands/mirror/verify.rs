@@ -92,14 +92,7 @@ impl Verify {
 
     /// Describes the chosen topics of the mirror.
     async fn describe(&self, admin: &Admin) -> Result<MirrorDescription, CommandError> {
-        let began = Instant::now();
-        let mut described = admin.describe_mirror(&self.name).await?;
-        let will_survey =
-            |it: &MirrorDescription| !it.mirror.is_paused && !it.mirror.is_promoted && it.problems.is_empty();
-        while !is_surveyed(&described) && will_survey(&described) && began.elapsed() < SURVEY_WAIT {
-            sleep(POLL).await;
-            described = admin.describe_mirror(&self.name).await?;
-        }
+        let mut described = surveyed(admin, &self.name).await?;
         if let Some(topic) = self.topics.iter().find(|name| described.partitions.iter().all(|it| it.topic != **name)) {
             return Err(MirrorError::NoTopic { name: self.name.clone(), topic: topic.clone() }.into());
         }
@@ -113,4 +106,16 @@ impl Verify {
         }
         Ok(described)
     }
+}
+
+/// Describes a mirror, after giving a new one some time to read its source.
+pub(super) async fn surveyed(admin: &Admin, name: &str) -> Result<MirrorDescription, CommandError> {
+    let began = Instant::now();
+    let mut described = admin.describe_mirror(name).await?;
+    let will_survey = |it: &MirrorDescription| !it.mirror.is_paused && !it.mirror.is_promoted && it.problems.is_empty();
+    while !is_surveyed(&described) && will_survey(&described) && began.elapsed() < SURVEY_WAIT {
+        sleep(POLL).await;
+        described = admin.describe_mirror(name).await?;
+    }
+    Ok(described)
 }

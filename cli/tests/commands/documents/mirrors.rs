@@ -24,10 +24,10 @@ fn the_manual_of_mirrors_prints_what_it_shows() {
 
 #[test]
 fn the_failover_and_the_way_back_print_what_they_show() {
-    const PATH: &str = "docs/migrate/from-kafka.md";
+    const PATH: &str = "docs/operate/standby.md";
     let text = document(PATH);
-    let (standby, rest) = text.split_once("\n## A standby").unwrap().1.split_once("### The failover").unwrap();
-    let (failover, way_back) = rest.split_once("### The way back").unwrap();
+    let (standby, rest) = text.split_once("## Fail over").unwrap();
+    let (failover, way_back) = rest.split_once("## Start the way back").unwrap();
     let sources = Sources::new();
     let [east, west] = ["east", "west"].map(|name| sources.start(name));
     let mut user = User::new(west.dir.path(), Vec::new());

@@ -18,16 +18,16 @@ use crate::queues::amqp::send_on_new_channel;
 
 /// The arguments of a `basic.publish` to an exchange without and with bindings, and the beginnings of answers.
 const UNROUTABLE: &[u8] = b"\0\0\x0aamq.direct\x01k\0";
-const TO_ALL: &[u8] = b"\0\0\x0aamq.fanout\x01k\0";
+pub(super) const TO_ALL: &[u8] = b"\0\0\x0aamq.fanout\x01k\0";
 const OPEN_OK: [u8; 4] = [0, 10, 0, 41];
-const BASIC_ACK: [u8; 4] = [0, 60, 0, 80];
+pub(super) const BASIC_ACK: [u8; 4] = [0, 60, 0, 80];
 const BASIC_NACK: [u8; 4] = [0, 60, 0, 120];
 
 /// The content header of an empty message on channel 1.
 const EMPTY_CONTENT: &[u8] = b"\x02\0\x01\0\0\0\x0e\0\x3c\0\0\0\0\0\0\0\0\0\0\0\0\xCE";
 
 /// Publishes an empty message with these arguments of `basic.publish`, and asks for a confirm.
-fn publish(broker: &Broker, arguments: &[u8]) -> TcpStream {
+pub(super) fn publish(broker: &Broker, arguments: &[u8]) -> TcpStream {
     let confirm_select = (85, 10, &b"\0"[..]);
     let mut connection = send_on_new_channel(&broker.address, &[confirm_select, (60, 40, arguments)]);
     connection.write_all(EMPTY_CONTENT).unwrap();
@@ -61,7 +61,7 @@ fn first_answer<'a>(mut connection: &TcpStream, answers: &[&'a [u8]]) -> &'a [u8
     }
 }
 
-fn await_answer(connection: TcpStream, expected: &[u8]) {
+pub(super) fn await_answer(connection: TcpStream, expected: &[u8]) {
     first_answer(&connection, &[expected]);
 }
 
@@ -87,14 +87,14 @@ fn a_resting_queue_refuses_amqp_messages_and_backups_say_that_they_lack_it() {
     assert!(of_cluster.stdout.contains("rest until mirror a is promoted: q, q.dlq"), "{of_cluster:?}");
 }
 
-fn import(broker: &Broker, definitions: &Value, flags: &str) {
+pub(super) fn import(broker: &Broker, definitions: &Value, flags: &str) {
     let file = broker.file("definitions.json", definitions.to_string());
     let run = broker.run(&format!("amqp import {file} --vhost / {flags}"));
     assert_eq!(run.code, 0, "{run:?}");
 }
 
 /// Returns the definitions of queues on `amq.fanout`.
-fn subscribers(names: &[&str]) -> Value {
+pub(super) fn subscribers(names: &[&str]) -> Value {
     let binding = |name| json!({ "source": "amq.fanout", "destination": name, "destination_type": "queue" });
     let queues: Value = names.iter().map(|name| json!({ "name": name })).collect();
     json!({ "queues": queues, "bindings": names.iter().map(binding).collect::<Value>() })

@@ -68,12 +68,8 @@ fn a_forced_promotion_prints_the_last_report_and_stops_at_nothing() {
     let (_sources, source, target) = two_clusters();
     source.done("topic create app-counts-changelog -p 1");
     source.done("consume t --group app -o start -n 1");
-    source.done("queue create q --topic t");
-    source.done("queue submit q -v later --delay 24h");
-    source.done("queue submit q -v now");
-    assert_eq!(source.done("queue consume q -n 1"), "now\n");
     target.done("mirror create a --exclude app-.*");
-    let expected = [json!(["group-state", "app", ["t"]]), json!(["queue-state", "q", ["t"]])];
+    let expected = [json!(["group-state", "app", ["t"]])];
     await_report(&target, &expected);
     drop(source);
     let forced = target.run("mirror promote a --force --output json");

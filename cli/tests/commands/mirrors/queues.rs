@@ -10,12 +10,39 @@ use crate::broker::Broker;
 #[test]
 fn copied_jobs_are_no_duplicates_of_each_other() {
     let (_sources, source, target) = two_clusters();
-    source.done("queue create q --topic t");
-    source.done("produce t -H tidelog-message-id:hourly -v first -v second");
+    source.done("topic create jobs -p 1");
+    source.done("produce jobs -H tidelog-message-id:hourly -v first -v second");
     target.done("mirror create a");
     promote(&target, "--idle 0");
-    target.done("produce t -v new");
+    target.done("produce jobs -v new");
+    target.done("queue create q --topic jobs --start earliest");
     assert_eq!(target.done("queue consume q -n 2"), "first\nsecond\n");
+}
+
+/// Regression test: one delayed job made all later ones run again, even a cancelled one.
+#[test]
+fn a_promotion_repeats_no_settled_job_and_keeps_attempts() {
+    let (_sources, source, target) = two_clusters();
+    source.done("queue create q --topic t -c attempts_max=3 -c backoff_ms=0");
+    source.done("queue submit q -v reminder --delay 24h");
+    let cancelled = source.done("queue submit q -v cancelled --delay 1s");
+    source.done(&format!("queue cancel {}", cancelled.trim()));
+    source.produce("t", "done\n".repeat(1500));
+    source.done("queue consume q -n 1500");
+    source.done("queue submit q -v failed");
+    source.run("queue consume q -n 1 --exec false");
+    target.done("mirror create a");
+    promote(&target, "--idle 0");
+
+    let unsettled = |broker: &Broker| {
+        let records = broker.run("queue records q --output json").objects();
+        records.iter().map(|it| [it["offset"].clone(), it["state"].clone(), it["attempts"].clone()]).collect::<Vec<_>>()
+    };
+    assert_eq!(unsettled(&source).len(), 2);
+    assert_eq!(unsettled(&target), unsettled(&source));
+    target.done("queue submit q -v new");
+    assert_eq!(target.done("queue consume q -n 2"), "failed\nnew\n");
+    target.refuses("consume __tidelog_image -o :end", "only brokers may read");
 }
 
 /// Regression test: the promotion ignored workers, and the queue kept the ID of the deleted topic.
@@ -85,15 +112,11 @@ fn compaction_keeps_the_jobs_that_a_resting_queue_holds() {
 fn a_limit_drops_no_copied_job_until_later_records_exceed_it() {
     let (_sources, source, target) = two_clusters();
     source.done("topic create jobs -p 1");
-    source.done("queue create q --topic jobs --length-max 2 --backoff 1h..1h");
-    source.done("produce jobs -v open");
-    source.run("queue consume q -n 1 --exec false");
-    for _ in 0..3 {
-        source.done("produce jobs -v settled");
-        source.done("queue consume q -n 1");
-    }
+    source.produce("jobs", "open\nsettled\nsettled\nsettled\n");
     target.done("mirror create a");
     promote(&target, "--idle 0");
+    // So does a promoted queue begin if its state was not copied.
+    target.done("queue create q --topic jobs --length-max 2 --start earliest");
     let count = |field: &str| target.json("queue describe q", "partition")[0][field].as_u64();
     target.done("produce jobs -v new");
     poll("the queue has read the copy", || (count("ready") == Some(5)).then_some(()));

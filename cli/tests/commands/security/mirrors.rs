@@ -106,3 +106,46 @@ fn a_queue_that_the_source_hides_stays_and_one_that_it_deletes_goes() {
     let left = poll("the deleted queue is removed", || Some(resting()).filter(|queues| queues.len() < 2));
     assert_eq!(left[0]["queue"], "hidden");
 }
+
+/// Regression test: no command could copy a token. And a user that `apply` has created must not keep a revoked one.
+#[test]
+fn a_standby_lets_in_exactly_the_callers_of_its_source() {
+    const SECRET: &str = "the-password-of-the-mirror";
+    let sources = Sources::new();
+    let source = secured_in(tempfile::tempdir().unwrap(), "tls=optional");
+    let there = logged_in(source.shell(""));
+    assert_eq!(there.run_with_input("user create copier --password-stdin", SECRET).code, 0);
+    for line in ["read topic:* topic:__amqp", "describe-configs topic:* cluster", "describe group:*"] {
+        there.done(&format!("acl allow copier {line}"));
+    }
+    there.done("topic create t -p 1");
+    let [shop, revoked] = ["shop", "revoked"].map(|user| token(&there, user));
+    there.done("acl allow shop all topic:* group:*");
+    source.shell(&format!("token={shop}")).done("queue create q --topic t");
+    let ca = crate::shell::run(&format!("cluster ca --data-dir {}", source.data_dir().display())).stdout;
+    private(sources.0.path(), "ca.pem", ca);
+    let login = format!("tls_ca_file = 'ca.pem'\nuser = 'copier'\npassword = '{SECRET}'");
+    private(sources.0.path(), "a.toml", format!("bootstrap = {:?}\n{login}", source.address));
+
+    let (target, admin) = secured(&sources.config());
+    let [namesake, local] = ["shop", "local"].map(|user| token(&admin, user));
+    let operator = target.shell(&format!("token={}", token(&admin, "oncall --role operator")));
+    operator.refuses("mirror create a --standby", "not authorized to alter security");
+    assert!(admin.done("mirror create a --standby").contains("[permission] users, passwords, tokens"));
+    there.done("acl allow copier read security");
+    poll("the logins are copied", || {
+        admin.done("mirror verify a").contains("source lacks: local, oncall").then_some(())
+    });
+    admin.refuses("consume __tidelog_image -o :end", "only brokers may read");
+    there.done("user delete revoked");
+    promote(&operator, "--idle 0");
+
+    let with = |token: &str| target.shell(&format!("token={token}"));
+    with(&shop).done("queue submit q -v job");
+    assert_eq!(with(&shop).done("queue consume q -n 1"), "job\n");
+    assert_eq!(admin.json("queue describe q", "owner")[0]["owner"], "shop");
+    for refused in [revoked, namesake, local] {
+        assert_ne!(with(&refused).run("topic list").code, 0);
+    }
+    operator.done("mirror list");
+}

@@ -28,6 +28,9 @@ pub struct MirrorSettings {
     pub own_retention: Option<bool>,
     /// The most bytes that each broker fetches in a second; 0 for no limit.
     pub rate_bytes: Option<u64>,
+    /// Whether this cluster is the standby of a Tidelog source, and takes over its logins, cluster configs and AMQP
+    /// topology at the promotion.
+    pub standby: Option<bool>,
 }
 
 /// A mirror and its topics.
@@ -169,6 +172,7 @@ impl MirrorSettings {
             configs: self.configs.into_iter().map(|(key, value)| v1::NewConfig { key, value }).collect(),
             own_retention: self.own_retention,
             rate_bytes: self.rate_bytes,
+            standby: self.standby,
         }
     }
 
@@ -182,13 +186,14 @@ impl MirrorSettings {
             configs: it.configs.into_iter().map(|config| (config.key, config.value)).collect(),
             own_retention: it.own_retention,
             rate_bytes: it.rate_bytes,
+            standby: it.standby,
         }
     }
 }
 
 impl MirrorListing {
     pub(super) fn read(it: v1::MirrorListing) -> Self {
-        let topic = |v1::MirroredTopic { name, is_promoted, origins }| MirroredTopic { name, is_promoted, origins };
+        let topic = |v1::MirroredTopic { name, is_promoted, origins, .. }| MirroredTopic { name, is_promoted, origins };
         Self {
             name: it.name,
             settings: MirrorSettings::read(it.settings.unwrap_or_default()),

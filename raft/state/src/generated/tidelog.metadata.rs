@@ -301,7 +301,7 @@ pub struct Quota {
 pub struct Command {
     #[prost(
         oneof = "command::Verb",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36"
     )]
     pub verb: ::core::option::Option<command::Verb>,
 }
@@ -386,6 +386,9 @@ pub mod command {
         ChangeMirror(super::ChangeMirror),
         #[prost(message, tag = "35")]
         ChangeShareGroup(super::ChangeShareGroup),
+        /// since cluster version 5
+        #[prost(message, tag = "36")]
+        RenewLease(super::RenewLease),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -511,6 +514,24 @@ pub struct PlanPurge {
 pub struct FinishPurge {
     #[prost(bytes = "bytes", tag = "1")]
     pub topic_id: ::prost::bytes::Bytes,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RenewLease {
+    #[prost(message, optional, tag = "1")]
+    pub from: ::core::option::Option<Lease>,
+    #[prost(message, optional, tag = "2")]
+    pub to: ::core::option::Option<Lease>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Lease {
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    #[prost(fixed64, tag = "2")]
+    pub random: u64,
+    #[prost(fixed64, optional, tag = "3")]
+    pub fork: ::core::option::Option<u64>,
+    #[prost(uint64, tag = "4")]
+    pub claimed_at: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RestoreTopic {
@@ -812,6 +833,9 @@ pub struct Content {
     /// NamedShareGroup
     #[prost(bytes = "bytes", repeated, tag = "18")]
     pub share_groups: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// since cluster version 5
+    #[prost(message, optional, tag = "19")]
+    pub lease: ::core::option::Option<Lease>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Tier {
@@ -1001,7 +1025,7 @@ pub struct ChangeMirror {
     pub name: ::prost::alloc::string::String,
     #[prost(
         oneof = "change_mirror::Change",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18"
     )]
     pub change: ::core::option::Option<change_mirror::Change>,
 }
@@ -1031,6 +1055,19 @@ pub mod change_mirror {
         BeginPromotion(super::BeginPromotion),
         #[prost(message, tag = "12")]
         FinishPromotion(super::FinishPromotion),
+        /// since cluster version 5, like all that follow
+        #[prost(message, tag = "13")]
+        BeginImport(super::BeginImport),
+        #[prost(message, tag = "14")]
+        FinishImport(super::FinishImport),
+        #[prost(message, tag = "15")]
+        CopyLogins(super::CopyLogins),
+        #[prost(message, tag = "16")]
+        WithdrawLogins(super::WithdrawLogins),
+        #[prost(message, tag = "17")]
+        MarkTemporary(super::MarkTemporary),
+        #[prost(message, tag = "18")]
+        DropTopic(super::DropTopic),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1103,8 +1140,12 @@ pub struct SetStop {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BeginPromotion {
+    /// empty: the whole mirror
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub topic_ids: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// only of a standby
+    #[prost(string, optional, tag = "2")]
+    pub promoter: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FinishPromotion {
@@ -1112,6 +1153,51 @@ pub struct FinishPromotion {
     pub topic_id: ::prost::bytes::Bytes,
     #[prost(uint64, repeated, tag = "2")]
     pub ends: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BeginImport {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(uint64, repeated, tag = "2")]
+    pub ends: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, repeated, tag = "3")]
+    pub positions: ::prost::alloc::vec::Vec<QueuePosition>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueuePosition {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, repeated, tag = "2")]
+    pub offsets: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FinishImport {
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub topic_ids: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(bool, tag = "2")]
+    pub has_bindings: bool,
+    #[prost(string, repeated, tag = "3")]
+    pub omissions: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CopyLogins {
+    #[prost(message, optional, tag = "1")]
+    pub part: ::core::option::Option<Security>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WithdrawLogins {
+    #[prost(message, optional, tag = "1")]
+    pub part: ::core::option::Option<Security>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MarkTemporary {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DropTopic {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Mirror {
@@ -1123,6 +1209,15 @@ pub struct Mirror {
     pub is_paused: bool,
     #[prost(bool, tag = "4")]
     pub is_promoted: bool,
+    /// since cluster version 5, like all that follow
+    #[prost(string, optional, tag = "5")]
+    pub promoter: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(bool, tag = "6")]
+    pub is_imported: bool,
+    #[prost(bool, tag = "7")]
+    pub has_bindings: bool,
+    #[prost(string, repeated, tag = "8")]
+    pub omissions: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MirrorDefinition {
@@ -1147,6 +1242,9 @@ pub struct MirrorDefinition {
     pub rate_bytes: ::core::option::Option<u64>,
     #[prost(message, optional, tag = "10")]
     pub owner: ::core::option::Option<QueueOwner>,
+    /// since cluster version 5
+    #[prost(fixed64, optional, tag = "11")]
+    pub standby_id: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MirroredTopic {
@@ -1164,11 +1262,14 @@ pub struct MirroredTopic {
     pub source_configs: ::prost::alloc::vec::Vec<Config>,
     #[prost(message, repeated, tag = "7")]
     pub stops: ::prost::alloc::vec::Vec<PartitionStop>,
-    /// 0 copying, 1 promoting, 2 promoted
+    /// 0 copying, 1 promoting, 2 promoted; since cluster version 5, 3 importing
     #[prost(uint32, tag = "8")]
     pub phase: u32,
     #[prost(uint64, repeated, tag = "9")]
     pub ends: ::prost::alloc::vec::Vec<u64>,
+    /// since cluster version 5
+    #[prost(bool, tag = "10")]
+    pub is_temporary: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PartitionStop {

@@ -106,6 +106,7 @@ impl MetadataState {
                 self.report_store(cluster, *broker_id, *boot_id, *store_id)
             }
             MetadataCommand::PlanPurge { topic_id, at_ms } => Ok(self.plan_purge(*topic_id, *at_ms)),
+            MetadataCommand::RenewLease { from, to } => self.renew_lease(cluster, *from, *to),
             MetadataCommand::FinishPurge { topic_id } => Ok(self.finish_purge(*topic_id)),
             MetadataCommand::RestoreTopic(command) => self.restore_topic(cluster, command),
             MetadataCommand::OwnObjects { topic_id, homes } => self.own_objects(cluster, *topic_id, homes),

@@ -6,8 +6,8 @@ use tidelog_proto::security::Name;
 
 use super::security::{Security, SecurityCommand};
 use super::{
-    Address, BootId, ClusterId, ClusterVersion, DirectoryId, Home, ListenerAddresses, MirrorChange, Origin, Queue,
-    Rack, StoreId,
+    Address, BootId, ClusterId, ClusterVersion, DirectoryId, Home, Lease, ListenerAddresses, MirrorChange, Origin,
+    Queue, Rack, StoreId,
 };
 use crate::replica_id::ReplicaId;
 
@@ -231,6 +231,13 @@ pub enum MetadataCommand {
     RestoreAccess {
         /// As much of another cluster's settings as fits into a command.
         part: Security,
+    },
+    /// Gives the cluster a new name for the lease on its objects. Requires [`ClusterVersion::FIFTH`].
+    RenewLease {
+        /// The command has no effect unless this is the present lease.
+        from: Option<Lease>,
+        /// The new lease.
+        to: Lease,
     },
     /// Changes a mirror. Requires [`ClusterVersion::FOURTH`].
     ChangeMirror {

@@ -21,12 +21,13 @@ use super::{Queue, QueueOwner, TopicConfigs};
 pub struct Mirrors {
     pub(super) by_name: BTreeMap<Name, Mirror>,
     pub(super) topics: SharedMap<TopicId, MirroredTopic>,
-    /// The source's queues, which the promotion of their topic creates. They have no number until then.
+    /// The source's queues, which the promotion of their topic creates. They have no number. During an import, each also
+    /// exists as a queue that does not deliver yet.
     pub(super) resting: SharedMap<GroupId, Arc<Queue>>,
 }
 
 /// A mirror.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Mirror {
     /// What its user has chosen.
     pub definition: MirrorDefinition,
@@ -34,6 +35,14 @@ pub struct Mirror {
     pub is_paused: bool,
     /// Whether it was promoted as a whole, so that it adds no more topics.
     pub is_promoted: bool,
+    /// The user that has promoted a standby. It keeps its login, so that it can follow the promotion to its end.
+    pub promoter: Option<Name>,
+    /// Whether the promotion of a standby is complete.
+    pub is_imported: bool,
+    /// Whether that promotion has imported AMQP's topology.
+    pub has_bindings: bool,
+    /// What promotions could not import, as text for the operator.
+    pub omissions: Vec<String>,
 }
 
 /// What a mirror copies, and from where. Only brokers interpret its patterns.
@@ -59,6 +68,9 @@ pub struct MirrorDefinition {
     pub rate_bytes: Option<u64>,
     /// The user with whose permissions the mirror works; `None` if it was created without a login.
     pub owner: Option<QueueOwner>,
+    /// Present if the cluster is the source's standby. The number is random, so that no later standby can import the
+    /// logins that an earlier one has copied.
+    pub standby_id: Option<u64>,
 }
 
 /// A topic that a mirror has created.
@@ -80,6 +92,8 @@ pub struct MirroredTopic {
     pub phase: MirrorPhase,
     /// The end of each partition at the promotion; empty before it.
     pub ends: Vec<Offset>,
+    /// Whether the source created the topic for a temporary AMQP queue. A standby then follows its deletion.
+    pub is_temporary: bool,
 }
 
 /// Who may write to a mirrored topic. The phase never goes back.
@@ -89,6 +103,8 @@ pub enum MirrorPhase {
     Copying,
     /// The leaders end their copies, and report their ends.
     Promoting,
+    /// The copies have ended, and the queues get their state. The topic is still closed.
+    Importing,
     /// Only producers write.
     Promoted,
 }
@@ -155,6 +171,26 @@ pub enum MirrorError {
         /// The queue.
         queue: GroupId,
     },
+    /// The cluster is the standby of another source.
+    #[error("this cluster is already a standby, by mirror {0}, and can take the logins of only one source")]
+    OtherStandby(Name),
+    /// A standby has one state for all its topics.
+    #[error("a standby is promoted as a whole; run: tidelog mirror promote {0}")]
+    PartOfStandby(Name),
+    /// The promotion has begun.
+    #[error("mirror {0} is promoted, at least in part, so --standby can no longer change")]
+    Promoted(Name),
+    /// The source's clients must not use the standby yet.
+    #[error("this cluster is a standby until mirror {0} is promoted")]
+    Standby(Name),
+}
+
+impl Mirror {
+    /// Returns the ID of a standby whose promotion is not complete.
+    #[must_use]
+    pub fn standby_id(&self) -> Option<u64> {
+        self.definition.standby_id.filter(|_| !self.is_imported)
+    }
 }
 
 impl Mirrors {
@@ -167,6 +203,12 @@ impl Mirrors {
     /// Lists the mirrors, ordered by name.
     pub fn all(&self) -> impl Iterator<Item = (&Name, &Mirror)> {
         self.by_name.iter()
+    }
+
+    /// Returns the mirror that makes this cluster a standby, until its promotion is complete.
+    #[must_use]
+    pub fn standby(&self) -> Option<(&Name, &Mirror)> {
+        self.all().find(|(_, mirror)| mirror.standby_id().is_some())
     }
 
     /// Returns a topic of any mirror, even if it is promoted.
@@ -214,9 +256,15 @@ impl MirrorError {
         match self {
             Self::Unknown(_) => ErrorCode::ResourceNotFound,
             Self::Outdated(_) => ErrorCode::Overloaded,
-            Self::Exists(_) | Self::OtherCluster(_) | Self::InUse(_) | Self::ReadOnly { .. } | Self::Resting { .. } => {
-                ErrorCode::InvalidRequest
-            }
+            Self::Exists(_)
+            | Self::OtherCluster(_)
+            | Self::InUse(_)
+            | Self::ReadOnly { .. }
+            | Self::Resting { .. }
+            | Self::OtherStandby(_)
+            | Self::PartOfStandby(_)
+            | Self::Promoted(_)
+            | Self::Standby(_) => ErrorCode::InvalidRequest,
         }
     }
 }

@@ -3,11 +3,13 @@
 //! - `command`: the changes, and why they are rejected
 //! - `apply`: applies a change
 //! - `built_in`: the roles that every cluster has
+//! - `copies`: takes over the logins of another cluster
 //! - `jwt_links`: the users for which JWTs stand
 
 mod apply;
 mod built_in;
 mod command;
+mod copies;
 mod jwt_links;
 #[cfg(test)]
 mod tests;

@@ -13,7 +13,7 @@ use super::changes::Totals;
 use super::security::Security;
 use super::shared_map::SharedMap;
 use super::{
-    Broker, ClusterConfigs, ClusterId, ClusterVersion, DeletedTopic, DirectoryId, MetadataError, MetadataLimit,
+    Broker, ClusterConfigs, ClusterId, ClusterVersion, DeletedTopic, DirectoryId, Lease, MetadataError, MetadataLimit,
     Mirrors, Queue, RemovedBroker, ShareGroup, Tier, Topic,
 };
 use crate::queues::QueueNumber;
@@ -52,6 +52,7 @@ pub struct MetadataState {
     pub(super) cluster_configs: Arc<ClusterConfigs>,
     pub(super) broker_configs: Arc<BTreeMap<BrokerId, ClusterConfigs>>,
     pub(super) tier: Arc<Tier>,
+    pub(super) lease: Option<Lease>,
     pub(super) mirrors: Arc<Mirrors>,
     pub(super) share_groups: Arc<SharedMap<GroupId, ShareGroup>>,
 }
@@ -112,6 +113,7 @@ impl MetadataState {
             cluster_configs: Arc::default(),
             broker_configs: Arc::default(),
             tier: Arc::default(),
+            lease: None,
             mirrors: Arc::default(),
             share_groups: Arc::default(),
         }
@@ -177,6 +179,18 @@ impl MetadataState {
     #[must_use]
     pub fn tier(&self) -> &Arc<Tier> {
         &self.tier
+    }
+
+    /// Returns the newest name of the lease on the cluster's objects.
+    #[must_use]
+    pub const fn lease(&self) -> Option<Lease> {
+        self.lease
+    }
+
+    /// Returns the state without what a renewal of the lease changes.
+    #[must_use]
+    pub fn without_lease(&self) -> Self {
+        Self { lease: None, metadata_version: RaftIndex::ZERO, ..self.clone() }
     }
 
     /// Returns the mirrors.

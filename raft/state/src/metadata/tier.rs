@@ -9,6 +9,19 @@ use tidelog_proto::ids::{BrokerId, Offset, PartitionId, TopicId, TopicName};
 use super::shared_map::SharedMap;
 use super::{ClusterId, StoreId, TopicConfigs};
 
+/// A name of the lease on a cluster's folder in the object store. Each renewal draws the next one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Lease {
+    /// Rises with each renewal.
+    pub number: u64,
+    /// Tells apart two copies of a cluster that have reached the same number.
+    pub random: u64,
+    /// The fork that has drawn the name; `None` for the original cluster.
+    pub fork: Option<u64>,
+    /// The number since which the cluster has held the lease without a break.
+    pub claimed_at: u64,
+}
+
 /// The most topics that may have objects, including deleted ones. It bounds the size of a snapshot.
 pub(super) const STORED_TOPICS_MAX: usize = 35_000;
 

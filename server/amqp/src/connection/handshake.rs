@@ -93,6 +93,7 @@ pub(super) async fn open(
         }
     };
     input.frame_max = frame_max;
+    hub.check_not_standby().map_err(|fault| Fault { method: OPEN, ..fault })?;
     hub.prepare().await?;
     hub.open_virtual_host(&rights, &virtual_host).await.map_err(|fault| Fault { method: OPEN, ..fault })?;
     hub.keep_places_for_import(origin, &virtual_host).map_err(|fault| Fault { method: OPEN, ..fault })?;

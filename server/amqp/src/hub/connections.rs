@@ -100,6 +100,9 @@ impl Hub {
     }
 
     fn close_marked(&self) {
+        if let Err(fault) = self.check_not_standby() {
+            self.connections.0.lock().values().for_each(|open| open.session.fail(fault.clone()));
+        }
         for mark in self.lasting(Kind::Closing) {
             if let Some(open) = self.connections.0.lock().get(&mark.target) {
                 open.session.fail(fault!(ConnectionForced, "{}", mark.name));

@@ -39,7 +39,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// The tries of a conditional change.
 const CONFLICTS_MAX: usize = 8;
 
-const CONFIGS: [(&str, &str); 5] = [
+pub(super) const CONFIGS: [(&str, &str); 5] = [
     ("batch_bytes_max", "1048576"),
     ("cleanup_policy", "compact"),
     ("delete_retention_ms", "86400000"),

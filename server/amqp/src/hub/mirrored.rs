@@ -1,4 +1,4 @@
-//! Protects the messages that may be meant for the queues of a mirror, which copies no bindings.
+//! Protects the messages that may be meant for the queues of a mirror, unless that has imported their bindings.
 //!
 //! Such a queue is *unbound* while it rests, and then until an import has taken it over, which follows all its
 //! bindings. A declaration alone does not end that, because the bindings come later.
@@ -20,7 +20,7 @@ use tidelog_proto::api::v1;
 use tidelog_proto::group::GroupId;
 use tidelog_proto::queue::DLQ_SUFFIX;
 use tidelog_proto::security::Name;
-use tidelog_raft::metadata::{MetadataState, MirroredTopic, Queue};
+use tidelog_raft::metadata::{MetadataState, MirrorError, MirroredTopic, Queue};
 use tokio::time::{Instant, timeout};
 
 use super::storage::{CALL_TIMEOUT, changes};
@@ -88,6 +88,12 @@ impl Hub {
             hosts.bound.insert(virtual_host.to_owned());
         }
         !is_bound
+    }
+
+    /// Refuses clients while this cluster is a standby, because its promotion replaces what they would declare.
+    pub(crate) fn check_not_standby(&self) -> Result<()> {
+        let standby = self.metadata.borrow().mirrors().standby().map(|(name, _)| MirrorError::Standby(name.clone()));
+        standby.map_or(Ok(()), |reason| Err(fault!(ConnectionForced, "{reason}")))
     }
 
     /// Refuses a client one of the port's last places while its virtual host waits for bindings. At the limit,
@@ -233,7 +239,8 @@ fn promoted_unbound(state: &MetadataState, topology: &Topology, virtual_host: &s
     for queue in state.queues().filter(|queue| is_of_amqp(queue)) {
         let Some(MirroredTopic { mirror, .. }) = state.mirrors().topic(queue.topic_id) else { continue };
         let name = queue.name.as_str();
-        if !name.starts_with(&prefix) || name.ends_with(DLQ_SUFFIX) {
+        let has_bindings = state.mirrors().get(mirror).is_some_and(|mirror| mirror.has_bindings);
+        if has_bindings || !name.starts_with(&prefix) || name.ends_with(DLQ_SUFFIX) {
             continue;
         }
         // The prefixes of virtual hosts overlap, and that of `/` is empty. Without a declaration, the longest one

@@ -90,6 +90,8 @@ permissions! {
     }
     (), |()| Resource::Security; {
         DescribeSecurity = Describe, None;
+        /// Reads the verifiers of passwords, and the hashes of tokens.
+        ReadSecurity = Read, Some(Kind::Read);
         AlterSecurity = Alter, CHANGE;
     }
 }

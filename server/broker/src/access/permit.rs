@@ -26,6 +26,7 @@ use super::permission::{
 use crate::clock::{after, now_ms};
 use crate::connections::extra_listener::ExtraListener;
 use crate::connections::origin::Origin;
+use crate::mirrors::IMAGE_TOPIC;
 use crate::reply_error::CallError;
 
 /// The longest sleep until credentials expire. The wall clock may be set meanwhile.
@@ -43,6 +44,7 @@ pub struct Access {
     detail: Option<Arc<str>>,
     /// The listener of the caller's connection; `None` for the main port.
     listener: Option<Arc<ExtraListener>>,
+    is_encrypted: bool,
     /// The group that stands for a virtual host, if the rules of that apply too.
     virtual_host: Option<String>,
 }
@@ -105,7 +107,7 @@ impl Access {
     pub fn new(gate: &Arc<Gate>, authenticated: Authenticated, address: Option<IpAddr>, call: &'static str) -> Self {
         let caller =
             Arc::new(Caller { authenticated, address, call, subject: OnceLock::new(), changes: Mutex::default() });
-        Self { gate: Arc::clone(gate), caller, detail: None, listener: None, virtual_host: None }
+        Self { gate: Arc::clone(gate), caller, detail: None, listener: None, is_encrypted: false, virtual_host: None }
     }
 
     /// Returns the access of the broker itself, for its background tasks.
@@ -128,9 +130,9 @@ impl Access {
         self.gate.record(&self.event(Kind::Refused, operation, resource));
     }
 
-    /// Adds the listener of the caller's connection.
+    /// Adds the listener of the caller's connection, and whether that has TLS.
     pub fn through(self, origin: &Origin) -> Self {
-        Self { listener: origin.listener.clone(), ..self }
+        Self { listener: origin.listener.clone(), is_encrypted: origin.is_encrypted, ..self }
     }
 
     /// Returns the access to topics and queues that belong to a virtual host of AMQP, whose rules apply beside their own.
@@ -156,6 +158,10 @@ impl Access {
     /// Checks whether the caller claims to be a broker, in a cluster that asks for no proof of that.
     pub(crate) fn is_of_unproven_broker(&self) -> bool {
         self.caller.call == OWN_CLIENT
+    }
+
+    pub const fn is_encrypted(&self) -> bool {
+        self.is_encrypted
     }
 
     pub fn identity(&self) -> &Identity {
@@ -246,6 +252,10 @@ impl Access {
                 return Err(Denied::new(ErrorCode::UnknownTopicId, format!("no topic has the id {id}")));
             }
         };
+        if name.as_str() == IMAGE_TOPIC && !self.may_use_image(P::OPERATION) {
+            let message = format!("only brokers may {} topic {IMAGE_TOPIC}", P::OPERATION);
+            return Err(Denied::new(ErrorCode::TopicAuthorizationFailed, message));
+        }
         Ok(self.granted(NamedTopic { selector: selector.clone(), name: name.clone() }, version))
     }
 
@@ -312,6 +322,13 @@ impl Access {
         }
     }
 
+    /// Checks whether the caller may use the topic with the secrets of a standby's source. No rule allows that.
+    fn may_use_image(&self, operation: Operation) -> bool {
+        matches!(operation, Operation::Describe | Operation::DescribeConfigs | Operation::Alter)
+            || *self.identity() == Identity::Broker
+            || self.is_of_unproven_broker()
+    }
+
     /// Waits for `left`, or until the issuer withdraws the key of the caller's JWT.
     async fn lapse(&self, left: Duration) {
         match self.caller.authenticated.jwt_key {
@@ -326,8 +343,10 @@ impl Access {
         let (mode, security) = self.gate.settings();
         self.authenticated()?;
         let identity = self.identity();
-        // Otherwise, any client of a cluster that is still open could give itself access for later.
-        let is_guarded = (operation, resource) == (Operation::Alter, Resource::Security) && security.has_admin();
+        // Otherwise, any client of a cluster that is still open could give itself access for later, or read its secrets.
+        let is_guarded = resource == Resource::Security
+            && (operation == Operation::Alter && security.has_admin()
+                || operation == Operation::Read && !security.users.is_empty());
         let mode = if is_guarded { AccessMode::Login } else { mode };
         if mode == AccessMode::Open {
             return Ok(security.version);
@@ -363,7 +382,8 @@ impl Access {
     }
 
     fn granted<P: Permission>(&self, target: P::Target, version: u64) -> Permit<P> {
-        let audited = P::AUDITED.filter(|kind| *kind != Kind::Read || self.gate.config.audit_reads);
+        let audits_reads = || self.gate.config.audit_reads || P::resource(&target) == Resource::Security;
+        let audited = P::AUDITED.filter(|kind| *kind != Kind::Read || audits_reads());
         let mut change = None;
         if let Some(kind) = audited.filter(|_| *self.identity() != Identity::Broker) {
             let event = self.event(kind, P::OPERATION, P::resource(&target));

@@ -93,9 +93,13 @@ impl Bucket {
         drop(self.access.subscribe().wait_for(|access| *access == Access::Writable).await);
     }
 
-    async fn check_writable(&self) -> Result<(), ColdError> {
+    pub(crate) async fn check_writable(&self) -> Result<(), ColdError> {
         drop(self.access.subscribe().wait_for(|access| *access != Access::Undecided).await);
-        if *self.access.borrow() == Access::Writable { Ok(()) } else { Err(ColdError::ReadOnly) }
+        self.check_not_read_only()
+    }
+
+    pub(crate) fn check_not_read_only(&self) -> Result<(), ColdError> {
+        if *self.access.borrow() == Access::ReadOnly { Err(ColdError::ReadOnly) } else { Ok(()) }
     }
 
     /// Reads the ID of the store, and checks that the cluster has its objects there, if it has any.

@@ -41,6 +41,14 @@ pub enum ColdError {
          cluster, or, if that one is gone, move the folder {folder} out of the store"
     )]
     TakenOver { owner: ClusterId, folder: String },
+    #[error(
+        "the object store has been written since the state that these brokers have, so they upload and delete nothing; \
+         they run on older copies of their disks, or a copy of this cluster has run; to see what to do, run: tidelog \
+         tier claim --dry-run"
+    )]
+    LeaseLost,
+    #[error("the lease on the object store is not renewed yet: {reason}")]
+    NotRenewed { reason: String },
     #[error("the object store belongs to the cluster that this one was copied from, so this one only reads it")]
     ReadOnly,
     #[error("the broker is shutting down")]

@@ -45,7 +45,7 @@ pub async fn commit_offsets(
     request: v1::CommitOffsetsRequest,
 ) -> Result<v1::CommitOffsetsResponse, CallError> {
     let (groups, group_id) = coordinator::<SeekGroup>(node, &access, &request.group_id).await?;
-    node.check_not_queue(&groups, &group_id)?;
+    node.check_usable(&groups, &group_id)?;
     let offsets = committed(&request.offsets, &groups.metadata.borrow().clone(), &access, groups.clock.now_ms());
     let offsets = offsets?;
     let outcome = groups.change(&group_id, GroupChange::Commit { by: None, offsets }).await;
@@ -173,7 +173,7 @@ async fn serve(
         let Some(first) = requests.try_next().await? else { return Ok(None) };
         let subscription = Subscription::read(&first, &access)?;
         let groups = node.groups_of(&subscription.permit)?;
-        node.check_not_queue(&groups, &subscription.group_id)?;
+        node.check_usable(&groups, &subscription.group_id)?;
         Membership::join(groups, access, subscription).await.map(Some).map_err(CallError::from)
     };
     let membership = match select(Box::pin(membership), Box::pin(crate::data_plane::ended(&mut ending))).await {

@@ -8,7 +8,8 @@ use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::{COORDINATOR_TOPIC, GroupId};
 use tidelog_proto::ids::{BrokerId, LeaderEpoch, TopicName};
-use tidelog_raft::metadata::{MetadataCommand, MetadataState, ShareGroup, Topic};
+use tidelog_raft::coordinator::ConsumerGroup;
+use tidelog_raft::metadata::{MetadataCommand, MetadataState, MirrorError, ShareGroup, Topic};
 use tidelog_raft::{Leadership, ProduceError, ReplicatedLog as _};
 
 use crate::access::Access;
@@ -124,8 +125,27 @@ impl Node {
         others.has_group(self.peers(), leader, group_id).await.map_err(|_| unavailable())
     }
 
+    /// Checks that clients may join a consumer group, and commit its offsets.
+    ///
+    /// A standby refuses that for the groups of its source. Their offsets would no longer be copied.
+    pub fn check_usable(&self, groups: &Groups, group_id: &GroupId) -> Result<(), v1::Error> {
+        self.check_not_queue(groups, group_id)?;
+        let mirrors = Arc::clone(self.metadata.state().borrow().mirrors());
+        let Some((standby, _)) = mirrors.standby() else { return Ok(()) };
+        let is_copied = |group: &ConsumerGroup| {
+            let mut copied = group.offsets().filter(|(log, _)| !group.has_own_offset(*log));
+            copied.any(|(log, _)| mirrors.topic(log.topic_id).is_some_and(|topic| topic.mirror == *standby))
+        };
+        if !groups.coordinator.look(|state| state.group(group_id).is_some_and(is_copied)) {
+            return Ok(());
+        }
+        let reason = MirrorError::Standby(standby.clone());
+        let message = format!("{reason}, and copies group {group_id}; to read here, choose another name");
+        Err(v1::Error::new(ErrorCode::InvalidGroupId, message))
+    }
+
     /// Rejects a new consumer group if a queue or a share group already has the same name.
-    pub fn check_not_queue(&self, groups: &Groups, group_id: &GroupId) -> Result<(), v1::Error> {
+    pub(crate) fn check_not_queue(&self, groups: &Groups, group_id: &GroupId) -> Result<(), v1::Error> {
         let resting = self.metadata.state().borrow().mirrors().check_not_resting(group_id);
         resting.map_err(|error| v1::Error::new(ErrorCode::InvalidGroupId, error.to_string()))?;
         let is_queue = self.metadata.state().borrow().queue(group_id).is_some();

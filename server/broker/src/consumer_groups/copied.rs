@@ -95,7 +95,7 @@ mod tests {
             at_sources.note(&mirror(), found.map(Arc::new));
             assert_eq!(at_sources.may_have(metadata.mirrors(), &group_id, &group), is_kept);
         }
-        change(&mut metadata, MirrorChange::BeginPromotion { topic_ids: Vec::new() });
+        change(&mut metadata, MirrorChange::BeginPromotion { topic_ids: Vec::new(), promoter: None });
         change(&mut metadata, MirrorChange::FinishPromotion { topic_id: TOPIC_ID, ends: vec![Offset::ZERO] });
         assert!(!at_sources.may_have(metadata.mirrors(), &group_id, &group));
     }

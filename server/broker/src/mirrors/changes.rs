@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use prost::Message as _;
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::v1;
@@ -61,8 +62,20 @@ pub struct SourceQueue {
     pub starts: Vec<Offset>,
     pub schedules: Vec<SourceSchedule>,
     pub has_members: bool,
-    /// The queue's owner at the source, while that lacks a permission.
-    pub suspended_owner: Option<Name>,
+    pub owner: SourceOwner,
+    /// The delivery state beyond `starts`, as the image stores it. Empty if there is none, and `None` if it is unknown.
+    pub delivery: Option<Bytes>,
+}
+
+/// The owner of a queue or a schedule at the source.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SourceOwner {
+    /// There is none, or this cluster will not have its login. The mirror's owner takes its place.
+    Unknown,
+    /// A user that the promotion of this standby imports.
+    Copied(Name),
+    /// A user that lacks a permission at the source.
+    Suspended(Name),
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -71,8 +84,7 @@ pub struct SourceSchedule {
     /// The source has submitted no tick after this time.
     pub after_ms: i64,
     pub last_ms: Option<i64>,
-    /// The schedule's owner at the source, while that may not write to the topic.
-    pub suspended_owner: Option<Name>,
+    pub owner: SourceOwner,
 }
 
 impl Changes {
@@ -185,7 +197,7 @@ impl Changes {
             return Err("a group or a queue with this name exists here; delete it, or leave it out by --groups".into());
         }
         let mut schedules = SortedMap::new();
-        for SourceSchedule { schedule, after_ms, last_ms, suspended_owner } in source.schedules.clone() {
+        for SourceSchedule { schedule, after_ms, last_ms, owner } in source.schedules.clone() {
             let v1::Schedule { name, cron, time_zone, task } = schedule;
             let task = task.unwrap_or_default();
             let partition = partition_of(&name, &task, topic);
@@ -195,7 +207,7 @@ impl Changes {
                 Some(known) => ScheduleCursor { after_ms, last_ms, partition, ..known.cursor },
                 None => new_cursor(&self.node, partition, after_ms, last_ms).await.map_err(|error| error.message)?,
             };
-            let owner = self.owner_of_copy(suspended_owner);
+            let owner = self.owner_of_copy(owner);
             schedules
                 .insert(name, Arc::new(Schedule { cron, time_zone, task: task.encode_to_vec().into(), owner, cursor }));
         }
@@ -207,7 +219,7 @@ impl Changes {
             starts: firsts.iter().zip(&source.starts).map(|(first, start)| *first.max(start)).collect(),
             dead_letter_topic: source.dead_letter_topic.as_ref().map(find).transpose()?.map(|topic| topic.id),
             configs,
-            owner: self.owner_of_copy(source.suspended_owner.clone()),
+            owner: self.owner_of_copy(source.owner.clone()),
             schedules,
         };
         if before.is_some_and(|before| **before == queue) {
@@ -238,9 +250,17 @@ impl Changes {
 
     /// Returns the owner of a copied queue or schedule. What the source has suspended must not resume with the
     /// permissions of the mirror's owner, or with those of a user that has the same name here.
-    fn owner_of_copy(&self, suspended_owner: Option<Name>) -> Option<QueueOwner> {
-        let Some(user) = suspended_owner else { return self.definition.owner.clone() };
-        Some(QueueOwner { user, jwt_subject: None, is_linked: false, jwt_roles: [].into(), is_deleted: true })
+    fn owner_of_copy(&self, owner: SourceOwner) -> Option<QueueOwner> {
+        let is_deleted = matches!(owner, SourceOwner::Suspended(_));
+        let (SourceOwner::Copied(user) | SourceOwner::Suspended(user)) = owner else {
+            return self.definition.owner.clone();
+        };
+        Some(QueueOwner { user, jwt_subject: None, is_linked: false, jwt_roles: [].into(), is_deleted })
+    }
+
+    /// Changes configs of the cluster.
+    pub async fn alter_cluster_configs(&self, changes: Vec<ConfigChange>) -> Result<(), String> {
+        self.commit(&MetadataCommand::AlterClusterConfigs { changes }).await
     }
 
     /// Creates `__coordinator`, which no client of a standby may have asked for.

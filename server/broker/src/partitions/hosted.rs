@@ -88,7 +88,7 @@ impl HostedPartition {
         let Some(metadata) = &self.mirror else { return Ok(()) };
         let state = metadata.borrow();
         let topic_id = self.log.identity().topic_id;
-        if state.mirrors().topic(topic_id).is_some_and(|topic| topic.phase == MirrorPhase::Promoting) {
+        if state.mirrors().read_only(topic_id).is_some_and(|topic| topic.phase != MirrorPhase::Copying) {
             return Err(Box::new(v1::Error::new(
                 ErrorCode::LeaderNotAvailable,
                 "the mirrored topic is being promoted",

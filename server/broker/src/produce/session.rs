@@ -29,6 +29,7 @@ use crate::access::permit::Permit;
 use crate::connections::in_flight::{BytesInFlight, InFlightBudget, batch_cost};
 use crate::data_plane::{DataPlane, ended};
 use crate::metrics::OpenStream;
+use crate::mirrors::IMAGE_TOPIC;
 use crate::participation::Joining;
 use crate::partitions::hosted::HostedPartition;
 use crate::partitions::table::ClusterSnapshot;
@@ -266,7 +267,7 @@ impl ProduceSession {
         // Brokers send their own records to the leader. Without a cluster secret, they call without an identity.
         let is_of_broker = || match topic.name.as_str() {
             AUDIT_TOPIC => *self.access.identity() == Identity::Broker,
-            AMQP_TOPIC | PRESENCE_TOPIC => {
+            AMQP_TOPIC | IMAGE_TOPIC | PRESENCE_TOPIC => {
                 *self.access.identity() == Identity::Broker || self.access.is_of_unproven_broker()
             }
             _ => false,

@@ -9,8 +9,8 @@ use tidelog_raft::metadata::ClusterId;
 use tokio::time::{sleep, timeout};
 
 use super::error::refused;
+use super::lease;
 use super::source::own_id;
-
 use crate::cold::ColdError;
 use crate::replicas::Node;
 
@@ -38,7 +38,7 @@ pub(super) struct Watch {
     pub(super) seconds_left: u64,
 }
 
-/// Writes heartbeats while any topic may have objects. That is the job of the metadata's leader, but every broker does
+/// Writes heartbeats and renews the lease while any topic may have objects. That is the job of the metadata's leader, but every broker does
 /// it while another one lacks the store.
 pub(super) async fn run(node: &Node) {
     let interval = node.config.tier_save_interval.min(INTERVAL_MAX);
@@ -63,9 +63,11 @@ pub(super) async fn run(node: &Node) {
 async fn write(node: &Node, seconds_left: u64) -> Result<(), v1::Error> {
     let bucket = &node.plane.cold.bucket;
     bucket.check().await?;
+    lease::checked_listing(node).await?;
     let random = node.host.environment().random_u64() % (1 << RANDOM_BITS);
     let watch = Watch { number: (address_hash(node) << RANDOM_BITS) + random, seconds_left };
-    Ok(bucket.put(&key(own_id(node)?), watch.to_string().into()).await?)
+    bucket.put(&key(own_id(node)?), watch.to_string().into()).await?;
+    Ok(lease::renew(node).await?)
 }
 
 /// Watches the heartbeat of a cluster for a second. Returns `None` once it has expired, and fails if it is renewed.

@@ -10,6 +10,7 @@ use tidelog_proto::ids::TopicId;
 use tidelog_raft::metadata::{ClusterId, Home};
 
 use super::error::refused;
+use super::lease;
 use super::source::{Source, SourceTopic, own_id, parse_cluster_id};
 use crate::cold::ColdError;
 use crate::replicas::Node;
@@ -42,13 +43,13 @@ fn check_among(node: &Node, owners: &BTreeMap<TopicId, ClusterId>, topic: &Sourc
     )))
 }
 
-/// Checks that a topic of this cluster still owns its objects. A cluster that was taken for lost can come back.
+/// Checks that this cluster has its lease, and that a topic still owns its objects. A cluster that was taken for lost can come back.
 ///
 /// `homes` are all folders of the topic, because it gets a new ID each time that it is restored after a deletion.
 pub(crate) async fn check_own(node: &Node, homes: &[Home]) -> Result<(), ColdError> {
     let cluster_id = node.host.me().identity.cluster_id;
     let folder = folder(cluster_id);
-    let listing = node.plane.cold.bucket.list(&folder).await?;
+    let listing = lease::checked_listing(node).await?;
     let mut owners = listing.objects.iter().filter_map(|object| parse(&object.name));
     owners
         .find(|&(topic_id, _)| homes.contains(&Home { cluster_id, topic_id }))
@@ -65,7 +66,7 @@ pub(super) async fn add(node: &Node, topic: &SourceTopic) -> Result<(), v1::Erro
     check_among(node, &list(node, topic.home.cluster_id).await?, topic)
 }
 
-fn folder(cluster_id: ClusterId) -> String {
+pub(super) fn folder(cluster_id: ClusterId) -> String {
     format!("{cluster_id}/owners")
 }
 

@@ -9,11 +9,12 @@ use parking_lot::Mutex;
 use tidelog_proto::api::v1;
 use tidelog_proto::ids::LeaderEpoch;
 use tidelog_raft::coordinator::CoordinatorState;
+use tidelog_raft::metadata::MetadataState;
 use tidelog_raft::{Group, Leadership, ReplicatedLog as _, blocking};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::saved::{self, Folder, Part};
-use super::{amqp, heartbeat, ownership, source};
+use super::{amqp, heartbeat, lease, ownership, source};
 use crate::replicas::Node;
 use crate::replicas::append::unavailable;
 
@@ -123,31 +124,39 @@ pub(super) async fn save_all(node: &Node) -> Option<String> {
 
 impl Duty<'_> {
     async fn save(&self, epoch: LeaderEpoch, last: Option<Receipt>) -> Result<Receipt, v1::Error> {
-        let object = self.object().await?;
+        let bucket = &self.node.plane.cold.bucket;
+        let state = source::current(self.node);
+        let mut object = self.object(state.without_lease()).await?;
         let receipt = Receipt { epoch, checksum: saved::checksum(&object).to_vec(), at: Instant::now() };
         let is_same = |last: &Receipt| last.epoch == epoch && last.checksum == receipt.checksum;
         if let Some(last) = last.filter(|last| is_same(last) && last.at.elapsed() < RENEWAL_INTERVAL) {
+            // This raises the alert in an idle cluster that has lost its lease.
+            if self.part == Part::Metadata && state.lease().is_some() {
+                lease::checked_listing(self.node).await?;
+            }
             return Ok(last);
         }
-        let bucket = &self.node.plane.cold.bucket;
+        if self.part == Part::Metadata {
+            object = self.object(state).await?;
+        }
         bucket.check().await?;
+        lease::checked_listing(self.node).await?;
         let folder = Folder::list(bucket, source::own_id(self.node)?, self.part).await?;
         timeout(CONFIRM_TIMEOUT, self.confirm(epoch)).await.map_err(|_| unavailable("no quorum has answered"))??;
         folder.add(epoch, self.node.clock().now_ms(), object).await?;
         Ok(receipt)
     }
 
-    async fn object(&self) -> Result<Bytes, v1::Error> {
+    async fn object(&self, state: MetadataState) -> Result<Bytes, v1::Error> {
         let Some(group) = &self.group else {
-            let state = source::current(self.node);
             return blocking(move || saved::seal(&state.encode())).await.map_err(unavailable);
         };
         if let Some(coordinator) = group.coordinator() {
             let state = coordinator.look(CoordinatorState::clone);
             return blocking(move || saved::seal(&state.encode())).await.map_err(unavailable);
         }
-        let entries = amqp::read(Arc::clone(group)).await?;
-        blocking(move || saved::seal(&amqp::encode(&entries))).await.map_err(unavailable)
+        let entries = amqp::save(self.node, Arc::clone(group)).await?;
+        blocking(move || saved::seal(&entries)).await.map_err(unavailable)
     }
 
     /// Checks that no other broker has led since `epoch` began.

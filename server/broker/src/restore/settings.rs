@@ -1,12 +1,10 @@
 //! Restores the configs of a cluster, and its users, roles, rules, tokens and quotas. What this cluster has, stays.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use tidelog_proto::api::v1;
 use tidelog_proto::security::{AccessMode, Effect, Operation, Resource};
-use tidelog_raft::metadata::security::Security;
 use tidelog_raft::metadata::{ConfigChange, MetadataCommand, TopicConfigKey};
 
 use super::error::refused;
@@ -15,9 +13,6 @@ use crate::access::Access;
 use crate::access::permission::{AlterClusterConfigs, AlterSecurity};
 use crate::cluster::change;
 use crate::replicas::Node;
-
-/// A command is full with this many users, roles, rules and tokens. Each has a few hundred bytes at most.
-const ITEMS_PER_COMMAND: usize = 500;
 
 /// Sets the configs that this cluster does not set.
 pub(super) async fn restore_configs(
@@ -73,7 +68,7 @@ pub(super) async fn restore_access(
     let mark_folder = format!("{}/restored/{}", own_id(node)?, source.cluster_id);
     // After a complete restore, a missing user, token or rule was revoked, and must not return.
     let is_complete = !bucket.list(&mark_folder).await?.objects.is_empty();
-    let missing = if is_complete { Vec::new() } else { parts(saved) };
+    let missing = if is_complete { Vec::new() } else { saved.parts() };
     let commands: Vec<_> = missing.into_iter().map(|part| MetadataCommand::RestoreAccess { part }).collect();
     let mut after = current(node);
     for command in &commands {
@@ -109,49 +104,4 @@ pub(super) async fn restore_access(
         bucket.put(&format!("{mark_folder}/access"), Bytes::from(source.cluster_id.to_string())).await?;
     }
     Ok(())
-}
-
-/// Splits the settings into parts that fit a command. Users come last, so that none misses a rule that denies.
-fn parts(saved: &Security) -> Vec<Security> {
-    let mut parts = Parts::default();
-    for rule in &saved.common_rules {
-        parts.with_room(1).common_rules.insert(rule.clone());
-    }
-    for (name, role) in &saved.roles {
-        parts.with_room(1 + role.rules.len()).roles.insert(name.clone(), Arc::clone(role));
-    }
-    let mut tokens = BTreeMap::<_, Vec<_>>::new();
-    for (id, token) in &saved.tokens {
-        tokens.entry(token.user.clone()).or_default().push((*id, Arc::clone(token)));
-    }
-    for (name, user) in &saved.users {
-        let tokens = tokens.remove(name).unwrap_or_default();
-        let part =
-            parts.with_room(1 + user.rules.len() + user.roles.len() + user.certificate_names.len() + tokens.len());
-        part.version = saved.version;
-        part.users.insert(name.clone(), Arc::clone(user));
-        part.tokens.extend(tokens);
-    }
-    parts.last.default_quota = saved.default_quota;
-    parts.full.push(parts.last);
-    parts.full
-}
-
-#[derive(Default)]
-struct Parts {
-    full: Vec<Security>,
-    last: Security,
-    /// The number of items in `last`.
-    items: usize,
-}
-
-impl Parts {
-    fn with_room(&mut self, items: usize) -> &mut Security {
-        if self.items + items > ITEMS_PER_COMMAND {
-            self.full.push(std::mem::take(&mut self.last));
-            self.items = 0;
-        }
-        self.items += items;
-        &mut self.last
-    }
 }

@@ -1,6 +1,7 @@
 //! Finds settings that still work but should be changed, for `tidelog cluster health`.
 
-use tidelog_proto::security::{AccessMode, Operation, Resource};
+use tidelog_proto::security::{AccessMode, Effect, Name, Operation, Resource};
+use tidelog_raft::metadata::security::{Roles, Security};
 use tidelog_raft::metadata::{ClusterVersion, MetadataState, Queue, Topic};
 
 use crate::access::Access;
@@ -62,6 +63,14 @@ pub(super) fn list(node: &Node, access: &Access) -> Vec<String> {
     warnings.extend(listed(outlasting.iter().map(|id| (id.as_str(), sees_users))).map(|ids| {
         format!("tokens last longer than token_lifetime_max_ms ({ids}); replace each, and run: tidelog token revoke ID")
     }));
+    if state.cluster_version() < Some(ClusterVersion::FIFTH) {
+        warnings.extend(listed(readers_of_secrets(security).map(|name| (name.as_str(), sees_users))).map(|names| {
+            format!(
+                "after tidelog cluster upgrade, `read` on `security` allows exporting password verifiers and token hashes \
+                 ({names}); withdraw it from all but the user of a standby"
+            )
+        }));
+    }
     if sees_users {
         warnings.extend(node.plane.listeners.rules_warnings());
     }
@@ -119,4 +128,13 @@ fn listed<'a>(names: impl Iterator<Item = (&'a str, bool)>) -> Option<String> {
         (named, more) if named.is_empty() => Some(format!("{more} in all")),
         (named, more) => Some(format!("{named} and {more} more")),
     }
+}
+
+/// Lists the users that may read the secrets of all users without being able to change them.
+fn readers_of_secrets(security: &Security) -> impl Iterator<Item = &Name> {
+    let may = |name, operation| {
+        let decision = security.decide(name, &Roles::Own, operation, Resource::Security);
+        decision.is_some_and(|decision| decision.rule.effect == Effect::Allow)
+    };
+    security.users.keys().filter(move |name| may(name, Operation::Read) && !may(name, Operation::Alter))
 }

@@ -49,6 +49,8 @@ pub(super) struct Leader<'a> {
     sequence: u64,
     /// The newest manifest, which has a committed state; `None` before the comparison.
     published: Option<Published>,
+    /// The claim of the lease under which the comparison was made. Another cluster may have written before a later one.
+    compared_under: Option<u64>,
     sweep_at: Instant,
     /// When to repeat a round that has failed.
     retry_at: Option<Instant>,
@@ -100,6 +102,7 @@ impl<'a> Leader<'a> {
             epoch,
             sequence: uplink.count_leader() << 32,
             published: None,
+            compared_under: None,
             sweep_at,
             retry_at: None,
         }
@@ -114,7 +117,7 @@ impl<'a> Leader<'a> {
         let is_sweep_due = (state.is_used() || self.published.is_some()) && self.sweep_at <= Instant::now();
         self.plan().is_some()
             || self.has_stale_copy()
-            || state.is_used() && self.is_manifest_due(&state)
+            || state.is_used() && (self.is_manifest_due(&state) || self.compared_under != self.claim())
             || is_sweep_due
             || !self.open.damaged_objects.lock().is_empty()
             || due_local_start(self.node, &self.open).is_some()
@@ -126,7 +129,7 @@ impl<'a> Leader<'a> {
         if outcome.is_err() {
             self.sweep_soon();
         }
-        if matches!(outcome, Err(RoundError::Store(ColdError::TakenOver { .. }))) {
+        if matches!(outcome, Err(RoundError::Store(ColdError::TakenOver { .. } | ColdError::LeaseLost))) {
             // The new owner may delete any object, so the tail stays on the brokers.
             *self.open.published_end.lock() = RaftIndex::default();
             self.published = None;
@@ -136,8 +139,10 @@ impl<'a> Leader<'a> {
 
     async fn steps(&mut self) -> Result<(), RoundError> {
         self.bucket().check().await?;
-        owners::check_own(self.node, &self.owned_homes()).await?;
-        if self.published.is_none() {
+        self.check_own().await?;
+        if self.published.is_none() || self.compared_under != self.claim() {
+            self.published = None;
+            self.compared_under = self.claim();
             self.compare().await?;
         }
         // Deletions go on while uploads fail, because the store may be full.
@@ -181,10 +186,16 @@ impl<'a> Leader<'a> {
 
     /// The broker may have been paused since the start of the round, so it checks again that the objects are its own.
     async fn delete(&self, keys: Vec<String>) -> Result<(), ColdError> {
-        if !keys.is_empty() {
-            owners::check_own(self.node, &self.owned_homes()).await?;
-        }
+        self.check_own().await?;
         self.bucket().delete_all(keys).await
+    }
+
+    async fn check_own(&self) -> Result<(), ColdError> {
+        owners::check_own(self.node, &self.owned_homes()).await
+    }
+
+    fn claim(&self) -> Option<u64> {
+        self.node.metadata.state().borrow().lease().map(|lease| lease.claimed_at)
     }
 
     fn sweep_soon(&mut self) {

@@ -83,6 +83,7 @@ admin_calls! {
         serve_while_joining(replicas::recover_partition::recover_partition);
     list_tier(ListTierRequest) -> ListTierResponse = serve(restore::list::list);
     restore_from_tier(RestoreFromTierRequest) -> RestoreFromTierResponse = serve(restore::steps::restore);
+    claim_tier(ClaimTierRequest) -> ClaimTierResponse = serve(restore::claim::claim);
     verify_tier(VerifyTierRequest) -> VerifyTierResponse = serve(restore::verify::verify);
     upgrade_cluster(UpgradeClusterRequest) -> UpgradeClusterResponse =
         serve(brokers::upgrade_cluster::upgrade_cluster);

@@ -4,21 +4,23 @@ use std::sync::Arc;
 
 use futures_util::future::try_join_all;
 use tidelog_broker::access::Access;
-use tidelog_broker::access::permission::AlterCluster;
+use tidelog_broker::access::permission::{AlterCluster, AlterSecurity};
 use tidelog_broker::cluster::describe;
 use tidelog_broker::mirrors::{Changes, DeletionCheck};
 use tidelog_broker::queues::owner;
 use tidelog_broker::replicas::Node;
 use tidelog_proto::api::v1;
 use tidelog_proto::ids::TopicName;
-use tidelog_raft::metadata::{MetadataCommand, MirrorChange, MirrorDefinition, canonical_config};
+use tidelog_proto::security::Name;
+use tidelog_proto::security::crypto::random;
+use tidelog_raft::metadata::{MetadataCommand, MetadataState, MirrorChange, MirrorDefinition, canonical_config};
 
 use super::{apply, existing, invalid, mirror_name};
 use crate::differences::Differences;
 use crate::run::topics_of;
 use crate::selection::Selection;
 use crate::source::Source;
-use crate::source::native::Kind;
+use crate::source::native::{Kind, Native};
 use crate::status;
 use crate::survey::Offer;
 
@@ -33,48 +35,71 @@ pub(super) async fn put_mirror(
     let permit = access.permit::<AlterCluster>(())?;
     let name = mirror_name(&request.name)?;
     let is_new = request.is_new;
-    let state = node.metadata.state().borrow().clone();
-    let before = if is_new {
-        let source_cluster =
-            state.mirrors().get(&name).map(|it| it.definition.source_cluster.clone()).unwrap_or_default();
-        MirrorDefinition {
-            source: name.to_string(),
-            source_cluster,
-            topics: ".*".into(),
-            groups: ".*".into(),
-            ..Default::default()
-        }
-    } else {
-        existing(node, &request.name).await?.1.definition
-    };
+    if !is_new {
+        existing(node, &request.name).await?;
+    }
     let settings = request.settings.unwrap_or_default();
     // The other settings can be changed while the source is down.
-    let needs_source = is_new || settings.source.is_some() || settings.topics.is_some();
-    // Each other setting decides what the mirror does with its owner's permissions.
-    let rate_only = v1::MirrorSettings { rate_bytes: settings.rate_bytes, ..Default::default() };
-    let keeps_owner = !is_new && settings.rate_bytes.is_some() && settings == rate_only;
-    let owner = if keeps_owner { before.owner.clone() } else { owner::of_caller(&state, access) };
-    let definition = MirrorDefinition { owner, ..altered(before, settings)? };
-    let selection = Selection::of(&definition).map_err(invalid)?;
-    let mut changes = Changes { node: Arc::clone(node), name: name.clone(), definition };
+    let needs_source =
+        is_new || settings.source.is_some() || settings.topics.is_some() || settings.standby == Some(true);
+    let state = node.metadata.state().borrow().clone();
+    let mut changes = draft(node, access, &state, name.clone(), settings, is_new)?;
     let put = |changes: &Changes| MirrorChange::PutMirror { definition: changes.definition.clone(), is_new };
-    let command = MetadataCommand::ChangeMirror { name: name.clone(), change: put(&changes) };
-    state.validate(&command).map_err(|error| v1::Error::from(&error))?;
-    if !keeps_owner {
-        let refusal =
-            |reason| format!("the caller would become the mirror's owner, and it would be suspended: {reason}");
-        changes.authorize_present_work().map_err(|reason| invalid(refusal(reason)))?;
-    }
 
     let mut topics: Vec<_> = topics_of(&state, &name).map(|copy| copy.topic.name.clone()).collect();
     if needs_source {
         changes.definition.source_cluster = check_everywhere(node, &changes.definition.source).await?;
-        topics.extend(check_topics(&changes, &selection, put(&changes)).await.map_err(invalid)?);
+        topics.extend(check_topics(&changes, put(&changes)).await.map_err(invalid)?);
     }
     apply(node, &permit, &name, put(&changes)).await?;
     topics.sort();
     let topics = topics.iter().map(TopicName::to_string).filter(|topic| access.sees_topic(topic)).collect();
     Ok(v1::PutMirrorResponse { topics })
+}
+
+/// Returns the mirror that the settings lead to, after all checks that need no source.
+pub(super) fn draft(
+    node: &Arc<Node>,
+    access: &Access,
+    state: &MetadataState,
+    name: Name,
+    settings: v1::MirrorSettings,
+    is_new: bool,
+) -> Result<Changes, v1::Error> {
+    let known = state.mirrors().get(&name).map(|mirror| mirror.definition.clone()).unwrap_or_default();
+    let new_standby_id = || known.standby_id.unwrap_or_else(|| u64::from_be_bytes(random()));
+    let standby_id = settings.standby.map_or(known.standby_id.filter(|_| !is_new), |is_on| is_on.then(new_standby_id));
+    let before = if is_new {
+        MirrorDefinition {
+            source: name.to_string(),
+            source_cluster: known.source_cluster,
+            topics: ".*".into(),
+            groups: ".*".into(),
+            ..Default::default()
+        }
+    } else {
+        known
+    };
+    // Each other setting decides what the mirror does with its owner's permissions.
+    let rate_only = v1::MirrorSettings { rate_bytes: settings.rate_bytes, ..Default::default() };
+    let keeps_owner = !is_new && settings.rate_bytes.is_some() && settings == rate_only;
+    let owner = if keeps_owner { before.owner.clone() } else { owner::of_caller(state, access) };
+    // The source of a standby decides who can log in here.
+    if !keeps_owner && standby_id.or(before.standby_id).is_some() {
+        drop(access.permit::<AlterSecurity>(())?);
+    }
+    let definition = MirrorDefinition { owner, standby_id, ..altered(before, settings)? };
+    Selection::of(&definition).map_err(invalid)?;
+    let change = MirrorChange::PutMirror { definition: definition.clone(), is_new };
+    state.validate(&MetadataCommand::ChangeMirror { name: name.clone(), change }).map_err(|it| v1::Error::from(&it))?;
+
+    let changes = Changes { node: Arc::clone(node), name, definition };
+    if !keeps_owner {
+        let refusal =
+            |reason| format!("the caller would become the mirror's owner, and it would be suspended: {reason}");
+        changes.authorize_present_work().map_err(|reason| invalid(refusal(reason)))?;
+    }
+    Ok(changes)
 }
 
 fn altered(before: MirrorDefinition, settings: v1::MirrorSettings) -> Result<MirrorDefinition, v1::Error> {
@@ -97,7 +122,7 @@ fn altered(before: MirrorDefinition, settings: v1::MirrorSettings) -> Result<Mir
 }
 
 /// Checks that all running brokers reach the same other cluster by a source's name, and returns its ID.
-async fn check_everywhere(node: &Node, source: &str) -> Result<String, v1::Error> {
+pub(super) async fn check_everywhere(node: &Node, source: &str) -> Result<String, v1::Error> {
     let state = node.metadata.state().borrow().clone();
     let me = node.config.node_id;
     let cluster_id = cluster_id(node, source).await.map_err(|reason| invalid(format!("broker {me}: {reason}")))?;
@@ -120,8 +145,8 @@ async fn check_everywhere(node: &Node, source: &str) -> Result<String, v1::Error
 }
 
 /// Checks the names of the new topics, and tries the creation of one on a copy of the metadata. Returns them.
-async fn check_topics(changes: &Changes, selection: &Selection, put: MirrorChange) -> Result<Vec<TopicName>, String> {
-    let Changes { node, name, definition } = changes;
+async fn check_topics(changes: &Changes, put: MirrorChange) -> Result<Vec<TopicName>, String> {
+    let name = &changes.name;
     let command = |change| MetadataCommand::ChangeMirror { name: name.clone(), change };
     let mut state = changes.state();
     for change in [put, MirrorChange::PauseMirror { is_paused: false, accepts_loss: false }] {
@@ -130,8 +155,7 @@ async fn check_topics(changes: &Changes, selection: &Selection, put: MirrorChang
     if state.mirrors().get(name).is_some_and(|mirror| mirror.is_promoted) {
         return Err(format!("mirror {name} is promoted, and adds no topics; create a new mirror"));
     }
-    let mut source = Source::new(node, &definition.source, Some(&definition.source_cluster));
-    let offer = Offer::read(&mut source, &mut Kind::Unknown, selection, &state, name).await?;
+    let (offer, mut source, _) = read_offer(changes, &state).await?;
     let refused: Vec<_> =
         offer.new_topics.iter().filter_map(|it| Some((it, offer.check_new(&state, it).err()?))).collect();
     if let Some(((topic, reason), others)) = refused.split_first() {
@@ -149,6 +173,21 @@ async fn check_topics(changes: &Changes, selection: &Selection, put: MirrorChang
         tried.await.map_err(|reason: String| format!("topic {topic} cannot be copied: {reason}"))?;
     }
     Ok(offer.new_topics)
+}
+
+/// Reads what the source has for a mirror. Returns that with the client and the kind of the source.
+pub(super) async fn read_offer(changes: &Changes, state: &MetadataState) -> Result<(Offer, Source, Kind), String> {
+    let Changes { node, name, definition } = changes;
+    let mut source = Source::new(node, &definition.source, Some(&definition.source_cluster));
+    let mut kind = Kind::Unknown;
+    let offer = Offer::read(&mut source, &mut kind, &Selection::of(definition)?, state, name).await?;
+    if definition.standby_id.is_some() && !matches!(kind, Kind::Tidelog(_)) {
+        let is_tidelog = matches!(kind, Kind::Unknown) && Native::connect(&mut source).await.is_ok();
+        if !is_tidelog {
+            return Err("--standby needs Tidelog as its source; a mirror of Kafka works without it".to_owned());
+        }
+    }
+    Ok((offer, source, kind))
 }
 
 async fn cluster_id(node: &Node, source: &str) -> Result<String, String> {

@@ -82,12 +82,15 @@ fn listing(state: &MetadataState, access: &Access, name: &Name, mirror: &Mirror)
         configs: configs.map(|it| v1::NewConfig { key: it.key, value: it.value.unwrap_or_default() }).collect(),
         own_retention: Some(definition.has_own_retention),
         rate_bytes: definition.rate_bytes,
+        standby: Some(definition.standby_id.is_some()),
     };
     let seen = topics_of(state, name).filter(|copy| access.sees_topic(copy.topic.name.as_str()));
     let topics = seen.map(|copy| v1::MirroredTopic {
         name: copy.topic.name.to_string(),
         is_promoted: copy.mirrored.phase == MirrorPhase::Promoted,
         origins: copy.mirrored.origins.clone(),
+        source_topic_id: copy.mirrored.source_id.get().to_vec().into(),
+        promoted_ends: copy.mirrored.ends.iter().copied().map(Offset::get).collect(),
     });
     let mut topics: Vec<_> = topics.collect();
     topics.sort_by(|one, other| one.name.cmp(&other.name));

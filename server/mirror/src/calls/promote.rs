@@ -7,7 +7,7 @@ use tidelog_broker::access::permission::AlterCluster;
 use tidelog_broker::replicas::Node;
 use tidelog_proto::api::v1::{self, MirrorState};
 use tidelog_proto::security::{Name, Operation, Resource};
-use tidelog_raft::metadata::{MetadataState, Mirror, MirrorChange, MirrorPhase};
+use tidelog_raft::metadata::{MetadataState, Mirror, MirrorChange, MirrorError, MirrorPhase};
 
 use super::{apply, existing, invalid};
 use crate::run::{TopicCopy, topics_of};
@@ -26,8 +26,12 @@ pub(super) async fn promote_mirror(
     if !access.may(Operation::Alter, Resource::Cluster) {
         drop(access.permit::<AlterCluster>(())?);
     }
-    let (name, mirror) = existing(node, &request.name).await?;
+    let (name, found) = existing(node, &request.name).await?;
     let state = node.metadata.state().borrow().clone();
+    let mirror = state.mirrors().get(&name).cloned().unwrap_or(found);
+    if mirror.standby_id().is_some() && !request.topics.is_empty() {
+        return Err(invalid(MirrorError::PartOfStandby(name).to_string()));
+    }
     let chosen = choose(&state, &name, &request.topics)?;
     let is_whole = request.topics.is_empty();
     let copying = chosen.values().filter(|copy| copy.mirrored.phase == MirrorPhase::Copying);
@@ -46,12 +50,14 @@ pub(super) async fn promote_mirror(
             return Ok(v1::PromoteMirrorResponse { waiting_for, differences, ..Default::default() });
         }
         let topic_ids = chosen.values().filter(|_| !is_whole).map(|copy| copy.topic.id).collect();
-        apply(node, &access.permit(())?, &name, MirrorChange::BeginPromotion { topic_ids }).await?;
+        let promoter = access.identity().user().filter(|_| mirror.standby_id().is_some()).cloned();
+        apply(node, &access.permit(())?, &name, MirrorChange::BeginPromotion { topic_ids, promoter }).await?;
     }
     let open = report.partitions.iter().filter(|partition| partition.state() != MirrorState::Promoted);
     let mut waiting_for: Vec<_> = open.map(unfinished).collect::<BTreeSet<_>>().into_iter().collect();
     // Clients may ask any broker for the new queues, so all must know them.
-    let is_known_here = chosen.values().all(|copy| copy.mirrored.phase == MirrorPhase::Promoted);
+    let is_known_here =
+        mirror.standby_id().is_none() && chosen.values().all(|copy| copy.mirrored.phase == MirrorPhase::Promoted);
     if waiting_for.is_empty()
         && (!has_begun || !is_known_here || report.metadata_version < state.metadata_version().get())
     {
@@ -63,7 +69,14 @@ pub(super) async fn promote_mirror(
         report.partitions.clear();
     }
     report.partitions.retain(|partition| access.sees_topic(&partition.topic));
-    Ok(v1::PromoteMirrorResponse { waiting_for, has_begun: true, partitions: report.partitions, differences })
+    Ok(v1::PromoteMirrorResponse {
+        waiting_for,
+        has_begun: true,
+        partitions: report.partitions,
+        differences,
+        omissions: mirror.omissions,
+        has_bindings: mirror.has_bindings,
+    })
 }
 
 fn unfinished(partition: &v1::MirroredPartition) -> String {

@@ -1,21 +1,41 @@
 //! Reads what only a Tidelog source has: queues, schedules, and mirrors of its own.
 
+pub(crate) mod standby;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
-use tidelog_broker::mirrors::{SourceQueue, SourceSchedule};
-use tidelog_client::{Client, Credentials, QueueDescription, QueueListing, ScheduleListing};
-use tidelog_proto::api::v1;
+use bytes::Bytes;
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+use tidelog_broker::mirrors::{SourceOwner, SourceQueue, SourceSchedule};
+use tidelog_client::{
+    Client, Credentials, Queue, QueueDescription, QueueListing, QueueOwner, ScheduleListing, embedded,
+};
+use tidelog_proto::api::v1::{self, mirrors_client};
 use tidelog_proto::group::GroupId;
-use tidelog_proto::ids::{Offset, TopicName};
+use tidelog_proto::ids::TopicName;
 use tidelog_proto::security::Name;
 use tidelog_raft::metadata::ConfigChange;
 
 use super::Source;
+use crate::delivery::{Delivery, PartitionDelivery};
 use crate::differences::{Difference, Differences};
+use crate::image::PART_BYTES_MAX;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How many queues are read at a time. Each may have the state of millions of jobs.
+const QUEUES_AT_ONCE: usize = 8;
+
+/// What a mirror copies of queues, beside their definitions and first unsettled offsets.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Extent<'a> {
+    /// Whether this cluster has an image for the delivery state.
+    pub(crate) has_image: bool,
+    /// The users that a promotion imports, and that can therefore remain owners.
+    pub(crate) users: &'a BTreeSet<Name>,
+}
 
 /// What kind of cluster a source is.
 #[derive(Debug, Default)]
@@ -35,17 +55,7 @@ impl Kind {
         match source.is_tidelog(topics).await? {
             None => Ok(Self::Unknown),
             Some(false) => Ok(Self::Kafka),
-            Some(true) => {
-                let file = source.file().await?;
-                let mut client = Client::builder(source.known.join(",")).request_timeout(TIMEOUT);
-                if let Some(tls) = file.tls {
-                    client = client.tls(tls);
-                }
-                if let Some(login) = file.login {
-                    client = client.credentials(Credentials::password(login.user, login.password.expose()));
-                }
-                Ok(Self::Tidelog(Native(client.connect().await.map_err(failed)?)))
-            }
+            Some(true) => Native::connect(source).await.map(Self::Tidelog),
         }
     }
 
@@ -58,14 +68,34 @@ impl Kind {
 }
 
 impl Native {
+    /// Connects to the brokers of the source's last layout.
+    pub(crate) async fn connect(source: &mut Source) -> Result<Self, String> {
+        let file = source.file().await?;
+        let mut client = Client::builder(source.known.join(",")).request_timeout(TIMEOUT);
+        if let Some(tls) = file.tls {
+            client = client.tls(tls);
+        }
+        if let Some(login) = file.login {
+            client = client.credentials(Credentials::password(login.user, login.password.expose()));
+        }
+        client.connect().await.map(Self).map_err(failed)
+    }
+
     pub(crate) async fn queues(&self) -> Result<Vec<QueueListing>, String> {
         self.0.queues().await.map_err(failed)
     }
 
-    /// Reads the positions and the schedules of queues, in their order. Adds the jobs that will repeat to `differences`.
+    /// Lists the topics that the source's own mirrors have created.
+    pub(crate) async fn mirrored_topics(&self) -> Result<Vec<v1::MirroredTopic>, String> {
+        let listed = embedded::call_any(&self.0, mirrors_client::LIST_MIRRORS, v1::ListMirrorsRequest {}).await;
+        Ok(listed.map_err(failed)?.mirrors.into_iter().flat_map(|mirror| mirror.topics).collect())
+    }
+
+    /// Reads the state and the schedules of queues, in their order. Adds the jobs that will repeat to `differences`.
     pub(crate) async fn read(
         &self,
         queues: &[&QueueListing],
+        extent: Extent<'_>,
         differences: &mut Differences,
     ) -> Result<Vec<Result<SourceQueue, String>>, String> {
         if queues.is_empty() {
@@ -74,44 +104,45 @@ impl Native {
         let scheduled = self.0.scheduled_queues().await.map_err(failed)?;
         let scheduled: BTreeSet<_> = scheduled.into_iter().map(|queue| queue.name).collect();
         let described = self.0.describe_queues(queues, TIMEOUT).await;
-        let suspended = self.suspended_owners().await?;
-        let mut all = Vec::new();
+        let owners = self.0.queues_with_owners().await.map_err(failed)?;
+        let owners: BTreeMap<_, _> = owners.into_iter().filter_map(|(it, owner)| Some((it.name, owner?))).collect();
+        let mut reads = Vec::new();
         for queue in queues {
-            let settled = described.get(&queue.name).map_or(0, settled_out_of_order);
+            let name = &queue.name;
+            reads.push(self.read_one(queue, described.get(name), owners.get(name), scheduled.contains(name), extent));
+        }
+        let all: Vec<_> = stream::iter(reads).buffered(QUEUES_AT_ONCE).collect().boxed().await;
+
+        for queue in all.iter().flatten().filter(|queue| queue.delivery.is_none()) {
+            let settled = described.get(queue.name.as_str()).map_or(0, settled_out_of_order);
             if settled > 0 {
                 let message =
                     format!("up to {settled} settled jobs will run again, because an earlier one is unsettled");
-                let remedy = "let the workers finish the earlier jobs at the source, or cancel those";
+                let remedy = match extent.has_image {
+                    true => "its state is too large to copy; let the workers finish the earlier jobs at the source",
+                    false => "to copy the whole state of queues, run: tidelog cluster upgrade",
+                };
                 differences
                     .add(Difference::change("queue-state", message, remedy).of_group(&queue.name), [&queue.topic]);
             }
-            let read = self.read_one(queue, described.get(&queue.name), scheduled.contains(&queue.name)).await;
-            all.push(read.map(|read| SourceQueue { suspended_owner: suspended.get(&queue.name).cloned(), ..read }));
         }
         Ok(all)
-    }
-
-    /// Returns the owner of each suspended queue.
-    async fn suspended_owners(&self) -> Result<BTreeMap<String, Name>, String> {
-        let mut owners = BTreeMap::new();
-        for (queue, owner) in self.0.queues_with_owners().await.map_err(failed)? {
-            if let Some(owner) = owner.filter(|owner| owner.suspension.is_some()) {
-                owners.insert(queue.name, Name::new(owner.user).map_err(failed)?);
-            }
-        }
-        Ok(owners)
     }
 
     async fn read_one(
         &self,
         listing: &QueueListing,
         described: Option<&QueueDescription>,
+        owner: Option<&QueueOwner>,
         has_schedules: bool,
+        extent: Extent<'_>,
     ) -> Result<SourceQueue, String> {
         let described = described.ok_or("not all its partitions have a leader at the source")?;
         let queue = self.0.listed_queue(listing.clone()).map_err(failed)?;
         let schedules = if has_schedules { queue.schedules().await.map_err(failed)? } else { Vec::new() };
         let set = listing.configs.iter().filter(|(_, (_, is_default))| !is_default);
+        let delivery = delivery(&queue, described, extent).await?;
+        let bytes = Some(delivery.to_bytes()).filter(|bytes: &Bytes| extent.has_image && bytes.len() <= PART_BYTES_MAX);
         Ok(SourceQueue {
             name: GroupId::new(listing.name.as_str()).map_err(failed)?,
             topic: TopicName::new(listing.topic.as_str()).map_err(failed)?,
@@ -120,14 +151,38 @@ impl Native {
                 .map(|(key, (value, _))| ConfigChange { key: key.clone(), value: Some(value.clone()) })
                 .collect(),
             has_members: !described.members.is_empty(),
-            suspended_owner: None,
-            starts: described.partitions.iter().map(|it| Offset::new(it.first_unsettled_offset)).collect(),
+            owner: extent.owner(owner.map(|it| it.user.clone()), owner.is_some_and(|it| it.suspension.is_some()))?,
+            starts: delivery.partitions.iter().map(PartitionDelivery::first_unsettled).collect(),
+            delivery: bytes,
             schedules: schedules
                 .into_iter()
-                .filter_map(|listed| schedule(listed).transpose())
+                .filter_map(|listed| schedule(listed, extent).transpose())
                 .collect::<Result<_, _>>()?,
         })
     }
+}
+
+impl Extent<'_> {
+    fn owner(self, user: Option<String>, is_suspended: bool) -> Result<SourceOwner, String> {
+        Ok(match user.map(Name::new) {
+            Some(user) if is_suspended => SourceOwner::Suspended(user.map_err(failed)?),
+            Some(Ok(user)) if self.users.contains(&user) => SourceOwner::Copied(user),
+            _ => SourceOwner::Unknown,
+        })
+    }
+}
+
+/// Exports the partitions that have unsettled jobs.
+async fn delivery(queue: &Queue, described: &QueueDescription, extent: Extent<'_>) -> Result<Delivery, String> {
+    let mut partitions = Vec::new();
+    for it in &described.partitions {
+        partitions.push(if extent.has_image && it.first_unsettled_offset < it.end_offset {
+            PartitionDelivery::of(&queue.export_state(it.partition).await.map_err(failed)?)
+        } else {
+            PartitionDelivery::starting_at(it.first_unsettled_offset)
+        });
+    }
+    Ok(Delivery { partitions })
 }
 
 /// Counts the offsets after the first unsettled one of each partition that have no unsettled job.
@@ -140,7 +195,7 @@ fn settled_out_of_order(queue: &QueueDescription) -> u64 {
 }
 
 /// Converts a schedule; `None` if it has no further tick.
-fn schedule(listed: ScheduleListing) -> Result<Option<SourceSchedule>, String> {
+fn schedule(listed: ScheduleListing, extent: Extent<'_>) -> Result<Option<SourceSchedule>, String> {
     let ScheduleListing { schedule: it, has_task, next_ms, last_ms, owner, suspension, .. } = listed;
     if !has_task {
         return Err(format!("the source's user may not read the task of schedule {}", it.name));
@@ -148,13 +203,8 @@ fn schedule(listed: ScheduleListing) -> Result<Option<SourceSchedule>, String> {
     let headers = it.headers.into_iter().map(|(key, value)| v1::RecordHeader { key, value }).collect();
     let task = Some(v1::Record { key: it.key, value: it.value, headers, ..v1::Record::default() });
     let schedule = v1::Schedule { name: it.name, cron: it.cron, time_zone: it.time_zone, task };
-    let suspended_owner = owner.filter(|_| suspension.is_some()).map(Name::new).transpose().map_err(failed)?;
-    Ok(next_ms.map(|next_ms| SourceSchedule {
-        schedule,
-        after_ms: next_ms.saturating_sub(1),
-        last_ms,
-        suspended_owner,
-    }))
+    let owner = extent.owner(owner, suspension.is_some())?;
+    Ok(next_ms.map(|next_ms| SourceSchedule { schedule, after_ms: next_ms.saturating_sub(1), last_ms, owner }))
 }
 
 fn failed(error: impl fmt::Display) -> String {

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use tidelog_broker::mirrors::{self, SourceQueue};
 use tidelog_log::LogIdentity;
@@ -13,14 +14,16 @@ use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::Offset;
 use tidelog_proto::queue::DLQ_SUFFIX;
 use tidelog_raft::metadata::{MetadataState, MirrorPhase, Queue, Topic};
+use tokio::time::Instant;
 
 use super::{Offer, unlisted};
 use crate::differences::Differences;
 use crate::doubt;
+use crate::image::{Image, Part};
 use crate::run::Run;
 use crate::source::Source;
 use crate::source::layout::Layout;
-use crate::source::native::Native;
+use crate::source::native::{Extent, Native};
 use crate::source::records::Bound;
 
 type Ends = BTreeMap<LogIdentity, Offset>;
@@ -28,8 +31,10 @@ type Ends = BTreeMap<LogIdentity, Offset>;
 /// The topics that are being copied, by name.
 pub(super) type Followed<'a> = BTreeMap<&'a str, &'a Topic>;
 
-#[derive(Default)]
 pub(super) struct Queues {
+    image: Image,
+    /// How long the source took to return the queues in the last round.
+    pub(super) reading_time: Duration,
     /// The state of each queue that this leader has last stored.
     stored: BTreeMap<GroupId, SourceQueue>,
     /// The oldest state of each queue that is held back, and the ends that it waits for.
@@ -37,12 +42,22 @@ pub(super) struct Queues {
 }
 
 impl Queues {
+    pub(super) fn new(run: &Run) -> Self {
+        Self {
+            image: Image::new(&run.home),
+            reading_time: Duration::ZERO,
+            stored: BTreeMap::new(),
+            held: BTreeMap::new(),
+        }
+    }
+
     pub(super) async fn copy(
         &mut self,
         run: &Run,
         source: &mut Source,
         native: &Native,
         offer: &Offer,
+        extent: Extent<'_>,
         problems: &mut Vec<String>,
     ) -> Result<Differences, String> {
         let state = run.changes.state();
@@ -61,7 +76,9 @@ impl Queues {
 
         let mut changed = Vec::new();
         let mut differences = Differences::default();
-        let read = native.read(&listings, &mut differences).await?;
+        let began = Instant::now();
+        let read = native.read(&listings, extent, &mut differences).await?;
+        self.reading_time = began.elapsed();
         // The brokers themselves read the dead letters of AMQP.
         let busy = read.iter().flatten().filter(|it| it.has_members && !it.name.as_str().ends_with(DLQ_SUFFIX));
         *run.progress.busy_queues.lock() =
@@ -80,9 +97,24 @@ impl Queues {
                 Err(reason) => problems.push(format!("queue {} is not copied: {reason}", listing.name)),
             }
         }
+        self.store_all(run, source, &offer.layout, changed, problems).await;
+        Ok(differences)
+    }
+
+    /// Stores as much of each changed queue as the copy supports.
+    async fn store_all(
+        &mut self,
+        run: &Run,
+        source: &mut Source,
+        layout: &Layout,
+        changed: Vec<(SourceQueue, Ends)>,
+        problems: &mut Vec<String>,
+    ) {
+        self.image.forget_old_writes();
+        let resting = run.changes.state();
         let logs: BTreeSet<_> = changed.iter().flat_map(|(_, ends)| ends.keys().copied()).collect();
         let copied = mirrors::ends(run.node(), logs).await;
-        let doubtful = doubt::doubtful(run, source, &offer.layout, &copied).await;
+        let doubtful = doubt::doubtful(run, source, layout, &copied).await;
         for (queue, needed) in changed {
             if needed.keys().any(|log| doubtful.contains(log)) {
                 problems.push(format!("queue {} is not copied: the source may lack copied records", queue.name));
@@ -95,12 +127,23 @@ impl Queues {
                 problems.push(format!("queue {} is not copied: a partition has no leader here", queue.name));
             }
             let queue = self.choose(&resting, queue, needed, &copied);
-            match store(run, &queue).await {
+            match self.store(run, &queue).await {
                 Ok(()) => drop(self.stored.insert(queue.name.clone(), queue)),
                 Err(reason) => problems.push(format!("queue {} is not copied: {reason}", queue.name)),
             }
         }
-        Ok(differences)
+    }
+
+    /// Stores the first unsettled offsets before the rest of the state, which a promotion takes to be no newer.
+    async fn store(&mut self, run: &Run, queue: &SourceQueue) -> Result<(), String> {
+        if let Some(excluded) = queue.dead_letter_topic.as_ref().filter(|topic| run.selection.excludes(topic.as_str()))
+        {
+            run.changes.create_dead_letters(queue, excluded).await?;
+        }
+        run.changes.put_queue(queue).await?;
+        let topic_id = run.changes.state().mirrors().resting_queue(&queue.name).map(|resting| resting.topic_id);
+        let Some((topic_id, delivery)) = topic_id.zip(queue.delivery.as_deref()) else { return Ok(()) };
+        self.image.put(Part::Queue(topic_id, &queue.name), Some(delivery).filter(|bytes| !bytes.is_empty())).await
     }
 
     /// Returns the newest state of a queue that the copy supports. Configs, and moves backwards, never wait.
@@ -125,6 +168,7 @@ impl Queues {
         let Some(resting) = resting else {
             self.held.insert(queue.name.clone(), (queue.clone(), needed));
             queue.starts.fill(Offset::ZERO);
+            queue.delivery = None;
             return queue;
         };
         let (reached, waiting) =
@@ -134,6 +178,7 @@ impl Queues {
 
         let starts = reached.as_ref().map_or(&resting.starts, |earlier| &earlier.starts);
         queue.starts = queue.starts.iter().zip(starts).map(|(new, safe)| *new.min(safe)).collect();
+        queue.delivery = reached.as_ref().and_then(|earlier| earlier.delivery.clone());
         for schedule in &mut queue.schedules {
             let name = &schedule.schedule.name;
             let earlier = reached.iter().flat_map(|it| &it.schedules).find(|it| it.schedule.name == *name);
@@ -142,13 +187,6 @@ impl Queues {
         }
         queue
     }
-}
-
-async fn store(run: &Run, queue: &SourceQueue) -> Result<(), String> {
-    if let Some(excluded) = queue.dead_letter_topic.as_ref().filter(|topic| run.selection.excludes(topic.as_str())) {
-        run.changes.create_dead_letters(queue, excluded).await?;
-    }
-    run.changes.put_queue(queue).await
 }
 
 /// Reports a queue with members at the source like such a group, so that a promotion waits for them.

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use tidelog_broker::mirrors::SourceQueue;
+use tidelog_broker::mirrors::{SourceOwner, SourceQueue};
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{Offset, PartitionId, TopicName};
 use tidelog_proto::queue::DLQ_SUFFIX;
@@ -86,7 +86,8 @@ impl ShareGroups<'_> {
                 configs: self.queue_configs(&id, &configs),
                 schedules: Vec::new(),
                 has_members: group.has_members,
-                suspended_owner: None,
+                owner: SourceOwner::Unknown,
+                delivery: None,
             };
             queue.dead_letter_topic = self.dead_letter_topic(&id, &queue, &configs).await;
             self.run.changes.put_queue(&queue).await?;

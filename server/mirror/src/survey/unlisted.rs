@@ -69,7 +69,10 @@ pub(super) async fn review(
 }
 
 /// Asks for a topic by its name, because a listing also lacks those that the user may not describe.
-async fn is_deleted(source: &mut Source, TopicCopy { topic, mirrored }: TopicCopy<'_>) -> Result<bool, SourceError> {
+pub(super) async fn is_deleted(
+    source: &mut Source,
+    TopicCopy { topic, mirrored }: TopicCopy<'_>,
+) -> Result<bool, SourceError> {
     let layout = source.layout(Some(std::slice::from_ref(&topic.name))).await?;
     Ok(layout.check_topic(&topic.name, mirrored.source_id).is_err_and(|error| error.is_topic_gone()))
 }

@@ -192,4 +192,10 @@
     check::<v1::DeleteMirrorResponse>,
     check::<v1::CheckMirrorSourceRequest>,
     check::<v1::CheckMirrorSourceResponse>,
+    check::<v1::PlanReplacementRequest>,
+    check::<v1::PlanReplacementResponse>,
+    check::<v1::ExportLoginsRequest>,
+    check::<v1::ExportLoginsResponse>,
+    check::<v1::ClaimTierRequest>,
+    check::<v1::ClaimTierResponse>,
 ]

@@ -92,7 +92,7 @@ def matches(shown, printed):
 
 
 def main():
-    move, _standby = (DOCS / "migrate/from-kafka.md").read_text().split("\n## A standby\n")
+    move = (DOCS / "migrate/from-kafka.md").read_text()
     with Terminal(sys.argv[1]) as terminal:
         kafka = start_kafka(terminal)
         terminal.start_brokers()

@@ -90,7 +90,7 @@ async fn a_mirrored_topic_is_assigned_when_its_resting_queue_is_promoted() {
     };
     change(MirrorChange::CopyQueue { queue }).await;
     assert_eq!(assigned(&group.admin.call(beat(0, &["t", "u"])).await), [2]);
-    change(MirrorChange::BeginPromotion { topic_ids: vec![topic_id] }).await;
+    change(MirrorChange::BeginPromotion { topic_ids: vec![topic_id], promoter: None }).await;
     // The broker may finish the promotion first.
     let change = MirrorChange::FinishPromotion { topic_id, ends: starts };
     drop(metadata.propose(&MetadataCommand::ChangeMirror { name: Name::new("m").unwrap(), change }).await);

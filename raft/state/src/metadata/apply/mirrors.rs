@@ -1,18 +1,20 @@
 //! Mirrors, their topics and their resting queues.
 
+mod promotion;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{Offset, PartitionId, TopicId};
 use tidelog_proto::security::Name;
 
 use super::{Applied, MetadataError, MetadataLimit, MetadataOutcome, MetadataState};
 use crate::metadata::state::Cluster;
 use crate::metadata::{
-    ClusterVersion, ConfigChange, Mirror, MirrorChange, MirrorDefinition, MirrorError, MirrorPhase, MirroredTopic,
-    Mirrors, Queue, QueueOwner, Stop, StopCause, TopicConfigKey, TopicConfigs,
+    ClusterVersion, ConfigChange, CreateTopic, Mirror, MirrorChange, MirrorDefinition, MirrorError, MirrorPhase,
+    MirroredTopic, Mirrors, Queue, QueueOwner, Stop, StopCause, TopicConfigKey, TopicConfigs,
 };
-use crate::queues::QueueNumber;
 
 /// Lets the first copy of each partition pass what the source's retention deletes meanwhile, until it has caught up. A
 /// compacted topic gets no such leave, because its copy could then keep deleted keys.
@@ -27,7 +29,7 @@ fn first_stops(cluster: Cluster, starts: &[Offset], source_configs: &TopicConfig
 
 impl MetadataState {
     pub(super) fn change_mirror(&mut self, cluster: Cluster, name: &Name, change: &MirrorChange) -> Applied {
-        cluster.require(ClusterVersion::FOURTH)?;
+        cluster.require(change.cluster_version())?;
         // The steps work on a copy, because a later one can fail.
         let mut next = self.clone();
         next.apply_to_mirror(cluster, name, change)?;
@@ -47,16 +49,9 @@ impl MetadataState {
             }
             MirrorChange::DeleteMirror { source_cluster } => {
                 require(self.mirror_mut(name)?.definition.source_cluster == *source_cluster)?;
-                if self.mirrors.topics_of(name).any(|(_, topic)| topic.phase != MirrorPhase::Promoted) {
-                    return Err(MirrorError::InUse(name.clone()).into());
-                }
-                self.mirrors_mut().topics.retain(|_, topic| topic.mirror != *name);
-                self.mirrors_mut().by_name.remove(name);
+                self.delete_mirror(name)?;
             }
             MirrorChange::CopyTopic { topic, source_id, origins, starts, source_configs } => {
-                let mirror = self.mirror_mut(name)?;
-                require(!mirror.is_promoted && !mirror.is_paused && starts.len() == topic.assignments.len())?;
-                self.create_topic(cluster, topic)?;
                 let mirrored = MirroredTopic {
                     mirror: name.clone(),
                     source_id: *source_id,
@@ -66,8 +61,9 @@ impl MetadataState {
                     stops: first_stops(cluster, starts, source_configs),
                     phase: MirrorPhase::Copying,
                     ends: Vec::new(),
+                    is_temporary: false,
                 };
-                self.mirrors_mut().topics.insert(topic.topic_id, mirrored);
+                self.copy_topic(cluster, topic, mirrored)?;
             }
             MirrorChange::CopyPartitions { topic_id, first_partition, assignments } => {
                 let starts = assignments.iter().map(|_| Offset::ZERO);
@@ -78,12 +74,7 @@ impl MetadataState {
                 self.copy_configs(cluster, name, *topic_id, source_configs)?;
             }
             MirrorChange::CopyQueue { queue } => self.copy_queue(name, queue)?,
-            MirrorChange::ForgetQueue { name: queue } => {
-                if let Some(topic_id) = self.mirrors.resting_queue(queue).map(|queue| queue.topic_id) {
-                    self.in_phase(name, topic_id, MirrorPhase::Copying)?;
-                    self.mirrors_mut().resting.remove(queue);
-                }
-            }
+            MirrorChange::ForgetQueue { name: queue } => self.forget_queue(name, queue)?,
             MirrorChange::SetStop { topic_id, partition, stop } => {
                 let topic = self.in_phase(name, *topic_id, MirrorPhase::Copying)?;
                 require((partition.get() as usize) < topic.starts.len())?;
@@ -92,8 +83,25 @@ impl MetadataState {
                     None => topic.stops.retain(|other, stop| other != partition || !stop.is_accepted),
                 }
             }
-            MirrorChange::BeginPromotion { topic_ids } => self.begin_promotion(name, topic_ids)?,
+            MirrorChange::BeginPromotion { topic_ids, promoter } => {
+                self.begin_promotion(name, topic_ids, promoter.as_ref())?;
+            }
             MirrorChange::FinishPromotion { topic_id, ends } => self.finish_promotion(name, *topic_id, ends)?,
+            MirrorChange::BeginImport { topic_id, ends, positions } => {
+                self.begin_import(name, *topic_id, ends, positions)?;
+            }
+            MirrorChange::FinishImport { topic_ids, has_bindings, omissions } => {
+                self.finish_import(name, topic_ids, *has_bindings, omissions)?;
+            }
+            MirrorChange::CopyLogins { part } => self.import_logins(name, self.security.replaced(part)?)?,
+            MirrorChange::WithdrawLogins { part } => self.import_logins(name, self.security.withdrawn(part)?)?,
+            MirrorChange::MarkTemporary { topic_id } => {
+                self.in_phase(name, *topic_id, MirrorPhase::Copying)?.is_temporary = true;
+            }
+            MirrorChange::DropTopic { topic_id } => {
+                require(self.in_phase(name, *topic_id, MirrorPhase::Copying)?.is_temporary)?;
+                self.delete_topic(*topic_id)?;
+            }
         }
         Ok(())
     }
@@ -106,9 +114,14 @@ impl MetadataState {
         is_new: bool,
     ) -> Result<(), MetadataError> {
         self.check_owner(cluster, definition.owner.as_ref())?;
+        let standby = self.mirrors.standby().filter(|(other, _)| *other != name && definition.standby_id.is_some());
+        if let Some((other, _)) = standby {
+            return Err(MirrorError::OtherStandby(other.clone()).into());
+        }
+        let has_begun = self.mirrors.topics_of(name).any(|(_, topic)| topic.phase != MirrorPhase::Copying);
         if is_new && self.mirrors.get(name).is_none() {
             MetadataLimit::Mirrors.check(self.mirrors.by_name.len() + 1)?;
-            let mirror = Mirror { definition: definition.clone(), is_paused: false, is_promoted: false };
+            let mirror = Mirror { definition: definition.clone(), ..Mirror::default() };
             self.mirrors_mut().by_name.insert(name.clone(), mirror);
         }
         let mirror = self.mirror_mut(name)?;
@@ -118,7 +131,44 @@ impl MetadataState {
         if mirror.definition.source_cluster != definition.source_cluster {
             return Err(MirrorError::OtherCluster(name.clone()).into());
         }
+        if mirror.definition.standby_id != definition.standby_id && (has_begun || mirror.is_promoted) {
+            return Err(MirrorError::Promoted(name.clone()).into());
+        }
         mirror.definition = definition.clone();
+        Ok(())
+    }
+
+    fn delete_mirror(&mut self, name: &Name) -> Result<(), MirrorError> {
+        let mirror = self.mirror_mut(name)?;
+        let is_importing = mirror.is_promoted && mirror.standby_id().is_some();
+        if is_importing || self.mirrors.topics_of(name).any(|(_, topic)| topic.phase != MirrorPhase::Promoted) {
+            return Err(MirrorError::InUse(name.clone()));
+        }
+        self.mirrors_mut().topics.retain(|_, topic| topic.mirror != *name);
+        self.mirrors_mut().by_name.remove(name);
+        Ok(())
+    }
+
+    fn copy_topic(
+        &mut self,
+        cluster: Cluster,
+        topic: &CreateTopic,
+        mirrored: MirroredTopic,
+    ) -> Result<(), MetadataError> {
+        let mirror = self.mirror_mut(&mirrored.mirror)?;
+        if mirror.is_promoted || mirror.is_paused || mirrored.starts.len() != topic.assignments.len() {
+            return Err(MirrorError::Outdated(mirrored.mirror).into());
+        }
+        self.create_topic(cluster, topic)?;
+        self.mirrors_mut().topics.insert(topic.topic_id, mirrored);
+        Ok(())
+    }
+
+    fn forget_queue(&mut self, name: &Name, queue: &GroupId) -> Result<(), MirrorError> {
+        if let Some(topic_id) = self.mirrors.resting_queue(queue).map(|queue| queue.topic_id) {
+            self.in_phase(name, topic_id, MirrorPhase::Copying)?;
+            self.mirrors_mut().resting.remove(queue);
+        }
         Ok(())
     }
 
@@ -168,38 +218,6 @@ impl MetadataState {
             MetadataLimit::Queues.check(all().count())?;
             MetadataLimit::QueuePartitions.check(all().map(|queue| queue.starts.len()).sum())?;
             MetadataLimit::Schedules.check(all().map(|queue| queue.schedules.len()).sum())?;
-        }
-        Ok(())
-    }
-
-    fn begin_promotion(&mut self, name: &Name, topic_ids: &[TopicId]) -> Result<(), MirrorError> {
-        self.mirror_mut(name)?.is_promoted |= topic_ids.is_empty();
-        let all = || self.mirrors.topics_of(name).map(|(topic_id, _)| topic_id).collect();
-        let chosen = if topic_ids.is_empty() { all() } else { topic_ids.to_vec() };
-        for topic_id in chosen {
-            if let Ok(topic) = self.in_phase(name, topic_id, MirrorPhase::Copying) {
-                topic.phase = MirrorPhase::Promoting;
-                topic.stops.clear();
-            }
-        }
-        Ok(())
-    }
-
-    fn finish_promotion(&mut self, name: &Name, topic_id: TopicId, ends: &[Offset]) -> Result<(), MetadataError> {
-        let topic = self.in_phase(name, topic_id, MirrorPhase::Promoting)?;
-        if ends.len() != topic.starts.len() {
-            return Err(MirrorError::Outdated(name.clone()).into());
-        }
-        topic.phase = MirrorPhase::Promoted;
-        topic.ends = ends.to_vec();
-        for queue in self.take_resting(topic_id) {
-            let number = self.last_queue.checked_add(1).ok_or(MetadataError::QueuesUsedUp)?;
-            // New records follow the copy, and the queue must not take them for those that the source has settled.
-            let starts = queue.starts.iter().zip(ends).map(|(start, end)| *start.min(end)).collect();
-            self.restore_queue(Queue { number: QueueNumber::new(number), starts, ..Queue::clone(&queue) })?;
-            if !queue.schedules.is_empty() {
-                MetadataLimit::Schedules.check(self.queues().map(|queue| queue.schedules.len()).sum())?;
-            }
         }
         Ok(())
     }

@@ -27,6 +27,7 @@ impl MetadataState {
             cluster.require(ClusterVersion::THIRD)?;
         }
         let name = &command.name;
+        self.mirrors.check_not_resting(name)?;
         let before = self.queues.get(name).map(|queue| queue.configs.clone()).unwrap_or_default();
         // Invalid configs are rejected below.
         self.check_share_group(name, command.topic_id, &before.altered(&command.configs).unwrap_or_default())?;
@@ -41,7 +42,6 @@ impl MetadataState {
                 ..Queue::clone(queue)
             },
             None => {
-                self.mirrors.check_not_resting(name)?;
                 cluster.check(MetadataLimit::Queues, self.queues.len() + self.mirrors.resting.len() + 1)?;
                 MetadataLimit::QueuePartitions.check(self.queue_partition_count + command.starts.len())?;
                 let topic = self.changeable_topic(command.topic_id)?;

@@ -8,7 +8,7 @@ use super::{Applied, MetadataError, MetadataOutcome, MetadataState};
 use crate::metadata::state::Cluster;
 use crate::metadata::tier::STORED_TOPICS_MAX;
 use crate::metadata::{
-    BootId, ClusterVersion, Remains, StoreId, StoredTopic, TierError, Topic, TopicConfigKey, TopicConfigs,
+    BootId, ClusterVersion, Lease, Remains, StoreId, StoredTopic, TierError, Topic, TopicConfigKey, TopicConfigs,
 };
 
 impl MetadataState {
@@ -105,5 +105,14 @@ impl MetadataState {
             tier.store_id = None;
         }
         MetadataOutcome::TierChanged
+    }
+
+    pub(super) fn renew_lease(&mut self, cluster: Cluster, from: Option<Lease>, to: Lease) -> Applied {
+        cluster.require(ClusterVersion::FIFTH)?;
+        if self.lease != from {
+            return Ok(MetadataOutcome::Unchanged);
+        }
+        self.lease = Some(to);
+        Ok(MetadataOutcome::TierChanged)
     }
 }

@@ -1,10 +1,14 @@
 //! The changes of a mirror.
 
+use std::collections::BTreeMap;
+
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{Offset, PartitionId, TopicId};
+use tidelog_proto::security::Name;
 
 use super::{MirrorDefinition, Stop};
-use crate::metadata::{Assignment, CreateTopic, Queue, TopicConfigs};
+use crate::metadata::security::Security;
+use crate::metadata::{Assignment, ClusterVersion, CreateTopic, Queue, TopicConfigs};
 
 /// A change of one mirror. Those that copy something are rejected once the promotion of their topic has begun.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,6 +84,8 @@ pub enum MirrorChange {
     BeginPromotion {
         /// The topics; empty for the whole mirror.
         topic_ids: Vec<TopicId>,
+        /// The caller, if the mirror is a standby.
+        promoter: Option<Name>,
     },
     /// Opens a topic for producers, and creates its resting queues.
     FinishPromotion {
@@ -88,4 +94,60 @@ pub enum MirrorChange {
         /// Where the copy of each partition has ended.
         ends: Vec<Offset>,
     },
+    /// Creates the resting queues of a topic with `paused=restoring`, and leaves the topic closed. This change and the
+    /// following ones need cluster version 5.
+    BeginImport {
+        /// Topic ID.
+        topic_id: TopicId,
+        /// Where the copy of each partition has ended.
+        ends: Vec<Offset>,
+        /// Where queues read on in each partition, if the import adds their earlier unsettled records.
+        positions: BTreeMap<GroupId, Vec<Offset>>,
+    },
+    /// Opens topics for producers, and lets their queues deliver. For a standby, it completes the promotion.
+    FinishImport {
+        /// The topics; empty for a standby, which opens all at once.
+        topic_ids: Vec<TopicId>,
+        /// Whether AMQP's topology was imported.
+        has_bindings: bool,
+        /// What could not be imported.
+        omissions: Vec<String>,
+    },
+    /// Adds users, roles and rules during the import of a standby. They replace those of the same names.
+    CopyLogins {
+        /// Each user with all its tokens.
+        part: Security,
+    },
+    /// Disables users, and removes roles, rules and the default quota, during the import of a standby.
+    WithdrawLogins {
+        /// What the source lacks.
+        part: Security,
+    },
+    /// Notes that a topic belongs to a temporary AMQP queue.
+    MarkTemporary {
+        /// Topic ID.
+        topic_id: TopicId,
+    },
+    /// Deletes the copy of a temporary topic that the source has deleted.
+    DropTopic {
+        /// Topic ID.
+        topic_id: TopicId,
+    },
+}
+
+impl MirrorChange {
+    /// Returns the cluster version that the change needs.
+    pub(in crate::metadata) const fn cluster_version(&self) -> ClusterVersion {
+        match self {
+            Self::PutMirror { definition: MirrorDefinition { standby_id: Some(_), .. }, .. }
+            | Self::BeginPromotion { promoter: Some(_), .. }
+            | Self::BeginImport { .. }
+            | Self::FinishImport { .. }
+            | Self::CopyLogins { .. }
+            | Self::WithdrawLogins { .. }
+            | Self::MarkTemporary { .. }
+            | Self::DropTopic { .. } => ClusterVersion::FIFTH,
+            _ => ClusterVersion::FOURTH,
+        }
+    }
 }

@@ -234,13 +234,13 @@ impl Security {
         }
     }
 
-    fn check_roles(&self, roles: &BTreeSet<Name>) -> Result<(), SecurityError> {
+    pub(super) fn check_roles(&self, roles: &BTreeSet<Name>) -> Result<(), SecurityError> {
         let unknown = roles.iter().find(|role| self.role(role).is_none());
         unknown.map_or(Ok(()), |role| Err(SecurityError::UnknownRole(role.clone())))
     }
 
     /// Checks the limits, which keep the encoded state below 20 MB and each list below the size of a response.
-    fn check_limits(&self) -> Result<(), SecurityError> {
+    pub(super) fn check_limits(&self) -> Result<(), SecurityError> {
         let (users, tokens) = (|| self.users.values(), || self.tokens.values());
         let rules = users().map(|user| user.rules.len()).chain(self.roles.values().map(|role| role.rules.len()));
         let held = users().map(|user| user.roles.len()).chain(tokens().map(|token| token.roles.len()));

@@ -51,6 +51,7 @@ stored_variants! {
         ReportStore { broker_id, boot_id, store_id }
         PlanPurge { topic_id, at_ms }
         FinishPurge { topic_id }
+        RenewLease { from, to }
         OwnObjects { topic_id, homes }
         RestoreSchedule { queue, name, schedule }
         RestoreAccess { part }

@@ -1,6 +1,7 @@
 //! Encoding of mirrors.
 
-use tidelog_proto::ids::{PartitionId, TopicId};
+use tidelog_proto::group::GroupId;
+use tidelog_proto::ids::{Offset, PartitionId, TopicId};
 use tidelog_proto::security::Name;
 
 use super::messages;
@@ -9,6 +10,10 @@ use crate::metadata::{Mirror, MirrorChange, MirrorDefinition, MirrorPhase, Mirro
 use crate::stored::{
     Stored, StoredEntry, StoredError, stored_entries, stored_field, stored_required, stored_structs, stored_variants,
 };
+
+/// The phases, by their stored numbers.
+const PHASES: [MirrorPhase; 4] =
+    [MirrorPhase::Copying, MirrorPhase::Promoting, MirrorPhase::Promoted, MirrorPhase::Importing];
 
 stored_variants! {
     MirrorChange = Change {
@@ -21,8 +26,14 @@ stored_variants! {
         CopyQueue { queue }
         ForgetQueue { name }
         SetStop { topic_id, partition, stop }
-        BeginPromotion { topic_ids }
+        BeginPromotion { topic_ids, promoter }
         FinishPromotion { topic_id, ends }
+        BeginImport { topic_id, ends, positions }
+        FinishImport { topic_ids, has_bindings, omissions }
+        CopyLogins { part }
+        WithdrawLogins { part }
+        MarkTemporary { topic_id }
+        DropTopic { topic_id }
     }
 }
 
@@ -39,15 +50,17 @@ impl Stored<Option<Change>> for MirrorChange {
 stored_structs! {
     MirrorDefinition = MirrorDefinition {
         source, source_cluster, topics, excluded_topics, groups, replication_factor, configs, has_own_retention,
-        rate_bytes, owner
+        rate_bytes, owner, standby_id
     }
     Stop = Stop { cause, offset, is_accepted }
 }
 
 stored_entries! {
-    name: Name => Mirror = Mirror { definition, is_paused, is_promoted }
+    name: Name => Mirror = Mirror {
+        definition, is_paused, is_promoted, promoter, is_imported, has_bindings, omissions
+    }
     topic_id: TopicId => MirroredTopic = MirroredTopic {
-        mirror, source_id, origins, starts, source_configs, stops, phase, ends
+        mirror, source_id, origins, starts, source_configs, stops, phase, ends, is_temporary
     }
 }
 
@@ -61,8 +74,18 @@ impl StoredEntry<PartitionId, messages::PartitionStop> for Stop {
     }
 }
 
+impl StoredEntry<GroupId, messages::QueuePosition> for Vec<Offset> {
+    fn stored_entry(&self, name: &GroupId) -> messages::QueuePosition {
+        messages::QueuePosition { name: name.stored(), offsets: self.stored() }
+    }
+
+    fn restored_entry(stored: messages::QueuePosition) -> Result<(GroupId, Self), StoredError> {
+        Ok((Stored::restored(stored.name, "name")?, Stored::restored(stored.offsets, "offsets")?))
+    }
+}
+
 stored_required!(MirrorDefinition = MirrorDefinition, Queue = Queue);
-stored_field!(MirrorPhase = u32: |phase| *phase as u32,
-    |number| [Self::Copying, Self::Promoting, Self::Promoted].get(number as usize).copied());
+stored_field!(MirrorPhase = u32: |phase| (0..).zip(PHASES).find(|(_, known)| known == phase).map_or(0, |(number, _)| number),
+    |number| PHASES.get(number as usize).copied());
 stored_field!(StopCause = u32: |cause| *cause as u32,
     |number| [Self::Diverged, Self::RecordsDeleted, Self::TombstonesDeleted].get(number as usize).copied());

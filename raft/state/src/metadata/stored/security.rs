@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use prost::Message as _;
 use tidelog_proto::api::v1;
 use tidelog_proto::security::scram::Verifier;
 use tidelog_proto::security::{AccessMode, Grantee, Name, Quota, Rule};
@@ -164,5 +165,20 @@ impl Stored<messages::Security> for Security {
         security.index_certificates();
         security.index_jwt_namesakes();
         Ok(security)
+    }
+}
+
+impl Security {
+    /// Encodes what the standby of this cluster needs: all but the settings of its own brokers.
+    #[must_use]
+    pub fn encode_logins(&self) -> Bytes {
+        let stored: messages::Security = self.stored();
+        messages::Security { join_tokens: Vec::new(), recovered_ms: None, ..stored }.encode_to_vec().into()
+    }
+
+    /// Decodes the result of [`Security::encode_logins`]; `None` if it is malformed.
+    #[must_use]
+    pub fn decode_logins(bytes: Bytes) -> Option<Self> {
+        Self::restored(messages::Security::decode(bytes).ok()?, "logins").ok()
     }
 }

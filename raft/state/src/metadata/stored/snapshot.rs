@@ -47,6 +47,7 @@ impl MetadataState {
             mirrored_topics: encode_entries(self.mirrors.topics.iter()),
             resting_queues: self.mirrors.resting_queues().map(encode_queue).collect(),
             share_groups: encode_entries(self.share_groups()),
+            lease: self.lease.stored(),
         };
         seal(content.encode_to_vec().into())
     }
@@ -104,6 +105,7 @@ impl MetadataState {
             tier: Arc::new(Option::restored(stored.tier, "tier")?.unwrap_or_default()),
             mirrors: Arc::new(mirrors),
             share_groups: decode_entries(stored.share_groups)?,
+            lease: Stored::restored(stored.lease, "lease")?,
         };
         state.check()?;
         state.update_totals(&SharedMap::default());

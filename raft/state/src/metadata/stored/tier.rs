@@ -4,7 +4,7 @@ use tidelog_proto::ids::{BrokerId, TopicId};
 
 use super::messages;
 use crate::metadata::security::Security;
-use crate::metadata::{CreateTopic, Home, Origin, Remains, RestoreTopic, Schedule, StoreId, StoredTopic, Tier};
+use crate::metadata::{CreateTopic, Home, Lease, Origin, Remains, RestoreTopic, Schedule, StoreId, StoredTopic, Tier};
 use crate::stored::{Stored, StoredEntry, StoredError, stored_entries, stored_required, stored_structs};
 
 impl Stored<messages::Tier> for Tier {
@@ -45,7 +45,8 @@ stored_structs! {
     Home = Home { cluster_id, topic_id }
     Remains = Remains { name, partition_count, replication_factor, configs, purge_at_ms, is_purging }
     Origin = Origin { home, ends }
+    Lease = Lease { number, random, fork, claimed_at }
     RestoreTopic = RestoreTopic { topic, origin, owned, queues, producer_floor, read }
 }
 
-stored_required!(CreateTopic = CreateTopic, Home = Home, Schedule = Schedule, Security = Security);
+stored_required!(Lease = Lease, CreateTopic = CreateTopic, Home = Home, Schedule = Schedule, Security = Security);

@@ -81,9 +81,11 @@ pub(super) fn readable<P: Permission<Target = NamedTopic>>(
 async fn existing(node: &Node, permit: &Permit<impl Permission<Target = GroupId>>) -> Result<Arc<Queue>, v1::Error> {
     let (name, mut state) = (permit.target(), node.metadata.state());
     drop(timeout(METADATA_LAG_MAX, state.wait_for(|state| state.queue(name).is_some())).await);
-    let resting = state.borrow().mirrors().check_not_resting(name);
-    resting.map_err(|error| v1::Error::new(ErrorCode::GroupIdNotFound, error.to_string()))?;
-    state.borrow().queue(name).cloned().ok_or_else(|| unknown(name.as_str()))
+    let state = state.borrow();
+    state.queue(name).cloned().ok_or_else(|| match state.mirrors().check_not_resting(name) {
+        Ok(()) => unknown(name.as_str()),
+        Err(resting) => v1::Error::new(ErrorCode::GroupIdNotFound, resting.to_string()),
+    })
 }
 
 /// Creates a queue, or changes its configs, its owner or its dead-letter topic.

@@ -1,7 +1,7 @@
 //! Keeps the limits of a queue from dropping jobs that a mirror has copied.
 //!
-//! A promoted queue resumes at its first unsettled job, so later jobs that the source has settled wait again. If they
-//! counted towards a limit, they would push out the job that is really open.
+//! A promoted queue whose state was not copied resumes at its first unsettled job, so later jobs that the source has
+//! settled wait again. If they counted towards a limit, they would push out the job that is really open.
 
 use tidelog_proto::ids::Offset;
 

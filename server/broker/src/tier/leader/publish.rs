@@ -56,6 +56,7 @@ impl Leader<'_> {
         }
         match manifest {
             Some(manifest) if name.recovery == self.state().recovery && manifest.state.recovery == name.recovery => {
+                self.check_own().await?;
                 self.note_published(manifest);
                 return Ok(());
             }
@@ -91,13 +92,15 @@ impl Leader<'_> {
         self.sequence += 1;
         let name = self.manifest_name();
         self.bucket().put_manifest(self.home(), self.partition(), name, &manifest).await?;
+        // The tail may go once this manifest counts. A cluster that takes the lease after this check will read it.
+        self.check_own().await?;
         let before = self.published.take();
         let mut keys = before.map(|before| self.dropped(&before.state, &manifest.state)).unwrap_or_default();
         self.note_published(manifest);
         if let Some(sequence) = name.sequence.checked_sub(2) {
             keys.push(Bucket::manifest_key(self.home(), self.partition(), ManifestName { sequence, ..name }));
         }
-        Ok(self.delete(keys).await?)
+        Ok(self.bucket().delete_all(keys).await?)
     }
 
     fn note_published(&mut self, manifest: Manifest) {

@@ -1,0 +1,51 @@
+//! `tidelog tier claim`.
+
+use clap::Args;
+use serde_json::json;
+
+use crate::commands::differences::{self, Accepted};
+use crate::error::CommandError;
+use crate::options::{Options, Outcome};
+use crate::session::Connection;
+use crate::terminal::Output;
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Claim {
+    /// Only show what would be lost.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    accepted: Accepted,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+impl Claim {
+    pub(super) async fn run(&self, options: Options) -> Result<Outcome, CommandError> {
+        let admin = self.connection.admin().await?;
+        let Some(losses) = admin.check_tier_claim().await? else {
+            return options.print_line("this cluster has the lease on its objects", || json!({ "type": "held" }));
+        };
+        let mut output = Output::new(options.output);
+        differences::write(&losses, &mut output)?;
+        output.flush()?;
+        let unaccepted = self.accepted.missing(&losses);
+        if self.dry_run {
+            let text = match &unaccepted {
+                Some(kinds) => {
+                    format!("to continue with these brokers instead, run: tidelog tier claim --accept {kinds}")
+                }
+                None => {
+                    "the brokers have all that the store has; to let them upload, run: tidelog tier claim".to_owned()
+                }
+            };
+            output.line(text, || json!({ "type": "would_claim", "unaccepted": unaccepted }))?;
+        } else if let Some(kinds) = unaccepted {
+            return Err(CommandError::NotClaimed { kinds });
+        } else {
+            admin.claim_tier().await?;
+            output.line("the lease is claimed, and the brokers upload again", || json!({ "type": "claimed" }))?;
+        }
+        output.finish().map(|()| Outcome::Done)
+    }
+}

@@ -1,0 +1,105 @@
+//! A standby takes over AMQP's topology and the cluster's configs, and one command starts the way back.
+
+use serde_json::json;
+use tidelog_testkit::poll;
+
+use super::amqp::{BASIC_ACK, TO_ALL, await_answer, import, publish, subscribers};
+use super::{await_end, await_problem, described, promote, two_clusters};
+use crate::broker::Broker;
+
+fn count(broker: &Broker, topic: &str) -> usize {
+    broker.done(&format!("consume {topic} -o :end")).lines().count()
+}
+
+fn topics(broker: &Broker) -> Vec<String> {
+    broker.json("topic list", "topic").iter().map(|it| it["topic"].as_str().unwrap().to_owned()).collect()
+}
+
+/// Regression test: a binding that was newer than the saved definitions lost confirmed messages.
+#[test]
+fn a_standby_refuses_the_clients_of_its_source_until_it_has_their_bindings() {
+    let (_sources, source, target) = two_clusters();
+    import(&source, &subscribers(&["early"]), "");
+    source.done("consume t --group billing -o start -n 1");
+    source.done("cluster config set offsets_retention_minutes=77");
+    assert_eq!(target.done("mirror create a --standby"), "mirror a copies 2 topics\n");
+    import(&source, &subscribers(&["late"]), "");
+    await_problem(&target, "\nlate ");
+    poll("the group is copied", || described(&target, "group").into_iter().find(|group| group["exact"] == 1));
+
+    await_answer(publish(&target, TO_ALL), b"CONNECTION_FORCED - this cluster is a standby until mirror a is promoted");
+    target.refuses("consume t --group billing -n 1", "is a standby until mirror a is promoted");
+    assert_eq!(target.done("consume t --group rehearsal -o start -n 1"), "0\n");
+    target.refuses("mirror promote a t", "a standby is promoted as a whole");
+
+    let promoted = target.run("mirror promote a --idle 0");
+    assert!(promoted.code == 0 && promoted.stderr.is_empty() && !promoted.stdout.contains("warning"), "{promoted:?}");
+    await_answer(publish(&target, TO_ALL), &BASIC_ACK);
+    assert_eq!([count(&target, "early"), count(&target, "late")], [1, 1]);
+    assert_eq!(target.done("amqp export"), source.done("amqp export"));
+    assert_eq!(target.done("consume t --group billing -n 1"), "1\n");
+    assert!(target.done("cluster config list").contains(" 77 "));
+    target.done("mirror delete a");
+}
+
+/// Regression test: they piled up, and one that was declared again stopped the mirror.
+#[test]
+fn a_standby_follows_the_deletion_of_temporary_queues_only() {
+    let (_sources, source, target) = two_clusters();
+    let queues = json!({ "queues": [{ "name": "cache", "auto_delete": true }, { "name": "lasting" }] });
+    import(&source, &queues, "");
+    target.done("mirror create a --standby");
+    for name in ["cache", "lasting"] {
+        assert_eq!(source.run(&format!("topic delete {name}")).code, 0);
+    }
+    poll("the copy is deleted", || (topics(&target) == ["lasting", "t"]).then_some(()));
+}
+
+#[test]
+fn the_way_back_works_three_times_and_undoes_no_deletion() {
+    let (_sources, a, b) = two_clusters();
+    a.done("queue create q --topic t");
+    import(&a, &subscribers(&["kept"]), "");
+    a.done("amqp bind amq.direct --queue kept --key gone");
+    b.done("mirror create a --standby");
+    promote(&b, "--idle 0");
+    b.done("amqp unbind amq.direct --queue kept --key gone");
+
+    let mut sides = [("b", &b), ("a", &a)];
+    for turn in 1..=3 {
+        let [(source, live), (_, standby)] = sides;
+        live.done(&format!("queue submit q -v done-{turn}"));
+        live.done("queue consume q -n 1");
+        live.done("queue submit q -v waiting --delay 24h");
+        await_answer(publish(live, TO_ALL), &BASIC_ACK);
+        let started = standby.done(&format!("mirror create {source} --standby --replace"));
+        assert!(started.contains("topic t is deleted\n") && !started.contains("will differ"), "{started}");
+        assert_eq!(standby.run(&format!("mirror promote {source} --idle 0")).code, 0);
+        assert_eq!(count(standby, "kept"), turn);
+        assert_eq!(standby.done("amqp export"), live.done("amqp export"));
+        sides.reverse();
+    }
+    a.done("queue submit q -v last");
+    assert_eq!(a.done("queue consume q -n 1"), "last\n");
+    assert!(!a.done("amqp export").contains("gone"));
+}
+
+#[test]
+fn the_way_back_deletes_nothing_that_the_source_lacks_unless_that_is_accepted() {
+    let (_sources, a, b) = two_clusters();
+    b.done("topic create t -p 1");
+    b.done("produce t -v unrelated");
+    assert!(b.run("mirror create a --replace").stdout.contains("it may lack any of the records here"));
+    b.done("mirror create a --replace --accept records");
+    await_end(&b, "t", 3);
+    a.refuses("mirror create b --replace --accept records", "would form a loop");
+    promote(&b, "--idle 0");
+
+    a.produce("t", "3\n4\n");
+    let refused = a.run("mirror create b --replace");
+    assert!(refused.code == 1 && refused.stdout.contains("up to 2 of the records here"), "{refused:?}");
+    assert!(a.done("mirror create b --replace --dry-run --accept records").contains("topic t would be deleted"));
+    assert_eq!(count(&a, "t"), 5);
+    a.done("mirror create b --replace --accept records");
+    assert_eq!(a.done("consume t -n 3 -o start"), "0\n1\n2\n");
+}

@@ -1,0 +1,55 @@
+//! `Admin.ClaimTier`.
+
+use tidelog_proto::api::v1;
+use tidelog_raft::metadata::{ClusterVersion, MetadataError};
+
+use super::error::refused;
+use super::lease;
+use super::source::{self, Source};
+use crate::access::Access;
+use crate::access::permission::{AlterCluster, DescribeCluster};
+use crate::replicas::Node;
+use crate::reply_error::CallError;
+
+const TOPICS_MAX: usize = 1000;
+
+/// Takes the lease, unless this cluster has it.
+pub async fn claim(
+    node: &Node,
+    access: &Access,
+    request: v1::ClaimTierRequest,
+) -> Result<v1::ClaimTierResponse, CallError> {
+    if request.validate_only {
+        access.permit::<DescribeCluster>(())?;
+    } else {
+        access.permit::<AlterCluster>(())?;
+    }
+    source::check_store(node).await?;
+    let state = source::current(node);
+    let needs = ClusterVersion::FIFTH;
+    if let Some(current) = state.cluster_version().filter(|current| *current < needs) {
+        return Err(v1::Error::from(&MetadataError::NeedsClusterVersion { current, needs }).into());
+    }
+    node.plane.cold.bucket.check_not_read_only().map_err(refused)?;
+    if lease::is_held(node).await.map_err(v1::Error::from)? {
+        return Ok(v1::ClaimTierResponse { was_held: true, unknown_topics: Vec::new() });
+    }
+
+    let saved = match Source::download(node, source::own_id(node)?).await {
+        Err(error) if error.retriable => return Err(error.into()),
+        saved => saved.ok(),
+    };
+    let topics = saved.iter().flat_map(|saved| saved.state.topics());
+    let unknown = topics.filter(|topic| !topic.internal && state.topic(topic.id).is_none());
+    let names = unknown.map(|topic| topic.name.to_string()).filter(|name| access.sees_topic(name));
+    let unknown_topics = names.take(TOPICS_MAX).collect();
+    if !request.validate_only {
+        if node.plane.cold.bucket.is_undecided() {
+            let message = "this broker is still checking that no other cluster with its ID runs; try again in a minute";
+            return Err(refused(message).into());
+        }
+        lease::claim(node).await.map_err(v1::Error::from)?;
+        tracing::warn!("lease on the object store claimed");
+    }
+    Ok(v1::ClaimTierResponse { was_held: false, unknown_topics })
+}

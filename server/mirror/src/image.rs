@@ -1,0 +1,224 @@
+//! The image: what a promotion imports beside the records, in the compacted internal topic `__tidelog_image`.
+//!
+//! Each part is one record, so it is stored as a whole or not at all. The metadata leader writes and reads them. They
+//! need no version of their own, because they never leave their cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tidelog_broker::access::Access;
+use tidelog_broker::access::permission::{NamedTopic, Permission};
+use tidelog_broker::access::permit::Permit;
+use tidelog_broker::cluster::create_topics::create_internal;
+use tidelog_broker::limits::BATCH_BYTES_CEILING;
+use tidelog_broker::mirrors::{self, IMAGE_TOPIC};
+use tidelog_client::RecordRef;
+use tidelog_link::{Home, OwnClient, OwnProducer, ProducerSettings, WhenFull};
+use tidelog_proto::api::{TopicSelector, v1};
+use tidelog_proto::group::GroupId;
+use tidelog_proto::ids::{Offset, TopicId, TopicName};
+use tidelog_proto::security::crypto::sha256;
+use tidelog_raft::metadata::{MetadataState, Topic};
+use tokio::time::{Instant, sleep, timeout};
+
+/// The largest part, which still fits into a batch.
+pub(crate) const PART_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// How long a call to this cluster may take.
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// An unchanged part is written again after this time, because a late write of a deposed leader may have replaced it.
+const RENEW_AFTER: Duration = Duration::from_secs(600);
+
+/// How often the leader looks for parts whose queue or standby is gone.
+const REMOVAL_INTERVAL: Duration = Duration::from_secs(60);
+
+const CONFIGS: [(&str, &str); 5] = [
+    ("batch_bytes_max", "17760256"),
+    ("cleanup_policy", "compact"),
+    ("delete_retention_ms", "3600000"),
+    ("flush_mode", "commit"),
+    ("segment_bytes", "33554432"),
+];
+
+const PRODUCER: ProducerSettings = ProducerSettings {
+    batch_bytes_max: BATCH_BYTES_CEILING,
+    buffer_bytes: 4 * PART_BYTES_MAX,
+    delivery_timeout: CALL_TIMEOUT,
+    when_full: WhenFull::Fail,
+    sends_by_id: true,
+};
+
+/// The name of a part. Its text is the key of the record.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Part<'a> {
+    /// The delivery state of a resting queue, with the ID of its topic here.
+    Queue(TopicId, &'a GroupId),
+    /// This variant and the next two have the ID of the standby.
+    Logins(u64),
+    Amqp(u64),
+    Configs(u64),
+}
+
+/// The newest value of each part.
+#[derive(Debug, Default)]
+pub(crate) struct Parts(BTreeMap<String, Bytes>);
+
+pub(crate) struct Image {
+    home: Arc<Home>,
+    /// Made for the first write, because most mirrors have no image.
+    writer: Option<(OwnClient, OwnProducer)>,
+    /// The checksum of what this writer has stored last, and when.
+    written: BTreeMap<String, ([u8; 32], Instant)>,
+}
+
+impl Image {
+    pub(crate) fn new(home: &Arc<Home>) -> Self {
+        Self { home: Arc::clone(home), writer: None, written: BTreeMap::new() }
+    }
+
+    /// Stores a part durably, or removes it.
+    pub(crate) async fn put(&mut self, part: Part<'_>, value: Option<&[u8]>) -> Result<(), String> {
+        let key = part.to_string();
+        let checksum = value.map_or([0; 32], sha256);
+        let is_stored = self.written.get(&key).is_some_and(|(stored, _)| *stored == checksum);
+        if is_stored || value.is_none() && topic(&state(&self.home)).is_none() {
+            return Ok(());
+        }
+        // After a failure, the topic may have either value.
+        self.written.remove(&key);
+        self.write(&key, value).await.map_err(|reason| format!("topic {IMAGE_TOPIC} cannot be written: {reason}"))?;
+        self.written.insert(key, (checksum, Instant::now()));
+        Ok(())
+    }
+
+    /// Lets the next call of [`Image::put`] write an old part again.
+    pub(crate) fn forget_old_writes(&mut self) {
+        self.written.retain(|_, (_, at)| at.elapsed() < RENEW_AFTER);
+    }
+
+    async fn write(&mut self, key: &str, value: Option<&[u8]>) -> Result<(), String> {
+        let node = &self.home.node;
+        if topic(&state(&self.home)).is_none() {
+            create_internal(node, name(), &CONFIGS).await.map_err(|error| error.message)?;
+        }
+        let topic_id = topic(&state(&self.home)).ok_or("it is being created, or a client has its name")?.id;
+        let (client, producer) = match &mut self.writer {
+            Some(writer) => writer,
+            empty => {
+                let client = OwnClient::new(&self.home, CALL_TIMEOUT).map_err(text)?;
+                let producer = client.producer(PRODUCER).await.map_err(text)?;
+                empty.insert((client, producer))
+            }
+        };
+        client.learn_topic(&name(), topic_id, 1).await.map_err(text)?;
+        let record = RecordRef::new().key(key).timestamp(node.clock().now_ms());
+        let record = value.map_or(record, |value| record.value(value));
+        let sent = producer.send(&permit(&self.home)?, &record).ok_or("the producer is busy")?;
+        sent.map_err(text)?.await.map(drop).map_err(text)
+    }
+}
+
+impl Parts {
+    /// Reads all that was stored before the call.
+    pub(crate) async fn read(home: &Arc<Home>) -> Result<Self, String> {
+        let Some(topic) = topic(&state(home)).cloned() else { return Ok(Self::default()) };
+        Self::read_topic(home, &topic).await.map_err(|reason| format!("topic {IMAGE_TOPIC} cannot be read: {reason}"))
+    }
+
+    pub(crate) fn get(&self, part: Part<'_>) -> Option<Bytes> {
+        self.0.get(&part.to_string()).cloned()
+    }
+
+    async fn read_topic(home: &Arc<Home>, topic: &Topic) -> Result<Self, String> {
+        let ends = mirrors::ends(&home.node, topic.partitions().map(|(log, _)| log)).await;
+        let end = ends.into_values().next().ok_or("it has no leader")?;
+        let mut parts = BTreeMap::new();
+        if end == Offset::ZERO {
+            return Ok(Self(parts));
+        }
+        let client = OwnClient::new(home, CALL_TIMEOUT).map_err(text)?;
+        let mut reader = client.read_to(&permit(home)?, end).await.map_err(text)?;
+        while let Some(record) = timeout(CALL_TIMEOUT, reader.next()).await.map_err(|_| "its leader does not answer")? {
+            let record = record.map_err(text)?;
+            let key = String::from_utf8_lossy(&record.key.unwrap_or_default()).into_owned();
+            // A slice would keep the whole response in memory.
+            match record.value {
+                Some(value) => parts.insert(key, Bytes::copy_from_slice(&value)),
+                None => parts.remove(&key),
+            };
+        }
+        Ok(Self(parts))
+    }
+}
+
+impl fmt::Display for Part<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Queue(topic_id, name) => write!(f, "queue/{topic_id}/{name}"),
+            Self::Logins(id) => write!(f, "logins/{id:016x}"),
+            Self::Amqp(id) => write!(f, "amqp/{id:016x}"),
+            Self::Configs(id) => write!(f, "configs/{id:016x}"),
+        }
+    }
+}
+
+/// Removes the parts that no promotion will import, while this broker leads the metadata group.
+pub(crate) async fn remove_unused(home: Arc<Home>) {
+    // The wait cannot fail, because the node holds the sender.
+    drop(home.node.metadata.state().wait_for(|state| topic(state).is_some()).await);
+    let mut last_used: Option<BTreeSet<String>> = None;
+    loop {
+        sleep(REMOVAL_INTERVAL).await;
+        let used = used_keys(&state(&home));
+        if !home.node.metadata.leadership().borrow().is_serving {
+            last_used = None;
+        } else if last_used.as_ref() != Some(&used) {
+            let removed = remove_all_unused(&home).await;
+            last_used = removed.inspect_err(|error| tracing::debug!(error, "failed to clean the image")).ok();
+        }
+    }
+}
+
+/// Returns the keys that are in use.
+async fn remove_all_unused(home: &Arc<Home>) -> Result<BTreeSet<String>, String> {
+    let Parts(parts) = Parts::read(home).await?;
+    home.node.metadata.read_barrier().await.map_err(text)?;
+    let used = used_keys(&state(home));
+    let mut image = Image::new(home);
+    for key in parts.keys().filter(|key| !used.contains(*key)) {
+        image.write(key, None).await?;
+    }
+    Ok(used)
+}
+
+fn used_keys(state: &MetadataState) -> BTreeSet<String> {
+    let queues = state.mirrors().resting_queues().map(|queue| Part::Queue(queue.topic_id, &queue.name));
+    let standby = state.mirrors().standby().and_then(|(_, mirror)| mirror.standby_id());
+    let of_standby = standby.into_iter().flat_map(|id| [Part::Logins(id), Part::Amqp(id), Part::Configs(id)]);
+    queues.chain(of_standby).map(|part| part.to_string()).collect()
+}
+
+fn topic(state: &MetadataState) -> Option<&Arc<Topic>> {
+    state.topic_by_name(&name()).filter(|topic| topic.internal)
+}
+
+fn name() -> TopicName {
+    TopicName::new(IMAGE_TOPIC).expect("the name is valid")
+}
+
+fn state(home: &Home) -> MetadataState {
+    home.node.metadata.state().borrow().clone()
+}
+
+fn permit<P: Permission<Target = NamedTopic>>(home: &Home) -> Result<Permit<P>, String> {
+    let permit = Access::own(&home.node.plane.gate).topic(&TopicSelector::Name(name()), None);
+    permit.map_err(|denied| v1::Error::from(denied).message)
+}
+
+pub(crate) fn text(error: impl fmt::Display) -> String {
+    error.to_string()
+}

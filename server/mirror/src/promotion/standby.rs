@@ -1,0 +1,144 @@
+//! Imports the cluster configs, AMQP's topology and the logins of a standby. The logins come last, so that applications
+//! get in only when all else is there.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use prost::Message as _;
+use tidelog_broker::amqp_topology::{ContinuedQueue, Import, ImportMode, topology};
+use tidelog_broker::mirrors::Changes;
+use tidelog_proto::api::v1;
+use tidelog_proto::security::{Name, Operation, Resource};
+use tidelog_raft::metadata::security::{Security, admin};
+use tidelog_raft::metadata::{self, ConfigChange, MetadataCommand, MirrorChange, MirrorDefinition};
+
+use crate::differences::some_of;
+use crate::image::{Part, Parts};
+use crate::run::{Run, TopicCopy, other_topics};
+
+/// The beginnings of the configs that depend on a cluster's own object store.
+const OF_STORE: [&str; 2] = ["local_retention", "tier"];
+
+const NOT_COPIED: &str = "they were not copied";
+
+/// The configs that are set for the source, as the image stores them.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct ClusterConfigs {
+    #[prost(message, repeated, tag = "1")]
+    pub(crate) configs: Vec<v1::NewConfig>,
+}
+
+impl ClusterConfigs {
+    /// Returns the changes that give this cluster the source's configs, or why it cannot take them.
+    pub(crate) fn changes(&self, mirror: &Changes) -> Result<Vec<ConfigChange>, String> {
+        let state = mirror.state();
+        let own = state.cluster_configs().as_changes().into_iter();
+        let own: BTreeMap<_, _> = own.map(|it| (it.key.trim_start_matches("minimum.").to_owned(), it.value)).collect();
+        let theirs = self.configs.iter().map(|it| metadata::ClusterConfigs::canonical(&it.key, Some(it.value.clone())));
+        let mut wanted: BTreeMap<_, _> = own.keys().map(|key| (key.clone(), None)).collect();
+        wanted.extend(theirs.map(|it| (it.key, it.value)));
+        wanted.retain(|key, value| own.get(key) != Some(value) && !OF_STORE.iter().any(|start| key.starts_with(start)));
+        if wanted.is_empty() {
+            return Ok(Vec::new());
+        }
+        // A new default could delete the records of topics that have nothing to do with the mirror.
+        if other_topics(&state, &mirror.name).next().is_some() {
+            let keys = some_of(&wanted.keys().map(String::as_str).collect());
+            return Err(format!("{keys} would also apply to this cluster's own topics"));
+        }
+        mirror.authorize(Operation::AlterConfigs, Resource::Cluster)?;
+        let changes: Vec<_> = wanted.into_iter().map(|(key, value)| ConfigChange { key, value }).collect();
+        let command = MetadataCommand::AlterClusterConfigs { changes: changes.clone() };
+        state.validate(&command).map(|_| changes).map_err(|error| error.to_string())
+    }
+}
+
+/// Returns the users that keep their logins, so that a promotion locks out none of the people who run the standby.
+pub(crate) fn spared_users(definition: &MirrorDefinition, promoter: Option<&Name>) -> BTreeSet<Name> {
+    let owner = definition.owner.as_ref().map(|owner| &owner.user);
+    [&admin()].into_iter().chain(owner).chain(promoter).cloned().collect()
+}
+
+/// Imports all parts, and notes those that it cannot. Returns whether AMQP's topology is among the imported ones.
+pub(super) async fn import(
+    run: &Run,
+    id: u64,
+    copies: &[TopicCopy<'_>],
+    parts: &Parts,
+    omissions: &mut Vec<String>,
+) -> Result<bool, String> {
+    let configs = parts.get(Part::Configs(id)).and_then(|bytes| ClusterConfigs::decode(bytes).ok());
+    match configs.ok_or_else(|| NOT_COPIED.to_owned()).and_then(|configs| configs.changes(&run.changes)) {
+        Ok(changes) if changes.is_empty() => {}
+        Ok(changes) => run.changes.alter_cluster_configs(changes).await?,
+        Err(reason) => omissions.push(format!("the configs of the cluster are not imported: {reason}")),
+    }
+
+    let bindings = match parts.get(Part::Amqp(id)) {
+        Some(saved) => import_amqp(run, copies, saved, omissions).await?,
+        None => Err(NOT_COPIED.to_owned()),
+    };
+    if let Err(reason) = &bindings {
+        omissions.push(format!("AMQP's exchanges and bindings are not imported: {reason}"));
+    }
+
+    let logins = parts.get(Part::Logins(id)).and_then(Security::decode_logins);
+    match logins.ok_or_else(|| NOT_COPIED.to_owned()).and_then(|logins| login_changes(&run.changes, &logins)) {
+        Ok(changes) => {
+            for change in changes {
+                run.changes.propose(change).await?;
+            }
+        }
+        Err(reason) => omissions.push(format!("users, tokens and rules are not imported: {reason}")),
+    }
+    Ok(bindings.is_ok())
+}
+
+/// The inner error is one that no later attempt would avoid.
+async fn import_amqp(
+    run: &Run,
+    copies: &[TopicCopy<'_>],
+    saved: Bytes,
+    omissions: &mut Vec<String>,
+) -> Result<Result<(), String>, String> {
+    let state = run.changes.state();
+    let ends: BTreeMap<_, _> = copies.iter().map(|copy| (copy.topic.id, &copy.mirrored.ends)).collect();
+    let queues = state.queues().filter_map(|queue| {
+        let ends = (*ends.get(&queue.topic_id)?).clone();
+        Some((queue.name.to_string(), ContinuedQueue { number: queue.number, former_number: None, ends }))
+    });
+    let topics = copies.iter().map(|copy| (copy.mirrored.source_id, copy.topic.id)).collect();
+    let import = Import { saved, mode: ImportMode::Replace, queues: queues.collect(), topics };
+    match topology(run.node()).map_err(|error| error.message)?.import(run.node(), import).await {
+        Ok(imported) => {
+            omissions.extend(imported.lost_queues.first().map(|first| {
+                let count = imported.lost_queues.len();
+                format!("clients must declare and bind queues again that were not copied ({count}), such as {first}")
+            }));
+            Ok(Ok(()))
+        }
+        Err(error) if error.retriable => Err(format!("AMQP's bindings are not imported yet: {}", error.message)),
+        Err(error) => Ok(Err(error.message)),
+    }
+}
+
+/// Returns the changes that give this cluster the source's logins, after trying them on a copy of the metadata.
+fn login_changes(mirror: &Changes, source: &Security) -> Result<Vec<MirrorChange>, String> {
+    if source.users.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut state = mirror.state();
+    mirror.authorize(Operation::Alter, Resource::Security)?;
+    let promoter = state.mirrors().get(&mirror.name).and_then(|it| it.promoter.as_ref());
+    let spared = spared_users(&mirror.definition, promoter);
+    let own = state.security();
+    let withdrawn = own.surplus(source, &spared).parts().into_iter().map(|part| MirrorChange::WithdrawLogins { part });
+    let copied = own.lacking(source, &spared).parts().into_iter().map(|part| MirrorChange::CopyLogins { part });
+    let changes: Vec<_> = withdrawn.chain(copied).collect();
+    for change in &changes {
+        let command = MetadataCommand::ChangeMirror { name: mirror.name.clone(), change: change.clone() };
+        command.encode().map_err(|error| error.to_string())?;
+        state.apply(state.metadata_version().next(), &command).map_err(|error| error.to_string())?;
+    }
+    Ok(changes)
+}

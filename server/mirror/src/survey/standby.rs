@@ -1,0 +1,249 @@
+//! Copies the logins, the cluster configs and AMQP's topology to the image of a standby.
+//!
+//! They do not wait for the records, because a revocation must not. If the source refuses one of them, its older copy
+//! is removed for the same reason.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use prost::Message as _;
+use tidelog_broker::amqp_topology::{LatestRecords, StoredQueue, topology};
+use tidelog_proto::group::GroupId;
+use tidelog_proto::ids::{Offset, TopicId};
+use tidelog_proto::security::{AMQP_TOPIC, AccessMode, Name, Operation, Resource};
+use tidelog_raft::metadata::security::Security;
+use tidelog_raft::metadata::{MirrorChange, MirrorPhase};
+
+use super::unlisted::is_deleted;
+use crate::differences::{Difference, Differences, STANDBY_DENIED, some_of};
+use crate::image::{Image, PART_BYTES_MAX, Part};
+use crate::promotion::standby::{ClusterConfigs, spared_users};
+use crate::run::{Run, other_topics};
+use crate::source::Source;
+use crate::source::layout::Layout;
+use crate::source::native::Native;
+use crate::source::native::standby::Unreadable;
+
+const NO_LOGINS: &str = "users, passwords, tokens, rules and quotas are not copied";
+const NO_BINDINGS: &str = "AMQP's exchanges and bindings are not copied";
+const NO_CONFIGS: &str = "the configs of the cluster are not copied";
+
+pub(super) struct Standby {
+    id: u64,
+    image: Image,
+    /// The source's logins, decoded and as the source has sent them.
+    logins: Option<(Security, Bytes)>,
+    amqp: Option<Amqp>,
+    /// The source's users, if they are copied.
+    pub(super) users: BTreeSet<Name>,
+}
+
+/// What was read from the source's `__amqp`.
+#[derive(Default)]
+struct Amqp {
+    latest: LatestRecords,
+    next_offset: Offset,
+    saved: Bytes,
+    queues: Vec<StoredQueue>,
+    /// The topics of the temporary queues that have come and gone since the last round.
+    ended_temporaries: BTreeSet<TopicId>,
+}
+
+impl Standby {
+    pub(super) fn new(run: &Run, id: u64) -> Self {
+        Self { id, image: Image::new(&run.home), logins: None, amqp: None, users: BTreeSet::new() }
+    }
+
+    /// Copies each part, also if another one fails.
+    pub(super) async fn copy(&mut self, run: &Run, native: &Native, problems: &mut Vec<String>) -> Differences {
+        self.image.forget_old_writes();
+        let mut differences = Differences::default();
+        let logins = self.read_logins(run, native, &mut differences).await;
+        let amqp = self.read_amqp(run, native).await;
+        let configs = read_configs(run, native, &mut differences).await;
+        let parts = [
+            (Part::Logins(self.id), logins, NO_LOGINS, "connect to it with TLS, as a user with read on security"),
+            (Part::Amqp(self.id), amqp, NO_BINDINGS, &format!("allow its user to read topic {AMQP_TOPIC}")),
+            (Part::Configs(self.id), configs, NO_CONFIGS, "allow its user describe-configs on the cluster"),
+        ];
+        for (part, read, missing, remedy) in parts {
+            let value = match read {
+                Ok(value) if value.as_ref().is_none_or(|value| value.len() <= PART_BYTES_MAX) => value,
+                Ok(_) => {
+                    problems.push(format!("{missing}: they have more than {} MiB", PART_BYTES_MAX >> 20));
+                    None
+                }
+                Err(Unreadable::Failed(reason)) => {
+                    problems.push(format!("{missing}: {reason}"));
+                    continue;
+                }
+                Err(Unreadable::Denied(reason)) => {
+                    let message = format!("{missing}, because the source refuses: {reason}");
+                    differences.add_general(Difference::change(STANDBY_DENIED, message, remedy));
+                    None
+                }
+                Err(Unreadable::TooOld) => {
+                    let remedy = "upgrade the source to 0.5.0, and run there: tidelog cluster upgrade";
+                    differences.add_general(Difference::change("logins", missing, remedy));
+                    None
+                }
+            };
+            if let Err(reason) = self.image.put(part, value.as_deref()).await {
+                problems.push(format!("{missing}: {reason}"));
+            }
+        }
+        self.users = self.logins.iter().flat_map(|(logins, _)| logins.users.keys().cloned()).collect();
+        differences
+    }
+
+    /// Returns `None` if this cluster must not have the source's secrets.
+    async fn read_logins(
+        &mut self,
+        run: &Run,
+        native: &Native,
+        differences: &mut Differences,
+    ) -> Result<Option<Bytes>, Unreadable> {
+        let known = self.logins.take();
+        let exported = match native.logins(known.as_ref().map(|(logins, _)| logins.version)).await {
+            Err(Unreadable::Failed(reason)) => {
+                self.logins = known;
+                return Err(Unreadable::Failed(reason));
+            }
+            exported => exported?,
+        };
+        let new = exported.logins.map(|bytes| Some((Security::decode_logins(bytes.clone())?, bytes)));
+        let (logins, bytes) =
+            new.unwrap_or(known).ok_or_else(|| Unreadable::Failed("they are malformed".to_owned()))?;
+
+        let state = run.changes.state();
+        let own = state.security();
+        let is_safe = logins.users.is_empty() || own.brokers_authenticate;
+        if !is_safe {
+            let message = format!("{NO_LOGINS}, because any client of this cluster could read them");
+            differences.add_general(Difference::change("logins", message, "run: tidelog cluster require-login"));
+        } else {
+            compare_logins(own, &logins, &spared_users(&run.changes.definition, None), differences);
+        }
+        let stored = is_safe.then(|| bytes.clone());
+        self.logins = is_safe.then_some((logins, bytes));
+        Ok(stored)
+    }
+
+    async fn read_amqp(&mut self, run: &Run, native: &Native) -> Result<Option<Bytes>, Unreadable> {
+        let topology = topology(run.node()).map_err(|error| Unreadable::Failed(error.message))?;
+        let mut amqp = self.amqp.take().unwrap_or_default();
+        let mut records = native.amqp_records(amqp.next_offset).await?;
+        if records.is_whole {
+            amqp = Amqp::default();
+        }
+        // These include the entries that a later record has removed again.
+        let mut written = LatestRecords::default();
+        while let Some(record) = records.next().await? {
+            let key = record.key.unwrap_or_default();
+            amqp.latest.apply(record.offset, &key, record.value.as_deref());
+            if record.value.is_some() {
+                written.apply(record.offset, &key, record.value.as_deref());
+            }
+        }
+        amqp.ended_temporaries = temporary_topics(&topology.stored_queues(&written));
+        if std::mem::replace(&mut amqp.next_offset, records.end) != records.end {
+            amqp.saved = topology.save(&amqp.latest);
+            amqp.queues = topology.stored_queues(&amqp.latest);
+        }
+        Ok(Some(self.amqp.insert(amqp).saved.clone()))
+    }
+
+    /// Notes which topics belong to temporary AMQP queues, and deletes those that the source has deleted.
+    pub(super) async fn follow_temporaries(
+        &self,
+        run: &Run,
+        source: &mut Source,
+        layout: &Layout,
+    ) -> Result<(), String> {
+        let Some(amqp) = &self.amqp else { return Ok(()) };
+        let present = temporary_topics(&amqp.queues);
+        let state = run.changes.state();
+        for copy in run.topics_in(&state, MirrorPhase::Copying) {
+            let topic_id = copy.topic.id;
+            let source_id = &copy.mirrored.source_id;
+            let is_temporary = present.contains(source_id) || amqp.ended_temporaries.contains(source_id);
+            if is_temporary && !copy.mirrored.is_temporary {
+                run.changes.propose(MirrorChange::MarkTemporary { topic_id }).await?;
+            }
+            // A broker that has just started may not know a topic yet, so the topology must lack it too.
+            let is_ended = (is_temporary || copy.mirrored.is_temporary) && !present.contains(source_id);
+            if is_ended && !copy.follows(layout) && is_deleted(source, copy).await? {
+                run.changes.authorize(Operation::Delete, Resource::Topic(copy.topic.name.as_str()))?;
+                run.changes.propose(MirrorChange::DropTopic { topic_id }).await?;
+                tracing::info!(mirror = %run.changes.name, topic = %copy.topic.name, "temporary topic deleted");
+            }
+        }
+        Ok(())
+    }
+
+    /// Reports the AMQP queues that the mirror's patterns leave out, and the topics that only this cluster has.
+    pub(super) fn compare_topics(&self, run: &Run, layout: &Layout, differences: &mut Differences) {
+        let is_left_out = |name: &&str| !run.selection.has_topic(name) || !run.selection.has_queue(name);
+        let state = run.changes.state();
+        let is_resting =
+            |name: &&str| GroupId::new(*name).is_ok_and(|name| state.mirrors().resting_queue(&name).is_some());
+        let names = self.amqp.iter().flat_map(|amqp| &amqp.queues).map(|queue| queue.name.as_str());
+        let left_out: BTreeSet<_> = names.filter(|name| is_left_out(name) && !is_resting(name)).collect();
+        if !left_out.is_empty() {
+            let message =
+                format!("these AMQP queues are not copied, so their bindings will be missing: {}", some_of(&left_out));
+            let remedy = format!("to copy them, run: tidelog mirror alter {} --topics PATTERN", run.changes.name);
+            differences.add_general(Difference::loss("amqp-queues", message, remedy));
+        }
+        let own = other_topics(&state, &run.changes.name).filter(|topic| layout.topic_id(&topic.name).is_err());
+        let own: Vec<_> = own.map(|topic| topic.name.as_str()).collect();
+        if !own.is_empty() {
+            let message =
+                format!("this cluster keeps topics that the source lacks: {}", some_of(&own.into_iter().collect()));
+            differences.add_general(Difference::change("own-topics", message, "delete those that it has deleted"));
+        }
+    }
+}
+
+async fn read_configs(run: &Run, native: &Native, differences: &mut Differences) -> Result<Option<Bytes>, Unreadable> {
+    let configs = ClusterConfigs { configs: native.cluster_configs().await? };
+    if let Err(reason) = configs.changes(&run.changes) {
+        let remedy = "set them with: tidelog cluster config set";
+        differences.add_general(Difference::change("cluster-configs", format!("{NO_CONFIGS}: {reason}"), remedy));
+    }
+    Ok(Some(configs.encode_to_vec().into()))
+}
+
+/// Reports who can log in on only one side after a promotion.
+fn compare_logins(own: &Security, source: &Security, spared: &BTreeSet<Name>, differences: &mut Differences) {
+    let mut differs =
+        |message: String, remedy: &str| differences.add_general(Difference::change("logins", message, remedy));
+    if source.mode == AccessMode::Login && own.mode != AccessMode::Login {
+        differs("this cluster serves clients without a login".to_owned(), "run: tidelog cluster require-login");
+    } else if source.mode != AccessMode::Login && own.mode == AccessMode::Login {
+        differs("this cluster requires logins, and the source does not".to_owned(), "give each client a login");
+    }
+    if source.users.is_empty() {
+        return;
+    }
+    let surplus = own.surplus(source, spared);
+    if !surplus.users.is_empty() {
+        let names = some_of(&surplus.users.keys().map(Name::as_str).collect());
+        differs(
+            format!("the promotion disables the users that the source lacks: {names}"),
+            "to keep one, create it there",
+        );
+    }
+    let unknown =
+        source.tokens.iter().filter(|(id, token)| spared.contains(&token.user) && !own.tokens.contains_key(id));
+    let holders: BTreeSet<_> = unknown.map(|(_, token)| token.user.as_str()).collect();
+    if !holders.is_empty() {
+        let message =
+            format!("the source's tokens of {} will not work, as this cluster keeps its admins", some_of(&holders));
+        differs(message, "give applications users of their own");
+    }
+}
+
+fn temporary_topics(queues: &[StoredQueue]) -> BTreeSet<TopicId> {
+    queues.iter().filter(|queue| queue.is_temporary).flat_map(|queue| queue.own_topics.iter().copied()).collect()
+}
