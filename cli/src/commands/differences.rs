@@ -1,4 +1,4 @@
-//! The report of what applications will find changed after a promotion, and the losses that an operator accepts.
+//! The report of what applications will find changed after a promotion or a restore, and the losses that an operator accepts.
 
 use std::collections::BTreeSet;
 

@@ -26,6 +26,7 @@ pub(crate) enum TierCommand {
     ///
     /// The command looks for conflicts first, and only adds what is missing. If it is interrupted, run it again.
     #[command(after_help = "Examples:
+  tidelog tier restore --dry-run
   tidelog tier restore --own
   tidelog tier restore orders
   tidelog tier restore orders --as orders-old")]
@@ -38,7 +39,7 @@ pub(crate) enum TierCommand {
     /// Let brokers that have lost the lease on their objects upload again.
     ///
     /// Brokers lose it if they start from older copies of their disks, or if a copy of the cluster has run. The command
-    /// shows what the store has beyond them, and changes nothing until --accept names those losses.
+    /// shows what the store has beyond them, and changes nothing without --accept records.
     #[command(after_help = "Examples:
   tidelog tier claim --dry-run
   tidelog tier claim --accept records")]

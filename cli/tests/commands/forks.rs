@@ -286,12 +286,48 @@ fn brokers_from_an_older_snapshot_write_nothing_until_they_claim_the_store() {
     poll("the broker says why it waits", || snapshot.log(1).contains("tier claim").then_some(()));
     let refused = snapshot.shell().run("tier claim --output json");
     let losses: Vec<_> = refused.objects_of("change_at_switch").iter().map(|it| it["message"].to_string()).collect();
-    assert!(refused.code == 1 && losses.len() == 2 && losses[1].contains("up to 2 records"), "{refused:?}");
+    assert!(refused.code == 1 && losses.len() == 3 && losses[2].contains("has 2 offsets"), "{refused:?}");
 
-    snapshot.shell().done("tier claim --accept records,topics");
+    snapshot.shell().done("tier claim --accept records");
     snapshot.upload("other", 2);
     assert_eq!(snapshot.records("cold"), "first\nother\n");
     snapshot.shell().done("tier verify");
+}
+
+/// Regression: the claim repeated the deletion that the snapshot had undone, and kept the offsets of later groups.
+#[test]
+fn a_claim_keeps_the_records_on_the_disks_and_nothing_of_the_later_state() {
+    let store = tempfile::tempdir().unwrap();
+    let live =
+        Site::new(&format!("tier_url={} tier_save_interval_ms=200 cleanup_interval_ms=200", store.path().display()));
+    let original = [live.start(1)];
+    let create = "topic create cold -p 1 --tiered -c segment_ms=1";
+    poll("the topic is created", || (live.shell().run(create).code == 0).then_some(()));
+    live.shell().done("produce cold --value precious");
+    let stored = |site: &Site| site.shell().json("tier list", "topic").pop().unwrap()["bytes"].as_u64().unwrap();
+    poll("the record is uploaded", || (stored(&live) > 0).then_some(()));
+    let mut snapshot = live.copy(&original);
+    live.shell().done("consume cold --group later -o start -n 1");
+    let offsets =
+        || fs::read_dir(store.path()).unwrap().flat_map(|it| fs::read_dir(it.unwrap().path().join("offsets")));
+    let has_offsets =
+        || offsets().flatten().any(|it| fs::read_dir(it.unwrap().path()).is_ok_and(|mut it| it.next().is_some()));
+    poll("the group is saved", || has_offsets().then_some(()));
+    live.shell().done("topic delete-records cold/0 --before end");
+    poll("the object is deleted", || (stored(&live) == 0).then_some(()));
+    tidelog_testkit::pass(Duration::from_secs(1));
+    drop(original);
+
+    snapshot.addresses.clone_from(&live.addresses);
+    let _restarted = snapshot.start(1);
+    poll("the broker says why it waits", || snapshot.log(1).contains("tier claim").then_some(()));
+    assert_eq!(snapshot.shell().run("tier claim").code, 1);
+    snapshot.shell().done("tier claim --accept records");
+    poll("the record is uploaded again", || {
+        (stored(&snapshot) > 0 && snapshot.shell().run("tier verify").code == 0).then_some(())
+    });
+    assert_eq!(snapshot.records("cold"), "precious\n");
+    poll("the later group is gone", || (!has_offsets()).then_some(()));
 }
 
 #[test]

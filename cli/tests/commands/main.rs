@@ -45,6 +45,7 @@ mod sample_log;
 mod security;
 mod serving;
 mod shell;
+mod switches;
 mod topics;
 mod transactions;
 mod usage;

@@ -1,6 +1,6 @@
 //! Mirrors between Tidelog clusters. `tests/interop/kafka` has Kafka as the source.
 
-mod amqp;
+pub(crate) mod amqp;
 mod differences;
 mod faults;
 mod loops;

@@ -21,10 +21,10 @@ use tempfile::TempDir;
 use crate::broker::{Broker, serve};
 use crate::shell::Shell;
 
-const PASSWORD: &str = "open-sesame-of-the-admin";
+pub(crate) const PASSWORD: &str = "open-sesame-of-the-admin";
 
 /// Writes a file that only its owner can read, and returns its path.
-fn private(dir: &Path, name: &str, text: impl AsRef<[u8]>) -> String {
+pub(crate) fn private(dir: &Path, name: &str, text: impl AsRef<[u8]>) -> String {
     let path = dir.join(name);
     fs::write(&path, text).unwrap();
     fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();

@@ -755,6 +755,28 @@ impl ConfigSource {
         }
     }
 }
+/// Something that is otherwise in this cluster than in the one that it replaces.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Difference {
+    /// A short name, such as `topic-config`, by which a caller accepts losses. Later releases add kinds.
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    /// The topics of this cluster that it concerns, ordered by name; empty if it concerns the whole cluster.
+    #[prost(string, repeated, tag = "2")]
+    pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The group or queue that it concerns.
+    #[prost(string, optional, tag = "3")]
+    pub group: ::core::option::Option<::prost::alloc::string::String>,
+    /// Whether records or jobs would be missing, skipped or dropped.
+    #[prost(bool, tag = "4")]
+    pub is_loss: bool,
+    /// What differs, in words. It names neither the topics nor the group.
+    #[prost(string, tag = "5")]
+    pub message: ::prost::alloc::string::String,
+    /// What an operator can do about it.
+    #[prost(string, tag = "6")]
+    pub remedy: ::prost::alloc::string::String,
+}
 /// Lists the clusters in the object store, or the topics of one.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListTierRequest {
@@ -917,6 +939,9 @@ pub struct RestoreFromTierResponse {
     /// Names the next step. Empty after the last.
     #[prost(bytes = "bytes", tag = "11")]
     pub cursor: ::prost::bytes::Bytes,
+    /// The same as `warnings`, each with its kind.
+    #[prost(message, repeated, tag = "12")]
+    pub differences: ::prost::alloc::vec::Vec<Difference>,
 }
 /// A restored topic.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1026,7 +1051,7 @@ pub struct ClaimTierResponse {
     /// Whether this cluster had the lease before the call. The call then changes nothing.
     #[prost(bool, tag = "1")]
     pub was_held: bool,
-    /// Up to 1,000 topics that the saved metadata have, and this cluster lacks.
+    /// Up to 1,000 topics that the saved metadata have, and that this cluster lacks or has not tiered.
     #[prost(string, repeated, tag = "2")]
     pub unknown_topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -5847,28 +5872,6 @@ pub mod broker_server {
     impl<T> tonic::server::NamedService for BrokerServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
-}
-/// Something that is otherwise in this cluster than in the one that it replaces.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Difference {
-    /// A short name, such as `topic-config`, by which a caller accepts losses. Later releases add kinds.
-    #[prost(string, tag = "1")]
-    pub kind: ::prost::alloc::string::String,
-    /// The topics of this cluster that it concerns, ordered by name; empty if it concerns the whole cluster.
-    #[prost(string, repeated, tag = "2")]
-    pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The group or queue that it concerns.
-    #[prost(string, optional, tag = "3")]
-    pub group: ::core::option::Option<::prost::alloc::string::String>,
-    /// Whether records or jobs would be missing, skipped or dropped.
-    #[prost(bool, tag = "4")]
-    pub is_loss: bool,
-    /// What differs, in words. It names neither the topics nor the group.
-    #[prost(string, tag = "5")]
-    pub message: ::prost::alloc::string::String,
-    /// What an operator can do about it.
-    #[prost(string, tag = "6")]
-    pub remedy: ::prost::alloc::string::String,
 }
 /// Request of a group member.
 #[derive(Clone, PartialEq, ::prost::Message)]

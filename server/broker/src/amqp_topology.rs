@@ -6,8 +6,10 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tidelog_proto::api::v1;
 use tidelog_proto::ids::{Offset, TopicId};
+use tidelog_raft::metadata::Queue;
 use tidelog_raft::queues::QueueNumber;
 
+use crate::queues::holds;
 use crate::replicas::Node;
 use crate::replicas::append::unavailable;
 
@@ -82,6 +84,12 @@ pub struct Imported {
 pub fn topology(node: &Node) -> Result<&'static dyn AmqpTopology, v1::Error> {
     let registered = node.plane.extensions.get::<RegisteredTopology>();
     Ok(registered.ok_or_else(|| unavailable("the AMQP listener is starting"))?.0)
+}
+
+/// Checks whether exchanges may route to a queue. One whose topic AMQP has created holds its messages without a limit.
+pub fn may_have_bindings(queue: &Queue) -> bool {
+    let configs = &queue.configs;
+    configs.is_amqp_bound() || configs.hold_on_low_disk() && configs.retention_hold() == holds::LONGEST
 }
 
 impl LatestRecords {

@@ -65,7 +65,11 @@ impl Node {
                 }
             }
             if plane.config.tier_url.is_some() {
-                plane.cold.bucket.set_access(Access::Undecided);
+                plane.cold.bucket.set_access(if plane.config.tier_read_only {
+                    Access::ReadOnly
+                } else {
+                    Access::Undecided
+                });
             }
             let metadata = host.open_metadata().await.map_err(|error| StartError::of_host(broker_id, error))?;
             let node = Arc::new(Self::new(

@@ -9,7 +9,7 @@
 //! - `owners`: the clusters that have taken those topics over
 //! - `steps`: `Admin.RestoreFromTier`, whose steps are in `topics`, `offsets`, `amqp` and `settings`
 //! - `manifests`, `follow`: the objects of a topic, by its manifests and beyond them
-//! - `gaps`: finds the objects that a restored topic lacks
+//! - `gaps`: finds the objects that a restored topic lacks; `report`: what is not as it was
 //! - `list`, `verify`: `Admin.ListTier` and `Admin.VerifyTier`
 //!
 //! Every step of a restore adds only what is missing, so it can be repeated on any broker.
@@ -22,10 +22,11 @@ mod gaps;
 mod heartbeat;
 mod lease;
 pub mod list;
-mod manifests;
+pub(crate) mod manifests;
 mod offsets;
 pub(crate) mod owners;
 mod ownership;
+mod report;
 pub mod save;
 mod saved;
 mod settings;

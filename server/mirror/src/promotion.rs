@@ -113,17 +113,19 @@ async fn ended<'a>(run: &Run, copies: &[TopicCopy<'a>]) -> Vec<(TopicCopy<'a>, V
 /// Imports the image for the topics that wait for it, and opens them.
 async fn import(run: &Run, state: &MetadataState, parts: &Parts) -> Result<(), String> {
     let copies = run.topics_in(state, MirrorPhase::Importing);
-    let mut omissions = queues::import(run, state, &copies, parts).await?;
+    let of_queues = queues::import(run, state, &copies, parts).await?;
+    let mut omissions = Vec::new();
     let mut topic_ids = Vec::new();
     let mut has_bindings = false;
     match run.changes.definition.standby_id {
         Some(id) => has_bindings = standby::import(run, id, &copies, parts, &mut omissions).await?,
         None => topic_ids.extend(copies.iter().map(|copy| copy.topic.id)),
     }
-    omissions.truncate(OMISSIONS_MAX);
+    omissions.extend(of_queues);
     for omission in &omissions {
         tracing::warn!(mirror = %run.changes.name, omission, "promotion cannot import everything");
     }
+    omissions.truncate(OMISSIONS_MAX);
     tracing::info!(mirror = %run.changes.name, topics = copies.len(), "state imported");
     run.changes.propose(MirrorChange::FinishImport { topic_ids, has_bindings, omissions }).await
 }

@@ -1,5 +1,6 @@
 //! Follows the source's topics, partitions, configs and queues, while this broker leads the metadata group.
 
+mod held;
 mod queues;
 mod share_groups;
 mod standby;
@@ -9,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidelog_broker::amqp_topology::may_have_bindings;
 use tidelog_broker::cluster::describe;
 use tidelog_broker::mirrors::SourceTopic;
 use tidelog_client::QueueListing;
@@ -20,9 +22,10 @@ use tokio::time::{Instant, sleep, timeout};
 use self::queues::Queues;
 use self::share_groups::ShareGroups;
 use self::standby::Standby;
-use crate::differences::{Difference, Differences};
+use crate::differences::{Difference, Differences, some_of};
 use crate::doubt;
 use crate::progress::Round;
+use crate::promotion::standby::ClusterConfigs;
 use crate::run::{ROUND_INTERVAL, ROUND_INTERVAL_MIN, Run, TopicCopy, coordinator_topic, topics_of};
 use crate::selection::Selection;
 use crate::source::Source;
@@ -234,6 +237,8 @@ impl Survey<'_> {
         if let Some(standby) = &self.standby {
             standby.follow_temporaries(self.run, &mut self.source, &offer.layout).await?;
             standby.compare_topics(self.run, &offer.layout, &mut differences);
+        } else {
+            report_unbound_queues(self.run, &mut differences);
         }
         differences.merge(self.lasting.clone());
         self.run.progress.survey.lock().differences = differences.into_report();
@@ -278,6 +283,18 @@ impl Survey<'_> {
             let or_standby = if matches!(self.kind, Kind::Kafka) { "" } else { ", or give the mirror --standby" };
             let remedy = format!("create those of the applications here{or_standby}");
             differences.add_general(Difference::change("logins", message, remedy));
+        }
+        if let (Kind::Tidelog(native), None) = (&self.kind, &self.standby)
+            && let Ok(configs) = native.cluster_configs().await
+        {
+            let differing = ClusterConfigs { configs }.differing(&self.run.changes.state());
+            let keys: BTreeSet<_> =
+                differing.iter().filter(|it| it.value.is_some()).map(|it| it.key.as_str()).collect();
+            if !keys.is_empty() {
+                let message = format!("these configs of the source's cluster are not copied: {}", some_of(&keys));
+                let remedy = "set them here, or give the mirror --standby";
+                differences.add_general(Difference::change("cluster-configs", message, remedy));
+            }
         }
         let broker = layout.brokers.first_key_value().filter(|_| matches!(self.kind, Kind::Kafka));
         let Some((id, address)) = broker.filter(|_| !self.run.node().config.auto_create_topics) else {
@@ -356,5 +373,19 @@ impl Survey<'_> {
         let more = if found.len() > 10 { format!(", and {} more", found.split_off(10).len()) } else { String::new() };
         *self.run.progress.left_behind.lock() = (!found.is_empty())
             .then(|| format!("the source has records that the promoted topics lack: {}{more}", found.join(", ")));
+    }
+}
+
+/// Reports the copied queues that AMQP's exchanges route to. Only a standby copies their bindings.
+fn report_unbound_queues(run: &Run, differences: &mut Differences) {
+    let state = run.changes.state();
+    let copies = run.topics_in(&state, MirrorPhase::Copying);
+    let names: BTreeMap<_, _> = copies.iter().map(|copy| (copy.topic.id, &copy.topic.name)).collect();
+    let bound = state.mirrors().resting_queues().filter(|queue| may_have_bindings(queue));
+    let topics: Vec<_> = bound.filter_map(|queue| names.get(&queue.topic_id)).collect();
+    if !topics.is_empty() {
+        let message = "AMQP's bindings are not copied, so publishers will wait until they are imported";
+        let remedy = "give the mirror --standby, or save them at the source with: tidelog amqp export";
+        differences.add(Difference::change("bindings", message, remedy), topics);
     }
 }

@@ -18,7 +18,7 @@ pub enum StoreError {
     WrongCredentials { cause: &'static str },
     #[error(
         "access to {path} is denied; check that the credentials have s3:GetObject, s3:PutObject and s3:DeleteObject \
-         on the prefix, and s3:ListBucket on the bucket"
+         on the prefix, and s3:ListBucket on the bucket; a drill that only reads needs tier_read_only"
     )]
     AccessDenied { path: String },
     #[error("the bucket {bucket} does not exist; create it, or check tier_url and tier_endpoint")]

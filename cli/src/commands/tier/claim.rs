@@ -29,18 +29,10 @@ impl Claim {
         let mut output = Output::new(options.output);
         differences::write(&losses, &mut output)?;
         output.flush()?;
-        let unaccepted = self.accepted.missing(&losses);
         if self.dry_run {
-            let text = match &unaccepted {
-                Some(kinds) => {
-                    format!("to continue with these brokers instead, run: tidelog tier claim --accept {kinds}")
-                }
-                None => {
-                    "the brokers have all that the store has; to let them upload, run: tidelog tier claim".to_owned()
-                }
-            };
-            output.line(text, || json!({ "type": "would_claim", "unaccepted": unaccepted }))?;
-        } else if let Some(kinds) = unaccepted {
+            let text = "to continue with these brokers instead, run: tidelog tier claim --accept records";
+            output.line(text, || json!({ "type": "would_claim" }))?;
+        } else if let Some(kinds) = self.accepted.missing(&losses) {
             return Err(CommandError::NotClaimed { kinds });
         } else {
             admin.claim_tier().await?;

@@ -9,6 +9,7 @@ use tidelog_client::{Admin, AdminError, CallError, RestoreReport, RestoredGroup,
 use tokio::time::{Instant, sleep};
 
 use super::list::partition_object;
+use crate::commands::differences;
 use crate::error::CommandError;
 use crate::options::{Options, Outcome};
 use crate::session::Connection;
@@ -33,6 +34,9 @@ pub(crate) struct Restore {
     /// Declare that the other cluster is gone for good. Retention and the deletion of topics then delete its objects.
     #[arg(long)]
     own: bool,
+    /// Change nothing, and only show where each partition would end, and what would differ.
+    #[arg(long)]
+    dry_run: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -41,6 +45,9 @@ impl Restore {
     pub(super) async fn run(&self, options: Options) -> Result<Outcome, CommandError> {
         let admin = self.connection.admin().await?;
         let report = self.restore(&admin, options).await?;
+        if self.dry_run {
+            return options.print(|output| print_plan(&report, output));
+        }
         options.print(|output| print_details(&report, output))?;
         wait_until_served(&admin, &report, options).await?;
         self.print_summary(&report, options)
@@ -52,6 +59,7 @@ impl Restore {
         restore.topic.clone_from(&self.topic);
         restore.new_name.clone_from(&self.new_name);
         restore.own = self.own;
+        restore.dry_run = self.dry_run;
         let progress = Progress::partitions(options.quiet);
         let mut total = 0_u64;
         let mut has_begun = false;
@@ -140,7 +148,21 @@ async fn wait_until_served(admin: &Admin, report: &RestoreReport, options: Optio
     Ok(())
 }
 
-fn print_details(report: &RestoreReport, output: &mut Output) -> Result<(), CommandError> {
+fn print_plan(report: &RestoreReport, output: &mut Output) -> Result<(), CommandError> {
+    print_partitions(report, output)?;
+    for topic in report.topics.iter().filter(|topic| !topic.saved.is_tiered) {
+        let text = format!("topic {} would be restored without records, as it was not tiered", topic.name);
+        output.line(text, || json!({ "type": "topic", "topic": topic.name, "is_tiered": false }))?;
+    }
+    print_warnings(report, output)?;
+    let topics = Counted(report.topics.len() as u64, "topic", "topics");
+    let saved = report.saved_ms.map(|ms| format!(", saved {}", LocalTimestamp(ms))).unwrap_or_default();
+    output.line(format_args!("would restore {topics} from cluster {}{saved}", report.cluster_id), || {
+        json!({ "type": "would_restore", "cluster_id": report.cluster_id, "saved_ms": report.saved_ms, "topic_count": topics.0 })
+    })
+}
+
+fn print_partitions(report: &RestoreReport, output: &mut Output) -> Result<(), CommandError> {
     let mut table = Table::new(&["PARTITION", "START", "END", "LAST APPEND", "LOST AT LEAST"]);
     for topic in &report.topics {
         for partition in &topic.saved.partitions {
@@ -158,16 +180,27 @@ fn print_details(report: &RestoreReport, output: &mut Output) -> Result<(), Comm
         table.write(output)?;
         output.heading("")?;
     }
+    Ok(())
+}
+
+/// In JSON, a warning also comes as an object of the report that mirrors print.
+fn print_warnings(report: &RestoreReport, output: &mut Output) -> Result<(), CommandError> {
+    for warning in report.warnings.iter().chain(&uneven_ends(report)) {
+        let text = format!("warning: {}", printable(warning));
+        output.line(text, || json!({ "type": "warning", "message": warning }))?;
+    }
+    if output.is_json() { differences::write(&report.differences, output) } else { Ok(()) }
+}
+
+fn print_details(report: &RestoreReport, output: &mut Output) -> Result<(), CommandError> {
+    print_partitions(report, output)?;
     for topic in &report.topics {
         print_topic(topic, output)?;
     }
     for (name, group) in &report.groups {
         print_group(name, group, output)?;
     }
-    for warning in report.warnings.iter().chain(&uneven_ends(report)) {
-        let text = format!("warning: {}", printable(warning));
-        output.line(text, || json!({ "type": "warning", "message": warning }))?;
-    }
+    print_warnings(report, output)?;
     if report.topics.iter().any(|topic| topic.is_borrowed) {
         output
             .heading("this cluster never deletes objects of another; once that is gone for good, restore with --own")?;

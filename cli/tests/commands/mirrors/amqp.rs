@@ -20,11 +20,11 @@ use crate::queues::amqp::send_on_new_channel;
 const UNROUTABLE: &[u8] = b"\0\0\x0aamq.direct\x01k\0";
 pub(super) const TO_ALL: &[u8] = b"\0\0\x0aamq.fanout\x01k\0";
 const OPEN_OK: [u8; 4] = [0, 10, 0, 41];
-pub(super) const BASIC_ACK: [u8; 4] = [0, 60, 0, 80];
+pub(crate) const BASIC_ACK: [u8; 4] = [0, 60, 0, 80];
 const BASIC_NACK: [u8; 4] = [0, 60, 0, 120];
 
 /// The content header of an empty message on channel 1.
-const EMPTY_CONTENT: &[u8] = b"\x02\0\x01\0\0\0\x0e\0\x3c\0\0\0\0\0\0\0\0\0\0\0\0\xCE";
+pub(crate) const EMPTY_CONTENT: &[u8] = b"\x02\0\x01\0\0\0\x0e\0\x3c\0\0\0\0\0\0\0\0\0\0\0\0\xCE";
 
 /// Publishes an empty message with these arguments of `basic.publish`, and asks for a confirm.
 pub(super) fn publish(broker: &Broker, arguments: &[u8]) -> TcpStream {
@@ -61,7 +61,7 @@ fn first_answer<'a>(mut connection: &TcpStream, answers: &[&'a [u8]]) -> &'a [u8
     }
 }
 
-pub(super) fn await_answer(connection: TcpStream, expected: &[u8]) {
+pub(crate) fn await_answer(connection: TcpStream, expected: &[u8]) {
     first_answer(&connection, &[expected]);
 }
 

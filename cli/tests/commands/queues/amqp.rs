@@ -28,11 +28,18 @@ pub(crate) fn subscribe(address: &str) -> TcpStream {
 }
 
 pub(crate) fn send_on_new_channel(address: &str, methods: &[RawMethod<'_>]) -> TcpStream {
+    send_with_token(address, "", methods)
+}
+
+pub(crate) fn send_with_token(address: &str, token: &str, methods: &[RawMethod<'_>]) -> TcpStream {
+    let login = if token.is_empty() { String::new() } else { format!("\0\0{token}") };
+    let length = u32::try_from(login.len()).unwrap().to_be_bytes();
+    let start_ok = [b"\0\0\0\0\x05PLAIN", &length[..], login.as_bytes(), b"\0"].concat();
     let opening: [RawMethod<'_>; 4] = [
-        (10, 11, b"\0\0\0\0\x05PLAIN\0\0\0\0\0"), // connection.start-ok
-        (10, 31, &[0; 8]),                        // connection.tune-ok
-        (10, 40, b"\x01/\0\0"),                   // connection.open
-        (20, 10, b"\0"),                          // channel.open
+        (10, 11, &start_ok),    // connection.start-ok
+        (10, 31, &[0; 8]),      // connection.tune-ok
+        (10, 40, b"\x01/\0\0"), // connection.open
+        (20, 10, b"\0"),        // channel.open
     ];
     let mut stream = TcpStream::connect(address).unwrap();
     stream.write_all(b"AMQP\0\0\x09\x01").unwrap();

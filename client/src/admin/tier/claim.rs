@@ -11,11 +11,15 @@ use crate::cluster::Target;
 /// How long the leaders may take to say what they have uploaded.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
-const REMEDY: &str = "to keep them, stop these brokers, start new ones, and run: tidelog tier restore --own";
+/// Two histories can have different records at the same offsets, so no comparison proves that nothing is lost.
+const EVERYTHING: &str = "a claim gives up all that has changed since the state of these brokers: records, offsets, \
+                          queues, users and revocations. Deleted objects stay deleted";
+
+const REMEDY: &str = "to keep that, stop these brokers, start new ones, and run: tidelog tier restore --own";
 
 impl Admin {
-    /// Lists what [`Admin::claim_tier`] would give up: the records and topics that the object store has beyond the
-    /// brokers. Returns `None` if the cluster has its lease, so that there is nothing to claim.
+    /// Lists what [`Admin::claim_tier`] would give up. The first loss stands for all that the object store has beyond the
+    /// brokers, and the others name what is known of that. Returns `None` if the cluster has its lease, so that there is nothing to claim.
     ///
     /// # Errors
     /// The cluster version is below 5, the cluster is a drill, or the store cannot be read.
@@ -24,17 +28,17 @@ impl Admin {
         if checked.was_held {
             return Ok(None);
         }
-        let loss = |kind: &str, topics, message: String| v1::Difference {
-            kind: kind.to_owned(),
+        let loss = |topics, message: String| v1::Difference {
+            kind: "records".to_owned(),
             topics,
             is_loss: true,
             message,
             remedy: REMEDY.to_owned(),
             ..Default::default()
         };
-        let mut losses = Vec::new();
+        let mut losses = vec![loss(Vec::new(), EVERYTHING.to_owned())];
         if !checked.unknown_topics.is_empty() {
-            losses.push(loss("topics", checked.unknown_topics, "only the store has them".to_owned()));
+            losses.push(loss(checked.unknown_topics, "they were created or tiered later".to_owned()));
         }
         let saved = self.list_saved_topics(&self.describe_cluster().await?.cluster_id).await?;
         for topic in saved.into_iter().filter(|topic| topic.is_tiered && !topic.is_deleted) {
@@ -47,8 +51,8 @@ impl Admin {
                     partition.offsets.end.get().saturating_sub(upload.map_or(0, |it| it.uploaded_end_offset.get()));
             }
             if count > 0 {
-                let message = format!("the store has up to {count} records that the brokers lack");
-                losses.push(loss("records", vec![topic.name], message));
+                let message = format!("the store has {count} offsets beyond those that the brokers have uploaded");
+                losses.push(loss(vec![topic.name], message));
             }
         }
         Ok(Some(Difference::read_all(losses)))

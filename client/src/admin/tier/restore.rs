@@ -9,6 +9,7 @@ use tidelog_proto::ids::{BrokerId, Offset};
 
 use super::{SavedTopic, saved_topic};
 use crate::CallError;
+use crate::admin::difference::Difference;
 use crate::admin::{Admin, AdminError, CheckedOffset, OffsetCommit, Refusal, Subject, done};
 use crate::cluster::Target;
 
@@ -30,6 +31,8 @@ pub struct TierRestore {
     pub new_name: Option<String>,
     /// Declares that the other cluster is gone, so that this one may delete its objects.
     pub own: bool,
+    /// Changes nothing, and only reports what a restore would bring back.
+    pub dry_run: bool,
 }
 
 /// What a restore has done so far, including what an earlier one had done.
@@ -56,6 +59,8 @@ pub struct RestoreReport {
     pub amqp_entry_count: u32,
     /// What is not as it was.
     pub warnings: Vec<String>,
+    /// The same, each with its kind; empty if the brokers are older than 0.5.0.
+    pub differences: Vec<Difference>,
 }
 
 /// A restored topic.
@@ -120,7 +125,10 @@ impl Admin {
             validate_only: true,
             ..Default::default()
         };
-        self.take_restore_steps(&mut request, &mut progress).await?;
+        let checked = self.take_restore_steps(&mut request, &mut progress).await?;
+        if restore.dry_run {
+            return Ok(checked);
+        }
         request.validate_only = false;
         self.take_restore_steps(&mut request, &mut progress).await
     }
@@ -148,6 +156,7 @@ impl Admin {
             report.user_count += response.user_count;
             report.amqp_entry_count += response.amqp_entry_count;
             report.warnings.extend(response.warnings);
+            report.differences.extend(Difference::read_all(response.differences));
             progress(&report);
             request.cluster_id = response.cluster_id;
             request.cursor = response.cursor;

@@ -881,8 +881,19 @@ pub struct StoredTopic {
 pub struct Origin {
     #[prost(message, optional, tag = "1")]
     pub home: ::core::option::Option<Home>,
+    /// the restored end of each partition
     #[prost(uint64, repeated, tag = "2")]
     pub ends: ::prost::alloc::vec::Vec<u64>,
+    /// present if the manifests were not copied; since cluster version 5
+    #[prost(message, optional, tag = "3")]
+    pub renumbering: ::core::option::Option<Renumbering>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Renumbering {
+    #[prost(uint32, repeated, tag = "1")]
+    pub former: ::prost::alloc::vec::Vec<u32>,
+    #[prost(uint32, repeated, tag = "2")]
+    pub new: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Home {

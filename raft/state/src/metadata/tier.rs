@@ -8,6 +8,7 @@ use tidelog_proto::ids::{BrokerId, Offset, PartitionId, TopicId, TopicName};
 
 use super::shared_map::SharedMap;
 use super::{ClusterId, StoreId, TopicConfigs};
+use crate::queues::QueueNumber;
 
 /// A name of the lease on a cluster's folder in the object store. Each renewal draws the next one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,6 +60,18 @@ pub struct Origin {
     pub home: Home,
     /// The offset up to which each partition was restored.
     pub ends: Vec<Offset>,
+    /// Present if a cluster that cannot write to the store has restored the topic. Its founders then read the former
+    /// topic's manifests, instead of copies.
+    pub renumbering: Option<Renumbering>,
+}
+
+/// The numbers of a restored topic's queues.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Renumbering {
+    /// In the former cluster.
+    pub former: Vec<QueueNumber>,
+    /// In this cluster, in the same order.
+    pub new: Vec<QueueNumber>,
 }
 
 /// A deleted topic whose objects still exist.

@@ -10,11 +10,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidelog_broker::amqp_topology::may_have_bindings;
 use tidelog_broker::connections::origin::Origin;
 use tidelog_broker::finding::{AlertRule, Finding};
 use tidelog_broker::mirrors::DeletionCheck;
 use tidelog_broker::queues::calls::definition::put_queue;
-use tidelog_broker::queues::holds;
 use tidelog_broker::replicas::Node;
 use tidelog_proto::api::v1;
 use tidelog_proto::group::GroupId;
@@ -164,7 +164,7 @@ impl Hub {
 
     /// Sets `amqp_bound` on a queue with bindings, unless a mirror can tell from its other configs that it is AMQP's.
     pub(super) async fn show_bindings_to_mirrors(&self, queue: &Declared, native: &Queue) {
-        if is_of_amqp(native) || self.topology.read().of(queue.id, Kind::Binding).next().is_none() {
+        if may_have_bindings(native) || self.topology.read().of(queue.id, Kind::Binding).next().is_none() {
             return;
         }
         // On a promoted topic, a new queue would pass for a copied one.
@@ -236,7 +236,7 @@ fn promoted_unbound(state: &MetadataState, topology: &Topology, virtual_host: &s
     }
     let prefix = names::prefix(virtual_host);
     let marks: Vec<_> = topology.all(Kind::Bound).map(|mark| (mark, names::prefix(&mark.virtual_host))).collect();
-    for queue in state.queues().filter(|queue| is_of_amqp(queue)) {
+    for queue in state.queues().filter(|queue| may_have_bindings(queue)) {
         let Some(MirroredTopic { mirror, .. }) = state.mirrors().topic(queue.topic_id) else { continue };
         let name = queue.name.as_str();
         let has_bindings = state.mirrors().get(mirror).is_some_and(|mirror| mirror.has_bindings);
@@ -256,12 +256,6 @@ fn promoted_unbound(state: &MetadataState, topology: &Topology, virtual_host: &s
         }
     }
     unbound
-}
-
-/// Checks whether exchanges may route to a queue. One whose topic AMQP has created holds its messages without a limit.
-fn is_of_amqp(queue: &Queue) -> bool {
-    let configs = &queue.configs;
-    configs.is_amqp_bound() || configs.hold_on_low_disk() && configs.retention_hold() == holds::LONGEST
 }
 
 fn listed(queues: &[GroupId]) -> String {

@@ -98,8 +98,12 @@ impl Bucket {
         self.check_not_read_only()
     }
 
+    pub(crate) fn is_read_only(&self) -> bool {
+        *self.access.borrow() == Access::ReadOnly
+    }
+
     pub(crate) fn check_not_read_only(&self) -> Result<(), ColdError> {
-        if *self.access.borrow() == Access::ReadOnly { Err(ColdError::ReadOnly) } else { Ok(()) }
+        if self.is_read_only() { Err(ColdError::ReadOnly) } else { Ok(()) }
     }
 
     /// Reads the ID of the store, and checks that the cluster has its objects there, if it has any.

@@ -227,6 +227,9 @@ broker_configs! {
         "Memory for reading from the object store.";
     TierRateBytes tier_rate_bytes: Option<u64> = "tier_rate_bytes", number(KIB, 1024 * GIB, "bytes a second"), None,
         "Maximum rate at which the broker uploads segments. Without it, there is no limit.";
+    TierReadOnly tier_read_only: bool = "tier_read_only", (Kind::Flag, None), Some("false"),
+        "Whether the broker only reads the object store, as in a drill with read-only credentials. It uploads and \
+         saves nothing.";
     TierSaveIntervalMs tier_save_interval: Duration =
         "tier_save_interval_ms", milliseconds(100, 60 * MINUTE_MS), Some("60000"),
         "How often changes to topics, users, groups and queues are saved in the object store, once a topic is tiered.";

@@ -10,13 +10,14 @@ use tidelog_proto::frame::{Frame, FrameSeed, FrameType};
 use tidelog_proto::ids::Offset;
 
 use tidelog_raft::metadata::Home;
-use tidelog_raft::tier::{Row, TierState};
+use tidelog_raft::tier::{Manifest, Row, TierState};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::Node;
 use crate::cold::{Bucket, ColdError};
 use crate::removal::Removal;
+use crate::restore::manifests;
 
 /// How long the store may take to answer.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
@@ -30,10 +31,8 @@ pub(super) async fn seed(
     wanted: &watch::Receiver<()>,
 ) -> io::Result<()> {
     let bucket = &node.plane.cold.bucket;
-    let home = Home { cluster_id: node.host.me().identity.cluster_id, topic_id: identity.topic_id };
     while_wanted(wanted, bucket.check_quickly()).await?;
-    let newest = while_wanted(wanted, bucket.newest_manifest(home, identity.partition)).await?;
-    let Some((_, manifest)) = newest else { return Ok(()) };
+    let Some(manifest) = while_wanted(wanted, newest_manifest(node, identity)).await? else { return Ok(()) };
     let copied = if manifest.state.is_copy { &manifest.state.rows[..] } else { &[] };
     let copied = while_wanted(wanted, bucket.objects(copied, identity.partition)).await?;
     let parts = stream::iter(copied).then(|row| copied_part(node, identity, row, wanted));
@@ -69,9 +68,22 @@ pub(crate) async fn stored_objects(node: &Node, identity: LogIdentity) -> io::Re
     if !has_objects {
         return Ok(None);
     }
+    let newest = timeout(CHECK_TIMEOUT, newest_manifest(node, identity)).await?;
+    Ok(newest.map_err(io::Error::other)?.map(|manifest| manifest.state))
+}
+
+/// Returns the partition's own manifest. In a drill that writes nothing, it returns that of the former topic.
+async fn newest_manifest(node: &Node, identity: LogIdentity) -> Result<Option<Manifest>, ColdError> {
+    let bucket = &node.plane.cold.bucket;
     let home = Home { cluster_id: node.host.me().identity.cluster_id, topic_id: identity.topic_id };
-    let newest = timeout(CHECK_TIMEOUT, node.plane.cold.bucket.newest_manifest(home, identity.partition)).await?;
-    Ok(newest.map_err(io::Error::other)?.map(|(_, manifest)| manifest.state))
+    if let Some((_, manifest)) = bucket.newest_manifest(home, identity.partition).await? {
+        return Ok(Some(manifest));
+    }
+    let state = node.metadata.state().borrow().clone();
+    let origin = state.tier().topic(identity.topic_id).and_then(|stored| stored.origin.as_ref());
+    let Some((origin, topic)) = origin.zip(state.topic(identity.topic_id)) else { return Ok(None) };
+    let is_compacted = node.defaults().settings(&topic.configs).cleanup_policy.compacts();
+    manifests::uncopied(bucket, origin, identity.partition, is_compacted).await
 }
 
 /// Downloads an object of a compacted log. Returns `None` for a damaged one, if the topic's config accepts that loss.

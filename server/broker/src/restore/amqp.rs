@@ -12,6 +12,7 @@ use tidelog_raft::metadata::Queue;
 use tidelog_raft::{Group, ReplicatedLog as _, blocking};
 
 use super::error::of_store;
+use super::report::{AMQP_QUEUES, OLDER_STATE};
 use super::saved::{self, Part};
 use super::source::{Source, current, origin};
 use crate::amqp_topology::{ContinuedQueue, Import, ImportMode, LatestRecords, topology};
@@ -61,7 +62,7 @@ pub(super) async fn restore(
 ) -> Result<(), v1::Error> {
     let saved = saved::read(&node.plane.cold.bucket, source.cluster_id, Part::Amqp).await.map_err(of_store)?;
     let Some(saved) = saved else { return Ok(()) };
-    response.warnings.extend(saved.fault);
+    OLDER_STATE.add(response, saved.fault);
 
     let state = current(node);
     let continued = |former: &Arc<Queue>| {
@@ -79,9 +80,12 @@ pub(super) async fn restore(
     };
     let imported = topology(node)?.import(node, import).await?;
     response.amqp_entry_count = u32::try_from(imported.count).unwrap_or(u32::MAX);
-    response.warnings.extend(imported.lost_queues.first().map(|first| {
-        let count = imported.lost_queues.len();
-        format!("clients must declare queues again that the saved metadata lack ({count}), such as {first}")
-    }));
+    AMQP_QUEUES.add(
+        response,
+        imported.lost_queues.first().map(|first| {
+            let count = imported.lost_queues.len();
+            format!("clients must declare queues again that the saved metadata lack ({count}), such as {first}")
+        }),
+    );
     Ok(())
 }

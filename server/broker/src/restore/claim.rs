@@ -4,10 +4,11 @@ use tidelog_proto::api::v1;
 use tidelog_raft::metadata::{ClusterVersion, MetadataError};
 
 use super::error::refused;
-use super::lease;
 use super::source::{self, Source};
+use super::{lease, owners};
 use crate::access::Access;
 use crate::access::permission::{AlterCluster, DescribeCluster};
+use crate::cold::ColdError;
 use crate::replicas::Node;
 use crate::reply_error::CallError;
 
@@ -32,6 +33,9 @@ pub async fn claim(
     }
     node.plane.cold.bucket.check_not_read_only().map_err(refused)?;
     if lease::is_held(node).await.map_err(v1::Error::from)? {
+        if let Some(owner) = owners::list(node, source::own_id(node)?).await?.into_values().next() {
+            return Err(refused(ColdError::TakenOver { owner, folder: owners::folder(source::own_id(node)?) }).into());
+        }
         return Ok(v1::ClaimTierResponse { was_held: true, unknown_topics: Vec::new() });
     }
 
@@ -39,8 +43,11 @@ pub async fn claim(
         Err(error) if error.retriable => return Err(error.into()),
         saved => saved.ok(),
     };
-    let topics = saved.iter().flat_map(|saved| saved.state.topics());
-    let unknown = topics.filter(|topic| !topic.internal && state.topic(topic.id).is_none());
+    let topics = saved.iter().flat_map(Source::topics).map(|(_, topic)| topic);
+    let unknown = topics.filter(|it| {
+        let topic_id = it.home.topic_id;
+        !it.is_deleted && (state.topic(topic_id).is_none() || it.is_tiered && state.tier().topic(topic_id).is_none())
+    });
     let names = unknown.map(|topic| topic.name.to_string()).filter(|name| access.sees_topic(name));
     let unknown_topics = names.take(TOPICS_MAX).collect();
     if !request.validate_only {

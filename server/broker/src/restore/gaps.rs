@@ -61,12 +61,13 @@ impl Restored<'_> {
         let objects = self.bucket.list(&folder).await?.objects;
         let uploaded_end = objects.iter().filter_map(|it| Some(ObjectName::parse(&it.name)?.end_offset)).max();
         let Some((_, manifest)) = self.bucket.newest_manifest(self.home, partition).await? else {
-            return Ok(uploaded_end.map(|_| format!("no manifest names the objects in {folder}, so it starts empty")));
+            let unused = uploaded_end.filter(|_| end == Offset::ZERO);
+            return Ok(unused.map(|_| format!("no manifest names the objects in {folder}, so it starts empty")));
         };
         let later = uploaded_end.filter(|uploaded_end| *uploaded_end > end).map(|uploaded_end| {
             format!(
                 "it ends at offset {end}, although {folder} has objects up to offset {uploaded_end}: they were \
-                 uploaded after its manifest, or a later manifest is missing"
+                 uploaded after its manifest, a later manifest is missing, or a claim or a fork has given them up"
             )
         });
         let gaps: Vec<_> = self.missing(partition, &manifest.state).await?.into_iter().chain(later).collect();

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use tidelog_proto::api::v1;
 use tidelog_proto::ids::{LeaderEpoch, PartitionId, RaftIndex};
-use tidelog_raft::metadata::{Home, MetadataLimit};
+use tidelog_raft::metadata::{Home, MetadataLimit, Origin, Renumbering};
 use tidelog_raft::queues::QueueNumber;
 use tidelog_raft::tier::{Manifest, ManifestName, TierEntry};
 
@@ -47,8 +47,8 @@ pub(super) struct Survey {
 /// The manifest of a partition.
 struct Found {
     manifest: Manifest,
-    /// Whether it was made from the objects alone.
-    is_rebuilt: bool,
+    /// `None` if it was made from the objects alone.
+    name: Option<ManifestName>,
 }
 
 /// Describes a topic without its partitions.
@@ -89,8 +89,8 @@ pub(super) async fn survey(
         let manifests = try_join_all(reads).await?;
         for (partition, found) in chunk.iter().zip(manifests) {
             let mut described = v1::SavedPartition { partition: partition.get(), ..Default::default() };
-            if let Some(Found { manifest: Manifest { state, high_watermark, .. }, is_rebuilt }) = found {
-                survey.rebuilt_count += usize::from(is_rebuilt);
+            if let Some(Found { manifest: Manifest { state, high_watermark, .. }, name }) = found {
+                survey.rebuilt_count += usize::from(name.is_none());
                 described.start_offset =
                     if state.rows.is_empty() { state.covered_end() } else { state.log_start }.get();
                 described.end_offset = state.covered_end().get();
@@ -112,19 +112,52 @@ async fn read(
     depth: Depth,
     destination: Option<&Destination>,
 ) -> Result<Option<Found>, ColdError> {
+    let Some(mut found) = find(bucket, home, partition, depth).await? else { return Ok(None) };
+    if let Some(destination) = destination {
+        found.branch(&destination.queues);
+        // Every leader of the new partition has a higher epoch, so a late request hides none of its manifests.
+        let recovery = found.manifest.state.recovery;
+        let name = ManifestName { recovery, epoch: LeaderEpoch::new(0), sequence: destination.metadata_version.get() };
+        bucket.put_manifest(destination.home, partition, name, &found.manifest).await?;
+    }
+    Ok(Some(found))
+}
+
+/// Returns the manifest that a restore would have copied, if it could have written to the store.
+pub(crate) async fn uncopied(
+    bucket: &Bucket,
+    origin: &Origin,
+    partition: PartitionId,
+    is_compacted: bool,
+) -> Result<Option<Manifest>, ColdError> {
+    let Some(Renumbering { former, new }) = &origin.renumbering else { return Ok(None) };
+    let Some(mut found) = find(bucket, origin.home, partition, Depth::of(is_compacted)).await? else { return Ok(None) };
+    found.branch(&former.iter().copied().zip(new.iter().copied()).collect());
+    Ok(Some(found.manifest))
+}
+
+async fn find(bucket: &Bucket, home: Home, partition: PartitionId, depth: Depth) -> Result<Option<Found>, ColdError> {
     let (name, mut manifest) = bucket.newest_manifest(home, partition).await?.unzip();
     if depth == Depth::Objects {
         manifest = follow(bucket, home, partition, manifest).await?;
     }
-    let Some(mut manifest) = manifest else { return Ok(None) };
-    if let Some(destination) = destination {
-        let recovery = name.map_or(0, |name| name.recovery).max(manifest.state.recovery).saturating_add(1);
-        manifest.state.apply(&TierEntry::Branch { recovery });
-        manifest.queues = manifest.queues.renumbered(|number| destination.queues.get(&number).copied());
-        manifest.queues.forget_dead_letter_writers();
-        // Every leader of the new partition has a higher epoch, so a late request hides none of its manifests.
-        let name = ManifestName { recovery, epoch: LeaderEpoch::new(0), sequence: destination.metadata_version.get() };
-        bucket.put_manifest(destination.home, partition, name, &manifest).await?;
+    Ok(manifest.map(|manifest| Found { manifest, name }))
+}
+
+impl Depth {
+    /// Returns how deep a restore looks.
+    pub(super) const fn of(is_compacted: bool) -> Self {
+        if is_compacted { Self::Manifests } else { Self::Objects }
     }
-    Ok(Some(Found { manifest, is_rebuilt: name.is_none() }))
+}
+
+impl Found {
+    /// Turns the manifest into the first one of the partition that continues it.
+    fn branch(&mut self, queues: &BTreeMap<QueueNumber, QueueNumber>) {
+        let manifest = &mut self.manifest;
+        let recovery = self.name.map_or(0, |name| name.recovery).max(manifest.state.recovery).saturating_add(1);
+        manifest.state.apply(&TierEntry::Branch { recovery });
+        manifest.queues = std::mem::take(&mut manifest.queues).renumbered(|number| queues.get(&number).copied());
+        manifest.queues.forget_dead_letter_writers();
+    }
 }

@@ -11,6 +11,7 @@ use tidelog_raft::coordinator::CoordinatorState;
 
 use super::STEP_BYTES;
 use super::error::{of_store, refused};
+use super::report::{GROUP_OFFSETS, OLDER_STATE};
 use super::saved::{self, Part};
 use super::source::{self, Source, SourceTopic};
 use crate::access::Access;
@@ -40,7 +41,7 @@ pub(super) async fn page(
     let bucket = &node.plane.cold.bucket;
     let coordinators = saved::coordinators(bucket, source.cluster_id).await?;
     if from.coordinator == 0 && from.group.is_empty() {
-        response.warnings.extend(unsaved(source, &coordinators));
+        GROUP_OFFSETS.add(response, unsaved(source, &coordinators));
     }
     let Some(coordinator) = coordinators.into_iter().map(PartitionId::get).find(|it| *it >= from.coordinator) else {
         return Ok(None);
@@ -48,7 +49,7 @@ pub(super) async fn page(
     let next = coordinator.checked_add(1).map(|coordinator| Place { coordinator, ..Place::default() });
     let part = Part::Offsets(PartitionId::new(coordinator));
     let Some(saved) = saved::read(bucket, source.cluster_id, part).await.map_err(of_store)? else { return Ok(next) };
-    response.warnings.extend(saved.fault);
+    OLDER_STATE.add(response, saved.fault);
     let content = saved.content;
     let groups = blocking(move || CoordinatorState::decode(&content)).await.map_err(unavailable)?.map_err(refused)?;
 

@@ -29,7 +29,7 @@ const OTHER_WRITES: &str = "another cluster with this ID writes to the object st
 /// Returns once this broker may write to the store. In a drill, it never may.
 pub(super) async fn acquire(node: &Node) {
     let bucket = &node.plane.cold.bucket;
-    if !node.host.me().identity.fork.owns_store() {
+    if node.config.tier_read_only || !node.host.me().identity.fork.owns_store() {
         bucket.set_access(Access::ReadOnly);
         return pending().await;
     }

@@ -7,7 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tidelog_proto::api::v1;
+use tidelog_proto::group::COORDINATOR_TOPIC;
 use tidelog_proto::ids::LeaderEpoch;
+use tidelog_proto::security::AMQP_TOPIC;
 use tidelog_raft::coordinator::CoordinatorState;
 use tidelog_raft::metadata::MetadataState;
 use tidelog_raft::{Group, Leadership, ReplicatedLog as _, blocking};
@@ -144,7 +146,29 @@ impl Duty<'_> {
         let folder = Folder::list(bucket, source::own_id(self.node)?, self.part).await?;
         timeout(CONFIRM_TIMEOUT, self.confirm(epoch)).await.map_err(|_| unavailable("no quorum has answered"))??;
         folder.add(epoch, self.node.clock().now_ms(), object).await?;
+        if self.part == Part::Metadata && source::current(self.node).lease().is_some_and(|lease| lease.claimed_at > 1) {
+            self.delete_abandoned_parts().await?;
+        }
         Ok(receipt)
+    }
+
+    /// Deletes the parts that no leader of this cluster replaces. After a claim, they are those of another history.
+    async fn delete_abandoned_parts(&self) -> Result<(), v1::Error> {
+        let bucket = &self.node.plane.cold.bucket;
+        let cluster_id = source::own_id(self.node)?;
+        let coordinators = saved::coordinators(bucket, cluster_id).await?.into_iter();
+        let parts = coordinators.map(|partition| (Part::Offsets(partition), COORDINATOR_TOPIC));
+        for (part, topic) in parts.chain([(Part::Amqp, AMQP_TOPIC)]).collect::<Vec<_>>() {
+            let has_topic = || source::current(self.node).topics().any(|it| it.name.as_str() == topic);
+            if !has_topic() {
+                // A leader that appears after the second look writes a version that this listing lacks.
+                let folder = Folder::list(bucket, cluster_id, part).await?;
+                if !has_topic() {
+                    folder.delete().await?;
+                }
+            }
+        }
+        Ok(())
     }
 
     async fn object(&self, state: MetadataState) -> Result<Bytes, v1::Error> {

@@ -87,6 +87,11 @@ impl<'a> Folder<'a> {
         Ok(())
     }
 
+    /// Deletes all listed versions.
+    pub(super) async fn delete(&self) -> Result<(), ColdError> {
+        self.bucket.delete_all(self.versions.iter().map(|(version, _)| self.key(*version)).collect()).await
+    }
+
     async fn newest(&self) -> Result<Option<Saved>, ColdError> {
         let mut damage: Option<ColdError> = None;
         for &(version, size_bytes) in &self.versions {

@@ -8,6 +8,7 @@ use tidelog_proto::security::{AccessMode, Effect, Operation, Resource};
 use tidelog_raft::metadata::{ConfigChange, MetadataCommand, TopicConfigKey};
 
 use super::error::refused;
+use super::report::{CLUSTER_CONFIGS, LOGINS};
 use super::source::{Source, current, own_id};
 use crate::access::Access;
 use crate::access::permission::{AlterClusterConfigs, AlterSecurity};
@@ -38,10 +39,13 @@ pub(super) async fn restore_configs(
             response.config_count += 1;
         } else if has_other_topics || own.iter().any(|change| key(change) == key(&saved)) {
             let config = format!("{}={}", key(&saved), saved.value.as_deref().unwrap_or_default());
-            response.warnings.push(format!(
-                "this cluster keeps a config, as it has its own value or topics; to restore that too, run: tidelog \
+            CLUSTER_CONFIGS.add(
+                response,
+                [format!(
+                    "this cluster keeps a config, as it has its own value or topics; to restore that too, run: tidelog \
                  cluster config set {config}"
-            ));
+                )],
+            );
         } else {
             response.config_count += 1;
             changes.push(saved);
@@ -87,21 +91,23 @@ pub(super) async fn restore_access(
         if is_as_saved {
             response.user_count += 1;
         } else if merged.users.contains_key(name) {
-            response.warnings.push(format!("user {name} exists in this cluster, and keeps its password and rules"));
+            LOGINS.add(response, [format!("user {name} exists in this cluster, and keeps its password and rules")]);
         } else {
-            response.warnings.push(format!("user {name} is left out, as the users were restored before"));
+            LOGINS.add(response, [format!("user {name} is left out, as the users were restored before")]);
         }
     }
     if saved.mode == AccessMode::Login && merged.mode != AccessMode::Login {
         let warning = "the saved cluster required logins, but this one serves every client; log in as an admin, and \
                        run: tidelog cluster require-login";
-        response.warnings.push(warning.to_owned());
+        LOGINS.add(response, [warning.to_owned()]);
     }
     if !validate_only {
         for command in &commands {
             change::propose(node, &permit, command).await?;
         }
-        bucket.put(&format!("{mark_folder}/access"), Bytes::from(source.cluster_id.to_string())).await?;
+        if !bucket.is_read_only() {
+            bucket.put(&format!("{mark_folder}/access"), Bytes::from(source.cluster_id.to_string())).await?;
+        }
     }
     Ok(())
 }

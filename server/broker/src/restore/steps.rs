@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout};
 use super::error::{cursor_text, invalid_cursor, refused};
 use super::heartbeat::{self, Watch};
 use super::offsets::{self, Place};
+use super::report::{OLDER_STATE, QUEUE_STATE, TOPICS, UNSAVED};
 use super::source::{self, Source, SourceTopic};
 use super::topics::TopicRestore;
 use super::{STEP_BYTES, STEP_TIME, amqp, save, settings};
@@ -94,6 +95,9 @@ async fn step(
     source::check_store(node).await?;
     if !source::current(node).tier().stores.contains_key(&node.config.node_id) {
         return Err(unavailable("this broker has not reported its object store yet"));
+    }
+    if request.own && node.plane.cold.bucket.is_read_only() {
+        return Err(refused("this cluster only reads the object store; restore without --own"));
     }
     let source = choose_source(node, request, new_name.as_ref()).await?;
     let topics = select(&source, &request.topic, new_name.as_ref())?;
@@ -183,8 +187,8 @@ impl Restore<'_> {
                 Ok(Some(if next.is_some() { Step::Heartbeat(next) } else { Step::Configs }))
             }
             Step::Heartbeat(_) | Step::Configs => {
-                response.warnings.extend(source.fault.clone());
-                response.warnings.extend(source.borrowed_from().first().filter(|_| !source.is_own()).map(|original| {
+                OLDER_STATE.add(response, source.fault.clone());
+                OLDER_STATE.add(response, source.borrowed_from().first().filter(|_| !source.is_own()).map(|original| {
                     format!(
                         "cluster {} is a copy, such as a drill, of cluster {original}, which may have newer records; to \
                          restore that one, use --from {original}",
@@ -192,7 +196,7 @@ impl Restore<'_> {
                     )
                 }));
                 if is_whole {
-                    response.warnings.extend(unknown_folders(source));
+                    TOPICS.add(response, unknown_folders(source));
                     settings::restore_configs(node, access, source, request.validate_only, response).await?;
                 }
                 Ok(Some(Step::Topics(String::new())))
@@ -214,7 +218,7 @@ impl Restore<'_> {
                 Ok(None)
             }
             Step::Save => {
-                response.warnings.extend(save_everywhere(node).await);
+                UNSAVED.add(response, save_everywhere(node).await);
                 Ok(None)
             }
             Step::Offsets(_) | Step::Amqp | Step::Access => Err(invalid_cursor()),
@@ -234,9 +238,10 @@ impl Restore<'_> {
             }
             let name = self.new_name.as_ref().unwrap_or(&topic.name);
             let restore = TopicRestore { node: self.node, request: self.request, source: &self.source, topic, name };
-            response.topics.push(restore.run(self.access, &mut response.warnings).await?);
+            let restored = restore.run(self.access, response).await?;
+            response.topics.push(restored);
             for queue in topic.queues.iter().filter(|queue| queue.configs.policy().is_paused) {
-                response.warnings.push(format!("queue {} was paused in the saved cluster too", queue.name));
+                QUEUE_STATE.add(response, [format!("queue {} was paused in the saved cluster too", queue.name)]);
             }
         }
         Ok(None)
@@ -252,6 +257,9 @@ impl Restore<'_> {
 
 /// Has each running broker save what it leads. Returns a warning if one has not.
 async fn save_everywhere(node: &Node) -> Option<String> {
+    if node.plane.cold.bucket.is_read_only() {
+        return Some("this cluster only reads the object store, so it uploads and saves nothing".to_owned());
+    }
     let save_on = async |broker| {
         if broker == node.config.node_id {
             return Ok(save::save_all(node).await);

@@ -9,7 +9,7 @@ use tidelog_proto::security::{Operation, Resource};
 use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::metadata::{
     ConfigChange, ConfigValue, CreateTopic, Home, MetadataCommand, MetadataState, Origin, Queue, QueueOwner,
-    RestoreTopic, Schedule, ScheduleCursor, TopicConfigKey,
+    Renumbering, RestoreTopic, Schedule, ScheduleCursor, TopicConfigKey,
 };
 use tidelog_raft::queues::QueueNumber;
 
@@ -17,6 +17,7 @@ use super::error::{of_store, refused};
 use super::gaps::Restored;
 use super::manifests::{self, Depth, Destination, Survey};
 use super::owners;
+use super::report::{QUEUE_STATE, RECORDS};
 use super::source::{self, Source, SourceTopic, current};
 use crate::access::permit::Permit;
 use crate::access::{Access, permission};
@@ -44,7 +45,7 @@ impl TopicRestore<'_> {
     pub(super) async fn run(
         &self,
         access: &Access,
-        warnings: &mut Vec<String>,
+        response: &mut v1::RestoreFromTierResponse,
     ) -> Result<v1::RestoredTopic, v1::Error> {
         let former = TopicSelector::Name(self.topic.name.clone());
         access.topic::<permission::ReadTopic>(&former, None)?;
@@ -64,32 +65,10 @@ impl TopicRestore<'_> {
             Some(topic_id) => self.complete(&permit, topic_id).await?,
             None => self.create(&permit).await?,
         };
-        if existing.is_none() && self.source.owners.contains_key(&self.topic.home.topic_id) {
-            warnings.push(format!(
-                "topic {} may lack records, because this cluster has taken it over before, and may have deleted them",
-                self.name
-            ));
-        }
-        for queue in self.topic.queues.iter().filter(|_| self.topic.is_tiered) {
-            if let Some(ttl) = queue.configs.policy().ttl {
-                warnings.push(format!(
-                    "queue {} is restored without ttl_ms={}; set that again once its backlog is done",
-                    queue.name,
-                    ttl.as_millis()
-                ));
-            }
-        }
-        if survey.rebuilt_count > 0 {
-            warnings.push(format!(
-                "topic {} is restored from its objects alone in {} of its partitions, because no manifest names the \
-                 objects; there, its queues deliver all records again, and deleted records may be back",
-                self.name, survey.rebuilt_count
-            ));
-        }
         if !self.request.validate_only {
             self.restore_schedules(&permit).await?;
-            warnings.extend(self.gaps(&survey.topic).await);
         }
+        self.report(&survey, existing.is_some(), response).await;
         let state = current(self.node);
         let stored = state.topic_by_name(self.name).and_then(|topic| state.tier().topic(topic.id));
         let mut owned = if takes_objects { self.homes() } else { Vec::new() };
@@ -104,7 +83,8 @@ impl TopicRestore<'_> {
         let (queues, deleted): (Vec<_>, Vec<_>) =
             self.topic.queues.iter().partition(|queue| existing.is_none() || state.queue(&queue.name).is_some());
         for queue in deleted {
-            warnings.push(format!("queue {} is left out, as its topic {} was restored before", queue.name, self.name));
+            let text = format!("queue {} is left out, as its topic {} was restored before", queue.name, self.name);
+            QUEUE_STATE.add_about(response, &[self.name.to_string()], [text]);
         }
         let schedule_count: usize = queues.iter().map(|queue| queue.schedules.len()).sum();
         Ok(v1::RestoredTopic {
@@ -118,20 +98,56 @@ impl TopicRestore<'_> {
         })
     }
 
+    /// Reports what the topic and its queues lack.
+    async fn report(&self, survey: &Survey, existed: bool, response: &mut v1::RestoreFromTierResponse) {
+        let name = self.name;
+        let topics = &[name.to_string()];
+        if !existed && self.source.owners.contains_key(&self.topic.home.topic_id) {
+            let text = format!(
+                "topic {name} may lack records, because this cluster has taken it over before, and may have deleted them"
+            );
+            RECORDS.add_about(response, topics, [text]);
+        }
+        for queue in self.topic.queues.iter().filter(|_| self.topic.is_tiered) {
+            let text = queue.configs.policy().ttl.map(|ttl| {
+                let ttl_ms = ttl.as_millis();
+                format!(
+                    "queue {} is restored without ttl_ms={ttl_ms}; set that again once its backlog is done",
+                    queue.name
+                )
+            });
+            QUEUE_STATE.add_about(response, topics, text);
+        }
+        if survey.rebuilt_count > 0 {
+            let text = format!(
+                "topic {name} is restored from its objects alone in {} of its partitions, because no manifest names the \
+                 objects; there, its queues deliver all records again, and deleted records may be back",
+                survey.rebuilt_count
+            );
+            QUEUE_STATE.add_about(response, topics, [text]);
+        }
+        RECORDS.add_about(response, topics, self.gaps(&survey.topic).await);
+    }
+
     async fn survey(&self, destination: Option<&Destination>) -> Result<Survey, v1::Error> {
         let is_compacted =
             self.source.former(self.topic, TopicConfigKey::CleanupPolicy).to_string().contains("compact");
-        let depth = if is_compacted { Depth::Manifests } else { Depth::Objects };
-        manifests::survey(&self.node.plane.cold.bucket, self.topic, depth, destination).await.map_err(of_store)
+        let bucket = &self.node.plane.cold.bucket;
+        manifests::survey(bucket, self.topic, Depth::of(is_compacted), destination).await.map_err(of_store)
     }
 
     /// Returns warnings about the records that a tiered topic lacks, or may lack.
     async fn gaps(&self, saved: &v1::SavedTopic) -> Vec<String> {
-        let topic_id = current(self.node).topic_by_name(self.name).map(|topic| topic.id);
-        let Some(topic_id) = topic_id.filter(|_| self.topic.is_tiered) else { return Vec::new() };
-        let home = Home { cluster_id: self.node.host.me().identity.cluster_id, topic_id };
+        if !self.topic.is_tiered {
+            return Vec::new();
+        }
+        let bucket = &self.node.plane.cold.bucket;
+        // Before the restore, and in a drill that writes nothing, only the former topic has manifests.
+        let copy = current(self.node).topic_by_name(self.name).map(|topic| topic.id).filter(|_| !bucket.is_read_only());
+        let cluster_id = self.node.host.me().identity.cluster_id;
+        let home = copy.map_or(self.topic.home, |topic_id| Home { cluster_id, topic_id });
         let ends: Vec<_> = saved.partitions.iter().map(|partition| Offset::new(partition.end_offset)).collect();
-        let restored = Restored { bucket: &self.node.plane.cold.bucket, source: self.topic.home, home, ends: &ends };
+        let restored = Restored { bucket, source: self.topic.home, home, ends: &ends };
         let warnings = restored.warning().await.into_iter().chain(restored.empty_partitions());
         warnings.map(|warning| format!("topic {} {warning}", self.name)).collect()
     }
@@ -203,9 +219,9 @@ impl TopicRestore<'_> {
             return self.survey(None).await;
         }
 
-        let survey = self.survey(Some(&destination)).await?;
+        let survey = self.survey(Some(&destination).filter(|_| !bucket.is_read_only())).await?;
         let command = self.command(&state, &destination, &survey.topic)?;
-        if home.topic_id == self.topic.home.topic_id {
+        if home.topic_id == self.topic.home.topic_id && !bucket.is_read_only() {
             let key = format!("{}/used", self.mark_folder()?);
             bucket.put(&key, Bytes::from(self.source.cluster_id.to_string())).await?;
         }
@@ -351,10 +367,14 @@ impl TopicRestore<'_> {
                 schedules: SortedMap::new(),
             });
         }
+        let renumbering = self.node.plane.cold.bucket.is_read_only().then(|| Renumbering {
+            former: destination.queues.keys().copied().collect(),
+            new: destination.queues.values().copied().collect(),
+        });
         let above_source = self.source.state.next_producer_id().get().saturating_add(SKIPPED_PRODUCER_IDS);
         Ok(MetadataCommand::RestoreTopic(RestoreTopic {
             topic,
-            origin: self.topic.is_tiered.then_some(Origin { home: self.topic.home, ends }),
+            origin: self.topic.is_tiered.then_some(Origin { home: self.topic.home, ends, renumbering }),
             owned: self.claimed_homes()?,
             read: self.read_homes(),
             queues,

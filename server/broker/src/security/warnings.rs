@@ -99,9 +99,13 @@ fn refused_connections(node: &Node) -> Option<String> {
 /// Says that this cluster is a drill, if it has objects.
 fn drill(node: &Node) -> Option<String> {
     let has_objects = node.metadata.state().borrow().tier().store_id.is_some();
-    (has_objects && !node.host.me().identity.fork.owns_store()).then(|| {
-        "this cluster is a fork without --own: it uploads nothing, and its original may delete the objects that it reads"
-            .to_owned()
+    let drill = match node.host.me().identity.fork.owns_store() {
+        false => "is a fork without --own",
+        true if node.config.tier_read_only => "has tier_read_only",
+        true => return None,
+    };
+    has_objects.then(|| {
+        format!("this cluster {drill}: it uploads nothing, and its original may delete the objects that it reads")
     })
 }
 

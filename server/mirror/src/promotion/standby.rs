@@ -8,9 +8,9 @@ use prost::Message as _;
 use tidelog_broker::amqp_topology::{ContinuedQueue, Import, ImportMode, topology};
 use tidelog_broker::mirrors::Changes;
 use tidelog_proto::api::v1;
-use tidelog_proto::security::{Name, Operation, Resource};
-use tidelog_raft::metadata::security::{Security, admin};
-use tidelog_raft::metadata::{self, ConfigChange, MetadataCommand, MirrorChange, MirrorDefinition};
+use tidelog_proto::security::{Effect, Name, Operation, Resource};
+use tidelog_raft::metadata::security::{Roles, Security, admin};
+use tidelog_raft::metadata::{self, ConfigChange, MetadataCommand, MetadataState, MirrorChange, MirrorDefinition};
 
 use crate::differences::some_of;
 use crate::image::{Part, Parts};
@@ -29,25 +29,30 @@ pub(crate) struct ClusterConfigs {
 }
 
 impl ClusterConfigs {
-    /// Returns the changes that give this cluster the source's configs, or why it cannot take them.
-    pub(crate) fn changes(&self, mirror: &Changes) -> Result<Vec<ConfigChange>, String> {
-        let state = mirror.state();
+    /// Returns the changes that would give this cluster the source's configs.
+    pub(crate) fn differing(&self, state: &MetadataState) -> Vec<ConfigChange> {
         let own = state.cluster_configs().as_changes().into_iter();
         let own: BTreeMap<_, _> = own.map(|it| (it.key.trim_start_matches("minimum.").to_owned(), it.value)).collect();
         let theirs = self.configs.iter().map(|it| metadata::ClusterConfigs::canonical(&it.key, Some(it.value.clone())));
         let mut wanted: BTreeMap<_, _> = own.keys().map(|key| (key.clone(), None)).collect();
         wanted.extend(theirs.map(|it| (it.key, it.value)));
         wanted.retain(|key, value| own.get(key) != Some(value) && !OF_STORE.iter().any(|start| key.starts_with(start)));
-        if wanted.is_empty() {
-            return Ok(Vec::new());
+        wanted.into_iter().map(|(key, value)| ConfigChange { key, value }).collect()
+    }
+
+    /// Returns those changes, or why a standby cannot make them.
+    pub(crate) fn changes(&self, mirror: &Changes) -> Result<Vec<ConfigChange>, String> {
+        let state = mirror.state();
+        let changes = self.differing(&state);
+        if changes.is_empty() {
+            return Ok(changes);
         }
         // A new default could delete the records of topics that have nothing to do with the mirror.
         if other_topics(&state, &mirror.name).next().is_some() {
-            let keys = some_of(&wanted.keys().map(String::as_str).collect());
+            let keys = some_of(&changes.iter().map(|change| change.key.as_str()).collect());
             return Err(format!("{keys} would also apply to this cluster's own topics"));
         }
         mirror.authorize(Operation::AlterConfigs, Resource::Cluster)?;
-        let changes: Vec<_> = wanted.into_iter().map(|(key, value)| ConfigChange { key, value }).collect();
         let command = MetadataCommand::AlterClusterConfigs { changes: changes.clone() };
         state.validate(&command).map(|_| changes).map_err(|error| error.to_string())
     }
@@ -128,8 +133,13 @@ fn login_changes(mirror: &Changes, source: &Security) -> Result<Vec<MirrorChange
         return Ok(Vec::new());
     }
     let mut state = mirror.state();
-    mirror.authorize(Operation::Alter, Resource::Security)?;
     let promoter = state.mirrors().get(&mirror.name).and_then(|it| it.promoter.as_ref());
+    // The owner may have left since, and an admin who promotes could have taken the mirror over.
+    let decision =
+        promoter.and_then(|it| state.security().decide(it, &Roles::Own, Operation::Alter, Resource::Security));
+    if decision.is_none_or(|decision| decision.rule.effect != Effect::Allow) {
+        mirror.authorize(Operation::Alter, Resource::Security)?;
+    }
     let spared = spared_users(&mirror.definition, promoter);
     let own = state.security();
     let withdrawn = own.surplus(source, &spared).parts().into_iter().map(|part| MirrorChange::WithdrawLogins { part });

@@ -111,9 +111,11 @@ impl Native {
             let name = &queue.name;
             reads.push(self.read_one(queue, described.get(name), owners.get(name), scheduled.contains(name), extent));
         }
-        let all: Vec<_> = stream::iter(reads).buffered(QUEUES_AT_ONCE).collect().boxed().await;
+        let mut all: Vec<_> = stream::iter(reads).buffered(QUEUES_AT_ONCE).collect().boxed().await;
 
-        for queue in all.iter().flatten().filter(|queue| queue.delivery.is_none()) {
+        for queue in all.iter_mut().flatten().filter(|queue| queue.delivery.is_none()) {
+            // An older state in the image would hide the jobs that were reset since.
+            queue.delivery = Some(Bytes::new());
             let settled = described.get(queue.name.as_str()).map_or(0, settled_out_of_order);
             if settled > 0 {
                 let message =

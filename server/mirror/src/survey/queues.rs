@@ -1,21 +1,17 @@
 //! Copies the queues of Tidelog, as resting queues.
-//!
-//! A position may pass a job only once that job's dead letter is copied, and a schedule may pass a tick only once its
-//! task is. So a new state of a queue is held back until its topics have reached the ends that the source had after it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_broker::mirrors::{self, SourceQueue};
-use tidelog_log::LogIdentity;
 use tidelog_proto::api::v1;
 use tidelog_proto::group::GroupId;
-use tidelog_proto::ids::Offset;
 use tidelog_proto::queue::DLQ_SUFFIX;
 use tidelog_raft::metadata::{MetadataState, MirrorPhase, Queue, Topic};
 use tokio::time::Instant;
 
+use super::held::{Ends, Held, Reading};
 use super::{Offer, unlisted};
 use crate::differences::Differences;
 use crate::doubt;
@@ -26,8 +22,6 @@ use crate::source::layout::Layout;
 use crate::source::native::{Extent, Native};
 use crate::source::records::Bound;
 
-type Ends = BTreeMap<LogIdentity, Offset>;
-
 /// The topics that are being copied, by name.
 pub(super) type Followed<'a> = BTreeMap<&'a str, &'a Topic>;
 
@@ -37,8 +31,7 @@ pub(super) struct Queues {
     pub(super) reading_time: Duration,
     /// The state of each queue that this leader has last stored.
     stored: BTreeMap<GroupId, SourceQueue>,
-    /// The oldest state of each queue that is held back, and the ends that it waits for.
-    held: BTreeMap<GroupId, (SourceQueue, Ends)>,
+    held: Held,
 }
 
 impl Queues {
@@ -47,7 +40,7 @@ impl Queues {
             image: Image::new(&run.home),
             reading_time: Duration::ZERO,
             stored: BTreeMap::new(),
-            held: BTreeMap::new(),
+            held: Held::default(),
         }
     }
 
@@ -62,8 +55,9 @@ impl Queues {
     ) -> Result<Differences, String> {
         let state = run.changes.state();
         let followed = followed(run, &state, &offer.layout);
-        let listings: Vec<_> =
-            offer.queues.iter().filter(|queue| followed.contains_key(queue.topic.as_str())).collect();
+        let listings = offer.queues.iter().filter(|queue| followed.contains_key(queue.topic.as_str()));
+        let (of_letters, of_jobs): (Vec<_>, Vec<_>) = listings.partition(|queue| queue.name.ends_with(DLQ_SUFFIX));
+        let listings = [&of_jobs[..], &of_letters[..]].concat();
         let topics: BTreeMap<_, _> = listings.iter().map(|queue| (queue.name.clone(), queue.topic.as_str())).collect();
         for name in unlisted::review(run, source, offer, &followed, problems).await? {
             self.stored.remove(&name);
@@ -72,12 +66,14 @@ impl Queues {
         // A dead-letter topic that is deleted here comes back with another ID.
         let is_whole = |queue: &Arc<Queue>| queue.dead_letter_topic.is_none_or(|id| resting.topic(id).is_some());
         self.stored.retain(|name, _| resting.mirrors().resting_queue(name).is_some_and(is_whole));
-        self.held.retain(|name, _| resting.mirrors().resting_queue(name).is_some());
+        self.held.begin_round(&resting, topics.keys());
 
         let mut changed = Vec::new();
         let mut differences = Differences::default();
         let began = Instant::now();
-        let read = native.read(&listings, extent, &mut differences).await?;
+        let letters = native.read(&of_letters, extent, &mut differences).await?;
+        let mut read = native.read(&of_jobs, extent, &mut differences).await?;
+        read.extend(letters);
         self.reading_time = began.elapsed();
         // The brokers themselves read the dead letters of AMQP.
         let busy = read.iter().flatten().filter(|it| it.has_members && !it.name.as_str().ends_with(DLQ_SUFFIX));
@@ -85,6 +81,7 @@ impl Queues {
             busy.map(|it| running(it.name.as_str(), vec![it.topic.to_string()])).collect();
         for (listing, queue) in listings.iter().zip(read) {
             if queue.as_ref().is_ok_and(|queue| self.stored.get(&queue.name) == Some(queue)) {
+                self.held.note_unchanged(&queue?.name);
                 continue;
             }
             // A dead letter that is redriven returns to the topic of its queue.
@@ -93,7 +90,7 @@ impl Queues {
             let related: Vec<_> =
                 related.into_iter().flatten().filter_map(|name| followed.get(name).copied()).collect();
             match source_ends(source, &offer.layout, &related).await.and_then(|ends| Ok((queue?, ends))) {
-                Ok(change) => changed.push(change),
+                Ok((queue, ends)) => changed.push(self.held.reading(queue, ends)),
                 Err(reason) => problems.push(format!("queue {} is not copied: {reason}", listing.name)),
             }
         }
@@ -107,15 +104,16 @@ impl Queues {
         run: &Run,
         source: &mut Source,
         layout: &Layout,
-        changed: Vec<(SourceQueue, Ends)>,
+        changed: Vec<Reading>,
         problems: &mut Vec<String>,
     ) {
         self.image.forget_old_writes();
         let resting = run.changes.state();
-        let logs: BTreeSet<_> = changed.iter().flat_map(|(_, ends)| ends.keys().copied()).collect();
+        let logs: BTreeSet<_> = changed.iter().flat_map(|reading| reading.ends.keys().copied()).collect();
         let copied = mirrors::ends(run.node(), logs).await;
         let doubtful = doubt::doubtful(run, source, layout, &copied).await;
-        for (queue, needed) in changed {
+        for reading in changed {
+            let Reading { queue, ends: needed, .. } = &reading;
             if needed.keys().any(|log| doubtful.contains(log)) {
                 problems.push(format!("queue {} is not copied: the source may lack copied records", queue.name));
                 continue;
@@ -126,9 +124,12 @@ impl Queues {
             {
                 problems.push(format!("queue {} is not copied: a partition has no leader here", queue.name));
             }
-            let queue = self.choose(&resting, queue, needed, &copied);
+            let (queue, round) = self.held.choose(&resting, reading, &copied);
             match self.store(run, &queue).await {
-                Ok(()) => drop(self.stored.insert(queue.name.clone(), queue)),
+                Ok(()) => {
+                    self.held.note_stored(&queue.name, round);
+                    self.stored.insert(queue.name.clone(), queue);
+                }
                 Err(reason) => problems.push(format!("queue {} is not copied: {reason}", queue.name)),
             }
         }
@@ -144,48 +145,6 @@ impl Queues {
         let topic_id = run.changes.state().mirrors().resting_queue(&queue.name).map(|resting| resting.topic_id);
         let Some((topic_id, delivery)) = topic_id.zip(queue.delivery.as_deref()) else { return Ok(()) };
         self.image.put(Part::Queue(topic_id, &queue.name), Some(delivery).filter(|bytes| !bytes.is_empty())).await
-    }
-
-    /// Returns the newest state of a queue that the copy supports. Configs, and moves backwards, never wait.
-    fn choose(
-        &mut self,
-        state: &MetadataState,
-        mut queue: SourceQueue,
-        mut needed: Ends,
-        copied: &Ends,
-    ) -> SourceQueue {
-        let is_reached =
-            |needed: &Ends| needed.iter().all(|(log, end)| copied.get(log).unwrap_or(&Offset::ZERO) >= end);
-        let held = self.held.remove(&queue.name);
-        let resting = state.mirrors().resting_queue(&queue.name);
-        if resting.is_none() {
-            // The first copy of a topic may take days. Waiting for it would repeat all the settled jobs in it.
-            needed.retain(|log, _| state.topic(log.topic_id).is_some_and(|topic| topic.name != queue.topic));
-        }
-        if is_reached(&needed) {
-            return queue;
-        }
-        let Some(resting) = resting else {
-            self.held.insert(queue.name.clone(), (queue.clone(), needed));
-            queue.starts.fill(Offset::ZERO);
-            queue.delivery = None;
-            return queue;
-        };
-        let (reached, waiting) =
-            if held.as_ref().is_some_and(|(_, ends)| is_reached(ends)) { (held, None) } else { (None, held) };
-        let reached = reached.map(|(earlier, _)| earlier);
-        self.held.insert(queue.name.clone(), waiting.unwrap_or_else(|| (queue.clone(), needed)));
-
-        let starts = reached.as_ref().map_or(&resting.starts, |earlier| &earlier.starts);
-        queue.starts = queue.starts.iter().zip(starts).map(|(new, safe)| *new.min(safe)).collect();
-        queue.delivery = reached.as_ref().and_then(|earlier| earlier.delivery.clone());
-        for schedule in &mut queue.schedules {
-            let name = &schedule.schedule.name;
-            let earlier = reached.iter().flat_map(|it| &it.schedules).find(|it| it.schedule.name == *name);
-            let safe_ms = earlier.map(|it| it.after_ms).or(resting.schedules.get(name).map(|it| it.cursor.after_ms));
-            schedule.after_ms = schedule.after_ms.min(safe_ms.unwrap_or(i64::MAX));
-        }
-        queue
     }
 }
 

@@ -11,7 +11,7 @@ use tidelog_broker::amqp_topology::{LatestRecords, StoredQueue, topology};
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{Offset, TopicId};
 use tidelog_proto::security::{AMQP_TOPIC, AccessMode, Name, Operation, Resource};
-use tidelog_raft::metadata::security::Security;
+use tidelog_raft::metadata::security::{Security, admin};
 use tidelog_raft::metadata::{MirrorChange, MirrorPhase};
 
 use super::unlisted::is_deleted;
@@ -233,6 +233,13 @@ fn compare_logins(own: &Security, source: &Security, spared: &BTreeSet<Name>, di
             format!("the promotion disables the users that the source lacks: {names}"),
             "to keep one, create it there",
         );
+    }
+    let is_gone =
+        |name: &&Name| **name != admin() && own.enabled_user(name).is_some() && source.enabled_user(name).is_none();
+    for owner in spared.iter().filter(is_gone) {
+        let message =
+            format!("user {owner} stays, as it owns the mirror, although the source lacks or has disabled it");
+        differs(message, "if that user has left, let another admin run: tidelog mirror alter");
     }
     let unknown =
         source.tokens.iter().filter(|(id, token)| spared.contains(&token.user) && !own.tokens.contains_key(id));

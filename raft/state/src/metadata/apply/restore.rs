@@ -22,6 +22,9 @@ impl MetadataState {
         let topic_id = command.topic.topic_id;
         next.create_topic(cluster, &command.topic)?;
         if let Some(origin) = &command.origin {
+            if origin.renumbering.is_some() {
+                cluster.require(ClusterVersion::FIFTH)?;
+            }
             next.refound(cluster, topic_id, origin, &command.read)?;
             next.own_objects(cluster, topic_id, &command.owned)?;
         }

@@ -20,7 +20,7 @@ fn with_store() -> Cluster {
 fn restore(number: u32, home: Home, owned: &[Home]) -> MetadataCommand {
     MetadataCommand::RestoreTopic(RestoreTopic {
         topic: topic(number, &format!("orders-{number}"), &[&[2, 1]]),
-        origin: Some(Origin { home, ends: Vec::new() }),
+        origin: Some(Origin { home, ends: Vec::new(), renumbering: None }),
         owned: owned.to_vec(),
         read: vec![home],
         queues: Vec::new(),

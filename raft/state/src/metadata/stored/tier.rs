@@ -4,7 +4,9 @@ use tidelog_proto::ids::{BrokerId, TopicId};
 
 use super::messages;
 use crate::metadata::security::Security;
-use crate::metadata::{CreateTopic, Home, Lease, Origin, Remains, RestoreTopic, Schedule, StoreId, StoredTopic, Tier};
+use crate::metadata::{
+    CreateTopic, Home, Lease, Origin, Remains, Renumbering, RestoreTopic, Schedule, StoreId, StoredTopic, Tier,
+};
 use crate::stored::{Stored, StoredEntry, StoredError, stored_entries, stored_required, stored_structs};
 
 impl Stored<messages::Tier> for Tier {
@@ -44,7 +46,8 @@ stored_entries! {
 stored_structs! {
     Home = Home { cluster_id, topic_id }
     Remains = Remains { name, partition_count, replication_factor, configs, purge_at_ms, is_purging }
-    Origin = Origin { home, ends }
+    Origin = Origin { home, ends, renumbering }
+    Renumbering = Renumbering { former, new }
     Lease = Lease { number, random, fork, claimed_at }
     RestoreTopic = RestoreTopic { topic, origin, owned, queues, producer_floor, read }
 }

@@ -69,12 +69,17 @@ impl Leader<'_> {
     }
 
     /// Takes over what a lost leader has done with the records that this replica lacks.
-    async fn catch_up(&self, lost: &TierState) -> Result<(), RoundError> {
+    async fn catch_up(&mut self, lost: &TierState) -> Result<(), RoundError> {
         let local_start = self.open.hosted.local_start_offset();
         let high_watermark = *self.open.group.high_watermark().borrow();
-        let deleted_end = lost.log_start.min(local_start.max(self.state().uploaded.offset));
+        // Records on this disk stay, because an operator may have gone back to a snapshot to undo their deletion.
+        let deleted_end = lost.log_start.min(local_start);
         if deleted_end > self.state().log_start {
             in_time(self.open.group.delete_records(deleted_end)).await?;
+        }
+        if lost.log_start > self.state().log_start {
+            // The sweep uploads the deleted objects again.
+            self.sweep_at = Instant::now();
         }
         if self.state().covered_end() < local_start {
             for row in self.bucket().objects(&lost.rows, self.partition()).await? {

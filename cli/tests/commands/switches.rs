@@ -1,0 +1,276 @@
+//! Takes a seeded application through each way to another cluster, under load and with kills. Then it probes both sides
+//! as applications do. **The differences that it observes must be those that the commands have reported.**
+//!
+//! Each test runs one seed. `SWITCH_SEEDS=FIRST..END` chooses others.
+
+mod application;
+mod probe;
+mod site;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use fastrand::Rng;
+use serde_json::Value;
+use tidelog_client::TopicId;
+use tidelog_testkit::{pass, poll};
+
+use self::application::Application;
+use self::probe::{Probe, Subject};
+use self::site::Site;
+use crate::damage::copy_dir;
+
+/// Two clusters, of which `east` runs the application.
+struct Switch {
+    east: Site,
+    west: Site,
+    application: Application,
+    random: Rng,
+}
+
+fn for_each_seed(default: u64, scenario: fn(Switch)) {
+    let chosen = std::env::var("SWITCH_SEEDS").ok();
+    let range = chosen.as_deref().and_then(|range| range.split_once(".."));
+    let seeds = range.map_or(default..default + 1, |(first, end)| first.parse().unwrap()..end.parse().unwrap());
+    for seed in seeds {
+        println!("seed {seed}");
+        // Odd seeds have logins, and even ones three brokers.
+        let [east, west] = Site::pair(seed % 2 == 1);
+        let mut application = Application::new(&east, seed);
+        application.work(&east, 25);
+        scenario(Switch { east, west, application, random: Rng::with_seed(seed) });
+    }
+}
+
+impl Switch {
+    /// Lets the application work while `west` copies it, and kills a broker there meanwhile.
+    fn copy_under_load(&mut self, flags: &str) {
+        self.west.run(&format!("mirror create {} {flags}", self.east.name));
+        self.application.work(&self.east, 8);
+        self.west.kill_one(&mut self.random);
+        self.application.work(&self.east, 8);
+    }
+
+    /// Runs a command on `west`, and kills it or a broker at some step. Returns what it and its repetition have printed.
+    fn interrupted(&mut self, line: &str, has_begun: fn(&Site) -> bool) -> Vec<Value> {
+        let line = format!("{line} --output json");
+        let mut first = self.west.admin.spawn(&line);
+        while !has_begun(&self.west) && first.0.try_wait().unwrap().is_none() {}
+        pass(Duration::from_millis(self.random.u64(..400)));
+        if self.random.bool() {
+            self.west.kill_one(&mut self.random);
+        }
+        drop(first.0.kill());
+        let printed = std::io::read_to_string(first.0.stdout.take().unwrap()).unwrap();
+        let earlier = printed.lines().filter_map(|line| serde_json::from_str(line).ok());
+        earlier.chain(self.west.run(&line).objects()).collect()
+    }
+
+    /// Promotes `west`. Returns what the report and the warnings are about.
+    fn promote(&mut self, flags: &str) -> BTreeSet<Subject> {
+        let name = self.east.name;
+        let has_begun = |site: &Site| site.admin.run("mirror list").stdout.contains(" promot");
+        let printed = self.interrupted(&format!("mirror promote {name} {flags}"), has_begun);
+        assert!(printed.iter().all(|it| it["type"] != "warning"), "{printed:?}");
+        reported_by_mirror(&printed)
+    }
+
+    /// Asks for the report as an operator would before the switch.
+    fn verify(&self) -> BTreeSet<Subject> {
+        // A change of the mirror starts its next look at once.
+        self.west.run(&format!("mirror alter {} --rate 100MiB", self.east.name));
+        reported_by_mirror(&self.west.run(&format!("mirror verify {} --output json", self.east.name)).objects())
+    }
+
+    #[track_caller]
+    fn assert_differs_in(&self, reported: &BTreeSet<Subject>) {
+        let has_bindings = !reported.contains(&Subject::Bindings);
+        let [before, after] = [&self.east, &self.west].map(|site| Probe::of(site, &self.application, has_bindings));
+        assert_eq!(before.differences(&after), *reported, "{}", before.explain(&after));
+    }
+
+    /// Tiers all topics, and waits until the store has everything.
+    fn upload(&self) {
+        for topic in self.east.topics() {
+            self.east.run(&format!("topic alter {topic} -c tiered=true -c segment_ms=200"));
+        }
+        for topic in self.east.topics() {
+            poll("the topic is uploaded", || {
+                let described = self.east.run(&format!("topic describe {topic} --output json"));
+                let sum =
+                    |kind, field| described.objects_of(kind).iter().filter_map(|it| it[field].as_u64()).sum::<u64>();
+                (sum("tier", "uploaded_end_offset") == sum("partition", "high_watermark")).then_some(())
+            });
+        }
+        // The state of queues and groups follows within `tier_save_interval_ms`.
+        pass(Duration::from_secs(3));
+    }
+
+    /// Restores `west` from a copy of the store, and follows the runbook. Returns what the command has printed.
+    fn restore_from_copy(&mut self, damage: impl FnOnce(&Path, &mut Rng)) -> Vec<Value> {
+        self.upload();
+        self.east.pause();
+        let store = self.west.new_store();
+        copy_dir(&self.east.store(), &store);
+        self.east.resume();
+        damage(&store, &mut self.random);
+        self.west.restart();
+        let planned = self.west.run("tier restore --dry-run --output json").objects();
+        assert_eq!(self.west.topics(), [""; 0]);
+        let printed = self.interrupted("tier restore", |site| !site.topics().is_empty());
+        assert_eq!(reported_topics(&planned), reported_topics(&printed), "{planned:?}\n{printed:?}");
+        for queue in printed.iter().filter(|it| it["type"] == "queue") {
+            let name = queue["queue"].as_str().unwrap();
+            if !warns(&printed, &format!("queue {name} was paused")) {
+                self.west.run(&format!("queue resume {name}"));
+            }
+        }
+        for topic in printed.iter().filter(|it| it["type"] == "topic") {
+            for (key, value) in topic["former_retention"].as_object().unwrap() {
+                let name = topic["topic"].as_str().unwrap();
+                self.west.run(&format!("topic alter {name} -c {key}={}", value.as_str().unwrap()));
+            }
+        }
+        printed
+    }
+}
+
+fn reported_by_mirror(printed: &[Value]) -> BTreeSet<Subject> {
+    let differences = printed.iter().filter(|it| it["type"] == "change_at_switch");
+    let subject = |difference: &Value| match difference["kind"].as_str().unwrap() {
+        "logins" => Subject::Logins,
+        "bindings" => Subject::Bindings,
+        "cluster-configs" => Subject::ClusterConfigs,
+        _ => panic!("the application has no cause for {difference}"),
+    };
+    differences.map(subject).collect()
+}
+
+/// Lists the topics that a restore has named as not being exact.
+fn reported_topics(printed: &[Value]) -> BTreeSet<&str> {
+    let named = printed.iter().filter(|it| it["type"] == "change_at_switch").flat_map(|it| it["topics"].as_array());
+    let shortened = printed.iter().filter(|it| it["former_high_watermark"].as_u64() > it["end_offset"].as_u64());
+    named.flatten().chain(shortened.map(|it| &it["topic"])).filter_map(Value::as_str).collect()
+}
+
+fn warns(printed: &[Value], text: &str) -> bool {
+    printed.iter().any(|it| it["type"] == "warning" && it["message"].as_str().unwrap().contains(text))
+}
+
+fn files(folder: &Path) -> BTreeSet<PathBuf> {
+    let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    paths.flat_map(|path| if path.is_dir() { files(&path) } else { [path].into() }).collect()
+}
+
+/// Deletes each object of a topic, and each manifest, with a chance of one in six.
+fn lose_objects(store: &Path, random: &mut Rng) {
+    for path in files(store) {
+        let folder = path.strip_prefix(store).unwrap().iter().nth(1);
+        if folder.is_some_and(|name| name.to_str().unwrap().parse::<TopicId>().is_ok()) && random.u8(..6) == 0 {
+            fs::remove_file(path).unwrap();
+        }
+    }
+}
+
+#[test]
+#[ignore = "slow; `just slow` runs it"]
+fn a_planned_switch_of_a_standby_changes_nothing_there_and_back() {
+    for_each_seed(1, |mut switch| {
+        for flags in ["--standby", "--standby --replace --accept records"] {
+            switch.copy_under_load(flags);
+            assert_eq!(switch.promote("--idle 0"), [].into());
+            switch.assert_differs_in(&[].into());
+            std::mem::swap(&mut switch.east, &mut switch.west);
+            switch.application.work(&switch.east, 8);
+        }
+    });
+}
+
+#[test]
+#[ignore = "slow; `just slow` runs it"]
+fn a_forced_promotion_skips_nothing_that_was_copied() {
+    for_each_seed(2, |mut switch| {
+        switch.copy_under_load("--standby");
+        assert_eq!(switch.verify(), [].into());
+        switch.application.use_records(&switch.east, switch.random.usize(..30));
+        switch.east.pause();
+        assert_eq!(switch.promote("--force"), [].into());
+        switch.east.resume();
+        let [before, after] = [&switch.east, &switch.west].map(|site| Probe::of(site, &switch.application, false));
+        before.assert_is_continued_by(&after);
+    });
+}
+
+#[test]
+#[ignore = "slow; `just slow` runs it"]
+fn a_plain_mirror_differs_in_what_it_reports() {
+    for_each_seed(3, |mut switch| {
+        switch.copy_under_load("");
+        let reported = switch.verify();
+        assert!(switch.promote("--idle 0").is_subset(&reported));
+        switch.assert_differs_in(&reported);
+    });
+}
+
+#[test]
+#[ignore = "slow; `just slow` runs it"]
+fn a_restore_from_the_store_differs_in_nothing() {
+    for_each_seed(5, |mut switch| {
+        switch.restore_from_copy(|_, _| ());
+        switch.assert_differs_in(&[].into());
+    });
+}
+
+#[test]
+#[ignore = "slow; `just slow` runs it"]
+fn a_store_that_lacks_objects_gives_the_exact_records_or_a_warning() {
+    for_each_seed(7, |mut switch| {
+        for topic in switch.east.topics() {
+            switch.east.run(&format!("topic alter {topic} -c tiered=true -c segment_ms=200"));
+        }
+        switch.application.use_records(&switch.east, 15);
+        let printed = switch.restore_from_copy(lose_objects);
+        for topic in switch.east.topics() {
+            if !reported_topics(&printed).contains(&*topic) {
+                assert_eq!(probe::records(&switch.west, &topic), probe::records(&switch.east, &topic), "{printed:?}");
+            }
+        }
+    });
+}
+
+#[test]
+#[ignore = "slow; `just slow` runs it"]
+fn a_backup_differs_in_what_it_reports() {
+    for_each_seed(9, |mut switch| {
+        let backup = switch.east.path("backup");
+        switch.east.run(&format!("backup --cluster {backup}"));
+        let restore = format!("restore --cluster {backup}");
+        let mut first = switch.west.admin.spawn(&restore);
+        poll("the restore has begun", || switch.west.topics().pop());
+        pass(Duration::from_millis(switch.random.u64(..300)));
+        drop(first.0.kill());
+        let stdout = match first.0.wait().unwrap().success() {
+            true => std::io::read_to_string(first.0.stdout.take().unwrap()).unwrap(),
+            false => switch.west.run(&restore).stdout,
+        };
+        let omissions = [("renumbered", Subject::Offsets), ("tokens", Subject::Logins)];
+        switch.assert_differs_in(
+            &omissions.into_iter().filter(|(text, _)| stdout.contains(text)).map(|it| it.1).collect(),
+        );
+    });
+}
+
+#[test]
+#[ignore = "slow; `just slow` runs it"]
+fn a_drill_that_only_reads_the_store_gets_everything_and_writes_nothing() {
+    for_each_seed(4, |mut switch| {
+        switch.west.configs = "tier_read_only=true";
+        let mut before = BTreeSet::new();
+        let printed = switch.restore_from_copy(|store, _| before = files(store));
+        assert!(printed.iter().any(|it| it["type"] == "change_at_switch" && it["kind"] == "unsaved"), "{printed:?}");
+        switch.assert_differs_in(&[].into());
+        assert_eq!(files(&switch.west.store()), before);
+    });
+}
