@@ -22,6 +22,16 @@ jobs:
         with:
           fetch-depth: 0 # the script compares the change with the main branch
           persist-credentials: false
+      - uses: actions/setup-python@v5
+        with:
+          python-version-file: .python-version
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
+      - uses: actions/setup-java@v4
+        with:
+          distribution: temurin
+          java-version: 25
       - run: rustup toolchain install
       # Root installs tools, and attaches strace to brokers.
       - run: sudo env "PATH=$PATH" "RUSTUP_HOME=$HOME/.rustup" .ci/run

@@ -21,7 +21,7 @@ jobs:
       # The program runs on every system whose C library is at least as new as that of Debian 12.
       - name: Build the archive and the package
         run: >
-          docker run --rm -v "$PWD:/tidelog" -w /tidelog docker.io/library/rust:1.95-bookworm sh -c
+          docker run --rm -v "$PWD:/tidelog" -w /tidelog docker.io/library/rust:1.100-bookworm sh -c
           'rustup component add llvm-tools && program=$(packaging/optimise) && packaging/package "$program" target/package'
       - name: Check the version, the archive and the image
         run: |
@@ -30,6 +30,16 @@ jobs:
           "$RUNNER_TEMP/tidelog" demo docs
           docker build -t tidelog -f packaging/Containerfile --build-arg "ARCHIVE=$archive" target/package
           docker run --rm tidelog --version
+      - uses: actions/setup-python@v5
+        with:
+          python-version-file: .python-version
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
+      - uses: actions/setup-java@v4
+        with:
+          distribution: temurin
+          java-version: 25
       # The job `checks` runs on x86_64 only, so these run for both processors.
       - name: Test the program with old data, with each protocol, and under faults
         run: |

@@ -16,6 +16,10 @@
 
 use std::error::Error;
 
+// Only the benchmarks use it, but Cargo has no optional development dependencies.
+#[cfg(feature = "micro")]
+use criterion as _;
+
 pub mod batches;
 pub mod broker_process;
 pub mod cluster_process;

@@ -127,7 +127,7 @@ impl Cluster {
 
     /// Watches the caller's runtime for a member. Without a thread, the member stalls together with the application.
     pub(crate) fn watch_application(&self) -> Stall {
-        self.thread.as_ref().map(|thread| thread.watch_application(self.settings.stall_timeout)).unwrap_or_default()
+        self.thread.as_ref().map_or_default(|thread| thread.watch_application(self.settings.stall_timeout))
     }
 
     /// Returns the bootstrap addresses as text, for errors that are not about a specific broker.

@@ -83,7 +83,6 @@ pub async fn check_task(queue: &Queue, record: &Record, now_ms: i64) -> Result<(
 }
 
 /// Opens a `Consume` stream to the broker at an address, without a timeout.
-#[must_use]
 pub fn consume(
     client: &Client,
     address: &str,

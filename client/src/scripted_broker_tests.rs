@@ -186,7 +186,7 @@ fn answers<Q: 'static, T: Send + 'static>(
     requests: Request<Streaming<Q>>,
     mut answer: impl FnMut(Q) -> Vec<Result<T, Status>> + Send + 'static,
 ) -> Response<Answers<T>> {
-    let answers = move |request: Result<Q, Status>| stream::iter(request.map(&mut answer).unwrap_or_default());
+    let answers = move |request: Result<Q, Status>| stream::iter(request.map_or_default(&mut answer));
     Response::new(Box::pin(requests.into_inner().flat_map(answers)))
 }
 

@@ -422,7 +422,7 @@ impl MetadataReplica for LocalMetadata {
                 let address = leader.and_then(|leader| addresses.all().remove(&leader));
                 return Ok(peer::propose_response::Result::NotLeader(peer::NotLeader {
                     leader_id: leader.map(BrokerId::get),
-                    address: address.map(|address| address.to_string()).unwrap_or_default(),
+                    address: address.map_or_default(|address| address.to_string()),
                 }));
             }
             Err(error) => return Err(Status::unavailable(error.to_string())),

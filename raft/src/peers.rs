@@ -464,7 +464,7 @@ impl Peers {
         peer::Introduction {
             mark: self.0.marks.to_check(),
             current_mark: Some(self.0.marks.own()),
-            address: self.0.address.as_ref().map(ToString::to_string).unwrap_or_default(),
+            address: self.0.address.as_ref().map_or_default(ToString::to_string),
             ..self.0.me.introduction(to, self.known_metadata().as_ref())
         }
     }

@@ -25,7 +25,7 @@ impl WholeLog {
     /// Returns the size of the segments of which nothing is uploaded.
     #[must_use]
     pub fn waiting_bytes(&self) -> u64 {
-        let uploaded = self.tier.as_ref().map(|tier| tier.uploaded.index).unwrap_or_default();
+        let uploaded = self.tier.as_ref().map_or_default(|tier| tier.uploaded.index);
         let waiting = self.local.segments().into_iter().filter(|segment| segment.name.base_index >= uploaded);
         waiting.map(|segment| segment.log_bytes).sum()
     }

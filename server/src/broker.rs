@@ -182,13 +182,13 @@ impl Broker {
     /// once the broker has stopped.
     pub fn metrics(&self) -> impl Fn() -> String + Send + Sync + 'static {
         let plane = Arc::downgrade(&self.node.plane);
-        move || plane.upgrade().map(|plane| plane.metrics_text()).unwrap_or_default()
+        move || plane.upgrade().map_or_default(|plane| plane.metrics_text())
     }
 
     /// Like [`Broker::metrics`], but only for `tidelog_produce_seconds`. Its cost does not grow with topics and queues.
     pub fn latency_metrics(&self) -> impl Fn() -> String + Send + Sync + 'static {
         let plane = Arc::downgrade(&self.node.plane);
-        move || plane.upgrade().map(|plane| plane.metrics.latency_text()).unwrap_or_default()
+        move || plane.upgrade().map_or_default(|plane| plane.metrics.latency_text())
     }
 
     /// Serves the web console on the HTTP port, unless the config `console` disables it. Only the first call has an

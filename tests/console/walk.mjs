@@ -7,7 +7,6 @@
 // `region`; a group `billing`, which has read them and has no members; a queue `emails` with three dead letters; and a
 // topic `access` under constant load, with a queue `audit` that has no members. `emails` has a schedule `digest`, and a
 // route `to-europe` has read `orders`.
-// Needs Node 22, or 20 with --experimental-websocket.
 import { spawn } from "node:child_process";
 import { mkdtempSync, mkdirSync, writeFileSync } from "node:fs";
 import { rm } from "node:fs/promises";

@@ -8,7 +8,7 @@ non-ASCII headers, tombstones, extreme timestamps, and idempotent and transactio
 frames with checksums, sizes and linked blocks; Tidelog adds log append time, commit markers, and compacted batches. In
 manifests, bytes are hexadecimal, and {"hex": pattern, "times": n} repeats a pattern.
 
-Needs `pip install kafka-python==3.0.12 lz4==4.4.5`. The written bytes are always the same. Tidelog's batches are written
+Needs `pip install kafka-python==3.0.13 lz4==4.4.5`. The written bytes are always the same. Tidelog's batches are written
 by `cargo run -p tidelog-proto --example write_interop_batches tests/interop/from-tidelog`.
 """
 
@@ -25,7 +25,7 @@ from kafka.record import MemoryRecords
 from kafka.record import default_records
 from kafka.record.default_records import DefaultRecordBatch, DefaultRecordBatchBuilder
 
-KAFKA_PYTHON_VERSION = "3.0.12"
+KAFKA_PYTHON_VERSION = "3.0.13"
 
 CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]
 NOW = 1_700_000_000_000

@@ -1,7 +1,6 @@
 //! Kafka's protocol, AMQP and HTTP on real brokers, by clients that can also send what no library would.
 
 #![forbid(unsafe_code)]
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod amqp;
 #[path = "../src/broker_log.rs"]

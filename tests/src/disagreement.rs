@@ -368,3 +368,28 @@ async fn records_leave_room_for_the_compaction_of_a_segment() {
     until("the disk counts as full", async || broker.node().plane.disk_shortage()).await;
     broker.stop().await.unwrap();
 }
+
+/// Regression: a disk at 91 % held only uploaded records, and the alert advised a shorter retention.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_filling_disk_of_a_follower_shortens_the_tail() {
+    let machines = Machine::several(3);
+    let store = tempfile::tempdir().unwrap();
+    let own = [("tier_url", store.path().to_str().unwrap()), ("tier_save_interval_ms", "200")];
+    // Only the last broker watches its disk.
+    let watching = [own[0], own[1], ("disk_reserve_bytes", "1000000")];
+    let (brokers, client) = start(&machines, [&own, &own, &watching]).await;
+    let topic = || NewTopic::new("cold").partitions(1).config("tiered", "true").config("segment_ms", "100");
+    until("the topic is created", async || client.admin().create_topic(topic()).await.ok()).await;
+    lead(&client, "cold", 1).await;
+    let described = client.admin().describe_topic("cold").await.unwrap();
+    let tier = async || client.admin().describe_tier(&described, PATIENCE).await.pop();
+    for end in 1..=4 {
+        send(&client, [Record::to("cold").value("record")]).await;
+        until("the record is uploaded", async || tier().await.filter(|it| it.uploaded_end_offset.get() == end)).await;
+    }
+
+    machines[2].limit_free_space(50_000_000);
+    until("the tail shrinks", async || tier().await.filter(|it| it.local_start_offset.get() >= 2)).await;
+    assert_eq!(read_all(&client, "cold", 1).await[&0].len(), 4);
+    stop(brokers).await;
+}

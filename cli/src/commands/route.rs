@@ -258,7 +258,7 @@ impl Route {
                 format!("waiting for the target's cluster {target} to store records in topic {into}")
             }
             Some(_) => {
-                let source = self.connection.cluster().map(|cluster| cluster.addresses).unwrap_or_default();
+                let source = self.connection.cluster().map_or_default(|cluster| cluster.addresses);
                 format!("waiting for the source's cluster {source} to commit the offsets of group {name}")
             }
         };

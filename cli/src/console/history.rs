@@ -81,7 +81,7 @@ struct Counters {
 impl Counters {
     async fn read(client: &Client, latencies: Latencies) -> Self {
         let brokers = Brokers::ask(&client.admin(), ANSWER_TIMEOUT).await;
-        let brokers = brokers.map(|brokers| brokers.statuses).unwrap_or_default();
+        let brokers = brokers.map_or_default(|brokers| brokers.statuses);
         let traffic = brokers.into_iter().flatten().map(|it| (it.broker.id, (it.started_ms, it.traffic)));
         Self { time_ms: now_ms(), traffic: traffic.collect(), latencies }
     }

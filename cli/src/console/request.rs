@@ -16,7 +16,7 @@ pub(crate) type Parameters = BTreeMap<String, String>;
 
 /// Returns the trimmed value of a field; empty if the field is missing.
 pub(crate) fn field<'a>(parameters: &'a Parameters, name: &str) -> &'a str {
-    parameters.get(name).map(String::as_str).unwrap_or_default().trim()
+    parameters.get(name).map_or_default(String::as_str).trim()
 }
 
 /// Parses a field; `None` if it is empty.

@@ -7,7 +7,7 @@ pub(crate) enum MirrorError {
     #[error("mirror {name} has no topic {topic}")]
     NoTopic { name: String, topic: String },
     #[error(
-        "nothing was promoted: {reasons}; stop the source's clients and try again; for a frequent schedule, lower --idle; if the source is lost, add --force"
+        "nothing was promoted: {reasons}; stop the source's clients and try again; if schedules or delays keep it busy, set its cluster config queues_frozen=true; if the source is lost, add --force"
     )]
     NotPromoted { reasons: String },
     #[error("nothing was promoted, because of the losses above; remove their causes, or add --accept {kinds}")]

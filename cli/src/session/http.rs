@@ -10,7 +10,7 @@ use crate::session::trust::Trust;
 /// Returns the response to a GET request, truncated to `bytes_max`.
 pub(crate) async fn get(trust: &Trust, address: &str, path: &str, bytes_max: usize) -> io::Result<Vec<u8>> {
     let token = trust.credentials.current_token();
-    let authorization = token.map(|token| format!("authorization: Bearer {}\r\n", token.expose())).unwrap_or_default();
+    let authorization = token.map_or_default(|token| format!("authorization: Bearer {}\r\n", token.expose()));
     let request = format!("GET {path} HTTP/1.1\r\nhost: {address}\r\n{authorization}connection: close\r\n\r\n");
     let stream = TcpStream::connect(address).await?;
     match &trust.tls {

@@ -133,7 +133,7 @@ pub(crate) fn commits(offsets: &Offsets) -> Vec<OffsetCommit> {
 /// # Errors
 /// The group cannot be described.
 pub(crate) async fn committed(admin: &Admin, group: &str) -> Result<Offsets, RequestError> {
-    Ok(existing(admin, group).await?.map(offsets_of).unwrap_or_default())
+    Ok(existing(admin, group).await?.map_or_default(offsets_of))
 }
 
 /// Describes a group; `None` if it does not exist.

@@ -115,7 +115,7 @@ impl Admin {
     /// If the user does not exist or lacks a role, the caller is not authorized, or no broker answers.
     pub async fn create_token(&self, token: NewToken) -> Result<(Secret, TokenListing), AdminError> {
         let request = v1::CreateTokenRequest {
-            user: token.user.map(|user| user.to_string()).unwrap_or_default(),
+            user: token.user.map_or_default(|user| user.to_string()),
             roles: token.roles.iter().map(Name::to_string).collect(),
             lifetime_ms: lifetime_ms(token.lifetime),
             description: token.description,

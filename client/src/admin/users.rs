@@ -107,7 +107,7 @@ impl Admin {
         let request = v1::CreateUserRequest {
             name: name.to_string(),
             roles: roles.iter().map(Name::to_string).collect(),
-            verifiers: password.map(NewPassword::verifiers).unwrap_or_default(),
+            verifiers: password.map_or_default(NewPassword::verifiers),
         };
         self.change_security(security_client::CREATE_USER, request).await
     }

@@ -63,7 +63,7 @@ impl<R> BrokerStreams<R> {
 
     /// Returns the address of a stream's broker, for error messages. It is empty if the stream was removed.
     pub(crate) fn address(&self, stream: StreamId) -> String {
-        self.find(stream).map(|open| open.address.to_string()).unwrap_or_default()
+        self.find(stream).map_or_default(|open| open.address.to_string())
     }
 
     /// Checks whether a stream has room for a request.

@@ -106,7 +106,7 @@ async fn connect(
     uri: Uri,
     connect_timeout: Duration,
 ) -> Result<Box<dyn ByteStream>, StdError> {
-    let address = uri.authority().map(ToString::to_string).unwrap_or_default();
+    let address = uri.authority().map_or_default(ToString::to_string);
     let stream = match open {
         Some(open) => timeout(connect_timeout, open(address.clone())).await.map_err(io::Error::from)??,
         None => Box::new(tcp.oneshot(uri).await?.into_inner()),

@@ -58,7 +58,9 @@ impl StreamLimit {
         }
         let length = u32::from_be_bytes([0, header[0], header[1], header[2]]) as usize;
         let Some(payload) = rest.get(..length.min(SEARCHED_BYTES_MAX - FRAME_HEADER_BYTES)) else { return false };
-        for setting in payload.chunks_exact(SETTING_BYTES).filter(|it| it.starts_with(&MAX_CONCURRENT_STREAMS)) {
+        for setting in
+            payload.as_chunks::<SETTING_BYTES>().0.iter().filter(|it| it.starts_with(&MAX_CONCURRENT_STREAMS))
+        {
             let calls = u32::from_be_bytes([setting[2], setting[3], setting[4], setting[5]]);
             // A server announces 0 only while it accepts no calls at all.
             if calls > 0 {

@@ -131,7 +131,7 @@ impl CommitPosition {
         let further = |done| (done == UNKNOWN || done < next.get()).then_some(next.get());
         if next > Offset::ZERO {
             // The update fails if the offset to commit is already at or above `next`, which is fine.
-            let _ = self.done.fetch_update(Ordering::AcqRel, Ordering::Acquire, further);
+            let _ = self.done.try_update(Ordering::AcqRel, Ordering::Acquire, further);
         }
     }
 

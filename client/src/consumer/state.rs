@@ -131,7 +131,7 @@ fn name_of(it: &AssignedPartition) -> String {
 
 /// Names the first item, and counts the others.
 fn abridged(mut names: impl ExactSizeIterator<Item = impl fmt::Display>) -> String {
-    let first = names.next().map(|name| name.to_string()).unwrap_or_default();
+    let first = names.next().map_or_default(|name| name.to_string());
     match names.len() {
         0 => first,
         others => format!("{first} and {others} more"),

@@ -180,7 +180,7 @@ impl GroupWorker {
         self.status.report_running(&consumer.fetching);
         let mut pool = Pool {
             schedule: Schedule::new(self.order, Limits { records: prefetch, handlers: self.concurrency }),
-            activity: consumer.member.as_ref().map(|member| member.activity.clone()).unwrap_or_default(),
+            activity: consumer.member.as_ref().map_or_default(|member| member.activity.clone()),
             gate: Gate::new(),
             fetching: Arc::clone(&consumer.fetching),
             running: JoinSet::new(),

@@ -193,7 +193,7 @@ pub(super) async fn queue_messages(cluster: &Cluster) -> Result<Vec<v1::QueueLis
 pub(crate) async fn list_pages(cluster: &Cluster, only_scheduled: bool) -> Result<Vec<v1::QueueListing>, CallError> {
     let mut queues: Vec<v1::QueueListing> = Vec::new();
     loop {
-        let after = queues.last().map(|queue| queue.name.clone()).unwrap_or_default();
+        let after = queues.last().map_or_default(|queue| queue.name.clone());
         let request = v1::ListQueuesRequest { after: Some(after.clone()), only_scheduled };
         let page = cluster.call(Target::Any, queues_client::LIST_QUEUES, request).await?;
         let count_before = queues.len();

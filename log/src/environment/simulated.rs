@@ -274,6 +274,6 @@ impl SimulatedEnvironment {
     /// Returns the trace lines recorded since the previous call, or since tracing started.
     #[must_use]
     pub fn take_trace(&self) -> Vec<String> {
-        self.machine.lock().trace.as_mut().map(std::mem::take).unwrap_or_default()
+        self.machine.lock().trace.as_mut().map_or_default(std::mem::take)
     }
 }

@@ -15,7 +15,7 @@ pub(super) struct IndexFile {
 
 impl IndexFile {
     pub(super) fn new(environment: &Arc<dyn Environment>, path: &Path, handle: Option<Arc<dyn StorageFile>>) -> Self {
-        let handle = handle.map(OnceLock::from).unwrap_or_default();
+        let handle = handle.map_or_default(OnceLock::from);
         Self { environment: Arc::clone(environment), path: path.to_owned(), handle }
     }
 

@@ -145,8 +145,9 @@ impl IndexHeader {
                 last_term: RaftTerm::new(fields.get_u64_le()),
                 first_append_time_ms: fields.get_i64_le(),
                 last_append_time_ms: fields.get_i64_le(),
-                max_timestamp: Some(fields.get_i64_le()).filter(|_| flags & HAS_MAX_TIMESTAMP != 0),
-                tombstones_since_ms: Some(fields.get_i64_le()).filter(|_| flags & HAS_TOMBSTONES_SINCE != 0),
+                // An absent time takes its bytes too.
+                max_timestamp: (flags & HAS_MAX_TIMESTAMP != 0).then_some(fields.get_i64_le()),
+                tombstones_since_ms: (flags & HAS_TOMBSTONES_SINCE != 0).then_some(fields.get_i64_le()),
                 is_compacted: flags & IS_COMPACTED != 0,
                 log_bytes: fields.get_u64_le(),
                 log_crc: fields.get_u32_le(),

@@ -182,8 +182,8 @@ pub(crate) fn keep_indexes(
 /// Returns whether everything from `position_bytes` on is zero: allocated but never written.
 pub(crate) fn rest_is_unwritten(bytes: &[u8], position_bytes: u64) -> bool {
     let rest = usize::try_from(position_bytes).ok().and_then(|position| bytes.get(position..)).unwrap_or(&[]);
-    let mut words = rest.chunks_exact(32);
-    words.by_ref().all(|word| word == [0; 32]) && words.remainder().iter().all(|byte| *byte == 0)
+    let (words, remainder) = rest.as_chunks::<32>();
+    words.iter().all(|word| *word == [0; 32]) && remainder.iter().all(|byte| *byte == 0)
 }
 
 /// Creates a segment file with its header. The header is written to a temporary file and synced before the rename, so

@@ -589,6 +589,9 @@ pub struct Heartbeat {
     /// The cluster's time, in Unix milliseconds. Absent unless the caller hears a majority whose clocks agree.
     #[prost(int64, optional, tag = "11")]
     pub agreed_time_ms: ::core::option::Option<i64>,
+    /// Whether the caller's disk is above `heal_disk_percent`, so that tiered partitions should shorten their tails.
+    #[prost(bool, tag = "12")]
+    pub is_filling: bool,
 }
 /// The difference between two versions of the groups that a broker leads.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -95,7 +95,7 @@ pub fn read_hex(text: &[u8]) -> Option<Vec<u8>> {
 #[must_use]
 pub fn record_timestamp(text: &str, clock: &Clock) -> Option<i64> {
     match parse_time(text, clock) {
-        Ok(time) => Some(time.ms).filter(|_| time.basis != Basis::Now),
+        Ok(time) => (time.basis != Basis::Now).then_some(time.ms),
         Err(TimeError::Early { ms }) => Some(ms),
         Err(_) => None,
     }

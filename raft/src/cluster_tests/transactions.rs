@@ -197,7 +197,7 @@ async fn late_replica_learns_open_and_aborted_transactions_from_a_snapshot() {
 async fn copy_and_compact(groups: &[Group], sequences: Range<u32>, entries: &mut Vec<LogEntry>) {
     fill(groups, sequences.clone()).await;
     let reader = leader(groups).await.reader();
-    let from = entries.last().and_then(LogEntry::frame).map(|last| last.stamp().index.next()).unwrap_or_default();
+    let from = entries.last().and_then(LogEntry::frame).map_or_default(|last| last.stamp().index.next());
     let frames = reader.read_entries(from, reader.committed_end(), u64::MAX).expect("it is readable");
     entries.extend(frames.into_iter().map(|frame| LogEntry::from_frame(frame).expect("it is valid")));
     for group in groups {

@@ -269,12 +269,8 @@ impl Host {
         // Without a snapshot, the mark makes the replica report its lost state.
         let before_start = PurgeMark { term, index: RaftIndex::new(start.get().saturating_sub(1)) };
         let mark = survey.snapshot.as_ref().map_or(before_start, mark_of);
-        self.save_hard_state(
-            identity,
-            Some(mark).filter(|_| start > RaftIndex::ZERO),
-            (!survey.is_empty()).then_some(term),
-        )
-        .await
+        self.save_hard_state(identity, (start > RaftIndex::ZERO).then_some(mark), (!survey.is_empty()).then_some(term))
+            .await
     }
 
     /// Replaces what the journal has about a replica. The vote is kept if it is at least of `last_term`.

@@ -103,7 +103,7 @@ impl Connector {
         open: impl Fn(String) -> BoxFuture<'static, io::Result<S>> + Send + Sync + 'static,
     ) -> Self {
         let open: Open = Arc::new(move |uri| {
-            let opened = open(uri.authority().map(ToString::to_string).unwrap_or_default());
+            let opened = open(uri.authority().map_or_default(ToString::to_string));
             opened.map_ok(|stream| Box::new(stream) as _).err_into().boxed()
         });
         Self::new(move |endpoint| connect(&endpoint, Arc::clone(&open), endpoint.get_connect_timeout()))
@@ -118,7 +118,6 @@ impl Connector {
     }
 
     /// Connects to an endpoint, at which the broker `to` is expected.
-    #[must_use]
     pub fn open(&self, endpoint: Endpoint, to: Option<BrokerId>) -> Connecting<Status> {
         (self.0)(endpoint, to)
     }

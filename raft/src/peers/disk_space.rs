@@ -45,10 +45,21 @@ impl Peers {
         self.liveness().heard().is_low(broker)
     }
 
+    /// Tells the other brokers whether this one's disk is fuller than the cluster wants.
+    pub fn set_filling(&self, is_filling: bool) {
+        self.liveness().is_filling.store(is_filling, Ordering::Relaxed);
+    }
+
+    /// Checks whether another broker has said that its disk is fuller than the cluster wants.
+    #[must_use]
+    pub fn is_filling(&self, broker: BrokerId) -> bool {
+        self.liveness().heard().is_filling(broker)
+    }
+
     /// Takes bytes from the budget. Returns `false` if it was used up before.
     pub(super) fn take_space(&self, bytes: u64) -> bool {
         let take = |budget: u64| (budget > 0).then(|| budget.saturating_sub(bytes));
-        bytes == 0 || self.0.space.budget_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
+        bytes == 0 || self.0.space.budget_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
     }
 
     pub(super) fn lacks_space(&self) -> bool {

@@ -41,6 +41,7 @@ pub(crate) struct Heartbeats {
     pub(crate) is_full: AtomicBool,
     /// Whether this broker is close to that.
     pub(crate) is_low: AtomicBool,
+    pub(crate) is_filling: AtomicBool,
     /// Whether this broker cannot read from the object store.
     pub(crate) is_store_down: AtomicBool,
     /// Whether this broker may write to the object store.
@@ -81,6 +82,7 @@ struct Broker {
     /// Whether this peer rejects records for lack of disk space.
     is_full: bool,
     is_low: bool,
+    is_filling: bool,
     is_store_down: bool,
     is_store_writer: bool,
     version: u64,
@@ -149,6 +151,7 @@ impl Heartbeats {
             news: watch::Sender::new(0),
             is_full: AtomicBool::new(false),
             is_low: AtomicBool::new(false),
+            is_filling: AtomicBool::new(false),
             is_store_down: AtomicBool::new(false),
             is_store_writer: AtomicBool::new(false),
         }
@@ -171,6 +174,7 @@ impl Heartbeats {
             let was_down = broker.up_until.replace(Instant::now() + SILENCE).is_none();
             (broker.is_gone, broker.is_full) = (false, heartbeat.is_full);
             broker.is_low = heartbeat.is_low;
+            broker.is_filling = heartbeat.is_filling;
             broker.is_store_down = heartbeat.is_store_down;
             broker.is_store_writer = !heartbeat.is_store_read_only;
             if let Some(time_ms) = heartbeat.time_ms {
@@ -233,6 +237,7 @@ impl Heartbeats {
             lost_time: lost_time.into(),
             is_full: self.is_full.load(Ordering::Relaxed),
             is_low: self.is_low.load(Ordering::Relaxed),
+            is_filling: self.is_filling.load(Ordering::Relaxed),
             is_store_down: self.is_store_down.load(Ordering::Relaxed),
             is_store_read_only: !self.is_store_writer.load(Ordering::Relaxed),
             ..led.message(known)
@@ -316,6 +321,10 @@ impl PeerHeartbeats {
     /// Checks whether a broker rejects records for lack of disk space.
     pub(crate) fn is_full(&self, broker: BrokerId) -> bool {
         self.brokers.get(&broker).is_some_and(|broker| broker.is_full)
+    }
+
+    pub(crate) fn is_filling(&self, broker: BrokerId) -> bool {
+        self.brokers.get(&broker).is_some_and(|broker| broker.is_filling)
     }
 
     pub(crate) fn is_low(&self, broker: BrokerId) -> bool {

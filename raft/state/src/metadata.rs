@@ -84,7 +84,7 @@ mod topic_configs;
 
 pub use address::{Address, AddressError, ListenerAddresses, ListenerName, Rack, RackError};
 pub use broker::{Broker, FIRST_INCARNATION, RemovedBroker, first_boot, is_same_fork};
-pub use cluster_configs::{ClusterConfigs, HealConfigKey, OFFSETS_RETENTION};
+pub use cluster_configs::{ClusterConfigs, HealConfigKey, OFFSETS_RETENTION, QUEUES_FROZEN};
 pub use command::{
     Assignment, ChangeShareGroup, ConfigChange, CreateTopic, MetadataCommand, PutQueue, RegisterBroker, ReplicaMove,
     RestoreTopic,

@@ -137,7 +137,7 @@ impl Listing {
             ("deleted", it.has_ended()),
         ];
         let binding = |binding: &Declared| ListedBinding {
-            exchange: self.0.get(binding.source).map(|source| source.name.clone()).unwrap_or_default(),
+            exchange: self.0.get(binding.source).map_or_default(|source| source.name.clone()),
             key: String::from_utf8_lossy(&binding.key).into_owned(),
             arguments: json(Value(b'F', &binding.arguments)),
         };
@@ -186,7 +186,7 @@ mod tests {
             let value = entry.map(|entry| entry.encode_to_vec());
             listing.0.apply(offset, Some(key_of(id).as_bytes()), value.as_deref());
             let queue = listing.all().into_iter().find(|it| it.name == "q");
-            assert_eq!(queue.map(|it| it.flags.join(" ")).unwrap_or_default(), expected, "step {offset}");
+            assert_eq!(queue.map_or_default(|it| it.flags.join(" ")), expected, "step {offset}");
         }
     }
 }

@@ -38,8 +38,6 @@ pub struct StoredQueue {
     pub name: String,
     /// The topics that are deleted with it.
     pub own_topics: Vec<TopicId>,
-    /// Whether it ends by itself once it is unused.
-    pub is_temporary: bool,
 }
 
 /// Saved entries, with the queues and topics that continue those which they name.

@@ -254,7 +254,7 @@ impl Groups {
         let mut planned_for = metadata.borrow().clone();
         let (mut balancing, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
         loop {
-            let changed = self.sessions.lock().as_mut().map(Sessions::take_changed).unwrap_or_default();
+            let changed = self.sessions.lock().as_mut().map_or_default(Sessions::take_changed);
             let (later, now): (BTreeSet<_>, BTreeSet<_>) =
                 changed.into_iter().partition(|group_id| busy.contains(group_id));
             for group_id in now {
@@ -284,7 +284,7 @@ impl Groups {
         if topics.is_empty() {
             return;
         }
-        let connected = self.sessions.lock().as_ref().map(Sessions::group_ids).unwrap_or_default();
+        let connected = self.sessions.lock().as_ref().map_or_default(Sessions::group_ids);
         let is_affected = |group_id: &GroupId| {
             self.stored(group_id).is_some_and(|group| rebalance::subscribes(&group, &topics, &mut self.patterns.lock()))
         };
@@ -300,8 +300,7 @@ impl Groups {
             let now = Instant::now();
             // As a side effect, `plan` drops the sessions of members that have left the group.
             let Plan { transfers, mut partition_counts, is_withholding, .. } = self.plan(&group_id, now);
-            let gone =
-                self.sessions.lock().as_ref().map(|sessions| sessions.expired(&group_id, now)).unwrap_or_default();
+            let gone = self.sessions.lock().as_ref().map_or_default(|sessions| sessions.expired(&group_id, now));
             let change = if !gone.is_empty() {
                 tracing::info!(group = %group_id, members = ?gone, "members removed after session timeout");
                 GroupChange::Leave { member_ids: gone, time_ms: self.clock.now_ms() }

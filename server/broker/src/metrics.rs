@@ -6,7 +6,6 @@
 pub(crate) mod process;
 
 use parking_lot::Mutex;
-use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::atomic::AtomicU64;
@@ -264,16 +263,8 @@ pub struct Label(pub &'static str, pub String);
 
 impl EncodeLabelSet for Label {
     fn encode(&self, encoder: &mut LabelSetEncoder<'_>) -> Result<(), fmt::Error> {
-        [(self.0, escaped(&self.1))].encode(encoder)
+        [(self.0, self.1.as_str())].encode(encoder)
     }
-}
-
-/// Escapes a label value as OpenMetrics requires. The metrics library does not escape values itself.
-fn escaped(value: &str) -> Cow<'_, str> {
-    if !value.contains(['\\', '"', '\n']) {
-        return Cow::Borrowed(value);
-    }
-    Cow::Owned(value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"))
 }
 
 impl fmt::Debug for Metrics {
@@ -313,7 +304,7 @@ impl Metrics {
     pub fn latency_text(&self) -> String {
         let (mut registry, mut text) = (Registry::with_prefix("tidelog"), String::new());
         registry.register("produce_seconds", "Latency of batches", self.produce_seconds.clone());
-        encode(&mut text, &registry).map(|()| text).unwrap_or_default()
+        encode(&mut text, &registry).map_or_default(|()| text)
     }
 
     pub(crate) fn set_bytes_in_flight(&self, bytes: usize) {

@@ -75,7 +75,7 @@ async fn authenticate(gate: &Gate, connector: &Connector, endpoint: Endpoint, to
 }
 
 async fn handshake(gate: &Gate, connector: &Connector, endpoint: Endpoint, to: BrokerId) -> Result<Handshake, Status> {
-    let called = endpoint.uri().authority().map(ToString::to_string).unwrap_or_default();
+    let called = endpoint.uri().authority().map_or_default(ToString::to_string);
     let agent = format!("tidelog-broker/{:032x}", u128::from_be_bytes(random()));
     let endpoint = endpoint.user_agent(agent).map_err(|error| Status::internal(error.to_string()))?;
     let channel = connector.open(endpoint, Some(to)).await?;

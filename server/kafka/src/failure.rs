@@ -39,7 +39,7 @@ impl Failure {
     }
 
     pub fn of<T>(result: Result<T, impl Into<Self>>) -> Self {
-        result.err().map(Into::into).unwrap_or_default()
+        result.err().map_or_default(Into::into)
     }
 }
 
@@ -71,7 +71,7 @@ impl From<Box<v1::Error>> for Failure {
 
 impl From<Option<v1::Error>> for Failure {
     fn from(error: Option<v1::Error>) -> Self {
-        error.map(Self::from).unwrap_or_default()
+        error.map_or_default(Self::from)
     }
 }
 

@@ -178,7 +178,7 @@ impl Fetching {
                 // A permission may have been withdrawn during the wait.
                 unread = self.in_turns(&slots, 0);
             }
-            let due = self.session.as_mut().map(Session::take_due).unwrap_or_default();
+            let due = self.session.as_mut().map_or_default(Session::take_due);
             unread.extend(self.open(call, due, isolation, &mut slots).await);
         }
     }

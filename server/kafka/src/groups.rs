@@ -77,7 +77,7 @@ pub(crate) async fn find_coordinator(call: &Call, request: find_coordinator::Req
     // This request creates the topic if it is missing.
     let asked = v1::MetadataRequest { topics: vec![topic_ref(COORDINATOR_TOPIC)], ..Default::default() };
     let found = metadata_calls::metadata(&call.node, &Access::own(&call.node.plane.gate), asked).await.ok();
-    let partitions = found.and_then(|mut found| found.topics.pop()).map(|topic| topic.partitions).unwrap_or_default();
+    let partitions = found.and_then(|mut found| found.topics.pop()).map_or_default(|topic| topic.partitions);
     let online = brokers(call);
     let find = |key: &str| {
         let name = coordinated(call, request.key_type, key)?;

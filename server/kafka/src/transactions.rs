@@ -190,7 +190,7 @@ async fn decide(call: &Call, request: &end_txn::Request) -> Result<ProducerIdAnd
             // client has given it up, the end of the connection follows, and cancels this call.
             sleep(CLOSE_FOLLOWS_WITHIN).await;
         }
-        number = Some(stored.map(|stored| stored.number).unwrap_or_default());
+        number = Some(stored.map_or_default(|stored| stored.number));
     }
     Ok(coordinator.end(&call.node, &transaction, Outcome::of(request.committed), number).await?)
 }

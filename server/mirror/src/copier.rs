@@ -72,7 +72,7 @@ async fn assign(run: &Arc<Run>, mut found: watch::Receiver<Option<Found>>) {
     let mut confirmed = BTreeMap::new();
     loop {
         confirm_leaderships(run, &mut confirmed).await;
-        let plan = found.borrow_and_update().as_ref().map(|found| plan(run, &confirmed, found)).unwrap_or_default();
+        let plan = found.borrow_and_update().as_ref().map_or_default(|found| plan(run, &confirmed, found));
         links.retain(|address, _| plan.contains_key(address));
         for (address, assignments) in plan {
             let link = links.entry(address.clone()).or_insert_with(|| {

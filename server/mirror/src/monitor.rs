@@ -116,7 +116,7 @@ pub fn findings(node: &Node) -> Vec<Finding> {
 
 impl Collector for Gauges {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let shares = self.0.upgrade().map(|node| Share::all(&node)).unwrap_or_default();
+        let shares = self.0.upgrade().map_or_default(|node| Share::all(&node));
         let mut gauge = |name, help, value: fn(&Share) -> u64| {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
             shares.iter().try_for_each(|share| {

@@ -235,7 +235,7 @@ impl Survey<'_> {
         }
         differences.merge(self.copy_queues(&offer).await?);
         if let Some(standby) = &self.standby {
-            standby.follow_temporaries(self.run, &mut self.source, &offer.layout).await?;
+            standby.follow_deletions(self.run, &mut self.source, &offer.layout).await?;
             standby.compare_topics(self.run, &offer.layout, &mut differences);
         } else {
             report_unbound_queues(self.run, &mut differences);
@@ -263,7 +263,7 @@ impl Survey<'_> {
         let Self { run, source, queues, standby, problems, .. } = self;
         let extent = Extent {
             has_image: run.changes.state().cluster_version() >= Some(ClusterVersion::FIFTH),
-            users: &standby.as_ref().map(|standby| standby.users.clone()).unwrap_or_default(),
+            users: &standby.as_ref().map_or_default(|standby| standby.users.clone()),
         };
         match &self.kind {
             Kind::Tidelog(native) => queues.copy(run, source, native, offer, extent, problems).await,
@@ -278,7 +278,9 @@ impl Survey<'_> {
     /// Compares what concerns all clients of the source.
     async fn general_differences(&mut self, layout: &Layout) -> Result<Differences, String> {
         let mut differences = Differences::default();
-        if self.standby.is_none() && self.source.file().await?.login.is_some() {
+        if self.standby.is_some() {
+            standby::check_groups_are_shown(self.run, &mut self.source, layout, &mut differences).await?;
+        } else if self.source.file().await?.login.is_some() {
             let message = "users, passwords, tokens, rules and quotas are not copied";
             let or_standby = if matches!(self.kind, Kind::Kafka) { "" } else { ", or give the mirror --standby" };
             let remedy = format!("create those of the applications here{or_standby}");

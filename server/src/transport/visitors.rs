@@ -162,7 +162,7 @@ fn cookie<'a>(headers: &'a HeaderMap, origin: &Origin) -> Option<&'a str> {
 
 /// Returns the page with the login form. `problem` is a fixed text of the broker, never one of a client.
 pub(super) fn login_page(problem: Option<&str>, has_form: bool) -> String {
-    let problem = problem.map(|text| format!(r#"<p class="problem" role="alert">{text}</p>"#)).unwrap_or_default();
+    let problem = problem.map_or_default(|text| format!(r#"<p class="problem" role="alert">{text}</p>"#));
     let form = r#"<form method="post" action="/login">
 <label>User <input name="user" autocomplete="username" autocapitalize="none" required autofocus></label>
 <label>Password <input name="password" type="password" autocomplete="current-password" required></label>

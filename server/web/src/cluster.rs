@@ -95,7 +95,7 @@ impl Cluster {
     }
 
     pub(crate) fn id(&self) -> String {
-        self.metadata.borrow().cluster_id().map(|id| id.to_string()).unwrap_or_default()
+        self.metadata.borrow().cluster_id().map_or_default(|id| id.to_string())
     }
 
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> Task {

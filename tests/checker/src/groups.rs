@@ -122,7 +122,7 @@ fn gather(history: &History) -> BTreeMap<GroupPartition<'_>, Commits> {
         let Operation { outcome, begun, ended, .. } = *operation;
         match &operation.action {
             Action::Commit { group, offsets, .. } if outcome != Outcome::Fail => {
-                let ended = Some(ended).filter(|_| outcome == Outcome::Ok);
+                let ended = (outcome == Outcome::Ok).then_some(ended);
                 for (partition, offset) in offsets {
                     let written = Written { offset: *offset, begun, ended };
                     all.entry((group, partition)).or_default().written.push(written);

@@ -20,11 +20,11 @@ def pika() -> Command:
 
 def amqplib() -> Command:
     files = {"package.json": "{}", "hello.mjs": (EXAMPLES / "hello.mjs").read_text()}
-    return ["node", installed("hello-node", files, ["npm", "install", "amqplib@2.4.4"]) / "hello.mjs"]
+    return ["node", installed("hello-node", files, ["npm", "install", "amqplib@2.4.6"]) / "hello.mjs"]
 
 
 def go() -> Command:
-    files = {"go.mod": "module hello\ngo 1.22\n", "hello.go": (EXAMPLES / "hello.go").read_text()}
+    files = {"go.mod": "module hello\ngo 1.27\n", "hello.go": (EXAMPLES / "hello.go").read_text()}
     build = ["go", "get", "github.com/rabbitmq/amqp091-go@v1.17.0"], ["go", "build", "-buildvcs=false"]
     return [installed("hello-go", files, *build) / "hello"]
 

@@ -30,7 +30,7 @@ print(channel.unary_unary(sys.argv[2])(bytes.fromhex(sys.argv[3]), timeout=60).h
 
 
 def clients_python() -> Path:
-    return python("amqp==5.3.1", "celery==5.5.3", "kombu==5.5.4", "grpcio==1.75.1")
+    return python("amqp==5.4.2", "celery==5.7.0", "kombu==5.7.0", "grpcio==1.86.1")
 
 
 def connect(port: int) -> Any:

@@ -14,7 +14,7 @@ from brokers import HERE, PORT, Brokers, each, python, rabbitmq, run, until
 
 MANAGEMENT_PORT = PORT + 3
 FLOWER_PORT = PORT + 6
-PACKAGES = "flower==2.2.0", "pika==1.4.4"
+PACKAGES = "flower==2.2.0", "pika==1.5.2"
 TO_DEAD = {"dead-letter-exchange": "", "dead-letter-routing-key": "dead"}
 
 

@@ -21,7 +21,7 @@ def in_python(*packages):
 
 
 def in_go(client):
-    modules = ["github.com/twmb/franz-go@v1.22.3", "github.com/IBM/sarama@latest"]
+    modules = ["github.com/twmb/franz-go@v1.22.6", "github.com/IBM/sarama@latest"]
     files = {"main.go": (HERE / "go/main.go").read_text(), "go.mod": "module driver\n"}
     return [installed("go", files, ["go", "get", *modules], ["go", "mod", "tidy"], ["go", "build"]) / "driver", client]
 

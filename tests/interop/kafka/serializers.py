@@ -10,5 +10,5 @@ from cluster import HERE, python
 
 if len(sys.argv) != 2:
     sys.exit(__doc__)
-program = python("grpcio-tools==1.86.0", "confluent-kafka[avro,protobuf]==2.16.2")
+program = python("grpcio-tools==1.86.1", "confluent-kafka[avro,protobuf]==2.16.2")
 sys.exit(subprocess.run([program, "-B", HERE / "serializers_checks.py", sys.argv[1]], check=False).returncode)

@@ -24,7 +24,7 @@ class Workers:
         self.cluster = cluster
         self.submitted = []
         files = {"main.go": (HERE / "share_worker.go").read_text(), "go.mod": "module worker\n"}
-        build = ["go", "get", "github.com/twmb/franz-go@v1.22.3"], ["go", "mod", "tidy"], ["go", "build"]
+        build = ["go", "get", "github.com/twmb/franz-go@v1.22.6"], ["go", "mod", "tidy"], ["go", "build"]
         native = ["env", f"HOME={cluster.home}", cluster.program, "queue", "consume", "workers"]
         commands = {
             "java": [*compiled("ShareWorker"), cluster.bootstrap],

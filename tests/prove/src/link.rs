@@ -22,7 +22,6 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
 pub type Dial = fn(String) -> BoxFuture<'static, io::Result<Box<dyn Socket>>>;
 
 /// Connects over TCP.
-#[must_use]
 pub fn dial(address: String) -> BoxFuture<'static, io::Result<Box<dyn Socket>>> {
     async move {
         let stream = TcpStream::connect(address).await?;

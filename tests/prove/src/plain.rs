@@ -24,7 +24,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const IDLE_POLLS_MAX: u32 = 50;
 
 /// Connects over TCP.
-#[must_use]
 pub fn connect(address: String) -> BoxFuture<'static, Result<Channel, Error>> {
     async move { Endpoint::from_shared(format!("http://{address}"))?.connect().await }.boxed()
 }

@@ -30,7 +30,7 @@ pub(crate) fn dial(address: String) -> BoxFuture<'static, io::Result<Box<dyn Soc
 /// Returns the connector with which brokers reach each other over the simulated network.
 pub(crate) fn connector() -> Connector {
     let connect = |uri: Uri| async move {
-        let address = uri.authority().map(ToString::to_string).unwrap_or_default();
+        let address = uri.authority().map_or_default(ToString::to_string);
         io::Result::Ok(TokioIo::new(connect(address).await?))
     };
     Connector::new(move |endpoint: Endpoint| {

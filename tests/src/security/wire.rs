@@ -123,7 +123,7 @@ impl Responses {
             }
             Err(status) => (format!("{:?}: {}", status.code(), status.message()), true),
             Ok(message) => {
-                let text = message.map(self.show).unwrap_or_default();
+                let text = message.map_or_default(self.show);
                 let is_error = text.contains("Error {");
                 (text, is_error)
             }

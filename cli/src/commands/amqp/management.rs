@@ -86,7 +86,7 @@ impl Management {
         let login = Method::StartOk {
             properties: Default::default(),
             mechanism: if token.is_some() { "PLAIN" } else { "EXTERNAL" }.to_owned(),
-            response: token.map(|token| format!("\0\0{}", token.expose())).unwrap_or_default().into(),
+            response: token.map_or_default(|token| format!("\0\0{}", token.expose())).into(),
             locale: Default::default(),
         };
         for bytes in [PROTOCOL_HEADER.to_vec(), framed(&login)] {

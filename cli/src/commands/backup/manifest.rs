@@ -127,7 +127,7 @@ impl Manifest {
         let partition = |(number, partition): (usize, &Value)| {
             let name = |field: &str| format!("partitions[{number}].{field}");
             let offset = |field: &str| partition[field].as_u64().ok_or_else(|| name(field));
-            let next_files = partition["next_files"].as_array().map(Vec::as_slice).unwrap_or_default();
+            let next_files = partition["next_files"].as_array().map_or_default(Vec::as_slice);
             let next_files = next_files.iter().map(Value::as_u64).collect::<Option<_>>();
             Ok(BackedUpPartition {
                 start: offset("start")?,

@@ -232,7 +232,7 @@ pub(super) fn create_dir(dir: &Path) -> Result<(), CommandError> {
 /// Returns the topic's own configs, and the defaults that decide what it removes. Another cluster has other defaults.
 fn saved_configs(source: &Source) -> Configs {
     let mut configs = own_configs(&source.topic);
-    configs.extend(Cleanup::of(&source.topic).map(Cleanup::configs).unwrap_or_default());
+    configs.extend(Cleanup::of(&source.topic).map_or_default(Cleanup::configs));
     // Brokers before 0.3.0 do not know this config, and restore no queues either.
     let key = "queue_hold_max_ms";
     if let Some(hold) = config(&source.topic, key).filter(|_| !source.queues.saved.is_empty()) {

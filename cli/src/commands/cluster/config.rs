@@ -35,8 +35,8 @@ pub(crate) enum ConfigCommand {
   tidelog cluster config set retention_ms=3d --dry-run
   tidelog cluster config set retention_ms=30d offsets_retention_minutes=30d")]
     Set {
-        /// A topic config, offsets_retention_minutes, or for self-healing heal_after_ms, heal_disk_percent or
-        /// heal_moves_max. Several are set atomically.
+        /// A topic config, offsets_retention_minutes, queues_frozen, or for self-healing heal_after_ms,
+        /// heal_disk_percent or heal_moves_max. Several are set atomically.
         #[arg(value_name = "KEY=VALUE", value_parser = key_value, required = true)]
         configs: Vec<(String, String)>,
         #[command(flatten)]

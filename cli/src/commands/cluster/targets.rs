@@ -35,7 +35,7 @@ pub(super) async fn check_members(admin: &Admin, brokers: &[u32]) -> Result<(), 
     match brokers.iter().copied().find(|broker| members.iter().all(|member| member.id.get() != *broker)) {
         None => Ok(()),
         Some(broker) => {
-            let address = members.into_iter().next().map(|member| member.address).unwrap_or_default();
+            let address = members.into_iter().next().map_or_default(|member| member.address);
             Err(CommandError::NotAMember { broker, address })
         }
     }

@@ -80,7 +80,7 @@ pub(super) fn of_queue(key: &str, value: String) -> Result<(String, String), Str
         change = canonical_queue_config(key, Some(filter.as_str().to_owned()));
     }
     let configs = QueueConfigs::default().altered(&[change]).map_err(|error| error.to_string())?;
-    Ok(configs.iter().next().map(|(key, value)| (key.to_owned(), value.to_owned())).unwrap_or_default())
+    Ok(configs.iter().next().map_or_default(|(key, value)| (key.to_owned(), value.to_owned())))
 }
 
 /// Returns the valid configs of a subject, and refuses the others.

@@ -68,7 +68,7 @@ fn read(subject: &Subject, queue: &str, name: &str, written: &file::Schedule) ->
     let request = v1::Schedule {
         name: name.to_owned(),
         cron: written.cron.get_ref().clone(),
-        time_zone: written.time_zone.as_ref().map(|zone| zone.get_ref().clone()).unwrap_or_default(),
+        time_zone: written.time_zone.as_ref().map_or_default(|zone| zone.get_ref().clone()),
         task: Some(task.clone()),
     };
     let stored =

@@ -28,7 +28,7 @@ pub(super) fn plan(file: &file::File, current: &mut Current, plan: &mut Plan) {
             plan.refuse(&subject, error);
             continue;
         }
-        let safeguards = of_dead_letters.get(&subject.name).copied().map(safeguards).unwrap_or_default();
+        let safeguards = of_dead_letters.get(&subject.name).copied().map_or_default(safeguards);
         let mut wanted = configs::read(&subject, &topic.configs, configs::of_topic, plan);
         match current.topics.get_mut(&subject.name) {
             Some(existing) if existing.is_internal => plan.refuse(&subject, "the brokers manage this topic"),
@@ -71,7 +71,7 @@ fn batch_bytes_max(name: &file::Text, file: &file::File, current: &Current) -> O
     let subject = Subject::new("topic", name);
     // Invalid configs are reported with their topic.
     let read = |topic: &file::Topic| configs::read(&subject, &topic.configs, configs::of_topic, &mut Plan::default());
-    let wanted = file.topics.get(name).map(read).unwrap_or_default();
+    let wanted = file.topics.get(name).map_or_default(read);
     let limit = wanted.get(KEY).map(|it| it.get_ref().as_str()).or(current.topic_config(&subject.name, KEY));
     limit.or(current.topic_defaults.get(KEY).map(String::as_str))?.parse().ok()
 }

@@ -183,7 +183,7 @@ async fn kill_a_leader(cluster: &mut TestCluster, client: &Client) -> Result<(u3
 
 /// Waits until a broker has caught up on all committed records.
 async fn catch_up(cluster: &TestCluster, broker: u32) -> Result<(), TourError> {
-    let address = cluster.broker(broker).map(|broker| broker.address().to_string()).unwrap_or_default();
+    let address = cluster.broker(broker).map_or_default(|broker| broker.address().to_string());
     let client = Client::connect(&address).await?;
     loop {
         let mut is_behind = false;

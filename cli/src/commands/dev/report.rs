@@ -183,7 +183,7 @@ fn how_to_log_in(state: &DevState, output: &mut Output) -> Result<(), CommandErr
     let token = secrets::token_path(&state.data_dir);
     let has_own_ca = config.tls != TlsMode::Off && config.tls_cert_file.is_none();
     let ca = has_own_ca.then(|| secrets::ca_path(&state.data_dir));
-    let tls = ca.as_ref().map(|ca| format!("\n      .tls(Tls::with_ca_file({ca:?})?)")).unwrap_or_default();
+    let tls = ca.as_ref().map_or_default(|ca| format!("\n      .tls(Tls::with_ca_file({ca:?})?)"));
     let text = format!(
         "it requires a login; the user admin has the same password for commands and the console:
   {login}

@@ -66,7 +66,7 @@ impl Seek {
         let admin = self.connection.admin().await?;
         let group = existing(&admin, &self.group).await?;
         let member_count = group.as_ref().map_or(0, |group| group.members.len());
-        let before = group.clone().map(offsets_of).unwrap_or_default();
+        let before = group.clone().map_or_default(offsets_of);
         let mut targets = self.targets(&admin, &before).await?;
         skip_deleted(&admin, &mut targets).await?;
         if !targets.deleted.is_empty() {

@@ -80,7 +80,7 @@ fn print(caller: &Caller, options: Options) -> Result<Outcome, CommandError> {
         None => format!("not logged in; the access mode of the cluster is {mode}"),
         Some(user) => {
             let roles = if roles.is_empty() { "no roles".to_owned() } else { format!("roles: {}", roles.join(", ")) };
-            let until = expires_ms.map(|ms| format!(" until {}", Timestamp(ms))).unwrap_or_default();
+            let until = expires_ms.map_or_default(|ms| format!(" until {}", Timestamp(ms)));
             let open = if *mode == AccessMode::Login { String::new() } else { format!("; {NOT_ENFORCED}") };
             format!("logged in as {user} ({roles}) by {method}{until}{open}")
         }

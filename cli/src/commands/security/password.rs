@@ -57,7 +57,5 @@ pub(super) fn ask(prompt: &str) -> Result<String, CommandError> {
 
 /// Returns the end of a message that shows a generated password.
 pub(super) fn shown(generated: Option<&Secret>) -> String {
-    generated
-        .map(|password| format!("; its password, which is shown only once:\n{}", password.expose()))
-        .unwrap_or_default()
+    generated.map_or_default(|password| format!("; its password, which is shown only once:\n{}", password.expose()))
 }

@@ -111,7 +111,7 @@ fn remark(topic: &SavedTopic) -> Option<String> {
     if !topic.is_deleted {
         return (!topic.is_tiered).then(|| "not tiered".to_owned());
     }
-    let kept = topic.purge_at_ms.map(|at_ms| format!(", kept until {}", LocalTimestamp(at_ms))).unwrap_or_default();
+    let kept = topic.purge_at_ms.map_or_default(|at_ms| format!(", kept until {}", LocalTimestamp(at_ms)));
     Some(format!("deleted{kept}, ID {}", topic.topic_id))
 }
 

@@ -94,7 +94,7 @@ impl Restore {
             counts.push(Counted(report.config_count.into(), "cluster config", "cluster configs"));
             counts.push(Counted(report.amqp_entry_count.into(), "AMQP definition", "AMQP definitions"));
         }
-        let saved = report.saved_ms.map(|ms| format!(", saved {}", LocalTimestamp(ms))).unwrap_or_default();
+        let saved = report.saved_ms.map_or_default(|ms| format!(", saved {}", LocalTimestamp(ms)));
         let text = format!("restored from cluster {}{saved}: {}", report.cluster_id, listed(counts));
         options.print_line(text, || {
             json!({
@@ -156,7 +156,7 @@ fn print_plan(report: &RestoreReport, output: &mut Output) -> Result<(), Command
     }
     print_warnings(report, output)?;
     let topics = Counted(report.topics.len() as u64, "topic", "topics");
-    let saved = report.saved_ms.map(|ms| format!(", saved {}", LocalTimestamp(ms))).unwrap_or_default();
+    let saved = report.saved_ms.map_or_default(|ms| format!(", saved {}", LocalTimestamp(ms)));
     output.line(format_args!("would restore {topics} from cluster {}{saved}", report.cluster_id), || {
         json!({ "type": "would_restore", "cluster_id": report.cluster_id, "saved_ms": report.saved_ms, "topic_count": topics.0 })
     })

@@ -88,7 +88,7 @@ impl Delete {
         };
         let writers = Queues::list(&client).await.ok().map(|queues| queues.writing_to(topic));
         let role = writers.as_ref().filter(|writers| !writers.is_empty());
-        let role = role.map(|writers| format!(" (the dead-letter topic of {})", listed(writers))).unwrap_or_default();
+        let role = role.map_or_default(|writers| format!(" (the dead-letter topic of {})", listed(writers)));
         self.confirmation.ask(&cluster, format_args!("topic {topic}{role} with all its records{and_queues}"))?;
         client.admin().delete_topic(topic).await?;
         let queues = queues.inspect_err(|error| note(format_args!("any queues of the topic are deleted too: {error}")));

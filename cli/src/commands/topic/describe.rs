@@ -174,7 +174,7 @@ pub(crate) fn heading(topic: &TopicDescription) -> (String, Value) {
 
 /// Returns a note on how many replicas the topic will have once more brokers join; empty if it already has them all.
 pub(crate) fn more_replicas(wanted: Option<u32>) -> String {
-    wanted.map(|wanted| format!(" ({wanted} once there are {wanted} brokers)")).unwrap_or_default()
+    wanted.map_or_default(|wanted| format!(" ({wanted} once there are {wanted} brokers)"))
 }
 
 pub(crate) fn partitions_table(topic: &TopicDescription) -> Table<8> {

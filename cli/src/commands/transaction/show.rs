@@ -91,7 +91,7 @@ impl Describe {
 
 fn heading(described: &TransactionDescription) -> String {
     let TransactionDescription { id, state, producer_id, producer_epoch, coordinator, .. } = described;
-    let reason = described.abort_reason.as_ref().map(|reason| format!(" ({reason})")).unwrap_or_default();
+    let reason = described.abort_reason.as_ref().map_or_default(|reason| format!(" ({reason})"));
     let when = match described.began_ms {
         Some(began_ms) => format!("began {} ago", age(began_ms)),
         None => format!("idle for {}", age(described.updated_ms)),

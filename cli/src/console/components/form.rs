@@ -55,7 +55,7 @@ impl<'a> Form<'a> {
     /// Returns the value to show in a field: what the user entered if the form was rejected, or else `otherwise`.
     pub(crate) fn value<'b>(&'b self, name: &str, otherwise: &'b str) -> &'b str {
         match self.refusal {
-            Some(refusal) => refusal.fields.get(name).map(String::as_str).unwrap_or_default(),
+            Some(refusal) => refusal.fields.get(name).map_or_default(String::as_str),
             None => otherwise,
         }
     }

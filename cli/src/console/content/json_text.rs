@@ -54,7 +54,7 @@ pub(super) fn unescaped(json: &[u8], escapes: Escapes) -> Cow<'_, [u8]> {
 fn escape(bytes: &[u8]) -> Option<(char, usize)> {
     let character = match *bytes.get(1)? {
         b'u' => {
-            let units = bytes.chunks_exact(6).map_while(|escape| {
+            let units = bytes.as_chunks::<6>().0.iter().map_while(|escape| {
                 let digits = escape.strip_prefix(b"\\u").filter(|digits| digits.iter().all(u8::is_ascii_hexdigit))?;
                 u16::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()
             });

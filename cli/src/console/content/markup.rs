@@ -128,7 +128,7 @@ impl Prepared {
         match part {
             _ if shape != Shape::Automatic => stored(bytes),
             Part::Decoded(decoded) => {
-                let id = decoded.schema_id.map(|id| format!(", schema {id}")).unwrap_or_default();
+                let id = decoded.schema_id.map_or_default(|id| format!(", schema {id}"));
                 Self { label: format!("{}{id}", decoded.format), ..stored(part.json()) }
             }
             Part::Unreadable(cause) => Self { problem: Some(cause.clone()), ..stored(bytes) },

@@ -116,7 +116,7 @@ pub(crate) async fn set(client: &Client, group: &str, fields: &Parameters) -> Re
     let target = |(name, offset): (&String, &String)| {
         let (topic, partition) = name.rsplit_once('/')?;
         let offset = Offset::new(offset.parse().ok()?);
-        Some(((topic.to_owned(), partition.parse().ok()?), offset)).filter(|_| offset <= Offset::MAX)
+        (offset <= Offset::MAX).then_some(((topic.to_owned(), partition.parse().ok()?), offset))
     };
     let targets: Option<Offsets> = fields.iter().map(target).collect();
     let targets = targets.ok_or_else(|| FieldError::form("the form has invalid offsets; preview the reset again"))?;

@@ -68,7 +68,7 @@ pub(super) fn places(text: &str) -> Option<Places> {
     let end = |part: &str| {
         let (partition, offset) = part.split_once(':')?;
         let offset = Offset::new(offset.parse().ok()?);
-        Some((partition.parse().ok()?, offset)).filter(|_| offset <= Offset::MAX)
+        (offset <= Offset::MAX).then_some((partition.parse().ok()?, offset))
     };
     text.split(',').filter(|part| !part.is_empty()).map(end).collect()
 }

@@ -97,7 +97,7 @@ pub(crate) async fn from_fields(
     original: Option<&Readable>,
 ) -> Result<Record, FieldError> {
     // Browsers send line breaks as CR LF.
-    let field = |name: &str| fields.get(name).map(|text| text.replace("\r\n", "\n")).unwrap_or_default();
+    let field = |name: &str| fields.get(name).map_or_default(|text| text.replace("\r\n", "\n"));
     let codec = Codec::new(schemas, topic);
     let mut record = Record::to(topic);
     match (field("kind").as_str(), field("value")) {

@@ -86,7 +86,7 @@ pub(crate) async fn write(
     topic: &str,
     fields: &Parameters,
 ) -> Result<String, FieldError> {
-    let field = |name: &str| fields.get(name).map(String::as_str).unwrap_or_default();
+    let field = |name: &str| fields.get(name).map_or_default(String::as_str);
     // The name becomes a subject of the registry, so it must be that of a topic which the visitor may see.
     let described = client.admin().describe_topic(topic).await.map_err(FieldError::form)?;
     let mut record = match field("again") {

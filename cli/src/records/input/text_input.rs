@@ -176,9 +176,9 @@ fn inspected(mut reader: TextReader) -> io::Result<(Option<Signature>, TextReade
 
 /// Checks whether a line looks like Latin text encoded as UTF-16. Such a line may end in the middle of a character.
 pub(crate) fn looks_like_utf16(bytes: &[u8]) -> bool {
-    let is_letter = |pair: &[u8]| matches!(pair, [letter, 0] | [0, letter] if *letter != 0);
-    let pairs = bytes.chunks_exact(2);
-    pairs.len() >= 2 && pairs.take(16).all(is_letter)
+    let is_letter = |pair: &[u8; 2]| matches!(pair, [letter, 0] | [0, letter] if *letter != 0);
+    let (pairs, _) = bytes.as_chunks();
+    pairs.len() >= 2 && pairs.iter().take(16).all(is_letter)
 }
 
 /// Decodes UTF-16 to UTF-8.

@@ -219,7 +219,7 @@ impl Replication {
 
 /// Names the first of some groups, and counts the others.
 pub(crate) fn some_of(groups: &BTreeSet<Group>) -> String {
-    let first = groups.first().map(Group::to_string).unwrap_or_default();
+    let first = groups.first().map_or_default(Group::to_string);
     match groups.len() {
         ..=1 => first,
         count => format!("{first} and {} more", count - 1),

@@ -157,3 +157,25 @@ fn a_queue_keeps_new_dead_letters_if_its_old_ones_are_excluded() {
     poll("the dead letter is listed", || target.json("queue dlq q list", "dead_letter").pop());
     assert_eq!(target.done("consume q.dlq -o :end").lines().count(), 1);
 }
+
+#[test]
+fn a_failed_job_runs_again_unless_its_dead_letter_is_copied() {
+    let (_sources, source, target) = two_clusters();
+    source.done("queue create q --topic t -c attempts_max=1");
+    let job: String = std::iter::repeat_with(fastrand::alphanumeric).take(400_000).collect();
+    source.produce("t", format!("{job}\n").repeat(8));
+    target.done("mirror create a");
+    await_end(&target, "t", 11);
+    await_problem(&target, "\nq.dlq ");
+    target.done("mirror alter a --rate 64KiB");
+    source.run("queue consume q -n 8 --prefetch 1 --exec false");
+    // The round that copies this queue has read the other one after its failures.
+    source.done("queue create later --topic t --dead-letter-topic none");
+    await_problem(&target, "\nlater ");
+
+    assert_eq!(target.run("mirror promote a --force").code, 0);
+    let letters = target.done("consume q.dlq -o :end -f '%o\\n'").lines().count();
+    assert!(letters < 8, "the copy has kept up");
+    target.done("queue submit q -v last");
+    assert_ne!(target.done("queue consume q -n 1"), "last\n", "only {letters} dead letters are copied");
+}

@@ -42,17 +42,24 @@ fn a_standby_refuses_the_clients_of_its_source_until_it_has_their_bindings() {
     target.done("mirror delete a");
 }
 
-/// Regression test: they piled up, and one that was declared again stopped the mirror.
+/// Regression test: their copies piled up, and one that was declared again stopped the mirror and blocked its name.
 #[test]
-fn a_standby_follows_the_deletion_of_temporary_queues_only() {
+fn a_standby_follows_the_deletion_of_amqp_queues_only() {
     let (_sources, source, target) = two_clusters();
     let queues = json!({ "queues": [{ "name": "cache", "auto_delete": true }, { "name": "lasting" }] });
     import(&source, &queues, "");
     target.done("mirror create a --standby");
-    for name in ["cache", "lasting"] {
-        assert_eq!(source.run(&format!("topic delete {name}")).code, 0);
+    poll("the copy is complete", || (target.run("mirror verify a").code == 0).then_some(()));
+    for name in ["cache", "lasting", "t"] {
+        assert_eq!(source.run(&format!("topic delete {name} --yes")).code, 0);
     }
-    poll("the copy is deleted", || (topics(&target) == ["lasting", "t"]).then_some(()));
+    poll("the copies are deleted", || (topics(&target) == ["t"]).then_some(()));
+
+    import(&source, &subscribers(&["lasting"]), "");
+    await_answer(publish(&source, TO_ALL), &BASIC_ACK);
+    promote(&target, "--idle 0");
+    await_answer(publish(&target, TO_ALL), &BASIC_ACK);
+    assert_eq!(count(&target, "lasting"), 2);
 }
 
 #[test]
@@ -102,4 +109,38 @@ fn the_way_back_deletes_nothing_that_the_source_lacks_unless_that_is_accepted() 
     assert_eq!(count(&a, "t"), 5);
     a.done("mirror create b --replace --accept records");
     assert_eq!(a.done("consume t -n 3 -o start"), "0\n1\n2\n");
+}
+
+/// Regression test: a source that kept moving delayed messages never became idle, and its way back reported losses.
+#[test]
+fn a_frozen_source_leaves_its_delayed_messages_and_its_ticks_to_the_standby() {
+    let (_sources, a, b) = two_clusters();
+    import(&a, &subscribers(&["due"]), "");
+    let arguments = json!({ "x-dead-letter-exchange": "amq.fanout" });
+    import(&a, &json!({ "queues": [{ "name": "delay", "arguments": arguments }] }), "");
+    a.done("queue alter delay -c ttl_ms=1000");
+    a.done("queue create ticks --topic t");
+    a.done("queue schedule create ticks often '* * * * * *' -v tick");
+    poll("the schedule ticks", || (count(&a, "t") > 3).then_some(()));
+
+    a.refuses("cluster config set queues_frozen=yes", "it must be true or false");
+    a.done("cluster config set queues_frozen=true");
+    assert!(a.run("cluster health").stdout.contains("queues are frozen"));
+    a.done("produce delay -v first -v second");
+    b.done("mirror create a --standby");
+    promote(&b, "--idle 2");
+    poll("the standby forwards the messages", || (count(&b, "due") == 2).then_some(()));
+    poll("its schedule ticks", || (count(&b, "t") > count(&a, "t")).then_some(()));
+    assert_eq!([count(&a, "delay.dlq"), count(&a, "due")], [0, 0]);
+
+    b.done("cluster config set queues_frozen=true");
+    b.done("produce delay -v third");
+    a.done("mirror create b --standby --replace");
+    assert_eq!(a.run("mirror promote b --idle 2").code, 0);
+    poll("the promotion thaws the queues", || (count(&a, "due") == 3).then_some(()));
+    poll("the schedule ticks again", || (count(&a, "t") > count(&b, "t")).then_some(()));
+
+    let frozen_ticks = count(&b, "t");
+    b.done("cluster config reset queues_frozen");
+    poll("a reset thaws the queues", || (count(&b, "due") == 3 && count(&b, "t") > frozen_ticks).then_some(()));
 }

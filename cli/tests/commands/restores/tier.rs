@@ -46,6 +46,13 @@ impl Store {
         found
     }
 
+    /// Lists the marks of topics that were taken over, which share their folder with the lease.
+    fn owner_marks(&self) -> Vec<PathBuf> {
+        let mut marks = self.objects("owners");
+        marks.retain(|path| !path.file_name().unwrap().to_string_lossy().starts_with("lease"));
+        marks
+    }
+
     /// Returns the object whose records end at an offset, and any later ones without records.
     fn ending_at(&self, offset: u64) -> impl Iterator<Item = PathBuf> {
         let prefix = format!("/data/{offset:020}-");
@@ -214,7 +221,7 @@ fn the_objects_of_a_running_cluster_cannot_be_taken_over() {
 
     let drill = store.cluster();
     drill.refuses("tier restore --own", "is still running");
-    assert!(store.objects("owners").is_empty());
+    assert!(store.owner_marks().is_empty());
     drill.done("tier restore");
     running.signal(Signal::STOP);
     drill.done("tier restore --own");
@@ -246,7 +253,7 @@ fn a_topic_that_was_taken_over_stays_fenced_after_its_deletion_and_restore() {
     former.refuses("tier restore orders", "has taken topic orders over");
 
     // The owner also names the former ID if the topic was restored after the last save.
-    let mark = store.objects("owners").remove(0);
+    let mark = store.owner_marks().remove(0);
     fs::remove_file(&mark).unwrap();
     former.done("tier restore orders");
     fs::create_dir_all(mark.parent().unwrap()).unwrap();

@@ -115,7 +115,7 @@ fn a_standby_lets_in_exactly_the_callers_of_its_source() {
     let source = secured_in(tempfile::tempdir().unwrap(), "tls=optional");
     let there = logged_in(source.shell(""));
     assert_eq!(there.run_with_input("user create copier --password-stdin", SECRET).code, 0);
-    for line in ["read topic:* topic:__amqp", "describe-configs topic:* cluster", "describe group:*"] {
+    for line in ["read topic:* topic:__amqp", "describe-configs topic:* cluster"] {
         there.done(&format!("acl allow copier {line}"));
     }
     there.done("topic create t -p 1");
@@ -131,10 +131,14 @@ fn a_standby_lets_in_exactly_the_callers_of_its_source() {
     let [namesake, local] = ["shop", "local"].map(|user| token(&admin, user));
     let operator = target.shell(&format!("token={}", token(&admin, "oncall --role operator")));
     operator.refuses("mirror create a --standby", "not authorized to alter security");
-    assert!(admin.done("mirror create a --standby").contains("[permission] users, passwords, tokens"));
+    let created = admin.done("mirror create a --standby");
+    for missing in ["users, passwords, tokens", "groups and queues may be missing"] {
+        assert!(created.contains(&format!("loss [permission] {missing}")), "{created}");
+    }
+    there.done("acl allow copier describe group:*");
     there.done("acl allow copier read security");
     poll("the logins are copied", || {
-        admin.done("mirror verify a").contains("source lacks: local, oncall").then_some(())
+        admin.run("mirror verify a").stdout.contains("source lacks: local, oncall").then_some(())
     });
     admin.refuses("consume __tidelog_image -o :end", "only brokers may read");
     there.done("user delete revoked");

@@ -70,7 +70,7 @@ impl Application {
                 0 => _ = site.run(&format!("produce orders {batch} --atomic")),
                 1 => _ = site.run(&format!("produce {} -k {value} -v {value}", self.pick(&["prices", "events"]))),
                 2 => {
-                    _ = site.run(&format!("consume orders --group {} -o start -n 2 --exit-at-end", self.pick(&GROUPS)))
+                    _ = site.run(&format!("consume orders --group {} -o start -n 2 --exit-at-end", self.pick(&GROUPS)));
                 }
                 3 => _ = site.run(&format!("queue submit {queue} -v {value} --delay 24h")),
                 4 => {

@@ -103,7 +103,7 @@ impl FetchStep {
             generation: assignment.generation,
             paused: false,
             from_follower: route.is_follower,
-            filter: filter.map(|filter| filter.as_str().to_owned()).unwrap_or_default(),
+            filter: filter.map_or_default(|filter| filter.as_str().to_owned()),
         };
         self.push(stream, fetch_id, v1::fetch_command::Command::Open(open));
     }

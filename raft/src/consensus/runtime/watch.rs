@@ -106,6 +106,7 @@ impl Changes {
         self.round.fetch_add(1, SeqCst);
         // The list keeps its memory, so a single waiter costs no allocation.
         let last = waiters.wakers.pop();
+        #[expect(clippy::drain_collect, reason = "the list keeps its memory")]
         let earlier: Vec<_> = waiters.wakers.drain(..).collect();
         drop(waiters);
         earlier.into_iter().chain(last).for_each(|(_, waker)| waker.wake());

@@ -63,7 +63,7 @@ impl Peers {
         if !is_copy {
             return Ok(());
         }
-        let address = self.0.address.as_ref().map(ToString::to_string).unwrap_or_default();
+        let address = self.0.address.as_ref().map_or_default(ToString::to_string);
         Err(refusal_of_copy(me.identity.broker_id, &address))
     }
 

@@ -13,6 +13,9 @@ use super::{
 /// The key of [`ClusterConfigs::offsets_retention_minutes`].
 pub const OFFSETS_RETENTION: &str = "offsets_retention_minutes";
 
+/// The key of [`ClusterConfigs::queues_frozen`]. It describes a passing state, so no copy of a cluster takes it over.
+pub const QUEUES_FROZEN: &str = "queues_frozen";
+
 /// Precedes the key of a change that sets a minimum.
 const MINIMUM: &str = "minimum.";
 
@@ -27,6 +30,8 @@ pub struct ClusterConfigs {
     pub topic: TopicConfigs,
     /// How long the offsets of a consumer group without members are kept.
     pub offsets_retention_minutes: Option<u64>,
+    /// Whether no queue delivers or expires a job, and no schedule ticks. A standby can then copy their last state.
+    pub queues_frozen: bool,
     /// The keys whose values yield to the config of a broker that keeps more.
     minimums: BTreeSet<String>,
     heal: BTreeMap<HealConfigKey, ConfigValue>,
@@ -40,6 +45,9 @@ impl ClusterConfigs {
         if let Some(key) = HealConfigKey::from_key(&name) {
             let plain = |text: String| parse_quantity(&text, key.unit()).map_or(text, |number| number.to_string());
             return ConfigChange { key: name, value: value.map(plain) };
+        }
+        if name == QUEUES_FROZEN {
+            return ConfigChange { key: name, value: value.map(|text| text.trim().to_ascii_lowercase()) };
         }
         if name != OFFSETS_RETENTION {
             return canonical_config(key.trim().trim_start_matches("topic.").to_owned(), value);
@@ -72,6 +80,7 @@ impl ClusterConfigs {
     /// A key is unknown, or a value is invalid.
     pub fn altered(&self, changes: &[ConfigChange]) -> Result<Self, MetadataError> {
         let mut offsets_retention_minutes = self.offsets_retention_minutes;
+        let mut queues_frozen = self.queues_frozen;
         let mut of_topics = Vec::new();
         let mut minimums = self.minimums.clone();
         let mut heal = self.heal.clone();
@@ -81,6 +90,11 @@ impl ClusterConfigs {
                     Some(text) => heal.insert(key, key.parse(text)?),
                     None => heal.remove(&key),
                 };
+                continue;
+            }
+            if change.key == QUEUES_FROZEN {
+                let value = change.value.unwrap_or_else(|| "false".to_owned());
+                queues_frozen = value.parse().map_err(|_| MetadataError::QueuesFrozen { value })?;
                 continue;
             }
             if let Some(key) = change.key.strip_prefix(MINIMUM).filter(|_| change.value.is_some()) {
@@ -100,7 +114,7 @@ impl ClusterConfigs {
                 return Err(TopicConfigError::UnknownKey { key: change.key, nearest }.into());
             }
         }
-        Ok(Self { topic: self.topic.altered(&of_topics)?, offsets_retention_minutes, minimums, heal })
+        Ok(Self { topic: self.topic.altered(&of_topics)?, offsets_retention_minutes, queues_frozen, minimums, heal })
     }
 
     /// Returns the changes that lead from no configs to these.
@@ -115,7 +129,8 @@ impl ClusterConfigs {
             ConfigChange { key: key.to_owned(), value: Some(value.to_string()) }
         };
         let of_healing = self.heal.iter().map(|(key, value)| (key.as_str(), *value));
-        of_topics.chain(of_groups).chain(of_healing).map(change).collect()
+        let of_queues = self.queues_frozen.then_some((QUEUES_FROZEN, ConfigValue::Word("true")));
+        of_topics.chain(of_groups).chain(of_queues).chain(of_healing).map(change).collect()
     }
 }
 

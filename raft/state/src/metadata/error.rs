@@ -202,6 +202,12 @@ pub enum MetadataError {
         /// The rejected value.
         value: String,
     },
+    /// `queues_frozen` is invalid.
+    #[error("queues_frozen cannot be {value:?}: it must be true or false")]
+    QueuesFrozen {
+        /// The rejected value.
+        value: String,
+    },
     /// A config of self-healing is invalid.
     #[error("{} cannot be {value:?}: it must be {}", .key.as_str(), .key.kind())]
     HealConfig {
@@ -368,9 +374,10 @@ impl MetadataError {
             Self::NoReplica { .. } => ErrorCode::InvalidReplicaAssignment,
             Self::NoPartitions | Self::PartitionsChanged { .. } => ErrorCode::InvalidPartitions,
             Self::Assignment { error, .. } => error.code(),
-            Self::OffsetsRetention { .. } | Self::HealConfig { .. } | Self::UnknownHealConfig { .. } => {
-                ErrorCode::InvalidConfig
-            }
+            Self::OffsetsRetention { .. }
+            | Self::QueuesFrozen { .. }
+            | Self::HealConfig { .. }
+            | Self::UnknownHealConfig { .. } => ErrorCode::InvalidConfig,
             Self::Config(error) => error.code(),
             Self::Tier(error) => error.code(),
             Self::QueueConfig(error) => error.code(),

@@ -92,8 +92,8 @@ pub struct MirroredTopic {
     pub phase: MirrorPhase,
     /// The end of each partition at the promotion; empty before it.
     pub ends: Vec<Offset>,
-    /// Whether the source created the topic for a temporary AMQP queue. A standby then follows its deletion.
-    pub is_temporary: bool,
+    /// Whether the source created the topic for an AMQP queue. A standby then follows its deletion.
+    pub is_amqp: bool,
 }
 
 /// Who may write to a mirrored topic. The phase never goes back.

@@ -46,7 +46,7 @@ impl Chain {
     pub fn offer(&mut self, mut rows: Vec<Row>) {
         // Of two uploads of the same entries, that of the later leader is the one that a manifest may have named.
         rows.sort_by_key(|row| Reverse((row.span.end.index, row.is_list, row.name.epoch)));
-        let floor = self.manifest.as_ref().map(|manifest| manifest.state.uploaded.index).unwrap_or_default();
+        let floor = self.manifest.as_ref().map_or_default(|manifest| manifest.state.uploaded.index);
         for row in rows {
             let is_before_next = self.rows.last().is_none_or(|next| row.span.end.index <= next.span.start.index);
             if self.wants(row.name) && is_before_next && row.span.start.index >= floor {

@@ -124,7 +124,7 @@ impl Open {
     fn entry(&self) -> Entry {
         let rights = &self.session.rights;
         Entry {
-            user: rights.user.as_ref().map(ToString::to_string).unwrap_or_default(),
+            user: rights.user.as_ref().map_or_default(ToString::to_string),
             address: rights.origin.address.to_string(),
             is_encrypted: rights.origin.is_encrypted,
             connected_ms: self.connected_ms,

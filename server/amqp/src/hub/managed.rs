@@ -9,8 +9,7 @@ use crate::topology::entry::Kind;
 
 impl QueueManager for Hub {
     fn is_self_contained(&self, native: &Queue) -> bool {
-        let own =
-            self.holder(Kind::Queue, native.name.as_str()).map(|queue| self.own_topics(&queue)).unwrap_or_default();
+        let own = self.holder(Kind::Queue, native.name.as_str()).map_or_default(|queue| self.own_topics(&queue));
         own.contains(&native.topic_id) && native.dead_letter_topic.is_none_or(|topic_id| own.contains(&topic_id))
     }
 

@@ -20,7 +20,6 @@ use tidelog_proto::ids::TopicId;
 use super::queues::Phase;
 use super::{Hub, log};
 use crate::errors::Retries;
-use crate::topology::arguments::Options;
 use crate::topology::entry::{Change, Declared, Entry, Id, Kind, id_of_key, key_of};
 use crate::wire::fault::{Fault, Result, fault};
 
@@ -47,12 +46,7 @@ impl AmqpTopology for Saved {
         let entries: BTreeMap<_, _> = lasting(latest).into_iter().collect();
         let stored = |(id, queue): (&Id, &Entry)| {
             let created = entries.get(&Kind::Created.mark_of(*id))?;
-            let expires = Options::of(queue).is_ok_and(|options| options.expires_ms.is_some());
-            Some(StoredQueue {
-                name: queue.native().to_string(),
-                own_topics: own_topics(&entries, created),
-                is_temporary: queue.auto_delete || expires,
-            })
+            Some(StoredQueue { name: queue.native().to_string(), own_topics: own_topics(&entries, created) })
         };
         entries.iter().filter(|(_, entry)| entry.kind() == Kind::Queue).filter_map(stored).collect()
     }

@@ -66,10 +66,12 @@ impl Hub {
             // After a pause or an outage, this broker does not know who was away, and clients could use no queue.
             let has_watched = is_leader && until.elapsed() < OFFLINE / 2;
             until = Instant::now();
-            if !has_watched {
+            // A frozen queue cannot be used, and cannot forward its messages before its end.
+            let is_frozen = self.metadata().cluster_configs().queues_frozen;
+            if !has_watched || is_frozen {
                 since = until;
             }
-            watched.send_replace(is_leader.then_some(Watched { since, until }));
+            watched.send_replace((is_leader && !is_frozen).then_some(Watched { since, until }));
             let down_since = |id| last_up.get(&id).copied().filter(|_| has_watched && !self.node().is_up(id));
             last_up = self.metadata().brokers().map(|(id, _)| (id, down_since(id).unwrap_or(until))).collect();
             let is_lost =

@@ -93,7 +93,7 @@ async fn call(plane: &DataPlane, origin: &Arc<Origin>, request: http::Request<By
     let (head, body) = request.into_parts();
     let rights = log_in(&plane.gate, origin, &head.headers).await?;
     let _place = Arc::clone(&api.places).acquire_owned().await.map_err(unavailable)?;
-    let target = head.uri.path_and_query().map(ToString::to_string).unwrap_or_default();
+    let target = head.uri.path_and_query().map_or_default(ToString::to_string);
     let request = Request { method: head.method.to_string(), target, body };
     let (reply, answer) = oneshot::channel();
     drop(api.server.send(Accepted::Call(Waiting { rights, request, reply, _place })));

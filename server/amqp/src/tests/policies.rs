@@ -84,7 +84,7 @@ fn the_options_depend_only_on_the_policies_that_exist() {
         for length in 1..20 {
             let mut new = policy(random.pick(&["a", "b", "c"]), random.pick(&[0, 1]), json!({ "max-length": length }));
             new.pattern = random.pick(&["q", "q", "other"]).into();
-            apply(&mut topology, new.named_id(), Some(&new).filter(|_| random.below(4) > 0));
+            apply(&mut topology, new.named_id(), (random.below(4) > 0).then_some(&new));
             let left: Vec<_> = topology.all(Kind::Policy).map(|it| Entry::clone(it)).collect();
             assert_eq!(**topology.get(QUEUE).unwrap().options(), options(&queue, &left));
         }

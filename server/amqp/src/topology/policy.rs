@@ -73,7 +73,7 @@ impl Policies {
     /// Returns the options of an exchange or a queue, with those of its policies.
     pub(crate) fn options_for(&self, target: &Declared) -> Options {
         let mut options = target.own_options.clone();
-        let of_host = self.0.get(names::host(&target.virtual_host)).map(Vec::as_slice).unwrap_or_default();
+        let of_host = self.0.get(names::host(&target.virtual_host)).map_or_default(Vec::as_slice);
         let first = |is_operator| of_host.iter().find(|it| it.entry.is_operator == is_operator && it.matches(target));
         if let Some(policy) = first(false) {
             policy.settings.apply(target, &mut options);

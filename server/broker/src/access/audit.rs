@@ -147,7 +147,7 @@ impl AuditLog {
     /// Writes an event, whether or not it repeats another one.
     pub(super) fn write(&self, event: &Event, conclusion: Option<&Conclusion<'_>>, count: u64, is_stored: bool) {
         let Event { kind, principal, credential, address, call, permission, detail } = event;
-        let (event, address) = (kind.as_str(), address.map(|address| address.to_string()).unwrap_or_default());
+        let (event, address) = (kind.as_str(), address.map_or_default(|address| address.to_string()));
         let (outcome, result) = conclusion.map(|it| (it.outcome.as_str(), it.result)).unzip();
         let change = conclusion.and_then(|it| it.change);
         tracing::info!(

@@ -48,7 +48,7 @@ pub fn controller(node: &Node) -> Option<u32> {
 
 /// Returns the cluster ID as text; empty before the cluster exists.
 pub fn cluster_id(state: &MetadataState) -> String {
-    state.cluster_id().map(|id| id.to_string()).unwrap_or_default()
+    state.cluster_id().map_or_default(|id| id.to_string())
 }
 
 pub fn id_bytes(topic_id: TopicId) -> Bytes {

@@ -94,7 +94,7 @@ pub async fn list_groups(
                     member_count: u32::try_from(group.member_count()).unwrap_or(u32::MAX),
                     offset_count: u32::try_from(group.offsets().len()).unwrap_or(u32::MAX),
                     lag: lag.map(|lag| v1::GroupLag { records: lag.records, age_ms: lag.age_ms }),
-                    offsets: topic_id.map(|topic_id| offsets_in(group, topic_id)).unwrap_or_default(),
+                    offsets: topic_id.map_or_default(|topic_id| offsets_in(group, topic_id)),
                 }
             }));
         });
@@ -240,7 +240,7 @@ fn describe(
     let partitions: BTreeSet<LogIdentity> = owners.keys().copied().chain(group.offsets().map(|(it, _)| it)).collect();
     let partition = |partition: LogIdentity| v1::GroupPartition {
         topic_id: id_bytes(partition.topic_id),
-        topic: metadata.topic(partition.topic_id).map(|topic| topic.name.to_string()).unwrap_or_default(),
+        topic: metadata.topic(partition.topic_id).map_or_default(|topic| topic.name.to_string()),
         partition: partition.partition.get(),
         member_id: owners.get(&partition).map(ToString::to_string),
         committed: group.offset(partition).map(described),

@@ -100,7 +100,7 @@ pub async fn compute_lags(node: &Node) {
     }
     let mut lags = node.lags();
     for (group_id, result) in results.iter_mut().filter(|(_, result)| !result.is_known) {
-        result.lag = lags.results.get(group_id).map(|last| last.lag).unwrap_or_default();
+        result.lag = lags.results.get(group_id).map_or_default(|last| last.lag);
     }
     *lags = GroupLags { results, appended_ms: reported.appended_ms, measured: Some(started) };
 }
@@ -162,9 +162,9 @@ async fn ask(node: &Node, leader: BrokerId, committed: &Committed, earlier: &App
     let both = |partition| [v1::NamedOffset::Earliest, v1::NamedOffset::Latest].map(|end| query(partition, end, None));
     let ends = list(node, leader, committed.keys().copied().flat_map(both).collect()).await;
     let mut wanted = BTreeSet::new();
-    for ((partition, offsets), ends) in committed.iter().zip(ends.chunks_exact(2)) {
+    for ((partition, offsets), [start, end]) in committed.iter().zip(ends.as_chunks().0) {
         let offset = |listed: &Option<v1::ListedOffset>| listed.as_ref()?.offset;
-        let Some((start, end)) = offset(&ends[0]).zip(offset(&ends[1])) else { continue };
+        let Some((start, end)) = offset(start).zip(offset(end)) else { continue };
         reported.ranges.insert(*partition, (start, end));
         for place in offsets.iter().map(|offset| (*partition, start.max(*offset))).filter(|(_, next)| *next < end) {
             if let Some(time_ms) = earlier.get(&place).copied().flatten() {

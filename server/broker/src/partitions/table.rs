@@ -207,7 +207,7 @@ pub enum LookupError {
     /// Only other brokers have replicas.
     #[error(
         "this broker holds no replica of the partition{}",
-        .0.leader.map(|leader| format!(", which broker {leader} leads")).unwrap_or_default()
+        .0.leader.map_or_default(|leader| format!(", which broker {leader} leads"))
     )]
     Elsewhere(Leadership),
 }

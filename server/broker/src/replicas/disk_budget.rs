@@ -6,7 +6,7 @@ use std::time::Duration;
 use tidelog_raft::{adjust_ballast, blocking};
 use tokio::time::sleep;
 
-use super::Node;
+use super::{Node, disks};
 
 const INTERVAL: Duration = Duration::from_millis(500);
 
@@ -24,6 +24,7 @@ pub(super) async fn run(node: &Node) {
         if let Ok(Ok(free_bytes)) = blocking(move || adjust_ballast(environment.as_ref(), &dir, reserve_bytes)).await {
             node.peers().set_full(node.plane.disk_shortage().is_some());
             node.peers().set_low(free_bytes / 2 < reserve_bytes);
+            node.peers().set_filling(disks::is_filling(node));
             node.peers()
                 .set_space_budget(free_bytes.saturating_sub(headroom_bytes + node.plane.compaction_room_bytes()));
         }

@@ -2,6 +2,7 @@
 
 use tidelog_log::LogIdentity;
 use tidelog_proto::ids::BrokerId;
+use tidelog_raft::metadata::{ConfigValue, HealConfigKey};
 
 use super::Node;
 use super::reach::brokers_of;
@@ -26,6 +27,22 @@ pub(crate) fn is_low_for_majority(node: &Node, partition: LogIdentity) -> bool {
 pub(crate) fn is_low_for_any(node: &Node, partition: LogIdentity) -> bool {
     let mut up = brokers_of(node, partition).into_iter().filter(|broker| node.is_up(*broker));
     up.any(|broker| is_low(node, broker) || node.peers().is_low(broker))
+}
+
+/// Checks whether any replica is above `heal_disk_percent`, on a broker that is up.
+pub(crate) fn is_filling_for_any(node: &Node, partition: LogIdentity) -> bool {
+    let mut up = brokers_of(node, partition).into_iter().filter(|broker| node.is_up(*broker));
+    up.any(|broker| if broker == node.config.node_id { is_filling(node) } else { node.peers().is_filling(broker) })
+}
+
+/// Checks whether this broker's disk is above `heal_disk_percent`. A broker without a reserve ignores its disk.
+pub(super) fn is_filling(node: &Node) -> bool {
+    let key = HealConfigKey::DiskPercent;
+    let config = node.metadata.state().borrow().cluster_configs().heal(key).unwrap_or(key.default_value());
+    let (ConfigValue::Number(percent), Some((free_bytes, total_bytes))) = (config, node.plane.metrics.disk()) else {
+        return false;
+    };
+    node.config.disk_reserve_bytes > 0 && free_bytes < total_bytes / 100 * 100_u64.saturating_sub(percent)
 }
 
 /// Checks whether any replica is full.

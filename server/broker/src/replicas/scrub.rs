@@ -92,7 +92,7 @@ impl Pass<'_> {
     async fn save(&mut self, position: Option<Position>) {
         (self.saved, self.saved_at) = (position, Instant::now());
         let (environment, path) = (Arc::clone(self.node.host.environment()), self.node.host.path().join(POSITION_FILE));
-        let payload = position.map(encode).unwrap_or_default();
+        let payload = position.map_or_default(encode);
         let write = move || small_file::write(environment.as_ref(), &path, SmallFileKind::ScrubPosition, &payload);
         if let Ok(Err(error)) = blocking(write).await {
             tracing::warn!(%error, "failed to save the position of the scrubber");

@@ -130,7 +130,7 @@ impl Standstills {
 
     /// Returns the standstills of another broker after `since`, oldest first.
     pub(crate) fn of(&self, broker: BrokerId, since: Instant) -> Vec<Range<Instant>> {
-        self.0.lock().others.get(&broker).map(|periods| periods.after(since)).unwrap_or_default()
+        self.0.lock().others.get(&broker).map_or_default(|periods| periods.after(since))
     }
 
     /// Returns the end of the latest standstill of another broker.

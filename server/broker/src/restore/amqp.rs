@@ -68,7 +68,7 @@ pub(super) async fn restore(
     let continued = |former: &Arc<Queue>| {
         let topic = source.restored(&state, former.topic_id)?;
         let number = state.queue(&former.name).filter(|queue| queue.topic_id == topic.id)?.number;
-        let ends = origin(&state, topic.id).map(|origin| origin.ends.clone()).unwrap_or_default();
+        let ends = origin(&state, topic.id).map_or_default(|origin| origin.ends.clone());
         Some((former.name.to_string(), ContinuedQueue { number, former_number: Some(former.number), ends }))
     };
     let topics = source.state.topics().filter_map(|former| Some((former.id, source.restored(&state, former.id)?.id)));

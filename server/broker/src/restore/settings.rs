@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use tidelog_proto::api::v1;
 use tidelog_proto::security::{AccessMode, Effect, Operation, Resource};
-use tidelog_raft::metadata::{ConfigChange, MetadataCommand, TopicConfigKey};
+use tidelog_raft::metadata::{ConfigChange, MetadataCommand, QUEUES_FROZEN, TopicConfigKey};
 
 use super::error::refused;
 use super::report::{CLUSTER_CONFIGS, LOGINS};
@@ -34,6 +34,7 @@ pub(super) async fn restore_configs(
     let mut all_saved = source.state.cluster_configs().as_changes();
     // Each loss needs its own consent.
     all_saved.retain(|saved| saved.key != TopicConfigKey::TierSkipDamagedCopy.as_str());
+    all_saved.retain(|saved| saved.key != QUEUES_FROZEN);
     for saved in all_saved {
         if own.contains(&saved) {
             response.config_count += 1;

@@ -219,7 +219,7 @@ impl TopicRestore<'_> {
             return self.survey(None).await;
         }
 
-        let survey = self.survey(Some(&destination).filter(|_| !bucket.is_read_only())).await?;
+        let survey = self.survey((!bucket.is_read_only()).then_some(&destination)).await?;
         let command = self.command(&state, &destination, &survey.topic)?;
         if home.topic_id == self.topic.home.topic_id && !bucket.is_read_only() {
             let key = format!("{}/used", self.mark_folder()?);
@@ -297,7 +297,7 @@ impl TopicRestore<'_> {
     /// Returns the folders whose objects the former topic could delete.
     fn homes(&self) -> Vec<Home> {
         let stored = self.source.state.tier().topic(self.topic.home.topic_id);
-        let mut homes = stored.map(|stored| stored.owned.clone()).unwrap_or_default();
+        let mut homes = stored.map_or_default(|stored| stored.owned.clone());
         homes.push(self.topic.home);
         homes
     }

@@ -96,7 +96,8 @@ async fn lead(node: &Node) {
         let has_grown = |(old, new): (Option<&Arc<Topic>>, Option<&Arc<Topic>>)| {
             old.zip(new).is_some_and(|(old, new)| old.partition_count() != new.partition_count())
         };
-        if now.changed_topics(&known).any(has_grown) {
+        let has_thawed = known.cluster_configs().queues_frozen && !now.cluster_configs().queues_frozen;
+        if has_thawed || now.changed_topics(&known).any(has_grown) {
             current.values().for_each(|schedule| schedule.send_modify(|_| ()));
         }
         known = now;
@@ -140,7 +141,9 @@ async fn step(node: &Node, (queue, name): &Key) -> Result<Duration, v1::Error> {
     let now_ms =
         node.clock().confirmed().ok_or_else(|| failure("no majority of the brokers has confirmed the time"))?.ms();
     let found = state.queue(queue).and_then(|queue| queue.schedules.get(name).zip(state.topic(queue.topic_id)));
-    let Some((schedule, topic)) = found else { return Ok(SLEEP_MAX) };
+    let Some((schedule, topic)) = found.filter(|_| !state.cluster_configs().queues_frozen) else {
+        return Ok(SLEEP_MAX);
+    };
     let (cron, from) = (Cron::parse(&schedule.cron, &schedule.time_zone).map_err(failure)?, schedule.cursor);
     let tick_ms = cron.next(from.after_ms).unwrap_or(i64::MAX);
     let task = v1::Record::decode(schedule.task.clone()).map_err(failure)?;

@@ -41,7 +41,7 @@ pub async fn alter_user(node: &Node, access: Access, request: v1::AlterUserReque
     if sets_only_password && let Some(permit) = access.recovery() {
         return change::apply(node, &permit, SecurityCommand::Recover { name, verifiers, now_ms: now_ms() }).await;
     }
-    let permit = access.credentials_of(Some(&name).filter(|_| sets_only_password), RECENT_LOGIN)?;
+    let permit = access.credentials_of(sets_only_password.then_some(&name), RECENT_LOGIN)?;
     let command = SecurityCommand::AlterUser(UserChange {
         name,
         verifiers,

@@ -81,6 +81,10 @@ pub(super) fn list(node: &Node, access: &Access) -> Vec<String> {
     warnings.extend(crate::replicas::clock_skew::warnings(node));
     warnings.extend(failing_links(node, &state));
     warnings.extend(drill(node));
+    if state.cluster_configs().queues_frozen {
+        let remedy = "unless a standby takes over, run: tidelog cluster config reset queues_frozen";
+        warnings.push(format!("queues are frozen, so no job is delivered and no schedule ticks; {remedy}"));
+    }
     warnings.extend(refused_connections(node));
     warnings.extend(crate::replicas::findings::missing_journal(node));
     warnings.extend(layout::warnings(&state));

@@ -99,7 +99,7 @@ impl Export {
             Err(ReadError::Damaged(_)) if self.unread.start >= self.reader.raft_start() => {
                 self.reader.read_entries(self.unread.start, self.unread.end, READ_BYTES)?.into()
             }
-            part => part?.map(|part| part.frames.into()).unwrap_or_default(),
+            part => part?.map_or_default(|part| part.frames.into()),
         };
         let Some(last) = self.frames.back() else { return Ok(false) };
         self.unread.start = last.stamp().index.next();

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Buf as _, BufMut as _};
+use bytes::BufMut as _;
 use tidelog_log::small_file::{self, SmallFileKind};
 use tidelog_raft::blocking;
 use tokio::time::Instant;
@@ -28,9 +28,9 @@ pub(crate) async fn load(node: &Node) {
     let now = Instant::now();
     let now_ms = node.plane.now_ms();
     let instant = |ms: i64| now.checked_sub(Duration::from_millis(now_ms.saturating_sub(ms).max(0).unsigned_abs()));
-    for mut period in payload.chunks_exact(2 * size_of::<i64>()) {
-        let start_ms = period.get_i64_le();
-        let end_ms = period.get_i64_le();
+    let (times, _) = payload.as_chunks::<{ size_of::<i64>() }>();
+    for period in times.as_chunks::<2>().0 {
+        let [start_ms, end_ms] = period.map(i64::from_le_bytes);
         if let (Some(start), Some(end)) = (instant(start_ms), instant(end_ms)) {
             node.standstills.inherit_store(start..end, end_ms == OPEN_END_MS);
         }

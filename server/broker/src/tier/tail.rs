@@ -66,12 +66,20 @@ pub(super) fn due_local_start(node: &Node, open: &OpenPartition) -> Option<Offse
     }
     let group = &open.group;
     let now_ms = node.plane.now_ms();
-    let lacks_room = disks::is_low_for_any(node, group.identity());
-    let retention_bytes = if lacks_room { Some(0) } else { settings.local_retention_bytes };
+    let segments = group.reader().segments_at(now_ms);
+    let retention_bytes = if disks::is_low_for_any(node, group.identity()) {
+        Some(0)
+    } else if disks::is_filling_for_any(node, group.identity()) {
+        // Each round halves the tail, so that it stops shrinking once the disk has room.
+        let half_bytes = segments.iter().map(|segment| segment.log_bytes).sum::<u64>() / 2;
+        Some(half_bytes.min(settings.local_retention_bytes.unwrap_or(u64::MAX)))
+    } else {
+        settings.local_retention_bytes
+    };
     let tail = LogConfig { retention_bytes, retention_ms: settings.local_retention_ms, ..LogConfig::default() };
     // Records leave the brokers only once a manifest names them, so that a recovery finds them.
     let published_end = *open.published_end.lock();
-    let offset = new_start(&group.reader().segments_at(now_ms), &tail, now_ms, published_end)?.log_start_offset;
+    let offset = new_start(&segments, &tail, now_ms, published_end)?.log_start_offset;
     (group.tier_state().allowed_local_start(offset) > open.hosted.local_start_offset()).then_some(offset)
 }
 

@@ -262,6 +262,6 @@ fn describe(node: &Node, id: &TransactionalId, stored: &TransactionalProducer) -
         updated_ms: stored.updated_ms,
         partitions: Vec::new(),
         partition_count: u32::try_from(partition_count).unwrap_or(u32::MAX),
-        abort_reason: ended.filter(|_| is_aborted).map(|last| last.cause.as_str().to_owned()).unwrap_or_default(),
+        abort_reason: ended.filter(|_| is_aborted).map_or_default(|last| last.cause.as_str().to_owned()),
     }
 }

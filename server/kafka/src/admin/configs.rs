@@ -53,7 +53,7 @@ fn current(call: &Call, topic: &str) -> Option<Arc<Topic>> {
 }
 
 fn of_topic(call: &Call, topic: &str) -> Vec<DescribeConfigsResourceResult> {
-    current(call, topic).map(|topic| described_configs::of_topic(&call.node, &topic)).unwrap_or_default()
+    current(call, topic).map_or_default(|topic| described_configs::of_topic(&call.node, &topic))
 }
 
 pub(super) fn of_new_topic(call: &Call, topic: &str) -> Vec<create_topics::CreatableTopicConfigs> {

@@ -109,7 +109,7 @@ fn command(
     is_owner: bool,
 ) -> Result<SecurityCommand, Failure> {
     let user = security.users.get(&name);
-    let mut verifiers = user.map(|user| user.verifiers.clone()).unwrap_or_default();
+    let mut verifiers = user.map_or_default(|user| user.verifiers.clone());
     for (place, (number, new)) in changes.iter().enumerate() {
         let mechanism = Mechanism::ALL.into_iter().find(|known| mechanism_code(*known) == *number);
         let mechanism = mechanism.ok_or(Failure { code: UNSUPPORTED_SASL_MECHANISM, message: None })?;

@@ -193,8 +193,7 @@ fn response(call: &Call, served: BTreeMap<LogIdentity, Served>) -> Response {
         call.node.plane.metrics.kafka_share_refusals.inc_by(acknowledge_error.is_some().into());
         let leader = fetch_error.iter().chain(&acknowledge_error).find_map(|error| new_leader(call, error));
         leaders.extend(leader.as_ref().map(|leader| leader.leader_id));
-        let [fetched, acknowledged] =
-            [fetch_error, acknowledge_error].map(|it| it.map(Failure::from).unwrap_or_default());
+        let [fetched, acknowledged] = [fetch_error, acknowledge_error].map(|it| it.map_or_default(Failure::from));
         let (records, acquired_records) = batches::encode(&records);
         topics.entry(*partition.topic_id.as_bytes()).or_default().push(PartitionData {
             partition_index: signed(partition.partition.get()),

@@ -66,7 +66,7 @@ pub(super) fn draft(
     settings: v1::MirrorSettings,
     is_new: bool,
 ) -> Result<Changes, v1::Error> {
-    let known = state.mirrors().get(&name).map(|mirror| mirror.definition.clone()).unwrap_or_default();
+    let known = state.mirrors().get(&name).map_or_default(|mirror| mirror.definition.clone());
     let new_standby_id = || known.standby_id.unwrap_or_else(|| u64::from_be_bytes(random()));
     let standby_id = settings.standby.map_or(known.standby_id.filter(|_| !is_new), |is_on| is_on.then(new_standby_id));
     let before = if is_new {

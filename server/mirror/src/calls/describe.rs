@@ -60,7 +60,7 @@ pub(super) async fn describe_mirror(
     }
     let queues = queues.into_iter().map(|queue| v1::RestingQueue {
         name: queue.name.to_string(),
-        topic: state.topic(queue.topic_id).map(|topic| topic.name.to_string()).unwrap_or_default(),
+        topic: state.topic(queue.topic_id).map_or_default(|topic| topic.name.to_string()),
         start_offsets: queue.starts.iter().copied().map(Offset::get).collect(),
         schedules: queue.schedules.keys().cloned().collect(),
     });

@@ -10,7 +10,9 @@ use tidelog_broker::mirrors::Changes;
 use tidelog_proto::api::v1;
 use tidelog_proto::security::{Effect, Name, Operation, Resource};
 use tidelog_raft::metadata::security::{Roles, Security, admin};
-use tidelog_raft::metadata::{self, ConfigChange, MetadataCommand, MetadataState, MirrorChange, MirrorDefinition};
+use tidelog_raft::metadata::{
+    self, ConfigChange, MetadataCommand, MetadataState, MirrorChange, MirrorDefinition, QUEUES_FROZEN,
+};
 
 use crate::differences::some_of;
 use crate::image::{Part, Parts};
@@ -36,6 +38,7 @@ impl ClusterConfigs {
         let theirs = self.configs.iter().map(|it| metadata::ClusterConfigs::canonical(&it.key, Some(it.value.clone())));
         let mut wanted: BTreeMap<_, _> = own.keys().map(|key| (key.clone(), None)).collect();
         wanted.extend(theirs.map(|it| (it.key, it.value)));
+        wanted.remove(QUEUES_FROZEN);
         wanted.retain(|key, value| own.get(key) != Some(value) && !OF_STORE.iter().any(|start| key.starts_with(start)));
         wanted.into_iter().map(|(key, value)| ConfigChange { key, value }).collect()
     }
@@ -77,6 +80,11 @@ pub(super) async fn import(
         Ok(changes) if changes.is_empty() => {}
         Ok(changes) => run.changes.alter_cluster_configs(changes).await?,
         Err(reason) => omissions.push(format!("the configs of the cluster are not imported: {reason}")),
+    }
+
+    // This cluster is still frozen if it was the source of the last switch.
+    if run.changes.state().cluster_configs().queues_frozen {
+        run.changes.alter_cluster_configs(vec![ConfigChange { key: QUEUES_FROZEN.to_owned(), value: None }]).await?;
     }
 
     let bindings = match parts.get(Part::Amqp(id)) {

@@ -5,6 +5,8 @@
 //!
 //! A redrive puts a job back into its queue, and then settles its dead letter. So a queue of dead letters is read before
 //! its queue, and its state is held back until that queue's state of the same round is stored.
+//!
+//! AMQP forwards a dead letter to any queue, and then settles it. So that state also waits for the topics of all queues.
 
 use std::collections::BTreeMap;
 
@@ -33,6 +35,10 @@ pub(super) struct Held {
     round: u64,
     /// For each queue of the source, the last round whose state is stored; 0 if none is.
     stored_rounds: BTreeMap<String, u64>,
+    /// The last round for which the copy has reached the ends of all queues.
+    reached_round: u64,
+    /// The oldest later round, and those ends.
+    awaited: Option<(u64, Ends)>,
 }
 
 impl Held {
@@ -46,6 +52,25 @@ impl Held {
 
     pub(super) fn reading(&self, queue: SourceQueue, ends: Ends) -> Reading {
         Reading { queue, ends, round: self.round }
+    }
+
+    /// Notes the ends that the topics of all queues have at the source, after this round has read the queues.
+    pub(super) fn note_ends_of_all(&mut self, ends: Ends, copied: &Ends) {
+        if let Some((round, mut awaited)) = self.awaited.take() {
+            // The source has deleted the others.
+            awaited.retain(|log, _| ends.contains_key(log));
+            if has_reached(copied, &awaited) {
+                self.reached_round = round;
+            } else {
+                self.awaited = Some((round, awaited));
+            }
+        }
+        if has_reached(copied, &ends) {
+            self.reached_round = self.round;
+            self.awaited = None;
+        } else {
+            self.awaited.get_or_insert((self.round, ends));
+        }
     }
 
     /// Notes that this round has read the state that is stored already.
@@ -68,11 +93,9 @@ impl Held {
         copied: &Ends,
     ) -> (SourceQueue, Option<u64>) {
         let name = new.queue.name.clone();
-        let of_jobs = name.as_str().strip_suffix(DLQ_SUFFIX).and_then(|main| self.stored_rounds.get(main)).copied();
-        let is_reached = |reading: &Reading| {
-            of_jobs.is_none_or(|round| reading.round <= round)
-                && reading.ends.iter().all(|(log, end)| copied.get(log).unwrap_or(&Offset::ZERO) >= end)
-        };
+        let last_round = name.as_str().strip_suffix(DLQ_SUFFIX).and_then(|main| self.stored_rounds.get(main));
+        let last_round = last_round.map_or(self.round, |round| self.reached_round.min(*round));
+        let is_reached = |reading: &Reading| reading.round <= last_round && has_reached(copied, &reading.ends);
         let held = self.readings.remove(&name);
         let resting = state.mirrors().resting_queue(&name);
         if resting.is_none() {
@@ -106,9 +129,14 @@ impl Held {
     }
 }
 
+fn has_reached(copied: &Ends, ends: &Ends) -> bool {
+    ends.iter().all(|(log, end)| copied.get(log).unwrap_or(&Offset::ZERO) >= end)
+}
+
 #[cfg(test)]
 mod tests {
     use tidelog_broker::mirrors::SourceOwner;
+    use tidelog_proto::ids::{PartitionId, TopicId};
 
     use super::*;
 
@@ -127,22 +155,44 @@ mod tests {
         }
     }
 
+    /// Begins a round in which the source has `q` and `q.dlq`.
+    fn begin_round(held: &mut Held) {
+        held.begin_round(&MetadataState::default(), ["q".to_owned(), "q.dlq".to_owned()].iter());
+    }
+
+    fn start_of_letters(held: &mut Held) -> Offset {
+        let reading = held.reading(queue("q.dlq"), Ends::new());
+        held.choose(&MetadataState::default(), reading, &Ends::new()).0.starts[0]
+    }
+
     /// Regression test: a redriven job was settled both in its queue and as a dead letter, so a failover lost it.
     #[test]
     fn a_dead_letter_is_settled_only_after_the_state_of_its_queue_is_stored() {
-        let state = MetadataState::default();
-        let names = ["q".to_owned(), "q.dlq".to_owned()];
-        let start_of_letters = |held: &mut Held| {
-            let reading = held.reading(queue("q.dlq"), Ends::new());
-            held.choose(&state, reading, &Ends::new()).0.starts[0]
-        };
         let mut held = Held::default();
-        held.begin_round(&state, names.iter());
+        begin_round(&mut held);
         held.note_unchanged(&queue("q").name);
 
-        held.begin_round(&state, names.iter());
+        begin_round(&mut held);
+        held.note_ends_of_all(Ends::new(), &Ends::new());
         assert_eq!(start_of_letters(&mut held), Offset::ZERO);
         held.note_stored(&queue("q").name, Some(2));
+        assert_eq!(start_of_letters(&mut held), Offset::new(1));
+    }
+
+    /// Regression test: a letter counted as forwarded although the copy of its new queue lacked it.
+    #[test]
+    fn a_dead_letter_is_settled_only_after_all_queues_are_copied() {
+        let log = LogIdentity { topic_id: TopicId::new([1; 16]), partition: PartitionId::new(0) };
+        let ends = |end| Ends::from([(log, Offset::new(end))]);
+        let mut held = Held::default();
+        // The copy stays behind the source, but passes its earlier end.
+        for (source_end, copied_end, reached_round) in [(5, 4, 0), (7, 4, 0), (9, 5, 1), (11, 9, 3)] {
+            begin_round(&mut held);
+            held.note_unchanged(&queue("q").name);
+            held.note_ends_of_all(ends(source_end), &ends(copied_end));
+            assert_eq!((held.reached_round, start_of_letters(&mut held)), (reached_round, Offset::ZERO));
+        }
+        held.note_ends_of_all(ends(11), &ends(11));
         assert_eq!(start_of_letters(&mut held), Offset::new(1));
     }
 }

@@ -94,6 +94,17 @@ impl Queues {
                 Err(reason) => problems.push(format!("queue {} is not copied: {reason}", listing.name)),
             }
         }
+        if changed.iter().any(|reading| reading.queue.name.as_str().ends_with(DLQ_SUFFIX)) {
+            let names: BTreeSet<_> = of_jobs.iter().map(|queue| queue.topic.as_str()).collect();
+            let all: Vec<_> = names.into_iter().filter_map(|name| followed.get(name).copied()).collect();
+            match source_ends(source, &offer.layout, &all).await {
+                Ok(ends) => {
+                    let copied = mirrors::ends(run.node(), ends.keys().copied().collect::<Vec<_>>()).await;
+                    self.held.note_ends_of_all(ends, &copied);
+                }
+                Err(reason) => problems.push(format!("the state of dead letters is not copied: {reason}")),
+            }
+        }
         self.store_all(run, source, &offer.layout, changed, problems).await;
         Ok(differences)
     }

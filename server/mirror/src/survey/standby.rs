@@ -28,6 +28,9 @@ const NO_LOGINS: &str = "users, passwords, tokens, rules and quotas are not copi
 const NO_BINDINGS: &str = "AMQP's exchanges and bindings are not copied";
 const NO_CONFIGS: &str = "the configs of the cluster are not copied";
 
+/// A name that only a rule for all groups is likely to cover.
+const ANY_GROUP: &str = "tidelog-any-group";
+
 pub(super) struct Standby {
     id: u64,
     image: Image,
@@ -45,8 +48,8 @@ struct Amqp {
     next_offset: Offset,
     saved: Bytes,
     queues: Vec<StoredQueue>,
-    /// The topics of the temporary queues that have come and gone since the last round.
-    ended_temporaries: BTreeSet<TopicId>,
+    /// The topics of the queues that may have come and gone since the last round.
+    brief_topics: BTreeSet<TopicId>,
 }
 
 impl Standby {
@@ -79,7 +82,7 @@ impl Standby {
                 }
                 Err(Unreadable::Denied(reason)) => {
                     let message = format!("{missing}, because the source refuses: {reason}");
-                    differences.add_general(Difference::change(STANDBY_DENIED, message, remedy));
+                    differences.add_general(Difference::loss(STANDBY_DENIED, message, remedy));
                     None
                 }
                 Err(Unreadable::TooOld) => {
@@ -145,7 +148,7 @@ impl Standby {
                 written.apply(record.offset, &key, record.value.as_deref());
             }
         }
-        amqp.ended_temporaries = temporary_topics(&topology.stored_queues(&written));
+        amqp.brief_topics = own_topics(&topology.stored_queues(&written));
         if std::mem::replace(&mut amqp.next_offset, records.end) != records.end {
             amqp.saved = topology.save(&amqp.latest);
             amqp.queues = topology.stored_queues(&amqp.latest);
@@ -153,29 +156,26 @@ impl Standby {
         Ok(Some(self.amqp.insert(amqp).saved.clone()))
     }
 
-    /// Notes which topics belong to temporary AMQP queues, and deletes those that the source has deleted.
-    pub(super) async fn follow_temporaries(
-        &self,
-        run: &Run,
-        source: &mut Source,
-        layout: &Layout,
-    ) -> Result<(), String> {
+    /// Notes which topics belong to AMQP queues, and deletes those that the source has deleted.
+    ///
+    /// Applications delete such queues themselves, and declare them again. A copy that stayed would block the name.
+    pub(super) async fn follow_deletions(&self, run: &Run, source: &mut Source, layout: &Layout) -> Result<(), String> {
         let Some(amqp) = &self.amqp else { return Ok(()) };
-        let present = temporary_topics(&amqp.queues);
+        let present = own_topics(&amqp.queues);
         let state = run.changes.state();
         for copy in run.topics_in(&state, MirrorPhase::Copying) {
             let topic_id = copy.topic.id;
             let source_id = &copy.mirrored.source_id;
-            let is_temporary = present.contains(source_id) || amqp.ended_temporaries.contains(source_id);
-            if is_temporary && !copy.mirrored.is_temporary {
-                run.changes.propose(MirrorChange::MarkTemporary { topic_id }).await?;
+            let is_amqp = present.contains(source_id) || amqp.brief_topics.contains(source_id);
+            if is_amqp && !copy.mirrored.is_amqp {
+                run.changes.propose(MirrorChange::MarkAmqp { topic_id }).await?;
             }
             // A broker that has just started may not know a topic yet, so the topology must lack it too.
-            let is_ended = (is_temporary || copy.mirrored.is_temporary) && !present.contains(source_id);
+            let is_ended = (is_amqp || copy.mirrored.is_amqp) && !present.contains(source_id);
             if is_ended && !copy.follows(layout) && is_deleted(source, copy).await? {
                 run.changes.authorize(Operation::Delete, Resource::Topic(copy.topic.name.as_str()))?;
                 run.changes.propose(MirrorChange::DropTopic { topic_id }).await?;
-                tracing::info!(mirror = %run.changes.name, topic = %copy.topic.name, "temporary topic deleted");
+                tracing::info!(mirror = %run.changes.name, topic = %copy.topic.name, "topic of an AMQP queue deleted");
             }
         }
         Ok(())
@@ -203,6 +203,22 @@ impl Standby {
             differences.add_general(Difference::change("own-topics", message, "delete those that it has deleted"));
         }
     }
+}
+
+/// Reports a source that hides groups and queues. Its lists lack them without a word, so this asks for one by name.
+pub(super) async fn check_groups_are_shown(
+    run: &Run,
+    source: &mut Source,
+    layout: &Layout,
+    differences: &mut Differences,
+) -> Result<(), String> {
+    let Some(address) = layout.brokers.values().next() else { return Ok(()) };
+    if run.selection.has_group(ANY_GROUP) && !source.shows_group(address, ANY_GROUP).await? {
+        let message = "groups and queues may be missing, because the source's user may not describe all of them";
+        let remedy = "allow its user describe on 'group:*', or choose some by --groups";
+        differences.add_general(Difference::loss(STANDBY_DENIED, message, remedy));
+    }
+    Ok(())
 }
 
 async fn read_configs(run: &Run, native: &Native, differences: &mut Differences) -> Result<Option<Bytes>, Unreadable> {
@@ -251,6 +267,6 @@ fn compare_logins(own: &Security, source: &Security, spared: &BTreeSet<Name>, di
     }
 }
 
-fn temporary_topics(queues: &[StoredQueue]) -> BTreeSet<TopicId> {
-    queues.iter().filter(|queue| queue.is_temporary).flat_map(|queue| queue.own_topics.iter().copied()).collect()
+fn own_topics(queues: &[StoredQueue]) -> BTreeSet<TopicId> {
+    queues.iter().flat_map(|queue| queue.own_topics.iter().copied()).collect()
 }

@@ -50,8 +50,8 @@ pub(crate) fn claim(head: &[u8]) -> Option<Claim> {
 }
 
 fn announces(head: &[u8], window_bytes: u32) -> bool {
-    let mut settings = head.get(PREFACE_BYTES + FRAME_HEADER_BYTES..).unwrap_or_default().chunks_exact(SETTING_BYTES);
-    settings.any(|setting| setting[..2] == INITIAL_WINDOW_SIZE && setting[2..] == window_bytes.to_be_bytes())
+    let (settings, _) = head.get(PREFACE_BYTES + FRAME_HEADER_BYTES..).unwrap_or_default().as_chunks::<SETTING_BYTES>();
+    settings.iter().any(|setting| setting[..2] == INITIAL_WINDOW_SIZE && setting[2..] == window_bytes.to_be_bytes())
 }
 
 /// Turns a request outside the peer API into one for a call that does not exist.

@@ -12,7 +12,7 @@ use crate::error::StoreError;
 /// The failure of one request. It passes through `object_store` as the source of that library's errors.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum Failure {
-    #[error("status {status}{}", code.as_ref().map(|code| format!(" ({code})")).unwrap_or_default())]
+    #[error("status {status}{}", code.as_ref().map_or_default(|code| format!(" ({code})")))]
     Refused { status: StatusCode, code: Option<String>, region: Option<String> },
     #[error("{cause}")]
     Network { cause: String },

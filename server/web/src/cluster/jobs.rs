@@ -238,7 +238,7 @@ impl Cluster {
 
     /// Returns a member. It connects when it first waits for a response.
     fn join(&self, permits: &MemberPermits, broker: BrokerId, member_id: &str) -> Member {
-        let address = self.metadata.borrow().broker(broker).map(|it| it.address.to_string()).unwrap_or_default();
+        let address = self.metadata.borrow().broker(broker).map_or_default(|it| it.address.to_string());
         let (requests, receiver) = mpsc::unbounded_channel();
         let responses = self.client.consume(permits, &address, receiver);
         let member = Member { broker, requests, responses, may_have_jobs: true, served_partitions: 0 };

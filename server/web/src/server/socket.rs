@@ -180,7 +180,7 @@ impl Session<'_> {
         let command = parse::<Command<'_>>(text);
         let id = match &command {
             Ok(command) => command.id.clone(),
-            Err(_) => serde_json::from_slice::<Named>(text).map(|named| named.id).unwrap_or_default(),
+            Err(_) => serde_json::from_slice::<Named>(text).map_or_default(|named| named.id),
         };
         let is_valid = id.is_i64() || id.as_str().is_some_and(|id| id.len() <= ID_BYTES_MAX);
         let id = if is_valid { id } else { Value::Null }.to_string();

@@ -212,7 +212,7 @@ impl Ledger {
         let record = self.record(id)?;
         if !std::mem::replace(&mut record.is_reported, true) {
             let Record { client, sent, dead_letter_cause, .. } = record;
-            let cause = dead_letter_cause.as_ref().map(|cause| format!(" ({cause})")).unwrap_or_default();
+            let cause = dead_letter_cause.as_ref().map_or_default(|cause| format!(" ({cause})"));
             let example = format!("record {id} of {client}{cause}, sent at {sent:.1?}, noticed at {now:.1?}");
             let place = format!("{}, after {faults}", self.homes.get(&id)?);
             self.statement.report(violation, &place, example);

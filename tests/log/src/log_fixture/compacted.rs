@@ -35,7 +35,7 @@ pub(crate) fn adopt(reader: &LogReader, model: &mut LogModel, now_ms: i64) -> Re
             entry.records.clear();
             continue;
         }
-        let kept = after.as_ref().map(records_of).unwrap_or_default();
+        let kept = after.as_ref().map_or_default(records_of);
         let is_fixed = before.header().is_control();
         assert!(!is_fixed || after.as_ref() == Some(&before), "compaction changed a batch that it has to keep");
         check_header(&before, after.as_ref());

@@ -27,7 +27,7 @@ pub(crate) struct Entry {
 impl Entry {
     pub(crate) fn new(frame: Frame, appended_at_ms: i64) -> Self {
         let batch = frame.batch();
-        let records = batch.as_ref().map(records_of).unwrap_or_default();
+        let records = batch.as_ref().map_or_default(records_of);
         let max_timestamp = records.iter().map(|record| record.timestamp).max();
         Self { frame, appended_at_ms, max_timestamp, batch, records }
     }

@@ -59,7 +59,7 @@ fn read(path: &str) -> String {
 
 fn blocks(page: &str) -> Vec<Block<'_>> {
     let parts: Vec<&str> = page.split("```").collect();
-    let blocks = parts.chunks_exact(2).map(|pair| {
+    let blocks = parts.as_chunks::<2>().0.iter().map(|pair| {
         let (language, text) = pair[1].split_once('\n').unwrap();
         Block { language, file: pair[0].rsplit('`').nth(1).unwrap_or_default(), text }
     });

@@ -104,7 +104,7 @@ impl AccountRun {
         let installed = drivers::install(&installed)?;
         let program = self.upgrade_from.as_ref().unwrap_or(&launch.program).clone();
         let store = self.tiered.map(|generation| Store::new(dir, generation)).transpose()?;
-        let mut variables = store.as_ref().map(Store::variables).unwrap_or_default();
+        let mut variables = store.as_ref().map_or_default(Store::variables);
         variables.extend(self.mirrors.then(|| mirrors::variable(dir)).transpose()?);
         let cluster = Cluster::start(&Launch { program, ..*launch }, brokers, dir, &installed, &variables).await?;
         let begun = Instant::now();

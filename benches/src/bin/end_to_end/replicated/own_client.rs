@@ -47,7 +47,7 @@ impl OwnClient {
     /// Produces `rate` records per second without a linger, or in bulk. Passes of more than a second start with a
     /// second of warm-up, which keeps connecting out of latency and throughput.
     pub(super) fn produce(&self, rate: Option<u32>, seconds: u32) -> Outcome<Pass> {
-        let pace = rate.map(|rate| format!("--rate {rate} --linger 0")).unwrap_or_default();
+        let pace = rate.map_or_default(|rate| format!("--rate {rate} --linger 0"));
         let before = self.stored()?;
         let pass = self.bench(&format!("produce {pace} --warm-up {}", u32::from(seconds > 1)), seconds)?;
         Ok(Pass { records: (self.stored()? - before) as f64, ..pass })

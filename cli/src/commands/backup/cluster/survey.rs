@@ -114,7 +114,9 @@ async fn new_index(client: &Client) -> Result<Index, CommandError> {
         ..Index::default()
     };
     if admin.describe_cluster().await?.cluster_version >= CONFIGS_VERSION {
-        let configs = admin.describe_cluster_configs().await?.into_iter().filter(|config| config.is_set);
+        let configs = admin.describe_cluster_configs().await?.into_iter();
+        // A restored cluster must deliver its jobs.
+        let configs = configs.filter(|config| config.is_set && config.key != "queues_frozen");
         index.configs = configs.map(|config| (config.key, config.value)).collect();
     }
     let users = admin.list_users().await?.users.into_iter();

@@ -6,7 +6,7 @@ use tidelog_proto::ids::BrokerId;
 
 use super::{Applied, MetadataError, MetadataOutcome, MetadataState, check_configs_bytes};
 use crate::metadata::state::Cluster;
-use crate::metadata::{BootId, ClusterConfigs, ClusterVersion, ConfigChange};
+use crate::metadata::{BootId, ClusterConfigs, ClusterVersion, ConfigChange, QUEUES_FROZEN};
 
 impl MetadataState {
     pub(super) fn alter_cluster_configs(&mut self, cluster: Cluster, changes: &[ConfigChange]) -> Applied {
@@ -15,6 +15,9 @@ impl MetadataState {
             return Err(MetadataError::NoChanges);
         }
         check_configs_bytes(changes)?;
+        if changes.iter().any(|change| change.key == QUEUES_FROZEN) {
+            cluster.require(ClusterVersion::FIFTH)?;
+        }
         let configs = self.cluster_configs.altered(changes)?;
         if configs == *self.cluster_configs {
             return Ok(MetadataOutcome::Unchanged);

@@ -61,7 +61,7 @@ impl MetadataState {
                     stops: first_stops(cluster, starts, source_configs),
                     phase: MirrorPhase::Copying,
                     ends: Vec::new(),
-                    is_temporary: false,
+                    is_amqp: false,
                 };
                 self.copy_topic(cluster, topic, mirrored)?;
             }
@@ -95,11 +95,11 @@ impl MetadataState {
             }
             MirrorChange::CopyLogins { part } => self.import_logins(name, self.security.replaced(part)?)?,
             MirrorChange::WithdrawLogins { part } => self.import_logins(name, self.security.withdrawn(part)?)?,
-            MirrorChange::MarkTemporary { topic_id } => {
-                self.in_phase(name, *topic_id, MirrorPhase::Copying)?.is_temporary = true;
+            MirrorChange::MarkAmqp { topic_id } => {
+                self.in_phase(name, *topic_id, MirrorPhase::Copying)?.is_amqp = true;
             }
             MirrorChange::DropTopic { topic_id } => {
-                require(self.in_phase(name, *topic_id, MirrorPhase::Copying)?.is_temporary)?;
+                require(self.in_phase(name, *topic_id, MirrorPhase::Copying)?.is_amqp)?;
                 self.delete_topic(*topic_id)?;
             }
         }

@@ -168,7 +168,7 @@ impl Run {
             Step::Assign { topic, partition, brokers } => assign(self.pick_topic(topic), partition, &brokers),
             Step::Moved { topic, partition } => {
                 let (topic, known) = self.pick_partition(topic, partition);
-                moved(topic, partition, &known.map(|partition| partition.replicas).unwrap_or_default())
+                moved(topic, partition, &known.map_or_default(|partition| partition.replicas))
             }
             Step::Removed { topic, partition } => {
                 let (topic, known) = self.pick_partition(topic, partition);

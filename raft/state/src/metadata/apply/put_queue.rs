@@ -28,7 +28,7 @@ impl MetadataState {
         }
         let name = &command.name;
         self.mirrors.check_not_resting(name)?;
-        let before = self.queues.get(name).map(|queue| queue.configs.clone()).unwrap_or_default();
+        let before = self.queues.get(name).map_or_default(|queue| queue.configs.clone());
         // Invalid configs are rejected below.
         self.check_share_group(name, command.topic_id, &before.altered(&command.configs).unwrap_or_default())?;
         let queue = match self.queues.get(name) {

@@ -55,7 +55,7 @@ impl MetadataState {
         let broker = Broker {
             address: command.address.clone(),
             // The listeners stay until the broker replaces them, so that a restart does not hide it from their clients.
-            listeners: known.map(|known| known.listeners.clone()).unwrap_or_default(),
+            listeners: known.map_or_default(|known| known.listeners.clone()),
             rack: command.rack.clone(),
             directory_id: command.directory_id,
             boot_counter: command.boot_counter,

@@ -123,12 +123,12 @@ pub enum MirrorChange {
         /// What the source lacks.
         part: Security,
     },
-    /// Notes that a topic belongs to a temporary AMQP queue.
-    MarkTemporary {
+    /// Notes that a topic belongs to an AMQP queue.
+    MarkAmqp {
         /// Topic ID.
         topic_id: TopicId,
     },
-    /// Deletes the copy of a temporary topic that the source has deleted.
+    /// Deletes the copy of such a topic that the source has deleted.
     DropTopic {
         /// Topic ID.
         topic_id: TopicId,
@@ -145,7 +145,7 @@ impl MirrorChange {
             | Self::FinishImport { .. }
             | Self::CopyLogins { .. }
             | Self::WithdrawLogins { .. }
-            | Self::MarkTemporary { .. }
+            | Self::MarkAmqp { .. }
             | Self::DropTopic { .. } => ClusterVersion::FIFTH,
             _ => ClusterVersion::FOURTH,
         }

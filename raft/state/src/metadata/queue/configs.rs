@@ -170,6 +170,8 @@ pub struct QueuePolicy {
     pub orders_by_key: bool,
     pub is_paused: bool,
     pub is_restoring: bool,
+    /// Whether the cluster has `queues_frozen`, so that no record expires.
+    pub is_frozen: bool,
     pub has_priority: bool,
     pub has_strict_priority: bool,
     pub holds_on_low_disk: bool,
@@ -332,6 +334,7 @@ impl QueueConfigs {
             orders_by_key: text("order") == "key",
             is_paused: text("paused") != "false",
             is_restoring: text("paused") == "restoring",
+            is_frozen: false,
             has_priority: text("priority") != "false",
             has_strict_priority: text("priority") == "strict",
             holds_on_low_disk: self.hold_on_low_disk(),

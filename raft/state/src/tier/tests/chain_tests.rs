@@ -47,8 +47,8 @@ fn without_a_manifest_every_object_of_any_subset_is_kept_and_every_gap_is_marked
     for subset in 0..32_u32 {
         let numbers: Vec<u64> = (0..5).filter(|number| subset & (1 << number) != 0).collect();
         let (manifest, _) = follow(None, numbers.iter().copied().map(row).collect());
-        assert_eq!(manifest.as_ref().map(readable).unwrap_or_default(), numbers);
-        let rows = manifest.map(|manifest| manifest.state.rows).unwrap_or_default();
+        assert_eq!(manifest.as_ref().map_or_default(readable), numbers);
+        let rows = manifest.map_or_default(|manifest| manifest.state.rows);
         assert!(rows.windows(2).all(|pair| pair[0].span.end == pair[1].span.start));
     }
 }

@@ -219,7 +219,7 @@ impl Hub {
     }
 
     fn marked_configs(&self, queue: &Declared) -> Vec<String> {
-        self.topology.read().mark(queue.id, Kind::Governed).map(|mark| mark.configs.clone()).unwrap_or_default()
+        self.topology.read().mark(queue.id, Kind::Governed).map_or_default(|mark| mark.configs.clone())
     }
 
     /// Returns the native queue of a queue that has a topic of its own or is entrusted, and has not ended.

@@ -2,7 +2,7 @@
 
 use tidelog_proto::api::v1;
 use tidelog_proto::ids::RaftIndex;
-use tidelog_raft::metadata::{ClusterConfigs, HealConfigKey, MetadataCommand, MetadataState};
+use tidelog_raft::metadata::{ClusterConfigs, HealConfigKey, MetadataCommand, MetadataState, QUEUES_FROZEN};
 
 use crate::access::permission::{AlterClusterConfigs, DescribeClusterConfigs};
 use crate::access::permit::Permit;
@@ -61,7 +61,7 @@ async fn apply(
     Ok(listed(node, &metadata))
 }
 
-/// Lists the defaults and the configs of self-healing, sorted by key.
+/// Lists the defaults and the configs that only the cluster has, sorted by key.
 fn listed(node: &Node, metadata: &MetadataState) -> Vec<v1::ClusterConfig> {
     let mut configs = Defaults::at(node, metadata).describe();
     for &key in HealConfigKey::ALL {
@@ -73,6 +73,13 @@ fn listed(node: &Node, metadata: &MetadataState) -> Vec<v1::ClusterConfig> {
             brokers: Vec::new(),
         });
     }
+    let is_frozen = metadata.cluster_configs().queues_frozen;
+    configs.push(v1::ClusterConfig {
+        key: QUEUES_FROZEN.to_owned(),
+        value: is_frozen.to_string(),
+        is_set: is_frozen,
+        brokers: Vec::new(),
+    });
     configs.sort_unstable_by(|one, other| one.key.cmp(&other.key));
     configs
 }

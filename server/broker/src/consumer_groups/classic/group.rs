@@ -426,8 +426,7 @@ impl ClassicGroup {
             let shared = member.protocols.iter().find(|(name, _)| supporters[name.as_str()] == self.members.len());
             shared.into_iter().for_each(|(name, _)| *votes.entry(name).or_default() += 1);
         }
-        self.protocol =
-            votes.into_iter().max_by_key(|(_, votes)| *votes).map(|(name, _)| name.to_owned()).unwrap_or_default();
+        self.protocol = votes.into_iter().max_by_key(|(_, votes)| *votes).map_or_default(|(name, _)| name.to_owned());
         for member in self.members.values_mut() {
             member.stored.subscription = member.subscription(&self.protocol).cloned().unwrap_or_default();
         }
@@ -446,7 +445,7 @@ impl ClassicGroup {
 
     fn answer_join(&mut self, member_id: &MemberId, now: Instant) {
         let is_leader = self.leader.as_ref() == Some(member_id);
-        let (leader, mut members) = (self.leader.as_ref().map(MemberId::to_string).unwrap_or_default(), Vec::new());
+        let (leader, mut members) = (self.leader.as_ref().map_or_default(MemberId::to_string), Vec::new());
         if is_leader {
             members.extend(self.members.iter().map(|(member_id, member)| (member_id.clone(), member.stored.clone())));
         }

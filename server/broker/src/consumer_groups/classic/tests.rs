@@ -61,7 +61,7 @@ impl Coordinator {
     }
 
     fn fail_over(&mut self) {
-        self.group = self.stored.as_ref().map(|stored| ClassicGroup::restored(stored, self.now)).unwrap_or_default();
+        self.group = self.stored.as_ref().map_or_default(|stored| ClassicGroup::restored(stored, self.now));
         (self.writing, self.leaders) = Default::default();
     }
 

@@ -215,7 +215,7 @@ fn authorize_refusal(
         let limits = [policy.length_max.map(|length| length as u64), policy.length_bytes_max];
         limits.map(|limit| limit.filter(|_| policy.refuses_overflow).unwrap_or(u64::MAX))
     };
-    let before = state.queue(&command.name).map(|queue| queue.configs.clone()).unwrap_or_default();
+    let before = state.queue(&command.name).map_or_default(|queue| queue.configs.clone());
     // The metadata rejects invalid configs.
     let Some(after) = before.altered(&command.configs).ok().filter(|after| *after != before) else { return Ok(()) };
     if limits(&after).into_iter().zip(limits(&before)).any(|(after, before)| after < before) {
@@ -226,7 +226,7 @@ fn authorize_refusal(
 
 /// Authorizes a command that gives a queue to a share group, which then reads the topic through it.
 fn authorize_share_group(state: &MetadataState, access: &Access, command: &PutQueue) -> Result<(), v1::Error> {
-    let before = state.queue(&command.name).map(|queue| queue.configs.clone()).unwrap_or_default();
+    let before = state.queue(&command.name).map_or_default(|queue| queue.configs.clone());
     // The metadata rejects invalid configs.
     let after = before.altered(&command.configs).unwrap_or_default();
     let group = after.share_group().filter(|group| before.share_group() != Some(*group));

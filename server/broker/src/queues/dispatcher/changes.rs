@@ -134,7 +134,7 @@ impl Dispatcher {
             if is_read {
                 change.frontier = change.frontier.max(offset.next());
             }
-            let current = || self.records.get(&offset).map(|record| record.state).unwrap_or_default();
+            let current = || self.records.get(&offset).map_or_default(|record| record.state);
             match decision {
                 None => {
                     if let state @ UnsettledRecord { phase: RecordPhase::Locked { .. }, .. } = current() {

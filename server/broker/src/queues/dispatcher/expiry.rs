@@ -163,9 +163,10 @@ impl Dispatcher {
         (may_be_late || terms.deliver_ms > Some(now.ms) && is_over(now.ms)).then_some(Obstacle::Unconfirmed)
     }
 
-    /// Returns when a record expires, unless it never does, or its time to live stands still.
+    /// Returns when a record expires, unless it never does, its time to live stands still, or queues are frozen.
     pub(super) fn expires_ms(&self, offset: Offset, state: &UnsettledRecord, terms: &Terms, now: Now) -> Option<i64> {
-        terms.deadline_ms.into_iter().chain(self.end_of_lifetime(offset, state, terms, now)).min()
+        let ends_ms = terms.deadline_ms.into_iter().chain(self.end_of_lifetime(offset, state, terms, now));
+        ends_ms.min().filter(|_| !self.policy.is_frozen)
     }
 
     fn end_of_lifetime(&self, offset: Offset, state: &UnsettledRecord, terms: &Terms, now: Now) -> Option<i64> {

@@ -126,7 +126,7 @@ pub async fn alter(
     let permit = access.permit::<AlterGroup>(name.clone())?;
     check_version(node)?;
     let state = node.metadata.state().borrow().clone();
-    let mut configs = state.share_group(name).map(|group| group.configs.clone()).unwrap_or_default();
+    let mut configs = state.share_group(name).map_or_default(|group| group.configs.clone());
     for (name, value) in changes {
         let key = KEYS.iter().find(|key| key.name == *name).ok_or_else(|| {
             invalid(format!("{name} cannot be set; the configs of a group are {}", Vec::from_iter(names()).join(", ")))
@@ -139,7 +139,7 @@ pub async fn alter(
     let mut command = edited(node, &state, name, |group| group.configs = configs);
     let changed = KEYS.iter().filter(|key| changes.contains_key(key.name));
     let configs: Vec<_> = changed.filter_map(|key| key.for_queue(node, command.after.as_ref())).collect();
-    let mut queues = command.after.as_ref().map(|group| group.queues.clone()).unwrap_or_default();
+    let mut queues = command.after.as_ref().map_or_default(|group| group.queues.clone());
     // The first member will adopt the queue of the group's name, as it is.
     if let Some(queue) = state.queue(name).filter(|queue| queue.configs.share_group().is_none()) {
         let unused = ShareQueue { name: name.clone(), is_created: false, created_by: None };

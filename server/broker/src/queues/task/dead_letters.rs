@@ -83,7 +83,7 @@ pub(super) async fn copy(
     };
     let attempt = async {
         let Some(writer) = writer else { return new_writer.await };
-        let topic = metadata.topic(source.topic_id).map(|topic| topic.name.to_string()).unwrap_or_default();
+        let topic = metadata.topic(source.topic_id).map_or_default(|topic| topic.name.to_string());
         let letters = letters(node, reader, &topic, &dead).await.map_err(unavailable)?;
         match write_letters(node, letters, topic_id, writer).await {
             // The dead-letter topic has lost earlier dead letters, for example in a recovery. It would reject this

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::future::FutureExt as _;
 use tidelog_log::{LogIdentity, ReadPlace};
 use tidelog_proto::ids::{LeaderEpoch, Offset, PartitionId};
+use tidelog_raft::metadata::QueuePolicy;
 use tidelog_raft::queues::QueueState;
 use tidelog_raft::{Leadership, ReplicatedLog as _, TransferDelay};
 use tokio::sync::watch;
@@ -29,10 +30,13 @@ impl QueueTask {
         self.mark_changed();
         let metadata = self.metadata.borrow().clone();
         let queue = metadata.queue(&self.queue.name).filter(|queue| queue.number == self.queue.number);
-        if let Some(queue) = queue
-            && std::mem::replace(&mut self.queue, Arc::clone(queue)).configs != queue.configs
-        {
-            self.policy = Arc::new(queue.configs.policy());
+        if let Some(queue) = queue {
+            let is_frozen = metadata.cluster_configs().queues_frozen;
+            let former = std::mem::replace(&mut self.queue, Arc::clone(queue));
+            if former.configs != queue.configs || self.policy.is_frozen != is_frozen {
+                let policy = queue.configs.policy();
+                self.policy = Arc::new(QueuePolicy { is_paused: policy.is_paused || is_frozen, is_frozen, ..policy });
+            }
         }
         let topic = metadata.topic(self.queue.topic_id);
         let retention = self.retention();

@@ -75,7 +75,7 @@ pub(crate) async fn run(node: Arc<Node>) {
 
 impl Known {
     /// Catches up with the metadata, and returns what the tasks must do. Looks at all queues only if an existing topic
-    /// has changed.
+    /// or `queues_frozen` has changed.
     fn follow(&mut self, now: &MetadataState) -> Vec<Change> {
         let mut changes = Vec::new();
         for changed in now.changed_queues(&self.0) {
@@ -88,8 +88,9 @@ impl Known {
             }
         }
         let topics: BTreeSet<_> = now.changed_topics(&self.0).filter_map(|(old, new)| Some(old.and(new)?.id)).collect();
-        if !topics.is_empty() {
-            let concerned = now.queues().filter(|queue| topics.contains(&queue.topic_id));
+        let concerns_all = now.cluster_configs().queues_frozen != self.0.cluster_configs().queues_frozen;
+        if concerns_all || !topics.is_empty() {
+            let concerned = now.queues().filter(|queue| concerns_all || topics.contains(&queue.topic_id));
             changes.extend(concerned.map(|queue| Change::Refresh(queue.name.clone())));
         }
         self.0 = now.clone();

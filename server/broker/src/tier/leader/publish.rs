@@ -100,7 +100,7 @@ impl Leader<'_> {
         // The tail may go once this manifest counts. A cluster that takes the lease after this check will read it.
         self.check_own().await?;
         let before = self.published.take();
-        let mut keys = before.map(|before| self.dropped(&before.state, &manifest.state)).unwrap_or_default();
+        let mut keys = before.map_or_default(|before| self.dropped(&before.state, &manifest.state));
         self.note_published(manifest);
         if let Some(sequence) = name.sequence.checked_sub(2) {
             keys.push(Bucket::manifest_key(self.home(), self.partition(), ManifestName { sequence, ..name }));

@@ -203,7 +203,7 @@ fn queue_of(call: &Call, group: &GroupId, topic: &Topic) -> Option<ShareQueue> {
 }
 
 fn id_of(topic: &Result<Arc<Topic>, Failure>) -> Uuid {
-    topic.as_ref().map(|topic| *topic.id.as_bytes()).unwrap_or_default()
+    topic.as_ref().map_or_default(|topic| *topic.id.as_bytes())
 }
 
 fn split<T>(result: Result<Vec<T>, Failure>) -> (Vec<T>, Failure) {

@@ -59,7 +59,7 @@ impl World {
         let Client { id, request: Some(request), is_v1, .. } = &mut self.clients[number] else { return };
         if let (TransactionStep::Decide { number, .. }, true) = (&mut *request, *is_v1) {
             // The listener adds the number. It tells a request that was delayed before that by its connection.
-            *number = Some(self.coordinator.state.transactions().get(id).map(|it| it.number).unwrap_or_default());
+            *number = Some(self.coordinator.state.transactions().get(id).map_or_default(|it| it.number));
         }
         self.network.push(Message::Step(Some(number), id.clone(), request.clone()));
     }

@@ -192,7 +192,7 @@ impl Model {
             (UNDECODABLE, (produced.defect == Some(FailureCause::Undecodable)).then_some(1)),
         ];
         let headers: Vec<_> = headers.into_iter().filter_map(|(key, value)| Some((key, value?))).collect();
-        let key = produced.key.map(|key| key.to_string()).unwrap_or_default();
+        let key = produced.key.map_or_default(|key| key.to_string());
         let (offset, policy) = (self.leader.log_end, self.policy());
         self.leader.append(Record { timestamp: produced.append_ms, ..record(&key, &headers) });
 
