@@ -330,6 +330,80 @@ fn a_claim_keeps_the_records_on_the_disks_and_nothing_of_the_later_state() {
     poll("the later group is gone", || (!has_offsets()).then_some(()));
 }
 
+/// Regression: a restore brought back the uploads that a claim had given up, if their partition had none of its own.
+#[test]
+fn a_claim_gives_up_the_objects_of_partitions_that_had_none() {
+    let store = tempfile::tempdir().unwrap();
+    let configs = format!("tier_url={} tier_save_interval_ms=200 cleanup_interval_ms=200", store.path().display());
+    let live = Site::new(&configs);
+    let original = [live.start(1)];
+    poll("the topic is created", || (live.shell().run("topic create empty -p 1 --tiered").code == 0).then_some(()));
+    live.shell().done("topic create plain -p 1");
+    let stored = |site: &Site| {
+        let topics = site.shell().run("tier list --output json").objects_of("topic");
+        topics.iter().filter(|topic| topic["bytes"].as_u64() > Some(0)).count()
+    };
+    let mut snapshot = live.copy(&original);
+    for topic in ["empty", "plain"] {
+        live.shell().done(&format!("topic alter {topic} -c tiered=true -c segment_ms=1"));
+        live.shell().done(&format!("produce {topic} --value abandoned"));
+    }
+    poll("both topics are uploaded", || (stored(&live) == 2).then_some(()));
+    tidelog_testkit::pass(Duration::from_secs(1));
+    drop(original);
+
+    snapshot.addresses.clone_from(&live.addresses);
+    let restarted = snapshot.start(1);
+    poll("the broker says why it waits", || snapshot.log(1).contains("tier claim").then_some(()));
+    snapshot.shell().done("tier claim --accept records");
+    poll("the objects are given up", || (stored(&snapshot) == 0).then_some(()));
+    drop(restarted);
+
+    let new = Site::new(&configs);
+    let _broker = new.start(1);
+    poll("the cluster is restored", || (new.shell().run("tier restore").code == 0).then_some(()));
+    assert_eq!([new.records("empty"), new.records("plain")], ["", ""]);
+}
+
+/// Regression: the claim succeeded, and retention then deleted an object that the new owner read.
+#[test]
+fn brokers_from_a_snapshot_cannot_claim_what_another_cluster_has_taken_over() {
+    let store = tempfile::tempdir().unwrap();
+    let configs = format!("tier_url={} tier_save_interval_ms=200 cleanup_interval_ms=200", store.path().display());
+    let live = Site::new(&configs);
+    let original = [live.start(1)];
+    let create = "topic create cold -p 1 -c tiered=true -c segment_ms=1 -c local_retention_bytes=0";
+    poll("the topic is created", || (live.shell().run(create).code == 0).then_some(()));
+    live.upload("first", 1);
+    let mut snapshot = live.copy(&original);
+    assert_eq!(live.shell().run("topic delete cold --yes").code, 0);
+    assert_eq!(live.shell().run("tier restore cold").code, 0);
+    live.upload("second", 2);
+    live.shell().done("topic create later --tiered");
+    poll("the topic is saved", || live.shell().json("tier list", "cluster").pop().filter(|it| it["topic_count"] == 2));
+    drop(original);
+    let owner = Site::new(&configs);
+    let _broker = owner.start(1);
+    poll("the cluster is restored", || (owner.shell().run("tier restore --own").code == 0).then_some(()));
+
+    snapshot.addresses.clone_from(&live.addresses);
+    let restarted = snapshot.start(1);
+    poll("the broker says why it waits", || snapshot.log(1).contains("tier claim").then_some(()));
+    snapshot.shell().refuses("tier claim --accept records", "has taken the objects over");
+    drop(restarted);
+
+    Shell::default()
+        .done(&format!("cluster fork --data-dir {} --name old --own --accept-loss", snapshot.data_dir(1).display()));
+    let _forked = snapshot.start(1);
+    poll("the records are deleted", || {
+        (snapshot.shell().run("topic delete-records cold/0 --before end").code == 0).then_some(())
+    });
+    poll("the fork is fenced", || {
+        snapshot.shell().run("topic describe cold").stdout.contains("has taken the objects over").then_some(())
+    });
+    assert_eq!(owner.records("cold"), "first\nsecond\n");
+}
+
 #[test]
 fn all_brokers_are_restored_from_snapshots_of_different_times() {
     let lost = Site::new("");

@@ -270,6 +270,8 @@ fn a_drill_that_only_reads_the_store_gets_everything_and_writes_nothing() {
         let mut before = BTreeSet::new();
         let printed = switch.restore_from_copy(|store, _| before = files(store));
         assert!(printed.iter().any(|it| it["type"] == "change_at_switch" && it["kind"] == "unsaved"), "{printed:?}");
+        let verified = switch.west.run("tier verify");
+        assert!(verified.code == 0 && !verified.stdout.starts_with("0 objects"), "{verified:?}");
         switch.assert_differs_in(&[].into());
         assert_eq!(files(&switch.west.store()), before);
     });

@@ -29,7 +29,7 @@ pub trait AmqpTopology: Send + Sync {
 pub struct RegisteredTopology(pub &'static dyn AmqpTopology);
 
 /// The latest record of each key of `__amqp`.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct LatestRecords(BTreeMap<Bytes, (Offset, Bytes)>);
 
 #[derive(Debug)]

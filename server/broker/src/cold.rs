@@ -4,13 +4,16 @@
 //! - `cache`: the downloads and their memory, both bounded
 //! - `chunk`: reads batches and entries from a downloaded chunk
 //! - `reader`: finds the chunk for an offset, an index or a time, and reads ahead
+//! - `restorable`, `follow`: find the manifest and the objects from which a restored partition starts
 //! - `shares`: divides the cache among consumers
 
 mod bucket;
 mod cache;
 mod chunk;
 mod error;
+mod follow;
 mod reader;
+pub(crate) mod restorable;
 mod shares;
 
 pub(crate) use bucket::Access;

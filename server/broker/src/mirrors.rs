@@ -23,9 +23,6 @@ pub use self::target::{Reserved, Target};
 use crate::replicas::Node;
 use crate::replicas::feature::Feature;
 
-/// The internal topic with the state that mirrors import at a promotion. It has secrets, so only brokers may read it.
-pub const IMAGE_TOPIC: &str = "__tidelog_image";
-
 /// How many partitions one request for ends names, and how long it may take.
 const QUERIES_MAX: usize = 500;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);

@@ -8,7 +8,7 @@
 //! - `lease`: keeps an outdated copy of this cluster from writing; `claim` is `Admin.ClaimTier`
 //! - `owners`: the clusters that have taken those topics over
 //! - `steps`: `Admin.RestoreFromTier`, whose steps are in `topics`, `offsets`, `amqp` and `settings`
-//! - `manifests`, `follow`: the objects of a topic, by its manifests and beyond them
+//! - `manifests`: the objects of a topic, by its manifests and beyond them
 //! - `gaps`: finds the objects that a restored topic lacks; `report`: what is not as it was
 //! - `list`, `verify`: `Admin.ListTier` and `Admin.VerifyTier`
 //!
@@ -17,12 +17,11 @@
 mod amqp;
 pub mod claim;
 mod error;
-mod follow;
 mod gaps;
 mod heartbeat;
 mod lease;
 pub mod list;
-pub(crate) mod manifests;
+mod manifests;
 mod offsets;
 pub(crate) mod owners;
 mod ownership;

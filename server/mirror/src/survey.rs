@@ -1,5 +1,6 @@
 //! Follows the source's topics, partitions, configs and queues, while this broker leads the metadata group.
 
+mod deletions;
 mod held;
 mod queues;
 mod share_groups;
@@ -234,8 +235,9 @@ impl Survey<'_> {
             }
         }
         differences.merge(self.copy_queues(&offer).await?);
-        if let Some(standby) = &self.standby {
-            standby.follow_deletions(self.run, &mut self.source, &offer.layout).await?;
+        if let Some(standby) = &mut self.standby {
+            let held = &self.queues.held;
+            standby.deletions.follow(self.run, &mut self.source, &offer.layout, held, &mut self.problems).await?;
             standby.compare_topics(self.run, &offer.layout, &mut differences);
         } else {
             report_unbound_queues(self.run, &mut differences);
@@ -256,7 +258,9 @@ impl Survey<'_> {
             self.kind = Kind::Tidelog(Native::connect(&mut self.source).await?);
         }
         let Kind::Tidelog(native) = &self.kind else { return Ok(Differences::default()) };
-        Ok(standby.copy(self.run, native, &mut self.problems).await)
+        let differences = standby.copy(self.run, native, &mut self.problems).await;
+        self.queues.has_deletions = standby.deletions.mark(self.run).await?;
+        Ok(differences)
     }
 
     async fn copy_queues(&mut self, offer: &Offer) -> Result<Differences, String> {
@@ -279,7 +283,7 @@ impl Survey<'_> {
     async fn general_differences(&mut self, layout: &Layout) -> Result<Differences, String> {
         let mut differences = Differences::default();
         if self.standby.is_some() {
-            standby::check_groups_are_shown(self.run, &mut self.source, layout, &mut differences).await?;
+            standby::check_all_is_shown(&mut self.source, layout, &mut differences).await?;
         } else if self.source.file().await?.login.is_some() {
             let message = "users, passwords, tokens, rules and quotas are not copied";
             let or_standby = if matches!(self.kind, Kind::Kafka) { "" } else { ", or give the mirror --standby" };

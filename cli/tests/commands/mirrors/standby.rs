@@ -1,11 +1,13 @@
 //! A standby takes over AMQP's topology and the cluster's configs, and one command starts the way back.
 
+use rustix::process::Signal;
 use serde_json::json;
 use tidelog_testkit::poll;
 
 use super::amqp::{BASIC_ACK, TO_ALL, await_answer, import, publish, subscribers};
 use super::{await_end, await_problem, described, promote, two_clusters};
 use crate::broker::Broker;
+use crate::damage::copy_dir;
 
 fn count(broker: &Broker, topic: &str) -> usize {
     broker.done(&format!("consume {topic} -o :end")).lines().count()
@@ -143,4 +145,65 @@ fn a_frozen_source_leaves_its_delayed_messages_and_its_ticks_to_the_standby() {
     let frozen_ticks = count(&b, "t");
     b.done("cluster config reset queues_frozen");
     poll("a reset thaws the queues", || (count(&b, "due") == 3 && count(&b, "t") > frozen_ticks).then_some(()));
+}
+
+/// Regression test: the standby deleted the queue, so its messages were in neither queue after a failover.
+#[test]
+fn a_deleted_queue_stays_until_the_other_queues_are_copied() {
+    let (_sources, source, target) = two_clusters();
+    import(&source, &subscribers(&["delay", "work"]), "");
+    source.done("produce delay -v precious");
+    target.done("mirror create a --standby --rate 64KiB");
+    await_end(&target, "delay", 1);
+    await_problem(&target, "\ndelay ");
+    let job: String = std::iter::repeat_with(fastrand::alphanumeric).take(400_000).collect();
+    source.produce("work", format!("{job}\n").repeat(16));
+    assert_eq!(source.run("topic delete delay --yes").code, 0);
+    poll("the queue is removed", || (!source.done("amqp export").contains("delay")).then_some(()));
+    // The round that copies the second topic has read the removal.
+    for topic in ["later", "last"] {
+        source.done(&format!("topic create {topic} -p 1"));
+        poll("the topic is copied", || topics(&target).contains(&topic.to_owned()).then_some(()));
+    }
+
+    let promoted = target.run("mirror promote a --force");
+    assert!(promoted.stdout.contains("their messages stay in native queues"), "{promoted:?}");
+    assert_eq!(target.done("queue consume delay -n 1"), "precious\n");
+}
+
+/// Regression test: the standby took the absence of a queue for its deletion.
+#[test]
+fn a_source_from_an_old_snapshot_makes_the_standby_delete_nothing() {
+    let (sources, source, target) = two_clusters();
+    import(&source, &subscribers(&["early"]), "");
+    let snapshot = tempfile::tempdir().unwrap();
+    let (_, dir) = source.end(Signal::TERM);
+    copy_dir(&dir.path().join("data"), &snapshot.path().join("data"));
+    let source = sources.start_in("a", dir);
+    import(&source, &subscribers(&["pay"]), "");
+    source.done("produce pay -v precious");
+    target.done("mirror create a --standby");
+    await_end(&target, "pay", 1);
+    await_problem(&target, "\npay ");
+
+    drop(source);
+    let _source = sources.start_in("a", snapshot);
+    let is_reported = || target.run("mirror verify a").stdout.contains("the source no longer has these AMQP queues");
+    poll("the queue is reported", || is_reported().then_some(()));
+    assert_eq!(count(&target, "pay"), 1);
+}
+
+/// Regression test: the frozen original of a queue that the other side had finished and deleted ran its jobs again.
+#[test]
+fn the_switch_back_stops_at_a_queue_that_the_source_has_deleted() {
+    let (_sources, a, b) = two_clusters();
+    import(&a, &subscribers(&["gone"]), "");
+    b.done("mirror create a --standby");
+    promote(&b, "--idle 0");
+    assert_eq!(b.run("topic delete gone --yes").code, 0);
+    a.done("mirror create b --standby --replace");
+    let refused = a.run("mirror promote b --idle 0");
+    assert!(refused.code == 1 && refused.stdout.contains("loss [own-queues]"), "{refused:?}");
+    assert_eq!(a.run("topic delete gone --yes").code, 0);
+    assert_eq!(a.run("mirror promote b --idle 0").code, 0);
 }

@@ -185,7 +185,7 @@ impl Admin {
     async fn restore_offsets(
         &self,
         group_id: &str,
-        offsets: Vec<v1::SavedOffset>,
+        mut offsets: Vec<v1::SavedOffset>,
         report: &mut RestoreReport,
     ) -> Result<(), AdminError> {
         let group = match self.describe_group(group_id).await {
@@ -196,8 +196,12 @@ impl Admin {
             .filter(|partition| partition.committed.is_some())
             .filter_map(|partition| Some((partition.topic.as_ref()?.to_string(), partition.partition.get())))
             .collect();
-        for lowered in offsets.iter().filter(|offset| offset.is_lowered) {
-            report.note_read_up_to(lowered);
+        for offset in &mut offsets {
+            // Before the restore, the broker has no topic whose end it could compare.
+            offset.is_lowered |= report.is_check && report.end_of(offset) < Offset::new(offset.saved_offset);
+            if offset.is_lowered {
+                report.note_read_up_to(offset);
+            }
         }
         let counts = report.groups.entry(group_id.to_owned()).or_default();
         let mut missing = Vec::new();
@@ -226,6 +230,13 @@ impl Admin {
 }
 
 impl RestoreReport {
+    /// Returns where the restored partition of an offset ends.
+    fn end_of(&self, offset: &v1::SavedOffset) -> Offset {
+        let topic = self.topics.iter().find(|topic| topic.name == offset.topic);
+        let partition = topic.and_then(|topic| topic.saved.partitions.get(offset.partition as usize));
+        partition.map_or(Offset::ZERO, |partition| partition.offsets.end)
+    }
+
     /// Raises the high watermark of a partition to what a group had read. Manifests follow only the uploads.
     fn note_read_up_to(&mut self, offset: &v1::SavedOffset) {
         let topic = self.topics.iter_mut().find(|topic| topic.name == offset.topic);

@@ -21,6 +21,8 @@ fn gzip(plain: &[u8]) -> Vec<u8> {
 fn lz4_frame(plain: &[u8], info: FrameInfo) -> Vec<u8> {
     let mut encoder = FrameEncoder::with_frame_info(info, Vec::new());
     encoder.write_all(plain).unwrap();
+    // Otherwise the encoder adds the size of a short content to the header.
+    encoder.flush().unwrap();
     encoder.finish().unwrap()
 }
 

@@ -1076,7 +1076,7 @@ pub mod change_mirror {
         #[prost(message, tag = "16")]
         WithdrawLogins(super::WithdrawLogins),
         #[prost(message, tag = "17")]
-        MarkAmqp(super::MarkAmqp),
+        MarkRemoved(super::MarkRemoved),
         #[prost(message, tag = "18")]
         DropTopic(super::DropTopic),
     }
@@ -1201,7 +1201,7 @@ pub struct WithdrawLogins {
     pub part: ::core::option::Option<Security>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct MarkAmqp {
+pub struct MarkRemoved {
     #[prost(bytes = "bytes", tag = "1")]
     pub topic_id: ::prost::bytes::Bytes,
 }
@@ -1280,7 +1280,7 @@ pub struct MirroredTopic {
     pub ends: ::prost::alloc::vec::Vec<u64>,
     /// since cluster version 5
     #[prost(bool, tag = "10")]
-    pub is_amqp: bool,
+    pub is_removed: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PartitionStop {

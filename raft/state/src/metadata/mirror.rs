@@ -92,8 +92,8 @@ pub struct MirroredTopic {
     pub phase: MirrorPhase,
     /// The end of each partition at the promotion; empty before it.
     pub ends: Vec<Offset>,
-    /// Whether the source created the topic for an AMQP queue. A standby then follows its deletion.
-    pub is_amqp: bool,
+    /// Whether the source has removed the AMQP queue for which it created the topic. A standby then deletes the copy.
+    pub is_removed: bool,
 }
 
 /// Who may write to a mirrored topic. The phase never goes back.

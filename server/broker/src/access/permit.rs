@@ -26,8 +26,10 @@ use super::permission::{
 use crate::clock::{after, now_ms};
 use crate::connections::extra_listener::ExtraListener;
 use crate::connections::origin::Origin;
-use crate::mirrors::IMAGE_TOPIC;
 use crate::reply_error::CallError;
+
+/// The internal topic with the state that mirrors import at a promotion. It has secrets, so only brokers may read it.
+pub const IMAGE_TOPIC: &str = "__tidelog_image";
 
 /// The longest sleep until credentials expire. The wall clock may be set meanwhile.
 const EXPIRY_CHECK: Duration = Duration::from_secs(600);

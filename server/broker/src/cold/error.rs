@@ -49,7 +49,9 @@ pub enum ColdError {
     LeaseLost,
     #[error("the lease on the object store is not renewed yet: {reason}")]
     NotRenewed { reason: String },
-    #[error("the object store belongs to the cluster that this one was copied from, so this one only reads it")]
+    #[error(
+        "this cluster only reads the object store: it has tier_read_only, or the store belongs to the cluster that it was copied from"
+    )]
     ReadOnly,
     #[error("the broker is shutting down")]
     Stopped,

@@ -15,9 +15,8 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::Node;
-use crate::cold::{Bucket, ColdError};
+use crate::cold::{Bucket, ColdError, restorable};
 use crate::removal::Removal;
-use crate::restore::manifests;
 
 /// How long the store may take to answer.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
@@ -83,7 +82,7 @@ async fn newest_manifest(node: &Node, identity: LogIdentity) -> Result<Option<Ma
     let origin = state.tier().topic(identity.topic_id).and_then(|stored| stored.origin.as_ref());
     let Some((origin, topic)) = origin.zip(state.topic(identity.topic_id)) else { return Ok(None) };
     let is_compacted = node.defaults().settings(&topic.configs).cleanup_policy.compacts();
-    manifests::uncopied(bucket, origin, identity.partition, is_compacted).await
+    restorable::uncopied(bucket, origin, identity.partition, is_compacted).await
 }
 
 /// Downloads an object of a compacted log. Returns `None` for a damaged one, if the topic's config accepts that loss.

@@ -32,14 +32,15 @@ pub async fn claim(
         return Err(v1::Error::from(&MetadataError::NeedsClusterVersion { current, needs }).into());
     }
     node.plane.cold.bucket.check_not_read_only().map_err(refused)?;
+    let own_id = source::own_id(node)?;
+    if let Some(owner) = owners::list(node, own_id).await?.into_values().next() {
+        return Err(refused(ColdError::TakenOver { owner, folder: owners::folder(own_id) }).into());
+    }
     if lease::is_held(node).await.map_err(v1::Error::from)? {
-        if let Some(owner) = owners::list(node, source::own_id(node)?).await?.into_values().next() {
-            return Err(refused(ColdError::TakenOver { owner, folder: owners::folder(source::own_id(node)?) }).into());
-        }
         return Ok(v1::ClaimTierResponse { was_held: true, unknown_topics: Vec::new() });
     }
 
-    let saved = match Source::download(node, source::own_id(node)?).await {
+    let saved = match Source::download(node, own_id).await {
         Err(error) if error.retriable => return Err(error.into()),
         saved => saved.ok(),
     };

@@ -11,6 +11,7 @@ use super::source::{self, Source};
 use super::{STEP_BYTES, STEP_TIME, manifests};
 use crate::access::Access;
 use crate::access::permission::DescribeCluster;
+use crate::cold::restorable::Depth;
 use crate::replicas::Node;
 use crate::reply_error::CallError;
 
@@ -86,14 +87,13 @@ async fn topics(
             response.cursor = topic_id.to_string().into();
             break;
         }
-        let described =
-            match manifests::survey(&node.plane.cold.bucket, &topic, manifests::Depth::Manifests, None).await {
-                Ok(survey) => survey.topic,
-                Err(error) if error.is_damage() => {
-                    v1::SavedTopic { fault: Some(error.to_string()), ..manifests::describe(&topic) }
-                }
-                Err(error) => return Err(error.into()),
-            };
+        let described = match manifests::survey(&node.plane.cold.bucket, &topic, Depth::Manifests, None).await {
+            Ok(survey) => survey.topic,
+            Err(error) if error.is_damage() => {
+                v1::SavedTopic { fault: Some(error.to_string()), ..manifests::describe(&topic) }
+            }
+            Err(error) => return Err(error.into()),
+        };
         bytes += described.encoded_len();
         response.topics.push(described);
     }

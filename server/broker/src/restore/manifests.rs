@@ -1,19 +1,20 @@
-//! Reads the newest manifests of a topic, and copies them to the folder of the topic that continues it.
+//! Reads the newest manifests of a topic, and copies them to the folder of the topic that continues it, or supersedes them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use tidelog_proto::api::v1;
-use tidelog_proto::ids::{LeaderEpoch, PartitionId, RaftIndex};
-use tidelog_raft::metadata::{Home, MetadataLimit, Origin, Renumbering};
+use tidelog_proto::ids::{LeaderEpoch, Offset, PartitionId, RaftIndex};
+use tidelog_raft::metadata::{Home, MetadataLimit};
 use tidelog_raft::queues::QueueNumber;
-use tidelog_raft::tier::{Manifest, ManifestName, TierEntry};
+use tidelog_raft::tier::{Manifest, ManifestName, TierState};
 
-use super::follow::follow;
 use super::saved;
-use super::source::SourceTopic;
+use super::source::{self, SourceTopic};
+use crate::cold::restorable::{Depth, Found, find};
 use crate::cold::{Bucket, ColdError};
+use crate::replicas::Node;
 
 /// How many manifests are in memory at a time.
 const AT_ONCE: usize = 32;
@@ -27,14 +28,6 @@ pub(super) struct Destination {
     pub(super) metadata_version: RaftIndex,
 }
 
-/// What a survey reads.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Depth {
-    Manifests,
-    /// Also the objects that the manifests do not name. Not for a compacted topic, whose objects may be of several copies.
-    Objects,
-}
-
 /// What the manifests of a topic say.
 pub(super) struct Survey {
     pub(super) topic: v1::SavedTopic,
@@ -42,13 +35,6 @@ pub(super) struct Survey {
     pub(super) homes: BTreeSet<Home>,
     /// The number of partitions that have objects, but no manifest.
     pub(super) rebuilt_count: usize,
-}
-
-/// The manifest of a partition.
-struct Found {
-    manifest: Manifest,
-    /// `None` if it was made from the objects alone.
-    name: Option<ManifestName>,
 }
 
 /// Describes a topic without its partitions.
@@ -123,41 +109,31 @@ async fn read(
     Ok(Some(found))
 }
 
-/// Returns the manifest that a restore would have copied, if it could have written to the store.
-pub(crate) async fn uncopied(
-    bucket: &Bucket,
-    origin: &Origin,
-    partition: PartitionId,
-    is_compacted: bool,
-) -> Result<Option<Manifest>, ColdError> {
-    let Some(Renumbering { former, new }) = &origin.renumbering else { return Ok(None) };
-    let Some(mut found) = find(bucket, origin.home, partition, Depth::of(is_compacted)).await? else { return Ok(None) };
-    found.branch(&former.iter().copied().zip(new.iter().copied()).collect());
-    Ok(Some(found.manifest))
-}
-
-async fn find(bucket: &Bucket, home: Home, partition: PartitionId, depth: Depth) -> Result<Option<Found>, ColdError> {
-    let (name, mut manifest) = bucket.newest_manifest(home, partition).await?.unzip();
-    if depth == Depth::Objects {
-        manifest = follow(bucket, home, partition, manifest).await?;
+/// Gives up the objects of the topics that are not tiered. Only a state that a claim has given up can have uploaded them.
+///
+/// An empty manifest of a later recovery hides them. A leader that is just starting to upload sorts after it.
+pub(super) async fn supersede_untiered(node: &Node) -> Result<(), v1::Error> {
+    let bucket = &node.plane.cold.bucket;
+    let cluster_id = source::own_id(node)?;
+    let is_untiered = |topic_id| {
+        let state = source::current(node);
+        state.topic(topic_id).is_some() && state.tier().topic(topic_id).is_none()
+    };
+    let folders = bucket.list(&cluster_id.to_string()).await?.folders;
+    for topic_id in folders.iter().filter_map(|name| name.parse().ok()).filter(|topic_id| is_untiered(*topic_id)) {
+        let home = Home { cluster_id, topic_id };
+        for partition in saved::partitions_in(bucket, &home.to_string()).await? {
+            let Some(mut found) = find(bucket, home, partition, Depth::Manifests).await? else { continue };
+            if found.manifest.state.uploaded.offset == Offset::ZERO || !is_untiered(topic_id) {
+                continue;
+            }
+            found.manifest.state = TierState::default();
+            found.manifest.high_watermark = Offset::ZERO;
+            found.branch(&BTreeMap::new());
+            let name =
+                ManifestName { recovery: found.manifest.state.recovery, epoch: LeaderEpoch::new(0), sequence: 0 };
+            bucket.put_manifest(home, partition, name, &found.manifest).await?;
+        }
     }
-    Ok(manifest.map(|manifest| Found { manifest, name }))
-}
-
-impl Depth {
-    /// Returns how deep a restore looks.
-    pub(super) const fn of(is_compacted: bool) -> Self {
-        if is_compacted { Self::Manifests } else { Self::Objects }
-    }
-}
-
-impl Found {
-    /// Turns the manifest into the first one of the partition that continues it.
-    fn branch(&mut self, queues: &BTreeMap<QueueNumber, QueueNumber>) {
-        let manifest = &mut self.manifest;
-        let recovery = self.name.map_or(0, |name| name.recovery).max(manifest.state.recovery).saturating_add(1);
-        manifest.state.apply(&TierEntry::Branch { recovery });
-        manifest.queues = std::mem::take(&mut manifest.queues).renumbered(|number| queues.get(&number).copied());
-        manifest.queues.forget_dead_letter_writers();
-    }
+    Ok(())
 }

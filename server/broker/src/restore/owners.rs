@@ -59,10 +59,14 @@ pub(crate) async fn check_own(node: &Node, homes: &[Home]) -> Result<(), ColdErr
 /// Notes that this cluster takes a topic over. This must precede the change of the metadata.
 ///
 /// Another cluster may be doing the same. The first look leaves its mark the only one, and the second catches a tie.
-pub(super) async fn add(node: &Node, topic: &SourceTopic) -> Result<(), v1::Error> {
-    let key = format!("{}/{}.{}", folder(topic.home.cluster_id), topic.home.topic_id, own_id(node)?);
+///
+/// All `homes` of the topic in that cluster get a mark, because a snapshot of its brokers may know only an earlier one.
+pub(super) async fn add(node: &Node, topic: &SourceTopic, homes: &[Home]) -> Result<(), v1::Error> {
     check_among(node, &list(node, topic.home.cluster_id).await?, topic)?;
-    node.plane.cold.bucket.put(&key, Bytes::from(topic.name.to_string())).await?;
+    for home in homes.iter().filter(|home| home.cluster_id == topic.home.cluster_id) {
+        let key = format!("{}/{}.{}", folder(home.cluster_id), home.topic_id, own_id(node)?);
+        node.plane.cold.bucket.put(&key, Bytes::from(topic.name.to_string())).await?;
+    }
     check_among(node, &list(node, topic.home.cluster_id).await?, topic)
 }
 

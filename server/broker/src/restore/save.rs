@@ -16,7 +16,7 @@ use tidelog_raft::{Group, Leadership, ReplicatedLog as _, blocking};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::saved::{self, Folder, Part};
-use super::{amqp, heartbeat, lease, ownership, source};
+use super::{amqp, heartbeat, lease, manifests, ownership, source};
 use crate::replicas::Node;
 use crate::replicas::append::unavailable;
 
@@ -148,6 +148,7 @@ impl Duty<'_> {
         folder.add(epoch, self.node.clock().now_ms(), object).await?;
         if self.part == Part::Metadata && source::current(self.node).lease().is_some_and(|lease| lease.claimed_at > 1) {
             self.delete_abandoned_parts().await?;
+            manifests::supersede_untiered(self.node).await?;
         }
         Ok(receipt)
     }

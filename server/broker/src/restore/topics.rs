@@ -15,13 +15,14 @@ use tidelog_raft::queues::QueueNumber;
 
 use super::error::{of_store, refused};
 use super::gaps::Restored;
-use super::manifests::{self, Depth, Destination, Survey};
+use super::manifests::{self, Destination, Survey};
 use super::owners;
 use super::report::{QUEUE_STATE, RECORDS};
 use super::source::{self, Source, SourceTopic, current};
 use crate::access::permit::Permit;
 use crate::access::{Access, permission};
 use crate::cluster::{change, create_topics};
+use crate::cold::restorable::Depth;
 use crate::replicas::Node;
 use crate::replicas::append::unavailable;
 
@@ -237,7 +238,7 @@ impl TopicRestore<'_> {
     async fn note_owner(&self) -> Result<(), v1::Error> {
         let takes_over = self.request.own && self.topic.is_tiered && !self.source.is_own();
         if takes_over && !self.request.validate_only {
-            owners::add(self.node, self.topic).await?;
+            owners::add(self.node, self.topic, &self.homes()).await?;
         }
         Ok(())
     }

@@ -61,6 +61,9 @@ async fn verify_state(
     if source::current(node).tier().store_id.is_none() {
         return Err(refused("no topic is tiered, so this cluster saves nothing in the object store"));
     }
+    if node.config.tier_read_only {
+        return Ok(());
+    }
     let bucket = &node.plane.cold.bucket;
     let cluster_id = source::own_id(node)?;
     // The first save follows the first tiered topic, or the check for another cluster that a start begins with.
@@ -108,7 +111,10 @@ async fn verify_partition(
         return Err(refused(format!("topic {name} is not tiered, so it has no objects")));
     }
     let from_index = cursor_number(&request.cursor)?;
-    let home = Home { cluster_id: source::own_id(node)?, topic_id };
+    // A drill that writes nothing reads the manifests of the former topic.
+    let origin =
+        source::origin(&state, topic_id).filter(|origin| origin.renumbering.is_some() && node.config.tier_read_only);
+    let home = origin.map_or(Home { cluster_id: source::own_id(node)?, topic_id }, |origin| origin.home);
     let open = node.partitions().get(&LogIdentity { topic_id, partition }).cloned();
     let has_objects = open.as_ref().is_some_and(|open| !open.group.tier_state().rows.is_empty());
     match verify_objects(&node.plane.cold.bucket, home, partition, from_index, response).await {

@@ -115,9 +115,12 @@ impl<'a> Leader<'a> {
         }
         let state = self.state();
         let is_sweep_due = (state.is_used() || self.published.is_some()) && self.sweep_at <= Instant::now();
+        // Even a partition without uploads must then supersede the manifest of the state that was given up.
+        let was_claimed = self.claim().is_some_and(|number| number > 1);
         self.plan().is_some()
             || self.has_stale_copy()
-            || state.is_used() && (self.is_manifest_due(&state) || self.compared_under != self.claim())
+            || state.is_used() && self.is_manifest_due(&state)
+            || (state.is_used() || was_claimed) && self.compared_under != self.claim()
             || is_sweep_due
             || !self.open.damaged_objects.lock().is_empty()
             || due_local_start(self.node, &self.open).is_some()

@@ -73,7 +73,7 @@ pub(super) async fn run(node: &Node) {
 async fn identify(node: &Node, is_needed: bool) -> Result<StoreId, ColdError> {
     let bucket = &node.plane.cold.bucket;
     match bucket.check().await {
-        Err(ColdError::NoId | ColdError::Store(_)) if !is_needed => {}
+        Err(ColdError::NoId | ColdError::Store(_)) if !is_needed && !node.config.tier_read_only => {}
         checked => return checked,
     }
     let environment = node.host.environment();

@@ -14,6 +14,8 @@ use crate::run::{TopicCopy, topics_of};
 use crate::{differences, status};
 
 const QUIET_MS: u64 = 10_000;
+/// How long a standby may need to replace the stopped copy of an AMQP queue that was declared again.
+const RECOVERY_MS: u64 = 15_000;
 const REASONS_MAX: usize = 20;
 const ENDING: &str = "the brokers are ending the copy";
 
@@ -140,6 +142,7 @@ fn obstacles(
     let mut fresh_ms = request.waited_ms;
     let mut obstacles = Vec::new();
     let mut is_settling = false;
+    let may_recover = mirror.standby_id().is_some() && request.waited_ms < RECOVERY_MS;
     for it in report
         .partitions
         .iter()
@@ -148,7 +151,9 @@ fn obstacles(
         let place = format!("{}/{}", it.topic, it.partition);
         fresh_ms = fresh_ms.min(it.quiet_ms);
         match &it.problem {
-            Some(problem) if it.state() == MirrorState::Stopped => return Err(invalid(format!("{place}: {problem}"))),
+            Some(problem) if it.state() == MirrorState::Stopped && !may_recover => {
+                return Err(invalid(format!("{place}: {problem}")));
+            }
             Some(problem) => obstacles.push(format!("{place}: {problem}")),
             None if it.end_offset.is_none() => obstacles.push(unfinished(it)),
             None if it.has_open_transaction => obstacles.push(format!("{place} has an open transaction at the source")),

@@ -50,6 +50,15 @@ impl Held {
         self.stored_rounds = names.map(stored_round).collect();
     }
 
+    pub(super) const fn round(&self) -> u64 {
+        self.round
+    }
+
+    /// Checks whether the copy has the records that all queues had at the source in a round.
+    pub(super) const fn has_reached_all(&self, round: u64) -> bool {
+        self.reached_round >= round
+    }
+
     pub(super) fn reading(&self, queue: SourceQueue, ends: Ends) -> Reading {
         Reading { queue, ends, round: self.round }
     }

@@ -31,7 +31,9 @@ pub(super) struct Queues {
     pub(super) reading_time: Duration,
     /// The state of each queue that this leader has last stored.
     stored: BTreeMap<GroupId, SourceQueue>,
-    held: Held,
+    pub(super) held: Held,
+    /// Whether the deletion of a copy waits for the ends of all queues.
+    pub(super) has_deletions: bool,
 }
 
 impl Queues {
@@ -41,6 +43,7 @@ impl Queues {
             reading_time: Duration::ZERO,
             stored: BTreeMap::new(),
             held: Held::default(),
+            has_deletions: false,
         }
     }
 
@@ -94,7 +97,7 @@ impl Queues {
                 Err(reason) => problems.push(format!("queue {} is not copied: {reason}", listing.name)),
             }
         }
-        if changed.iter().any(|reading| reading.queue.name.as_str().ends_with(DLQ_SUFFIX)) {
+        if self.has_deletions || changed.iter().any(|reading| reading.queue.name.as_str().ends_with(DLQ_SUFFIX)) {
             let names: BTreeSet<_> = of_jobs.iter().map(|queue| queue.topic.as_str()).collect();
             let all: Vec<_> = names.into_iter().filter_map(|name| followed.get(name).copied()).collect();
             match source_ends(source, &offer.layout, &all).await {

@@ -7,14 +7,14 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use prost::Message as _;
-use tidelog_broker::amqp_topology::{LatestRecords, StoredQueue, topology};
+use tidelog_broker::amqp_topology::{LatestRecords, StoredQueue, may_have_bindings, topology};
 use tidelog_proto::group::GroupId;
-use tidelog_proto::ids::{Offset, TopicId};
-use tidelog_proto::security::{AMQP_TOPIC, AccessMode, Name, Operation, Resource};
+use tidelog_proto::ids::{Offset, TopicId, TopicName};
+use tidelog_proto::security::{AMQP_TOPIC, AccessMode, Name};
+use tidelog_raft::metadata::MirrorPhase;
 use tidelog_raft::metadata::security::{Security, admin};
-use tidelog_raft::metadata::{MirrorChange, MirrorPhase};
 
-use super::unlisted::is_deleted;
+use super::deletions::Deletions;
 use crate::differences::{Difference, Differences, STANDBY_DENIED, some_of};
 use crate::image::{Image, PART_BYTES_MAX, Part};
 use crate::promotion::standby::{ClusterConfigs, spared_users};
@@ -28,8 +28,8 @@ const NO_LOGINS: &str = "users, passwords, tokens, rules and quotas are not copi
 const NO_BINDINGS: &str = "AMQP's exchanges and bindings are not copied";
 const NO_CONFIGS: &str = "the configs of the cluster are not copied";
 
-/// A name that only a rule for all groups is likely to cover.
-const ANY_GROUP: &str = "tidelog-any-group";
+/// A name that only a rule for all topics or groups is likely to cover.
+const ANY_NAME: &str = "tidelog-any-name";
 
 pub(super) struct Standby {
     id: u64,
@@ -37,6 +37,7 @@ pub(super) struct Standby {
     /// The source's logins, decoded and as the source has sent them.
     logins: Option<(Security, Bytes)>,
     amqp: Option<Amqp>,
+    pub(super) deletions: Deletions,
     /// The source's users, if they are copied.
     pub(super) users: BTreeSet<Name>,
 }
@@ -48,13 +49,18 @@ struct Amqp {
     next_offset: Offset,
     saved: Bytes,
     queues: Vec<StoredQueue>,
-    /// The topics of the queues that may have come and gone since the last round.
-    brief_topics: BTreeSet<TopicId>,
 }
 
 impl Standby {
     pub(super) fn new(run: &Run, id: u64) -> Self {
-        Self { id, image: Image::new(&run.home), logins: None, amqp: None, users: BTreeSet::new() }
+        Self {
+            id,
+            image: Image::new(&run.home),
+            logins: None,
+            amqp: None,
+            deletions: Deletions::default(),
+            users: BTreeSet::new(),
+        }
     }
 
     /// Copies each part, also if another one fails.
@@ -139,46 +145,22 @@ impl Standby {
         if records.is_whole {
             amqp = Amqp::default();
         }
-        // These include the entries that a later record has removed again.
-        let mut written = LatestRecords::default();
-        while let Some(record) = records.next().await? {
-            let key = record.key.unwrap_or_default();
-            amqp.latest.apply(record.offset, &key, record.value.as_deref());
-            if record.value.is_some() {
-                written.apply(record.offset, &key, record.value.as_deref());
+        if amqp.next_offset != records.end || records.is_whole {
+            // These include the entries that the new records remove.
+            let mut written = amqp.latest.clone();
+            while let Some(record) = records.next().await? {
+                let key = record.key.unwrap_or_default();
+                amqp.latest.apply(record.offset, &key, record.value.as_deref());
+                if record.value.is_some() {
+                    written.apply(record.offset, &key, record.value.as_deref());
+                }
             }
-        }
-        amqp.brief_topics = own_topics(&topology.stored_queues(&written));
-        if std::mem::replace(&mut amqp.next_offset, records.end) != records.end {
+            amqp.next_offset = records.end;
             amqp.saved = topology.save(&amqp.latest);
             amqp.queues = topology.stored_queues(&amqp.latest);
+            self.deletions.note_removed(&own_topics(&topology.stored_queues(&written)) - &own_topics(&amqp.queues));
         }
         Ok(Some(self.amqp.insert(amqp).saved.clone()))
-    }
-
-    /// Notes which topics belong to AMQP queues, and deletes those that the source has deleted.
-    ///
-    /// Applications delete such queues themselves, and declare them again. A copy that stayed would block the name.
-    pub(super) async fn follow_deletions(&self, run: &Run, source: &mut Source, layout: &Layout) -> Result<(), String> {
-        let Some(amqp) = &self.amqp else { return Ok(()) };
-        let present = own_topics(&amqp.queues);
-        let state = run.changes.state();
-        for copy in run.topics_in(&state, MirrorPhase::Copying) {
-            let topic_id = copy.topic.id;
-            let source_id = &copy.mirrored.source_id;
-            let is_amqp = present.contains(source_id) || amqp.brief_topics.contains(source_id);
-            if is_amqp && !copy.mirrored.is_amqp {
-                run.changes.propose(MirrorChange::MarkAmqp { topic_id }).await?;
-            }
-            // A broker that has just started may not know a topic yet, so the topology must lack it too.
-            let is_ended = (is_amqp || copy.mirrored.is_amqp) && !present.contains(source_id);
-            if is_ended && !copy.follows(layout) && is_deleted(source, copy).await? {
-                run.changes.authorize(Operation::Delete, Resource::Topic(copy.topic.name.as_str()))?;
-                run.changes.propose(MirrorChange::DropTopic { topic_id }).await?;
-                tracing::info!(mirror = %run.changes.name, topic = %copy.topic.name, "topic of an AMQP queue deleted");
-            }
-        }
-        Ok(())
     }
 
     /// Reports the AMQP queues that the mirror's patterns leave out, and the topics that only this cluster has.
@@ -195,28 +177,62 @@ impl Standby {
             let remedy = format!("to copy them, run: tidelog mirror alter {} --topics PATTERN", run.changes.name);
             differences.add_general(Difference::loss("amqp-queues", message, remedy));
         }
+        let copies = run.topics_in(&state, MirrorPhase::Copying);
+        let orphans: BTreeSet<_> =
+            copies.iter().filter(|copy| !copy.follows(layout)).map(|copy| copy.topic.id).collect();
+        let deleted =
+            state.mirrors().resting_queues().filter(|it| orphans.contains(&it.topic_id) && may_have_bindings(it));
+        let deleted: BTreeSet<_> = deleted.map(|queue| queue.name.as_str()).collect();
+        if !deleted.is_empty() {
+            let message = format!(
+                "the source no longer has these AMQP queues, so their messages stay in native queues, and clients cannot \
+                 declare their names: {}",
+                some_of(&deleted)
+            );
+            differences.add_general(Difference::change(
+                "amqp-queues",
+                message,
+                "save those that count, and delete the topics",
+            ));
+        }
+
         let own = other_topics(&state, &run.changes.name).filter(|topic| layout.topic_id(&topic.name).is_err());
-        let own: Vec<_> = own.map(|topic| topic.name.as_str()).collect();
-        if !own.is_empty() {
+        let with_queues: BTreeSet<_> = state.queues().map(|queue| queue.topic_id).collect();
+        let (of_queues, plain): (Vec<_>, Vec<_>) = own.partition(|topic| with_queues.contains(&topic.id));
+        let remedy = "delete those that it has deleted";
+        if !of_queues.is_empty() {
+            // After the way back, these may be the frozen originals of queues that the source has finished and deleted.
+            let names = some_of(&of_queues.iter().map(|topic| topic.name.as_str()).collect());
             let message =
-                format!("this cluster keeps topics that the source lacks: {}", some_of(&own.into_iter().collect()));
-            differences.add_general(Difference::change("own-topics", message, "delete those that it has deleted"));
+                format!("this cluster keeps topics that the source lacks, whose queues may repeat jobs: {names}");
+            differences.add_general(Difference::loss("own-queues", message, remedy));
+        }
+        if !plain.is_empty() {
+            let names = some_of(&plain.iter().map(|topic| topic.name.as_str()).collect());
+            let message = format!("this cluster keeps topics that the source lacks: {names}");
+            differences.add_general(Difference::change("own-topics", message, remedy));
         }
     }
 }
 
-/// Reports a source that hides groups and queues. Its lists lack them without a word, so this asks for one by name.
-pub(super) async fn check_groups_are_shown(
-    run: &Run,
+/// Reports a source that hides topics, groups or queues. Its lists lack them without a word, so this asks for one by name.
+pub(super) async fn check_all_is_shown(
     source: &mut Source,
     layout: &Layout,
     differences: &mut Differences,
 ) -> Result<(), String> {
     let Some(address) = layout.brokers.values().next() else { return Ok(()) };
-    if run.selection.has_group(ANY_GROUP) && !source.shows_group(address, ANY_GROUP).await? {
-        let message = "groups and queues may be missing, because the source's user may not describe all of them";
-        let remedy = "allow its user describe on 'group:*', or choose some by --groups";
-        differences.add_general(Difference::loss(STANDBY_DENIED, message, remedy));
+    let topic = TopicName::new(ANY_NAME).map_err(|error| error.to_string())?;
+    let answer = source.layout(Some(std::slice::from_ref(&topic))).await?.topic_id(&topic);
+    let shows_topics = answer.err().is_none_or(|error| error.is_topic_gone());
+    let shows_groups = source.shows_group(address, ANY_NAME).await?;
+    for (is_shown, things, rule) in
+        [(shows_topics, "topics", "read on 'topic:*'"), (shows_groups, "groups and queues", "describe on 'group:*'")]
+    {
+        if !is_shown {
+            let message = format!("{things} may be missing, because the source's user may not describe all of them");
+            differences.add_general(Difference::loss(STANDBY_DENIED, message, format!("allow its user {rule}")));
+        }
     }
     Ok(())
 }

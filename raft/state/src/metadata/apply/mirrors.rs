@@ -61,7 +61,7 @@ impl MetadataState {
                     stops: first_stops(cluster, starts, source_configs),
                     phase: MirrorPhase::Copying,
                     ends: Vec::new(),
-                    is_amqp: false,
+                    is_removed: false,
                 };
                 self.copy_topic(cluster, topic, mirrored)?;
             }
@@ -95,11 +95,11 @@ impl MetadataState {
             }
             MirrorChange::CopyLogins { part } => self.import_logins(name, self.security.replaced(part)?)?,
             MirrorChange::WithdrawLogins { part } => self.import_logins(name, self.security.withdrawn(part)?)?,
-            MirrorChange::MarkAmqp { topic_id } => {
-                self.in_phase(name, *topic_id, MirrorPhase::Copying)?.is_amqp = true;
+            MirrorChange::MarkRemoved { topic_id } => {
+                self.in_phase(name, *topic_id, MirrorPhase::Copying)?.is_removed = true;
             }
             MirrorChange::DropTopic { topic_id } => {
-                require(self.in_phase(name, *topic_id, MirrorPhase::Copying)?.is_amqp)?;
+                require(self.in_phase(name, *topic_id, MirrorPhase::Copying)?.is_removed)?;
                 self.delete_topic(*topic_id)?;
             }
         }

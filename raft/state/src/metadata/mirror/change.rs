@@ -123,8 +123,8 @@ pub enum MirrorChange {
         /// What the source lacks.
         part: Security,
     },
-    /// Notes that a topic belongs to an AMQP queue.
-    MarkAmqp {
+    /// Notes that the source has removed the AMQP queue of a topic.
+    MarkRemoved {
         /// Topic ID.
         topic_id: TopicId,
     },
@@ -145,7 +145,7 @@ impl MirrorChange {
             | Self::FinishImport { .. }
             | Self::CopyLogins { .. }
             | Self::WithdrawLogins { .. }
-            | Self::MarkAmqp { .. }
+            | Self::MarkRemoved { .. }
             | Self::DropTopic { .. } => ClusterVersion::FIFTH,
             _ => ClusterVersion::FOURTH,
         }

@@ -32,7 +32,7 @@ stored_variants! {
         FinishImport { topic_ids, has_bindings, omissions }
         CopyLogins { part }
         WithdrawLogins { part }
-        MarkAmqp { topic_id }
+        MarkRemoved { topic_id }
         DropTopic { topic_id }
     }
 }
@@ -60,7 +60,7 @@ stored_entries! {
         definition, is_paused, is_promoted, promoter, is_imported, has_bindings, omissions
     }
     topic_id: TopicId => MirroredTopic = MirroredTopic {
-        mirror, source_id, origins, starts, source_configs, stops, phase, ends, is_amqp
+        mirror, source_id, origins, starts, source_configs, stops, phase, ends, is_removed
     }
 }
 

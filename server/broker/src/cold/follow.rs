@@ -8,7 +8,7 @@ use tidelog_raft::metadata::Home;
 use tidelog_raft::tier::{Chain, Manifest, ObjectName, Row};
 use tokio::time::timeout;
 
-use crate::cold::{Bucket, ColdError};
+use super::{Bucket, ColdError};
 
 /// How many footers of a partition are downloaded at a time.
 const AT_ONCE: usize = 16;
