@@ -159,7 +159,10 @@ impl Matrix {
         let outcome = caller.call(&row.sent).await;
         // A join token reveals the cluster secret, so even an open cluster gives it only to an admin.
         let needs_admin = self.mode == AccessMode::Open && row.sent.call.method == "CreateJoinToken";
+        // The same holds for the hashes of passwords and tokens.
+        let hides_logins = self.mode == AccessMode::Open && row.sent.call.method == "ExportLogins";
         let is_right = match (&outcome, row.fails.or(needs_admin.then_some("log in as an admin"))) {
+            _ if hides_logins => matches!(outcome, Outcome::Refused(_)),
             (Outcome::Served(text), None) => text.contains(row.shows.unwrap_or_default()),
             (Outcome::Failed(text), Some(part)) => text.contains(part),
             (Outcome::Unauthenticated(text), Some(part)) => OPEN.contains(&row.sent.call.method) && text.contains(part),
