@@ -23,7 +23,9 @@ const RECORDS: u32 = 30;
 
 /// Starts a broker whose topic `t` has all its records in the store, each in a batch of its own.
 async fn cold_topic(cache_bytes: &str, partitions: u32, records: u32) -> Cluster {
-    let cluster = Cluster::start_in(tempfile::tempdir().unwrap(), 1, &[("tier_cache_bytes", cache_bytes)]).await;
+    // Frequent saves and renewals of the lease would count as requests of the replay.
+    let configs = [("tier_cache_bytes", cache_bytes), ("tier_save_interval_ms", "60000")];
+    let cluster = Cluster::start_in(tempfile::tempdir().unwrap(), 1, &configs).await;
     cluster.wait_for_stores(1).await;
     let admin = cluster.native.admin();
     admin.create_topic(NewTopic::new("t").partitions(partitions).config("retention_ms", "none")).await.unwrap();
