@@ -60,6 +60,9 @@ pub(crate) struct Restore {
     #[arg(long, value_name = "DIR", value_parser = values::path())]
     #[arg(conflicts_with_all = ["topic", "dir", "groups", "queues", "only_groups"])]
     cluster: Option<PathBuf>,
+    /// With --cluster: verify the backup and check the cluster, and only show what would differ after the restore.
+    #[arg(long, requires = "cluster", conflicts_with_all = ["topic", "dir"])]
+    dry_run: bool,
     /// Restore the committed offsets of consumer groups too, so that they resume at the same records. The groups must
     /// have no members.
     #[arg(long)]
@@ -88,11 +91,11 @@ impl Backup {
 
 impl Restore {
     pub(crate) fn run(self, options: Options) -> Result<Outcome, CommandError> {
-        let Self { topic, dir, cluster, groups, queues, only_groups, connection } = self;
+        let Self { topic, dir, cluster, dry_run, groups, queues, only_groups, connection } = self;
         let dir = dir.or(cluster).expect("the parser requires one of them");
         match topic {
             Some(topic) => TopicRestore { topic, dir, groups, queues, only_groups, connection }.run(options),
-            None => ClusterRestore { dir, connection }.run(options),
+            None => ClusterRestore { dir, dry_run, connection }.run(options),
         }
     }
 }

@@ -28,11 +28,28 @@ impl Accepted {
     }
 }
 
+/// A line of the report.
+pub(crate) struct Change<'a> {
+    pub(crate) kind: &'a str,
+    pub(crate) topics: &'a [String],
+    pub(crate) group: Option<&'a str>,
+    pub(crate) is_loss: bool,
+    pub(crate) message: &'a str,
+    pub(crate) remedy: &'a str,
+}
+
 pub(crate) fn write(differences: &[Difference], output: &mut Output) -> Result<(), CommandError> {
-    for difference in differences {
-        let Difference { kind, topics, group, is_loss, message, remedy, .. } = difference;
-        let severity = if *is_loss { "loss" } else { "will differ" };
-        let text = format!("{severity} [{kind}] {}{message}; {remedy}", subject(difference));
+    for Difference { kind, topics, group, is_loss, message, remedy, .. } in differences {
+        Change { kind, topics, group: group.as_deref(), is_loss: *is_loss, message, remedy }.write(output)?;
+    }
+    Ok(())
+}
+
+impl Change<'_> {
+    pub(crate) fn write(&self, output: &mut Output) -> Result<(), CommandError> {
+        let Self { kind, topics, group, is_loss, message, remedy } = *self;
+        let severity = if is_loss { "loss" } else { "will differ" };
+        let text = format!("{severity} [{kind}] {}{message}; {remedy}", self.subject());
         output.line(printable(&text), || {
             json!({
                 "type": "change_at_switch",
@@ -43,17 +60,16 @@ pub(crate) fn write(differences: &[Difference], output: &mut Output) -> Result<(
                 "message": message,
                 "remedy": remedy,
             })
-        })?;
+        })
     }
-    Ok(())
-}
 
-fn subject(difference: &Difference) -> String {
-    let first = listed(difference.topics.iter().take(TOPICS_MAX));
-    match (&difference.group, difference.topics.len()) {
-        (Some(group), _) => format!("{group} on {first}: "),
-        (None, 0) => String::new(),
-        (None, ..=TOPICS_MAX) => format!("{first}: "),
-        (None, count) => format!("{first} and {} more: ", count - TOPICS_MAX),
+    fn subject(&self) -> String {
+        let first = listed(self.topics.iter().take(TOPICS_MAX));
+        match (self.group, self.topics.len()) {
+            (Some(group), _) => format!("{group} on {first}: "),
+            (None, 0) => String::new(),
+            (None, ..=TOPICS_MAX) => format!("{first}: "),
+            (None, count) => format!("{first} and {} more: ", count - TOPICS_MAX),
+        }
     }
 }

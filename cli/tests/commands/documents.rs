@@ -27,7 +27,7 @@ const ENDLESS: [&str; 5] =
 const ENDS: [&str; 6] = [":end", ":yesterday", " -n ", "--rounds", "--last", "--duration 2"];
 
 /// Setup for examples in help texts. Each pair has the prefix of an example, and a command to run before that example.
-const BEFORE: [(&str, &str); 25] = [
+const BEFORE: [(&str, &str); 26] = [
     ("tidelog amqp import", r#"echo '{"queues":[{"vhost":"/","name":"invoices"}]}' > definitions.json"#),
     ("tidelog backup", "tidelog consume orders --group billing -o start -n 1"),
     ("tidelog topic create", "tidelog topic delete orders"),
@@ -64,6 +64,8 @@ const BEFORE: [(&str, &str); 25] = [
     ("tidelog queue dlq emails show", "tidelog consume emails.dlq -o start -n 1"),
     ("tidelog transaction describe", "tidelog produce orders -v one --atomic --transactional-id nightly-import"),
     ("tidelog bench consume", "tidelog bench produce --topic filled --keep --duration 1 --warm-up 0 --rate 9"),
+    // What a running broker changes may appear as damage.
+    ("tidelog log verify", "tidelog dev down"),
     ("tidelog completions", "mkdir -p ~/.local/share/bash-completion/completions"),
     ("tidelog config check", "tidelog config print-default > tidelog.toml"),
     ("tidelog dev up", "tidelog dev purge --yes"),
@@ -148,7 +150,6 @@ impl<'a> User<'a> {
     /// Runs a documented command. If it fails, records the failure for the final report.
     fn follow(&mut self, command: &str) {
         let line = self.replaced(command);
-        eprintln!("$ {line}");
         if let Some((variables, rest)) = line.split_once("tidelog serve ") {
             return self.serve(&format!("env {variables}tidelog serve {rest}"));
         }

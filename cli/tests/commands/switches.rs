@@ -74,14 +74,14 @@ impl Switch {
         let has_begun = |site: &Site| site.admin.run("mirror list").stdout.contains(" promot");
         let printed = self.interrupted(&format!("mirror promote {name} {flags}"), has_begun);
         assert!(printed.iter().all(|it| it["type"] != "warning"), "{printed:?}");
-        reported_by_mirror(&printed)
+        reported_subjects(&printed)
     }
 
     /// Asks for the report as an operator would before the switch.
     fn verify(&self) -> BTreeSet<Subject> {
         // A change of the mirror starts its next look at once.
         self.west.run(&format!("mirror alter {} --rate 100MiB", self.east.name));
-        reported_by_mirror(&self.west.run(&format!("mirror verify {} --output json", self.east.name)).objects())
+        reported_subjects(&self.west.run(&format!("mirror verify {} --output json", self.east.name)).objects())
     }
 
     #[track_caller]
@@ -137,9 +137,10 @@ impl Switch {
     }
 }
 
-fn reported_by_mirror(printed: &[Value]) -> BTreeSet<Subject> {
-    let differences = printed.iter().filter(|it| it["type"] == "change_at_switch");
+fn reported_subjects(printed: &[Value]) -> BTreeSet<Subject> {
+    let differences = printed.iter().filter(|it| it["type"] == "change_at_switch" && it["kind"] != "not-saved");
     let subject = |difference: &Value| match difference["kind"].as_str().unwrap() {
+        "offsets" => Subject::Offsets,
         "logins" => Subject::Logins,
         "bindings" => Subject::Bindings,
         "cluster-configs" => Subject::ClusterConfigs,
@@ -246,19 +247,38 @@ fn a_backup_differs_in_what_it_reports() {
     for_each_seed(9, |mut switch| {
         let backup = switch.east.path("backup");
         switch.east.run(&format!("backup --cluster {backup}"));
-        let restore = format!("restore --cluster {backup}");
+        let restore = format!("restore --cluster {backup} --output json");
+        let reported = reported_subjects(&switch.west.run(&format!("{restore} --dry-run")).objects());
         let mut first = switch.west.admin.spawn(&restore);
         poll("the restore has begun", || switch.west.topics().pop());
         pass(Duration::from_millis(switch.random.u64(..300)));
         drop(first.0.kill());
-        let stdout = match first.0.wait().unwrap().success() {
-            true => std::io::read_to_string(first.0.stdout.take().unwrap()).unwrap(),
-            false => switch.west.run(&restore).stdout,
-        };
-        let omissions = [("renumbered", Subject::Offsets), ("tokens", Subject::Logins)];
-        switch.assert_differs_in(
-            &omissions.into_iter().filter(|(text, _)| stdout.contains(text)).map(|it| it.1).collect(),
-        );
+        first.0.wait().unwrap();
+        // The journal goes last, so a restore without it has ended.
+        if switch.west.topics().iter().any(|topic| topic.starts_with("__tidelog_restore")) {
+            assert_eq!(reported_subjects(&switch.west.run(&restore).objects()), reported);
+        }
+        switch.assert_differs_in(&reported);
+    });
+}
+
+#[test]
+#[ignore = "slow; `just slow` runs it"]
+fn export_and_apply_carry_all_that_people_have_defined() {
+    for_each_seed(11, |mut switch| {
+        let [definitions, amqp] = ["cluster.toml", "amqp.json"].map(|name| switch.east.path(name));
+        let exported = switch.east.run("export").stdout;
+        fs::write(&definitions, &exported).unwrap();
+        fs::write(&amqp, switch.east.run("amqp export").stdout).unwrap();
+        switch.west.run(&format!("amqp import {amqp}"));
+        let apply = format!("apply {definitions}");
+        switch.interrupted(&apply, |site| site.topics().iter().any(|topic| topic == "events"));
+        assert_eq!(switch.west.run("export").stdout, exported);
+
+        let [before, after] = [&switch.east, &switch.west].map(|site| Probe::of(site, &switch.application, false));
+        let differences = before.differences(&after);
+        let is_carried = |subject| !differences.contains(&subject);
+        assert!(is_carried(Subject::Definitions) && is_carried(Subject::Bindings), "{}", before.explain(&after));
     });
 }
 

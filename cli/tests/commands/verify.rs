@@ -1,6 +1,7 @@
 //! `tidelog log verify`.
 
 use std::fs::{self, OpenOptions};
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
@@ -110,6 +111,22 @@ fn a_segment_of_another_partition_is_found() {
     let file = sample.files("log")[0].clone();
     fs::copy(other.join(file.file_name().unwrap()), &file).unwrap();
     assert_eq!(only_damage(&sample, &file, 0)["reason"], "the segment header belongs to another segment");
+}
+
+/// Regression: the command failed if a running broker deleted a topic meanwhile.
+#[test]
+fn a_log_that_is_deleted_during_the_verification_is_no_error() {
+    let sample = SampleLog::new();
+    // Their notes fill the pipe, so the command cannot reach the last one before the test reads on.
+    let dirs: Vec<_> = (1..4000).map(|partition| sample.dir.with_file_name(partition.to_string())).collect();
+    dirs.iter().for_each(|dir| fs::create_dir(dir).unwrap());
+    let mut command = Shell::with("").spawn(&format!("log verify {}", sample.data_dir.display()));
+    let mut output = command.0.stdout.take().unwrap();
+    output.read_exact(&mut [0]).unwrap();
+    fs::remove_dir(dirs.last().unwrap()).unwrap();
+
+    let rest = std::io::read_to_string(output).unwrap();
+    assert!(command.0.wait().unwrap().success() && rest.contains("3999: deleted meanwhile"));
 }
 
 #[test]

@@ -50,6 +50,9 @@ pub struct SavedTopic {
     pub is_deleted: bool,
     /// When the objects of a deleted topic are due for deletion.
     pub purge_at_ms: Option<i64>,
+    /// Present if the retention of an existing topic of this cluster was shortened: until when the records that it has
+    /// removed can be restored, under another name.
+    pub restorable_until_ms: Option<i64>,
     /// The partitions of a tiered topic, in order.
     pub partitions: Vec<SavedPartition>,
     /// Why its partitions cannot be listed.
@@ -221,6 +224,7 @@ fn saved_topic(topic: v1::SavedTopic) -> Result<SavedTopic, FieldError> {
         is_tiered: topic.is_tiered,
         is_deleted: topic.is_deleted,
         purge_at_ms: topic.purge_at_ms,
+        restorable_until_ms: topic.restorable_until_ms,
         partitions: partitions.collect(),
         fault: topic.fault,
     })

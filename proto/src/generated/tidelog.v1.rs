@@ -858,6 +858,10 @@ pub struct SavedTopic {
     /// Why its partitions cannot be listed.
     #[prost(string, optional, tag = "8")]
     pub fault: ::core::option::Option<::prost::alloc::string::String>,
+    /// Present if the retention of an existing topic of this cluster was shortened: until when the records that it has
+    /// removed can be restored, under another name.
+    #[prost(int64, optional, tag = "9")]
+    pub restorable_until_ms: ::core::option::Option<i64>,
 }
 /// What the object store has of a partition.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -107,7 +107,7 @@ pub use state::MetadataState;
 pub use stored::command::COMMAND_BYTES_MAX;
 pub use stored::contradiction::Contradiction;
 pub use stored::snapshot::{SNAPSHOT_BYTES_MAX, SnapshotError};
-pub use tier::{Home, Lease, Origin, Remains, Renumbering, StoredTopic, Tier, TierError};
+pub use tier::{Grace, Home, Lease, Origin, Remains, Renumbering, Retention, StoredTopic, Tier, TierError};
 pub use topic::{DeletedTopic, INTERNAL_PREFIX, METADATA_LOG, METADATA_TOPIC_ID, Partition, Topic};
 pub use topic_configs::{
     ConfigInForce, ConfigKind, ConfigSource, ConfigValue, FlushMode, KafkaConfig, ORDINARY_BATCH_BYTES_MAX,

@@ -29,6 +29,7 @@ use crate::replicas::{
     Node, clock_skew, defaults, directory_marks, findings, maintenance, metadata_voters, preferred_leaders, reconcile,
     routing, scrub,
 };
+use crate::tier::grace::GraceHolds;
 use crate::tier::tail::UploadHolds;
 use crate::transactions::{self, TransactionCoordinators};
 use crate::{gauges as cluster, queues};
@@ -78,7 +79,7 @@ impl Node {
                 described,
                 host,
                 metadata,
-                &[&ConsumerGroups, &QueueHolds, &TransactionCoordinators, &UploadHolds, &MirrorHolds],
+                &[&ConsumerGroups, &QueueHolds, &TransactionCoordinators, &UploadHolds, &GraceHolds, &MirrorHolds],
             ));
             cluster::register(&node.plane.metrics, &node);
             if let Some(warning) = findings::missing_journal(&node) {

@@ -7,12 +7,14 @@
 //! - `leader`: what one leader of a partition knows and does; its steps are `upload`, `publish` and `sweep`
 //! - `plan`, `export`: which entries are due, and their objects
 //! - `tail`: seals segments, and deletes uploaded ones from the brokers
+//! - `grace`: keeps the objects of a topic whose retention was shortened
 //! - `purge`: deletes the objects of deleted topics
 //! - `store_id`: checks and reports which store this broker has
 //! - `outages`: remembers when that store has failed
 //! - `monitor`: faults, alerts and gauges
 
 mod export;
+pub(crate) mod grace;
 mod leader;
 pub mod monitor;
 pub(crate) mod outages;
@@ -32,5 +34,5 @@ pub(crate) async fn run(node: Arc<Node>) {
         node.plane.cold.bucket.writable().await;
         tokio::join!(rounds::run(&node), purge::run(&node));
     };
-    tokio::join!(store_id::run(&node), writers, tail::run(&node), monitor::run(&node));
+    tokio::join!(store_id::run(&node), writers, tail::run(&node), grace::run(&node), monitor::run(&node));
 }

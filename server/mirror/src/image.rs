@@ -1,4 +1,4 @@
-//! The image: what a promotion imports beside the records, in the compacted internal topic `__tidelog_image`.
+//! The image: what a promotion needs beside the records, in the compacted internal topic `__tidelog_image`.
 //!
 //! Each part is one record, so it is stored as a whole or not at all. The metadata leader writes and reads them. They
 //! need no version of their own, because they never leave their cluster.
@@ -21,6 +21,7 @@ use tidelog_link::{Home, OwnClient, OwnProducer, ProducerSettings, WhenFull};
 use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{Offset, TopicId, TopicName};
+use tidelog_proto::security::Name;
 use tidelog_proto::security::crypto::sha256;
 use tidelog_raft::metadata::{MetadataState, Topic};
 use tokio::time::{Instant, sleep, timeout};
@@ -62,6 +63,8 @@ pub(crate) enum Part<'a> {
     Logins(u64),
     Amqp(u64),
     Configs(u64),
+    /// The last report of a mirror's differences.
+    Report(&'a Name),
 }
 
 /// The newest value of each part.
@@ -163,6 +166,7 @@ impl fmt::Display for Part<'_> {
             Self::Logins(id) => write!(f, "logins/{id:016x}"),
             Self::Amqp(id) => write!(f, "amqp/{id:016x}"),
             Self::Configs(id) => write!(f, "configs/{id:016x}"),
+            Self::Report(mirror) => write!(f, "report/{mirror}"),
         }
     }
 }
@@ -200,7 +204,8 @@ fn used_keys(state: &MetadataState) -> BTreeSet<String> {
     let queues = state.mirrors().resting_queues().map(|queue| Part::Queue(queue.topic_id, &queue.name));
     let standby = state.mirrors().standby().and_then(|(_, mirror)| mirror.standby_id());
     let of_standby = standby.into_iter().flat_map(|id| [Part::Logins(id), Part::Amqp(id), Part::Configs(id)]);
-    queues.chain(of_standby).map(|part| part.to_string()).collect()
+    let reports = state.mirrors().all().filter(|(_, mirror)| !mirror.is_promoted).map(|(name, _)| Part::Report(name));
+    queues.chain(of_standby).chain(reports).map(|part| part.to_string()).collect()
 }
 
 fn topic(state: &MetadataState) -> Option<&Arc<Topic>> {

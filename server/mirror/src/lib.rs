@@ -8,6 +8,7 @@
 //! - `groups`: each coordinator copies the offsets of its groups
 //! - `doubt`: finds where the source may have diverged, so that groups and queues do not follow it
 //! - `differences`: what the survey and the groups find that a promotion will change
+//! - `report`: stores those differences, so that they outlast a restart
 //! - `image`: the internal topic with what a promotion imports; `delivery` is the state of a queue in it. Pure
 //! - `promotion`: ends the copy, and imports the image
 //! - `status`, `monitor`: reports, metrics and alerts
@@ -31,6 +32,7 @@ mod image;
 mod monitor;
 mod progress;
 mod promotion;
+mod report;
 mod run;
 mod runner;
 mod selection;

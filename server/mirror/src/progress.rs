@@ -43,6 +43,8 @@ pub(crate) struct Round {
     pub(crate) problems: Vec<String>,
     /// What the last round that could read the source has found.
     pub(crate) differences: Vec<v1::Difference>,
+    /// When that round ended; `None` while the differences are those that an earlier leader has stored.
+    pub(crate) reported_at: Option<Instant>,
 }
 
 #[derive(Clone, Debug, Default)]

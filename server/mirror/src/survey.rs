@@ -24,7 +24,6 @@ use self::queues::Queues;
 use self::share_groups::ShareGroups;
 use self::standby::Standby;
 use crate::differences::{Difference, Differences, some_of};
-use crate::doubt;
 use crate::progress::Round;
 use crate::promotion::standby::ClusterConfigs;
 use crate::run::{ROUND_INTERVAL, ROUND_INTERVAL_MIN, Run, TopicCopy, coordinator_topic, topics_of};
@@ -34,6 +33,7 @@ use crate::source::configs::BROKER;
 use crate::source::layout::Layout;
 use crate::source::native::{Extent, Kind, Native};
 use crate::source::records::Bound;
+use crate::{doubt, report};
 
 /// How often the configs of all topics are read, and the ends of promoted ones.
 const THOROUGH_INTERVAL: Duration = Duration::from_secs(30);
@@ -79,6 +79,7 @@ pub(crate) async fn run(run: Arc<Run>) {
         };
         tokio::select! {
             () = survey.repeat() => {}
+            () = report::keep(&run) => {}
             _ = leadership.wait_for(|leadership| !leadership.is_serving) => {}
         }
         *run.progress.survey.lock() = Round::default();
@@ -243,7 +244,9 @@ impl Survey<'_> {
             report_unbound_queues(self.run, &mut differences);
         }
         differences.merge(self.lasting.clone());
-        self.run.progress.survey.lock().differences = differences.into_report();
+        let mut round = self.run.progress.survey.lock();
+        round.differences = differences.into_report();
+        round.reported_at = Some(Instant::now());
         Ok(())
     }
 

@@ -23,7 +23,7 @@ async fn delete_records_and_retention_delete_the_objects_below_the_log_start() {
     assert_eq!(kafka::errors(&below), [1]);
 
     // Four records take more than this, and one less. The entries between them depend on the timing.
-    cluster.alter(&[("retention_bytes", "4200")]).await.unwrap();
+    cluster.alter(&[("retention_bytes", "4200"), ("tier_keep_deleted_ms", "0")]).await.unwrap();
     until("retention by size deletes objects", async || cluster.objects().iter().all(|it| end_offset(it) > 8)).await;
     assert_eq!(by_grpc(&cluster.native, Position::Offset(Offset::new(11))).await, [11]);
 

@@ -9,12 +9,13 @@
 //!
 //! - `survey` looks at the cluster, and `save` writes the files; `index` is `cluster.json`
 //! - `verified` reads the files, and `restore` orders the steps: `records`, `amqp` and `delivery`
-//! - `journal` lets a restore resume; `sight` checks the user; `report` prints
+//! - `journal` lets a restore resume; `sight` checks the user; `omissions` lists what is left out; `report` prints
 
 mod amqp;
 mod delivery;
 mod index;
 mod journal;
+mod omissions;
 mod records;
 mod report;
 mod restore;

@@ -46,7 +46,11 @@ impl LogDirs {
         topics.sort();
         let mut logs = Vec::new();
         for topic in &topics {
-            logs.extend(logs_of_topic(topic)?);
+            match logs_of_topic(topic) {
+                // A running broker has deleted the topic since the listing.
+                Err(_) if topic.try_exists().is_ok_and(|exists| !exists) => {}
+                found => logs.extend(found?),
+            }
         }
         let is_data_dir = !logs.is_empty() || dir.join(LOCK_FILE).is_file();
         if !is_data_dir {

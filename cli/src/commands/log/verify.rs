@@ -1,5 +1,6 @@
 //! `tidelog log verify`.
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -60,9 +61,12 @@ impl Verifying {
             Ok(verified) => verified,
             // Not damage: a log's directory is created before its files, so it may still be empty.
             Err(VerifyError::NotALog { dir }) if !is_named => {
-                let dir = dir.display();
-                let object = || json!({ "type": "note", "file": dir.to_string(), "reason": "no log yet" });
-                self.output.line(format_args!("note    {dir}: no log yet"), object)?;
+                self.note(&dir, "no log yet")?;
+                return Ok(false);
+            }
+            // A running broker deletes the logs of deleted topics and of moved replicas.
+            Err(VerifyError::Io { error, .. }) if !is_named && error.kind() == ErrorKind::NotFound => {
+                self.note(log, "deleted meanwhile")?;
                 return Ok(false);
             }
             Err(error) => return Err(error.into()),
@@ -73,6 +77,12 @@ impl Verifying {
         let Self { output, progress, .. } = self;
         progress.aside(|| write_verified(output, log, &verified))?;
         Ok(verified.damages > 0)
+    }
+
+    fn note(&mut self, dir: &Path, reason: &str) -> Result<(), CommandError> {
+        let dir = dir.display();
+        let object = || json!({ "type": "note", "file": dir.to_string(), "reason": reason });
+        self.output.line(format_args!("note    {dir}: {reason}"), object)
     }
 
     /// Prints the summary after all logs are verified.

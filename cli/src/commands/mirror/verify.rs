@@ -40,6 +40,10 @@ impl Verify {
         let described = self.describe(admin).await?;
         let partitions = &described.partitions;
         let mut output = Output::new(options.output);
+        // The last report comes first, because the comparison fails if the source is gone.
+        differences::write(&described.differences, &mut output)?;
+        output.flush()?;
+
         let progress = Progress::step("partitions", partitions.len(), options.quiet);
         let calls = stream::iter(partitions).map(|it| async move { (it, admin.verify_mirror(&self.name, it).await) });
         let mut results = calls.buffered(AT_ONCE);
@@ -62,7 +66,6 @@ impl Verify {
 
         let problems = problems(&described);
         super::show::write_problems(&problems, &mut output)?;
-        differences::write(&described.differences, &mut output)?;
         if !is_surveyed(&described) && !described.mirror.is_promoted {
             note("the brokers have not read all configs and groups of the source, so more may differ");
         }

@@ -98,6 +98,7 @@ fn print_topics(topics: &[SavedTopic], output: &mut Output) -> Result<(), Comman
             "is_tiered": topic.is_tiered,
             "is_deleted": topic.is_deleted,
             "purge_at_ms": topic.purge_at_ms,
+            "restorable_until_ms": topic.restorable_until_ms,
             "bytes": bytes,
             "partitions": partitions,
             "fault": topic.fault,
@@ -108,6 +109,9 @@ fn print_topics(topics: &[SavedTopic], output: &mut Output) -> Result<(), Comman
 }
 
 fn remark(topic: &SavedTopic) -> Option<String> {
+    if let Some(until_ms) = topic.restorable_until_ms {
+        return Some(format!("retention shortened, removed records kept until {}", LocalTimestamp(until_ms)));
+    }
     if !topic.is_deleted {
         return (!topic.is_tiered).then(|| "not tiered".to_owned());
     }

@@ -28,7 +28,8 @@ pub(crate) struct Restore {
     /// The cluster that has saved the data. Default: this one if it has deleted TOPIC, or else the only other one.
     #[arg(long, value_name = "CLUSTER_ID", value_parser = NonEmptyStringValueParser::new())]
     from: Option<String>,
-    /// Restore the topic under this name, without its groups and queues.
+    /// Restore the topic under this name, without its groups and queues. This also brings back what a shortened
+    /// retention has removed from an existing topic.
     #[arg(long = "as", value_name = "NAME", requires = "topic")]
     new_name: Option<String>,
     /// Declare that the other cluster is gone for good. Retention and the deletion of topics then delete its objects.
@@ -202,8 +203,10 @@ fn print_details(report: &RestoreReport, output: &mut Output) -> Result<(), Comm
     }
     print_warnings(report, output)?;
     if report.topics.iter().any(|topic| topic.is_borrowed) {
-        output
-            .heading("this cluster never deletes objects of another; once that is gone for good, restore with --own")?;
+        output.heading(match report.saved_ms {
+            Some(_) => "this cluster never deletes objects of another; once that is gone for good, restore with --own",
+            None => "the objects that this topic has borrowed stay in the store until you delete the topic",
+        })?;
     }
     Ok(())
 }

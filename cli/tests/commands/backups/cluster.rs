@@ -109,6 +109,28 @@ fn amqp_queues_keep_their_messages_and_policies_also_under_other_native_names() 
     assert_eq!(take(&to, "shop.dead"), "work\n");
 }
 
+#[test]
+fn a_dry_run_reports_the_differences_of_the_restore_and_changes_nothing() {
+    let from = Broker::start();
+    from.done("topic create orders -p 1");
+    from.produce("orders", "a\nb\n");
+    assert_eq!(from.run("topic delete-records orders/0 --before 1 --yes").code, 0);
+    assert_eq!(from.run_with_input("user create ana --password-stdin", "sesame-of-the-user-ana").code, 0);
+    let dir = from.path("backup");
+    from.done(&format!("backup --cluster {dir}"));
+
+    let to = Broker::start();
+    let report =
+        |flags| to.run(&format!("restore --cluster {dir} {flags} --output json")).objects_of("change_at_switch");
+    let planned = report("--dry-run");
+    assert_eq!(to.json("topic list", "topic"), [Value::Null; 0]);
+    let special = planned.iter().filter(|it| it["kind"] != "not-saved");
+    let special: Vec<_> = special.map(|it| json!([it["kind"], it["topics"]])).collect();
+    assert_eq!(special, [json!(["offsets", ["orders"]]), json!(["logins", []])]);
+    assert_eq!(report(""), planned);
+    to.refuses(&format!("restore --cluster {dir} --dry-run"), "topic orders");
+}
+
 /// Regression: a changed config made the restore take the topic for one that no declaration had created.
 #[test]
 fn a_restored_amqp_queue_owns_its_topic_whatever_its_configs() {

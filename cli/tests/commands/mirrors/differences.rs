@@ -1,5 +1,8 @@
 //! What `verify` and `promote` say will differ after the switch.
 
+use std::process::Command;
+
+use rustix::process::Signal;
 use serde_json::{Value, json};
 use tidelog_testkit::poll;
 
@@ -72,6 +75,27 @@ fn a_forced_promotion_prints_the_last_report_and_stops_at_nothing() {
     let expected = [json!(["group-state", "app", ["t"]])];
     await_report(&target, &expected);
     drop(source);
+    let forced = target.run("mirror promote a --force --output json");
+    assert_eq!((forced.code, reported(&forced)), (0, expected.into()));
+}
+
+/// Regression: a standby that had restarted during the outage of its source promoted without a word.
+#[test]
+fn the_last_report_outlasts_a_restart() {
+    let (sources, source, target) = two_clusters();
+    source.done("topic create app-counts-changelog -p 1");
+    source.done("consume t --group app -o start -n 1");
+    target.done("mirror create a --exclude app-.*");
+    let expected = [json!(["group-state", "app", ["t"]])];
+    await_report(&target, &expected);
+    let data_dir = target.data_dir().display().to_string();
+    let search = || Command::new("grep").args(["-rqs", "group-state", &data_dir]).status().unwrap().success();
+    poll("the report is stored", || search().then_some(()));
+    drop(source);
+
+    let (_, dir) = target.end(Signal::TERM);
+    let target = sources.start_in("b", dir);
+    await_report(&target, &expected);
     let forced = target.run("mirror promote a --force --output json");
     assert_eq!((forced.code, reported(&forced)), (0, expected.into()));
 }

@@ -1,5 +1,7 @@
 //! `tier restore`, `tier list` and `tier verify`.
 
+mod grace;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
@@ -25,7 +27,9 @@ impl Store {
     /// Starts a new cluster, and waits until it can tier topics.
     fn cluster(&self) -> Broker {
         let path = self.0.path().display();
-        let broker = Broker::with(&format!("tier_url={path} tier_save_interval_ms=100 alert_after_ms=1000"));
+        let broker = Broker::with(&format!(
+            "tier_url={path} tier_save_interval_ms=100 alert_after_ms=1000 cleanup_interval_ms=200"
+        ));
         poll("the broker has its store", || (broker.run("tier list").code == 0).then_some(()));
         broker
     }
@@ -294,18 +298,24 @@ fn objects_that_a_topic_has_taken_over_return_only_with_that_topic() {
 
 /// Regression: the retention of the owner deleted the records of the earlier copy.
 #[test]
-fn objects_that_another_topic_reads_cannot_be_taken_over() {
+fn an_owner_spares_the_objects_that_another_topic_reads() {
     let store = Store::new();
     lose_a_cluster(&store);
     let new = store.cluster();
     new.done("tier restore orders --as copy");
-    new.refuses("tier restore --own", "topic copy reads the objects of topic orders too");
     // The copy keeps its objects when it is deleted and restored.
     assert_eq!(new.run("topic delete copy --yes").code, 0);
     new.done("tier restore copy");
-    new.refuses("tier restore --own", "topic copy reads the objects of topic orders too");
-    assert_eq!(new.run("topic delete copy --yes").code, 0);
     new.done("tier restore --own");
+    new.produce("orders", "d\n");
+    poll("the record is uploaded", || store.ending_at(4).next());
+    assert_eq!(new.run("queue delete jobs --yes").code, 0);
+    assert_eq!(new.run("topic delete-records orders/0 --before end --yes").code, 0);
+    poll("the owner deletes its own object", || store.ending_at(4).next().is_none().then_some(()));
+    assert_eq!(new.done("consume copy -o :end"), "a\nb\nc\n");
+
+    assert_eq!(new.run("topic delete copy --yes").code, 0);
+    poll("the owner deletes the rest", || store.ending_at(2).next().is_none().then_some(()));
     new.refuses("tier restore copy", "which is named orders");
 }
 
@@ -340,7 +350,7 @@ fn a_drill_cannot_take_over_what_was_uploaded_after_it() {
 
 /// Regression: only the last step of a chain of restores counted.
 #[test]
-fn objects_that_a_topic_reads_through_another_cluster_cannot_be_taken_over() {
+fn an_owner_spares_the_objects_that_a_topic_reads_through_another_cluster() {
     let store = Store::new();
     lose_a_cluster(&store);
     let drill = store.cluster();
@@ -353,7 +363,12 @@ fn objects_that_a_topic_reads_through_another_cluster_cannot_be_taken_over() {
     let drill_id = &clusters.iter().find(other).unwrap()["cluster_id"];
     new.done(&format!("tier restore orders --from {}", drill_id.as_str().unwrap()));
     let own = format!("tier restore orders --from {} --own --as old", lost.as_str().unwrap());
-    new.refuses(&own, "topic orders reads the objects of topic orders too");
+    new.done(&own);
+    new.produce("old", "d\n");
+    poll("the record is uploaded", || store.ending_at(4).next());
+    assert_eq!(new.run("topic delete-records old/0 --before end --yes").code, 0);
+    poll("the owner deletes its own object", || store.ending_at(4).next().is_none().then_some(()));
+    assert_eq!(new.done("consume orders -o :end"), "a\nb\nc\n");
 }
 
 /// Regression: both restores reported no loss.

@@ -301,7 +301,7 @@ pub struct Quota {
 pub struct Command {
     #[prost(
         oneof = "command::Verb",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37"
     )]
     pub verb: ::core::option::Option<command::Verb>,
 }
@@ -389,6 +389,9 @@ pub mod command {
         /// since cluster version 5
         #[prost(message, tag = "36")]
         RenewLease(super::RenewLease),
+        /// since cluster version 5
+        #[prost(message, tag = "37")]
+        NoteRetention(super::NoteRetention),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -532,6 +535,31 @@ pub struct Lease {
     pub fork: ::core::option::Option<u64>,
     #[prost(uint64, tag = "4")]
     pub claimed_at: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NoteRetention {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "2")]
+    pub from: ::core::option::Option<Retention>,
+    #[prost(message, optional, tag = "3")]
+    pub to: ::core::option::Option<Retention>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Retention {
+    #[prost(uint64, optional, tag = "1")]
+    pub ms: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "2")]
+    pub bytes: ::core::option::Option<u64>,
+    #[prost(message, optional, tag = "3")]
+    pub grace: ::core::option::Option<Grace>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Grace {
+    #[prost(sint64, tag = "1")]
+    pub began_ms: i64,
+    #[prost(sint64, tag = "2")]
+    pub shortened_ms: i64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RestoreTopic {
@@ -876,6 +904,9 @@ pub struct StoredTopic {
     /// other folders whose objects it only reads
     #[prost(message, repeated, tag = "6")]
     pub borrowed: ::prost::alloc::vec::Vec<Home>,
+    /// as the controller has last seen it; since cluster version 5
+    #[prost(message, optional, tag = "7")]
+    pub retention: ::core::option::Option<Retention>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Origin {

@@ -107,6 +107,9 @@ impl MetadataState {
             }
             MetadataCommand::PlanPurge { topic_id, at_ms } => Ok(self.plan_purge(*topic_id, *at_ms)),
             MetadataCommand::RenewLease { from, to } => self.renew_lease(cluster, *from, *to),
+            MetadataCommand::NoteRetention { topic_id, from, to } => {
+                self.note_retention(cluster, *topic_id, *from, *to)
+            }
             MetadataCommand::FinishPurge { topic_id } => Ok(self.finish_purge(*topic_id)),
             MetadataCommand::RestoreTopic(command) => self.restore_topic(cluster, command),
             MetadataCommand::OwnObjects { topic_id, homes } => self.own_objects(cluster, *topic_id, homes),

@@ -239,6 +239,16 @@ pub enum MetadataCommand {
         /// The new lease.
         to: Lease,
     },
+    /// Notes the retention of a topic with objects, and begins or ends its grace period. Requires
+    /// [`ClusterVersion::FIFTH`].
+    NoteRetention {
+        /// Topic ID.
+        topic_id: TopicId,
+        /// The command has no effect unless this is the present note.
+        from: Option<super::Retention>,
+        /// The new note.
+        to: super::Retention,
+    },
     /// Changes a mirror. Requires [`ClusterVersion::FOURTH`].
     ChangeMirror {
         /// The name of the mirror.

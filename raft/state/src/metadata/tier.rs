@@ -7,7 +7,7 @@ use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{BrokerId, Offset, PartitionId, TopicId, TopicName};
 
 use super::shared_map::SharedMap;
-use super::{ClusterId, StoreId, TopicConfigs};
+use super::{ClusterId, StoreId, TopicConfigs, TopicSettings};
 use crate::queues::QueueNumber;
 
 /// A name of the lease on a cluster's folder in the object store. Each renewal draws the next one.
@@ -43,7 +43,8 @@ pub struct Tier {
 pub struct StoredTopic {
     /// The folders of the topics that it was restored from, if it may delete their objects.
     pub owned: Vec<Home>,
-    /// The folders whose objects it only reads. While it exists, no other topic of the cluster owns one of them.
+    /// The folders whose objects it only reads. While it exists, a topic that owns one of them spares those objects.
+    /// Before cluster version 5, no topic of the cluster can own one.
     pub borrowed: Vec<Home>,
     /// The partitions that have been founded again. Their founder starts from the newest manifest, if that has more.
     pub refounded: BTreeSet<PartitionId>,
@@ -51,6 +52,28 @@ pub struct StoredTopic {
     pub remains: Option<Remains>,
     /// Present if the topic was restored, until it is deleted.
     pub origin: Option<Origin>,
+    /// Its retention as the controller has last seen it; `None` for a compacted topic, and before cluster version 5.
+    pub retention: Option<Retention>,
+}
+
+/// The retention of a topic with objects, whichever config it comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Retention {
+    /// The value of `retention_ms`; `None` for no limit.
+    pub ms: Option<u64>,
+    /// The value of `retention_bytes`; `None` for no limit.
+    pub bytes: Option<u64>,
+    /// Present for `tier_keep_deleted_ms` after either limit was lowered.
+    pub grace: Option<Grace>,
+}
+
+/// The grace period after a retention was shortened. No object of the topic is deleted in it, so that a mistake can be undone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Grace {
+    /// When the period began. It names the manifests from that time.
+    pub began_ms: i64,
+    /// When the retention was last shortened. Each time extends the period.
+    pub shortened_ms: i64,
 }
 
 /// What a topic was restored from. A repeated restore recognizes its work by this.
@@ -100,6 +123,23 @@ pub struct Home {
     pub topic_id: TopicId,
 }
 
+impl StoredTopic {
+    /// Returns the topic's grace period, if it is in one.
+    #[must_use]
+    pub fn grace(&self) -> Option<Grace> {
+        self.retention?.grace
+    }
+}
+
+impl Retention {
+    /// Checks whether `settings` have a lower limit.
+    #[must_use]
+    pub fn is_shortened_by(&self, settings: &TopicSettings) -> bool {
+        let is_lower = |new: Option<u64>, old: Option<u64>| new.unwrap_or(u64::MAX) < old.unwrap_or(u64::MAX);
+        is_lower(settings.retention_ms, self.ms) || is_lower(settings.retention_bytes, self.bytes)
+    }
+}
+
 impl Home {
     /// Returns the folder of a partition's objects.
     #[must_use]
@@ -111,6 +151,12 @@ impl Home {
     #[must_use]
     pub fn manifests(self, partition: PartitionId) -> String {
         format!("{self}/{partition}/manifest")
+    }
+
+    /// Returns the folder of the manifests that a partition had when its grace periods began.
+    #[must_use]
+    pub fn grace_manifests(self, partition: PartitionId) -> String {
+        format!("{self}/{partition}/grace")
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use tidelog_proto::ids::PartitionId;
-use tidelog_raft::metadata::{Home, Origin, Renumbering};
+use tidelog_raft::metadata::{Grace, Home, Origin, Renumbering};
 use tidelog_raft::queues::QueueNumber;
 use tidelog_raft::tier::{Manifest, ManifestName, TierEntry};
 
@@ -49,6 +49,23 @@ pub(crate) async fn find(
         manifest = follow(bucket, home, partition, manifest).await?;
     }
     Ok(manifest.map(|manifest| Found { manifest, name }))
+}
+
+/// Returns the manifest from the beginning of a grace period, with the objects that continue it. `None` if the partition
+/// has removed no record since.
+pub(crate) async fn find_before_grace(
+    bucket: &Bucket,
+    home: Home,
+    partition: PartitionId,
+    grace: Grace,
+) -> Result<Option<Manifest>, ColdError> {
+    let key = format!("{}/{}", home.grace_manifests(partition), grace.began_ms);
+    let bytes = match bucket.get(&key, 0..Manifest::BYTES_MAX).await {
+        Err(ColdError::Missing { .. }) => return Ok(None),
+        bytes => bytes?,
+    };
+    let manifest = Manifest::decode(&bytes).map_err(|_| ColdError::Damaged { key })?;
+    follow(bucket, home, partition, Some(manifest)).await
 }
 
 impl Depth {

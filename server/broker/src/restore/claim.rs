@@ -5,7 +5,7 @@ use tidelog_raft::metadata::{ClusterVersion, MetadataError};
 
 use super::error::refused;
 use super::source::{self, Source};
-use super::{lease, owners};
+use super::{lease, owners, steps};
 use crate::access::Access;
 use crate::access::permission::{AlterCluster, DescribeCluster};
 use crate::cold::ColdError;
@@ -58,6 +58,10 @@ pub async fn claim(
         }
         lease::claim(node).await.map_err(v1::Error::from)?;
         tracing::warn!("lease on the object store claimed");
+        // Until then, a restore would get the state that the claim has given up.
+        if let Some(failure) = steps::save_everywhere(node).await {
+            return Err(refused(format!("the lease is claimed, but {failure}")).into());
+        }
     }
     Ok(v1::ClaimTierResponse { was_held: false, unknown_topics })
 }

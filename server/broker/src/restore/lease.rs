@@ -10,16 +10,16 @@ use tidelog_raft::metadata::{ClusterVersion, Lease, MetadataCommand, MetadataSta
 use tidelog_tier::Listing;
 use tokio::sync::Mutex;
 
-use self::protocol::{Name, Site};
+use self::protocol::{Holder, Name, Site};
 use super::owners::folder;
 use super::source::current;
 use crate::cluster::change::propose_error;
 use crate::cold::ColdError;
 use crate::replicas::Node;
 
-/// Whether this broker has renewed the lease since its start. Its renewals hold the lock.
+/// The renewals of this broker hold the lock.
 #[derive(Default)]
-struct Renewed(Mutex<bool>);
+struct Renewals(Mutex<Holder>);
 
 /// This cluster, as one broker knows it.
 struct Cluster<'a>(&'a Node);
@@ -35,11 +35,8 @@ pub(super) async fn checked_listing(node: &Node) -> Result<Listing, ColdError> {
     {
         // A broker that may not write would commit a name that the store never gets.
         node.plane.cold.bucket.check_writable().await?;
-        let mut is_renewed = node.plane.extensions.get_or_init(Renewed::default).0.lock().await;
-        if !*is_renewed {
-            cluster.renew_first().await?;
-            *is_renewed = true;
-        }
+        let mut holder = node.plane.extensions.get_or_init(Renewals::default).0.lock().await;
+        holder.begin(&cluster, || cluster.is_new_fork()).await?;
     }
     let listing = cluster.listing().await?;
     protocol::check(&cluster, &names(&listing)).await.map(|_| listing)
@@ -47,7 +44,7 @@ pub(super) async fn checked_listing(node: &Node) -> Result<Listing, ColdError> {
 
 /// Draws the next name, so that snapshots from before this moment no longer have the lease.
 pub(super) async fn renew(node: &Node) -> Result<(), ColdError> {
-    let _turn = node.plane.extensions.get_or_init(Renewed::default).0.lock().await;
+    let _turn = node.plane.extensions.get_or_init(Renewals::default).0.lock().await;
     if is_needed(&current(node)) { protocol::renew(&Cluster(node)).await } else { Ok(()) }
 }
 
@@ -75,10 +72,8 @@ fn names(listing: &Listing) -> Vec<Name> {
 
 impl Cluster<'_> {
     /// With `cluster fork --own`, the operator has already said that this copy takes over.
-    async fn renew_first(&self) -> Result<(), ColdError> {
-        self.catch_up().await?;
-        let is_new_fork = self.fork().is_some() && current(self.0).lease().and_then(|lease| lease.fork) != self.fork();
-        if is_new_fork { protocol::claim(self).await } else { protocol::renew(self).await }
+    fn is_new_fork(&self) -> bool {
+        self.fork().is_some() && current(self.0).lease().and_then(|lease| lease.fork) != self.fork()
     }
 
     async fn listing(&self) -> Result<Listing, ColdError> {

@@ -87,13 +87,16 @@ async fn topics(
             response.cursor = topic_id.to_string().into();
             break;
         }
-        let described = match manifests::survey(&node.plane.cold.bucket, &topic, Depth::Manifests, None).await {
+        let mut described = match manifests::survey(&node.plane.cold.bucket, &topic, Depth::Manifests, None).await {
             Ok(survey) => survey.topic,
             Err(error) if error.is_damage() => {
                 v1::SavedTopic { fault: Some(error.to_string()), ..manifests::describe(&topic) }
             }
             Err(error) => return Err(error.into()),
         };
+        described.restorable_until_ms = topic.grace.filter(|_| !topic.is_deleted).map(|grace| {
+            grace.shortened_ms.saturating_add_unsigned(node.defaults().settings(&topic.configs).tier_keep_deleted_ms)
+        });
         bytes += described.encoded_len();
         response.topics.push(described);
     }

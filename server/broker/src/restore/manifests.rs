@@ -12,7 +12,7 @@ use tidelog_raft::tier::{Manifest, ManifestName, TierState};
 
 use super::saved;
 use super::source::{self, SourceTopic};
-use crate::cold::restorable::{Depth, Found, find};
+use crate::cold::restorable::{Depth, Found, find, find_before_grace};
 use crate::cold::{Bucket, ColdError};
 use crate::replicas::Node;
 
@@ -48,6 +48,7 @@ pub(super) fn describe(topic: &SourceTopic) -> v1::SavedTopic {
         purge_at_ms: topic.purge_at_ms,
         partitions: Vec::new(),
         fault: None,
+        restorable_until_ms: None,
     }
 }
 
@@ -70,8 +71,7 @@ pub(super) async fn survey(
     }
     let partitions: Vec<_> = (0..survey.topic.partition_count).map(PartitionId::new).collect();
     for chunk in partitions.chunks(AT_ONCE) {
-        let reads: Vec<_> =
-            chunk.iter().map(|partition| read(bucket, topic.home, *partition, depth, destination)).collect();
+        let reads: Vec<_> = chunk.iter().map(|partition| read(bucket, topic, *partition, depth, destination)).collect();
         let manifests = try_join_all(reads).await?;
         for (partition, found) in chunk.iter().zip(manifests) {
             let mut described = v1::SavedPartition { partition: partition.get(), ..Default::default() };
@@ -93,12 +93,20 @@ pub(super) async fn survey(
 
 async fn read(
     bucket: &Bucket,
-    home: Home,
+    topic: &SourceTopic,
     partition: PartitionId,
     depth: Depth,
     destination: Option<&Destination>,
 ) -> Result<Option<Found>, ColdError> {
-    let Some(mut found) = find(bucket, home, partition, depth).await? else { return Ok(None) };
+    let Some(mut found) = find(bucket, topic.home, partition, depth).await? else { return Ok(None) };
+    if let Some(grace) = topic.grace.filter(|_| depth == Depth::Objects)
+        && let Some(earlier) = find_before_grace(bucket, topic.home, partition, grace).await?
+    {
+        // After a gap, the chain lacks the newest records. An existing topic still has those, but a deleted one needs them.
+        if !topic.is_deleted || earlier.state.covered_end() >= found.manifest.state.covered_end() {
+            found.manifest = earlier;
+        }
+    }
     if let Some(destination) = destination {
         found.branch(&destination.queues);
         // Every leader of the new partition has a higher epoch, so a late request hides none of its manifests.

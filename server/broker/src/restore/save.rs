@@ -143,13 +143,15 @@ impl Duty<'_> {
         }
         bucket.check().await?;
         lease::checked_listing(self.node).await?;
-        let folder = Folder::list(bucket, source::own_id(self.node)?, self.part).await?;
-        timeout(CONFIRM_TIMEOUT, self.confirm(epoch)).await.map_err(|_| unavailable("no quorum has answered"))??;
-        folder.add(epoch, self.node.clock().now_ms(), object).await?;
+        // This comes first, because a restore would combine the new metadata with what the claim has given up.
         if self.part == Part::Metadata && source::current(self.node).lease().is_some_and(|lease| lease.claimed_at > 1) {
+            self.confirm_in_time(epoch).await?;
             self.delete_abandoned_parts().await?;
             manifests::supersede_untiered(self.node).await?;
         }
+        let folder = Folder::list(bucket, source::own_id(self.node)?, self.part).await?;
+        self.confirm_in_time(epoch).await?;
+        folder.add(epoch, self.node.clock().now_ms(), object).await?;
         Ok(receipt)
     }
 
@@ -182,6 +184,10 @@ impl Duty<'_> {
         }
         let entries = amqp::save(self.node, Arc::clone(group)).await?;
         blocking(move || saved::seal(&entries)).await.map_err(unavailable)
+    }
+
+    async fn confirm_in_time(&self, epoch: LeaderEpoch) -> Result<(), v1::Error> {
+        timeout(CONFIRM_TIMEOUT, self.confirm(epoch)).await.map_err(|_| unavailable("no quorum has answered"))?
     }
 
     /// Checks that no other broker has led since `epoch` began.

@@ -8,7 +8,7 @@ use tidelog_proto::api::v1;
 use tidelog_proto::ids::{TopicId, TopicName};
 use tidelog_raft::blocking;
 use tidelog_raft::metadata::{
-    ClusterId, ConfigValue, Home, MetadataState, Origin, Queue, Topic, TopicConfigKey, TopicConfigs,
+    ClusterId, ConfigValue, Grace, Home, MetadataState, Origin, Queue, Topic, TopicConfigKey, TopicConfigs,
 };
 
 use super::error::{of_store, refused};
@@ -43,6 +43,8 @@ pub(super) struct SourceTopic {
     pub(super) is_tiered: bool,
     pub(super) is_deleted: bool,
     pub(super) purge_at_ms: Option<i64>,
+    /// Present if the topic is one of this cluster, whose records from before a shortened retention can be restored.
+    pub(super) grace: Option<Grace>,
 }
 
 /// The source that was read last, so that not every step downloads it.
@@ -95,6 +97,14 @@ impl Source {
         borrowed.map(|home| home.cluster_id).filter(|cluster_id| *cluster_id != self.cluster_id).collect()
     }
 
+    /// Returns the topics that read objects which another topic of the same cluster owns.
+    pub(super) fn copies(&self) -> BTreeSet<TopicId> {
+        let tier = self.state.tier();
+        let owned: BTreeSet<_> = tier.topics().flat_map(|(_, topic)| &topic.owned).collect();
+        let has_owner = |home: &Home| home.cluster_id == self.cluster_id || owned.contains(home);
+        tier.topics().filter(|(_, topic)| topic.borrowed.iter().any(has_owner)).map(|(topic_id, _)| topic_id).collect()
+    }
+
     /// Returns the clusters that have taken topics of this one over.
     pub(super) fn taken_over_by(&self) -> BTreeSet<ClusterId> {
         self.owners.values().copied().collect()
@@ -123,6 +133,7 @@ impl Source {
                 is_tiered: true,
                 is_deleted: true,
                 purge_at_ms: remains.purge_at_ms,
+                grace: self.grace(topic_id),
             };
             topics.insert(topic_id, topic);
         }
@@ -140,10 +151,21 @@ impl Source {
             is_tiered: self.state.tier().topic(topic.id).is_some() || self.folders.contains(&topic.id),
             is_deleted: false,
             purge_at_ms: None,
+            grace: self.grace(topic.id),
         }
     }
 
-    /// Returns the topic to restore, by its name or its ID. An existing topic goes before deleted ones.
+    fn grace(&self, topic_id: TopicId) -> Option<Grace> {
+        self.state.tier().topic(topic_id).filter(|_| self.is_own())?.grace()
+    }
+
+    /// Checks whether a topic still exists in this cluster, so that a restore can only borrow its objects.
+    pub(super) fn lends(&self, topic: &SourceTopic) -> bool {
+        self.is_own() && self.state.topic(topic.home.topic_id).is_some()
+    }
+
+    /// Returns the topic to restore, by its name or its ID. An existing topic of another cluster goes before deleted
+    /// ones. One of this cluster comes after them, and needs a grace period and a new name.
     pub(super) fn find(&self, wanted: &str, new_name: Option<&TopicName>) -> Result<Option<SourceTopic>, v1::Error> {
         if let Some(undeleted) = self.undeleted(wanted, new_name) {
             return Ok(Some(undeleted));
@@ -152,7 +174,8 @@ impl Source {
         let mut found: Vec<_> = self.topics().into_values().collect();
         found.retain(|topic| topic.name.as_str() == wanted || Some(topic.home.topic_id) == id);
         if self.is_own() {
-            found.retain(|topic| topic.is_deleted);
+            let is_copied = new_name.is_some() && found.iter().all(|topic| !topic.is_deleted);
+            found.retain(|topic| topic.is_deleted || is_copied && topic.grace.is_some());
         } else if found.iter().any(|topic| !topic.is_deleted) {
             found.retain(|topic| !topic.is_deleted);
         }
@@ -177,7 +200,11 @@ impl Source {
                 Some(name) => topic.name == *name,
                 None => topic.name.as_str() == wanted || Some(home.topic_id) == id,
             };
-            (is_meant && home.cluster_id == self.cluster_id).then(|| SourceTopic { home, ..self.existing(topic) })
+            (is_meant && home.cluster_id == self.cluster_id).then(|| SourceTopic {
+                home,
+                grace: self.grace(home.topic_id),
+                ..self.existing(topic)
+            })
         })
     }
 

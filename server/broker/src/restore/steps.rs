@@ -158,6 +158,10 @@ fn select(
         return if source.is_own() { Err(refused("that is this cluster; name a deleted topic")) } else { Ok(existing) };
     }
     let Some(mut topic) = source.find(wanted, new_name)? else {
+        if existing.values().any(|topic| topic.name.as_str() == wanted && topic.grace.is_some()) {
+            let remedy = "to restore what its shortened retention has removed, give the copy a name with --as NAME";
+            return Err(refused(format!("topic {wanted} exists; {remedy}")));
+        }
         let kind = if source.is_own() { "deleted topic" } else { "topic" };
         let remedy = format!("to see what it has, run: tidelog tier list --from {}", source.cluster_id);
         return Err(refused(format!("the object store has no {kind} {wanted:.255}; {remedy}")));
@@ -247,16 +251,26 @@ impl Restore<'_> {
         Ok(None)
     }
 
-    /// Sorts by name, but the topics for dead letters come first: without its own, a queue drops them.
+    /// Sorts by name, with two exceptions. A copy that reads the objects of another topic comes first, so that the owner
+    /// spares them. The topics for dead letters come next: without its own, a queue drops them.
     fn sorted_topics(&self) -> BTreeMap<String, &SourceTopic> {
-        let first: BTreeSet<_> = self.source.state.queues().filter_map(|queue| queue.dead_letter_topic).collect();
-        let topics = self.topics.iter();
-        topics.map(|(id, topic)| (format!("{}{}", u8::from(!first.contains(id)), topic.name), topic)).collect()
+        let copies = self.source.copies();
+        let of_letters: BTreeSet<_> = self.source.state.queues().filter_map(|queue| queue.dead_letter_topic).collect();
+        let rank = |id| {
+            if copies.contains(id) {
+                '-'
+            } else if of_letters.contains(id) {
+                '0'
+            } else {
+                '1'
+            }
+        };
+        self.topics.iter().map(|(id, topic)| (format!("{}{}", rank(id), topic.name), topic)).collect()
     }
 }
 
 /// Has each running broker save what it leads. Returns a warning if one has not.
-async fn save_everywhere(node: &Node) -> Option<String> {
+pub(super) async fn save_everywhere(node: &Node) -> Option<String> {
     if node.plane.cold.bucket.is_read_only() {
         return Some("this cluster only reads the object store, so it uploads and saves nothing".to_owned());
     }

@@ -8,8 +8,8 @@ use tidelog_proto::ids::{Offset, TopicId, TopicName};
 use tidelog_proto::security::{Operation, Resource};
 use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::metadata::{
-    ConfigChange, ConfigValue, CreateTopic, Home, MetadataCommand, MetadataState, Origin, Queue, QueueOwner,
-    Renumbering, RestoreTopic, Schedule, ScheduleCursor, TopicConfigKey,
+    ClusterVersion, ConfigChange, ConfigValue, CreateTopic, Home, MetadataCommand, MetadataState, Origin, Queue,
+    QueueOwner, Renumbering, RestoreTopic, Schedule, ScheduleCursor, TopicConfigKey,
 };
 use tidelog_raft::queues::QueueNumber;
 
@@ -72,7 +72,7 @@ impl TopicRestore<'_> {
         self.report(&survey, existing.is_some(), response).await;
         let state = current(self.node);
         let stored = state.topic_by_name(self.name).and_then(|topic| state.tier().topic(topic.id));
-        let mut owned = if takes_objects { self.homes() } else { Vec::new() };
+        let mut owned = if takes_objects && !self.source.lends(self.topic) { self.homes() } else { Vec::new() };
         owned.extend(stored.iter().flat_map(|stored| &stored.owned));
         let mut former_retention = Vec::new();
         for key in RETENTION {
@@ -314,15 +314,19 @@ impl TopicRestore<'_> {
     /// Returns the folders of other clusters that the request takes over.
     fn claimed_homes(&self) -> Result<Vec<Home>, v1::Error> {
         let own_id = source::own_id(self.node)?;
-        let mut homes = if self.request.own && self.topic.is_tiered { self.homes() } else { Vec::new() };
+        let claims = self.request.own && self.topic.is_tiered && !self.source.lends(self.topic);
+        let mut homes = if claims { self.homes() } else { Vec::new() };
         homes.retain(|home| home.cluster_id != own_id);
         self.check_not_borrowed(&homes)?;
         Ok(homes)
     }
 
-    /// Refuses to take over objects that another topic of this cluster reads. It would lose what the owner deletes.
+    /// Refuses to take over objects that another topic of this cluster reads, unless all brokers would spare them.
     fn check_not_borrowed(&self, homes: &[Home]) -> Result<(), v1::Error> {
         let state = current(self.node);
+        if state.cluster_version() >= Some(ClusterVersion::FIFTH) {
+            return Ok(());
+        }
         let mut borrowers = state.tier().borrowers(homes).filter_map(|topic_id| state.topic(topic_id));
         let Some(other) = borrowers.find(|other| other.name != *self.name) else { return Ok(()) };
         Err(refused(format!(

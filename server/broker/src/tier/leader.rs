@@ -3,7 +3,7 @@
 //! 1. Compare the state with the newest manifest, once.
 //! 2. Upload objects, read them back, and commit their rows.
 //! 3. Publish the manifest.
-//! 4. Delete what that manifest no longer names.
+//! 4. Delete what that manifest no longer names, unless it is spared for a restore.
 //! 5. Delete the segments that it names from the brokers, as they are due.
 //!
 //! A deposed leader does no harm. Its entries are rejected, its manifests sort before those of its successor, and it
@@ -11,6 +11,7 @@
 
 mod publish;
 mod release;
+mod spare;
 mod sweep;
 mod upload;
 
@@ -26,6 +27,7 @@ use tidelog_raft::{ProduceError, ReplicatedLog as _};
 use tokio::time::{Instant, timeout};
 
 use self::publish::Published;
+use self::spare::Spared;
 pub(super) use self::upload::Uplink;
 use super::monitor::RETRY;
 use super::plan::{Plan, Situation};
@@ -52,6 +54,12 @@ pub(super) struct Leader<'a> {
     /// The claim of the lease under which the comparison was made. Another cluster may have written before a later one.
     compared_under: Option<u64>,
     sweep_at: Instant,
+    /// The most that a deletion has left out since the last sweep began.
+    spared: Spared,
+    /// The beginning of the grace period whose manifest is known to be in the store.
+    saved_grace_ms: Option<i64>,
+    /// Whether this broker's metadata has all that earlier leaders have acted on.
+    has_caught_up: bool,
     /// When to repeat a round that has failed.
     retry_at: Option<Instant>,
 }
@@ -69,6 +77,8 @@ pub(super) enum RoundError {
     Io(#[from] io::Error),
     #[error("the replicas did not answer within {} s", COMMIT_TIMEOUT.as_secs())]
     TimedOut,
+    #[error("the metadata group does not answer, so it is unknown which objects may be deleted")]
+    NoMetadata,
     #[error("the log has changed during the upload")]
     Outdated,
     #[error("the partition lists as many objects as it can; lower its retention")]
@@ -104,6 +114,9 @@ impl<'a> Leader<'a> {
             published: None,
             compared_under: None,
             sweep_at,
+            spared: Spared::Nothing,
+            saved_grace_ms: None,
+            has_caught_up: false,
             retry_at: None,
         }
     }
@@ -122,6 +135,7 @@ impl<'a> Leader<'a> {
             || state.is_used() && self.is_manifest_due(&state)
             || (state.is_used() || was_claimed) && self.compared_under != self.claim()
             || is_sweep_due
+            || self.spares_less()
             || !self.open.damaged_objects.lock().is_empty()
             || due_local_start(self.node, &self.open).is_some()
     }
@@ -156,7 +170,7 @@ impl<'a> Leader<'a> {
         // The tail must not grow because the store refuses deletions.
         let released = self.release().await;
         published?;
-        if self.sweep_at <= Instant::now() {
+        if self.sweep_at <= Instant::now() || self.spares_less() {
             self.sweep().await?;
         }
         uploaded.and(listed).and(released)

@@ -64,7 +64,8 @@ async fn next_step(
     let deleted = metadata.deleted_topics().find(|(id, _)| *id == topic_id);
     let may_upload = deleted.is_some_and(|(_, topic)| topic.pending.iter().any(|broker| node.is_up(*broker)));
     let defaults = node.defaults();
-    if may_upload || !defaults.is_confirmed || !defaults.follows(metadata) {
+    let is_read_by_copy = metadata.tier().borrowers(homes).next().is_some();
+    if may_upload || is_read_by_copy || !defaults.is_confirmed || !defaults.follows(metadata) {
         return Ok(None);
     }
     // Short-lived topics that have uploaded nothing must not pile up.

@@ -31,9 +31,13 @@ pub(crate) struct UploadHolds;
 impl Feature for UploadHolds {
     fn uncompacted_from(&self, node: &Node, group: &Group) -> Option<Offset> {
         let is_tiered = node.metadata.state().borrow().topic(group.identity().topic_id)?.configs.is_tiered();
-        let can_wait = || faults(node).store.lock().is_none() && !disks::is_low_for_any(node, group.identity());
-        (is_tiered && can_wait()).then(|| group.tier_state().covered_end())
+        (is_tiered && can_wait_for_upload(node, group)).then(|| group.tier_state().covered_end())
     }
+}
+
+/// Checks whether a clean-up may wait for uploads: the store works, and the disks have room.
+pub(super) fn can_wait_for_upload(node: &Node, group: &Group) -> bool {
+    faults(node).store.lock().is_none() && !disks::is_low_for_any(node, group.identity())
 }
 
 pub(super) async fn run(node: &Node) {

@@ -15,6 +15,7 @@ use tidelog_server::amqp_listing::definitions::{File, NativeState, Request, Step
 use tidelog_server::amqp_listing::{Listed, Listing};
 
 use super::index::{AMQP_FILE, AmqpQueue, Index, read_verified};
+use super::omissions::Kind;
 use crate::commands::amqp::definitions::native_state;
 use crate::commands::amqp::management::Management;
 use crate::error::{AmqpError, BackupError, CommandError};
@@ -75,9 +76,10 @@ pub(super) async fn export(
         });
     }
     for Listed { name, native, .. } in queues.into_values() {
-        index
-            .omissions
-            .push(format!("the bindings and arguments of AMQP queue {name}; its messages are in queue {native}"));
+        index.omissions.add(
+            Kind::AmqpQueues,
+            format!("the bindings and arguments of AMQP queue {name}; its messages are in queue {native}"),
+        );
     }
     Ok(definitions)
 }
@@ -167,13 +169,16 @@ fn omit_temporary(listing: &Listing, topics: &mut Vec<TopicDescription>, index: 
     let all = listing.all();
     let exclusive = all.iter().filter(|it| it.flags.contains(&"exclusive")).count() as u64;
     if exclusive > 0 {
-        index.omissions.push(Counted(exclusive, "exclusive AMQP queue", "exclusive AMQP queues").to_string());
+        index
+            .omissions
+            .add(Kind::NotSaved, Counted(exclusive, "exclusive AMQP queue", "exclusive AMQP queues").to_string());
     }
     // A successor may need their names.
     let deleted: BTreeSet<_> =
         all.iter().filter(|it| it.flags.contains(&"deleted")).flat_map(|it| &it.own_topics).collect();
-    let omitted = topics.extract_if(.., |topic| deleted.contains(&topic.id));
-    index.omissions.extend(omitted.map(|topic| format!("topic {} of a deleted AMQP queue", topic.name)));
+    for topic in topics.extract_if(.., |topic| deleted.contains(&topic.id)) {
+        index.omissions.add(Kind::Topics, format!("topic {} of a deleted AMQP queue", topic.name));
+    }
 }
 
 fn lasting_queues(listing: &Listing) -> BTreeMap<[String; 2], Listed> {

@@ -8,6 +8,7 @@ use tidelog_proto::queue::DLQ_SUFFIX;
 
 use super::index::{Index, TOPICS_DIR};
 use super::journal::{Journal, Step};
+use super::omissions::Kind;
 use super::verified::Topic;
 use crate::commands::backup::groups;
 use crate::commands::backup::queues::SavedQueue;
@@ -100,7 +101,7 @@ pub(super) fn pause_suspended(topics: &mut [Topic], index: &mut Index) {
         let name = &queue.summary.queue;
         if index.owners.get(name).is_some_and(|owner| owner.is_suspended) {
             queue.configs.insert("paused".to_owned(), "true".to_owned());
-            index.omissions.push(format!("the suspension of queue {name}, which is paused instead"));
+            index.omissions.add(Kind::QueueState, format!("the suspension of queue {name}, which is paused instead"));
         }
     }
 }
@@ -111,7 +112,7 @@ pub(super) fn omit_suspended_schedules(topics: &mut [Topic], index: &mut Index) 
         for queue in &mut topic.saved.queues {
             for name in index.suspended_schedules.get(&queue.summary.queue).into_iter().flatten() {
                 queue.remove_schedule(name);
-                index.omissions.push(format!(
+                index.omissions.add(Kind::QueueState, format!(
                     "schedule {name} of queue {}, which was suspended; its definition is in {TOPICS_DIR}/{}/queues.json",
                     queue.summary.queue, topic.name
                 ));
@@ -134,7 +135,10 @@ pub(super) async fn set_owners(client: &Client, index: &mut Index, options: Opti
         }
     }
     for (user, queues) in refused {
-        index.omissions.push(format!("user {user} as the owner of these queues, which are yours: {}", listed(queues)));
+        index.omissions.add(
+            Kind::QueueState,
+            format!("user {user} as the owner of these queues, which are yours: {}", listed(queues)),
+        );
     }
     Ok(())
 }

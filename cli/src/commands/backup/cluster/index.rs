@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tidelog_client::TopicName;
 
+use super::omissions::Omissions;
 use crate::commands::backup::manifest::{self, CLUSTER_FILE};
 use crate::commands::backup::partition_files::Layout;
 use crate::error::{BackupError, CommandError};
@@ -40,8 +41,9 @@ pub(super) struct Index {
     pub(super) amqp_queues: Vec<AmqpQueue>,
     pub(super) access_checksum: u32,
     pub(super) amqp_checksum: u32,
-    /// What the backup lacks, in words.
-    pub(super) omissions: Vec<String>,
+    /// What the backup lacks.
+    #[serde(flatten)]
+    pub(super) omissions: Omissions,
 }
 
 #[derive(Serialize, Deserialize)]

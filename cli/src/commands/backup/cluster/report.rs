@@ -4,7 +4,9 @@ use serde_json::json;
 use tidelog_proto::queue::DLQ_SUFFIX;
 use tidelog_proto::text::Timestamp;
 
-use super::verified::Verified;
+use super::omissions::{Kind, Omissions};
+use super::verified::{Topic, Verified};
+use crate::commands::differences::Change;
 use crate::error::CommandError;
 use crate::terminal::{Counted, Output, Table, listed, or_dash, printable};
 
@@ -17,15 +19,27 @@ pub(super) fn some_of(names: &[String]) -> String {
     if names.len() > NAMES_MAX { format!("{first} and {} more", names.len() - NAMES_MAX) } else { first }
 }
 
-pub(super) fn omissions(output: &mut Output, heading: &str, omissions: &[String]) -> Result<(), CommandError> {
+pub(super) fn omissions(output: &mut Output, heading: &str, omissions: &Omissions) -> Result<(), CommandError> {
     output.heading(heading)?;
-    for text in omissions {
+    for (_, text) in omissions.iter() {
         output.line(format_args!("- {}", printable(text)), || json!({ "type": "omission", "message": text }))?;
     }
     Ok(())
 }
 
 pub(super) fn restored(output: &mut Output, backup: &Verified) -> Result<(), CommandError> {
+    summary(output, backup, "restored", "restored_cluster")?;
+    omissions(output, "not restored:", &backup.index.omissions)?;
+    differences(output, backup)
+}
+
+pub(super) fn planned(output: &mut Output, backup: &Verified) -> Result<(), CommandError> {
+    summary(output, backup, "would restore", "would_restore_cluster")?;
+    omissions(output, "would not be restored:", &backup.index.omissions)?;
+    differences(output, backup)
+}
+
+fn summary(output: &mut Output, backup: &Verified, verb: &str, object_type: &str) -> Result<(), CommandError> {
     partitions(backup).write(output)?;
     let index = &backup.index;
     let queues = backup.topics.iter().flat_map(|topic| &topic.saved.queues);
@@ -39,9 +53,9 @@ pub(super) fn restored(output: &mut Output, backup: &Verified) -> Result<(), Com
         Counted(groups, "group", "groups"),
         Counted(queues, "queue", "queues"),
     ]);
-    output.line(format_args!("restored the cluster as of {}: {counts}", Timestamp(index.started_ms)), || {
+    output.line(format_args!("{verb} the cluster as of {}: {counts}", Timestamp(index.started_ms)), || {
         json!({
-            "type": "restored_cluster",
+            "type": object_type,
             "from_cluster_id": index.cluster_id,
             "started_ms": index.started_ms,
             "topic_count": topics,
@@ -49,8 +63,30 @@ pub(super) fn restored(output: &mut Output, backup: &Verified) -> Result<(), Com
             "group_count": groups,
             "queue_count": queues,
         })
-    })?;
-    omissions(output, "not restored:", &index.omissions)
+    })
+}
+
+/// In JSON, the omissions and the renumbered topics also come as objects of the report that mirrors print.
+fn differences(output: &mut Output, backup: &Verified) -> Result<(), CommandError> {
+    if !output.is_json() {
+        return Ok(());
+    }
+    let mut write = |kind: Kind, topics: &[String], message: &str| {
+        let change =
+            Change { kind: kind.name(), topics, group: None, is_loss: kind.is_loss(), message, remedy: kind.remedy() };
+        change.write(output)
+    };
+    let is_renumbered = |topic: &&Topic| {
+        topic.partitions.iter().zip(&topic.saved.manifest.partitions).any(|(new, old)| new.records != old.end)
+    };
+    let renumbered: Vec<_> = backup.topics.iter().filter(is_renumbered).map(|topic| topic.name.clone()).collect();
+    if !renumbered.is_empty() {
+        write(Kind::Offsets, &renumbered, "the records have other offsets")?;
+    }
+    for (kind, text) in backup.index.omissions.iter() {
+        write(kind, &[], &format!("not restored: {text}"))?;
+    }
+    Ok(())
 }
 
 fn partitions(backup: &Verified) -> Table<5> {

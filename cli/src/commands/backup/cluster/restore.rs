@@ -13,6 +13,7 @@ use super::amqp::Definitions;
 use super::delivery::{Target, omit_suspended_schedules, pause_suspended, set_owners};
 use super::index::{ACCESS_FILE, Index};
 use super::journal::{self, Journal};
+use super::omissions::Kind;
 use super::verified::Verified;
 use super::{records, report, sight};
 use crate::commands::backup::restore::{check_tiering, compacts, is_tiered_last, keep_local};
@@ -26,6 +27,7 @@ use crate::views::amqp::listing;
 
 pub(crate) struct ClusterRestore {
     pub(crate) dir: PathBuf,
+    pub(crate) dry_run: bool,
     pub(crate) connection: Connection,
 }
 
@@ -38,6 +40,12 @@ impl ClusterRestore {
             let interrupted = Interrupted::before("anything was restored");
             let client = interrupt.cancels(interrupted.clone(), self.connection.connect()).await?;
             interrupt.cancels(interrupted, check(&client, &mut backup, &amqp)).await?;
+            omit_suspended_schedules(&mut backup.topics, &mut backup.index);
+            if self.dry_run {
+                pause_suspended(&mut backup.topics, &mut backup.index);
+                omit_surplus_replicas(&client.admin(), &mut backup).await?;
+                return options.print(|output| report::planned(output, &backup));
+            }
             let restore = Box::pin(self.restore(&client, &mut backup, &amqp, options));
             let restored = interrupt.cancels(Interrupted::before("the end"), restore).await;
             restored.map_err(|error| BackupError::PartlyRestored { cause: error.to_string() })?;
@@ -57,7 +65,6 @@ impl ClusterRestore {
         amqp: &Definitions,
         options: Options,
     ) -> Result<(), CommandError> {
-        omit_suspended_schedules(&mut backup.topics, &mut backup.index);
         let journal = Journal::open(client, backup.index.id).await?;
         let mut target = Target { client, journal, filled: BTreeMap::new(), options };
         if !backup.index.configs.is_empty() {
@@ -88,10 +95,9 @@ impl ClusterRestore {
         amqp.import(target.client, &self.connection, target.options).await?;
         let names = amqp.new_names(target.client).await?;
         backup.rename(&names);
-        backup
-            .index
-            .omissions
-            .extend(names.iter().map(|(old, new)| format!("the native name {old}, which is now {new}")));
+        for (old, new) in &names {
+            backup.index.omissions.add(Kind::QueueNames, format!("the native name {old}, which is now {new}"));
+        }
         fill(target, backup, true).await?;
 
         let Verified { index, topics, .. } = backup;
@@ -107,12 +113,27 @@ impl ClusterRestore {
             let replicas = records::finish(&admin, topic).await?;
             let before = index.topics.get(&topic.saved.manifest.topic).and_then(|indexed| indexed.replicas);
             if let Some(before) = before.filter(|before| *before > replicas) {
-                index.omissions.push(format!("the {before} replicas of topic {}, which has {replicas}", topic.name));
+                index.omissions.add(
+                    Kind::Replicas,
+                    format!("the {before} replicas of topic {}, which has {replicas}", topic.name),
+                );
             }
             progress.advance(1);
         }
         Ok(())
     }
+}
+
+/// Names the topics that had more replicas than the cluster has brokers.
+async fn omit_surplus_replicas(admin: &Admin, backup: &mut Verified) -> Result<(), CommandError> {
+    let brokers = admin.describe_cluster().await?.brokers.len();
+    let Index { topics, omissions, .. } = &mut backup.index;
+    for (name, topic) in topics {
+        if let Some(before) = topic.replicas.filter(|before| *before as usize > brokers) {
+            omissions.add(Kind::Replicas, format!("the {before} replicas of topic {name}"));
+        }
+    }
+    Ok(())
 }
 
 /// Restores the records of the topics of AMQP queues, or those of all others.
@@ -156,10 +177,10 @@ async fn check(client: &Client, backup: &mut Verified, amqp: &Definitions) -> Re
     }
     if backup.index.requires_login && caller.mode != AccessMode::Login {
         note("the backup is from a cluster that required logins, but this one is open to every client");
-        backup.index.omissions.push("the need to log in; see: tidelog cluster require-login --help".to_owned());
+        backup.index.omissions.add(Kind::Logins, "the need to log in; see: tidelog cluster require-login --help");
     }
     if let Some(user) = caller.user.filter(|user| backup.access.keep_enabled(user)) {
-        backup.index.omissions.push(format!("that user {user} was disabled, because it runs the restore"));
+        backup.index.omissions.add(Kind::Logins, format!("that user {user} was disabled, because it runs the restore"));
     }
     Ok(())
 }

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use tidelog_client::{AccessMode, Admin, Client, IsolationLevel, QueueError, TopicDescription};
 
 use super::index::{Index, Owner};
+use super::omissions::Kind;
 use super::{amqp, journal, sight};
 use crate::commands::backup::queues::{SavedQueue, SavedQueues, resting};
 use crate::commands::backup::save::Source;
@@ -47,7 +48,9 @@ impl Survey {
         let admin = client.admin();
         let mut index = new_index(client).await?;
         let access = json!(transfer::read(&admin).await?);
-        index.omissions.extend(resting(&admin, None).await?);
+        for queues in resting(&admin, None).await? {
+            index.omissions.add(Kind::Queues, queues);
+        }
         // In this order, each listed queue has its topic and its AMQP declaration.
         let mut queues = queues_by_topic(client).await?;
         let mut topics = topics(&admin).await?;
@@ -68,7 +71,9 @@ impl Survey {
         }
         for (topic, queues) in queues {
             let names = listed(queues.iter().map(|it| &it.queue));
-            index.omissions.push(format!("these queues of the internal or deleted topic {topic}: {names}"));
+            index
+                .omissions
+                .add(Kind::Queues, format!("these queues of the internal or deleted topic {topic}: {names}"));
         }
         let mut sources = Vec::new();
         for mut source in without_ends {
@@ -97,7 +102,7 @@ pub(super) async fn omit_if_deleted(
     if !now.map_or_else(|error| is_deleted(&error), |now| now.id != topic.id) {
         return Err(error);
     }
-    index.omissions.push(format!("topic {}, which was deleted during the backup", topic.name));
+    index.omissions.add(Kind::Topics, format!("topic {}, which was deleted during the backup", topic.name));
     Ok(())
 }
 
@@ -110,9 +115,11 @@ async fn new_index(client: &Client) -> Result<Index, CommandError> {
         cluster_id: client.cluster_id(),
         started_ms: now_ms(),
         requires_login: caller.mode == AccessMode::Login,
-        omissions: OMISSIONS.map(str::to_owned).into(),
         ..Index::default()
     };
+    for omission in OMISSIONS {
+        index.omissions.add(Kind::NotSaved, omission);
+    }
     if admin.describe_cluster().await?.cluster_version >= CONFIGS_VERSION {
         let configs = admin.describe_cluster_configs().await?.into_iter();
         // A restored cluster must deliver its jobs.
@@ -124,7 +131,7 @@ async fn new_index(client: &Client) -> Result<Index, CommandError> {
     let with_token: BTreeSet<_> = admin.list_tokens().await?.into_iter().map(|token| token.user).collect();
     for (secrets, users) in [("passwords", with_password), ("tokens", with_token)] {
         if !users.is_empty() {
-            index.omissions.push(format!("the {secrets} of these users: {}", listed(users)));
+            index.omissions.add(Kind::Logins, format!("the {secrets} of these users: {}", listed(users)));
         }
     }
     Ok(index)
@@ -181,7 +188,9 @@ async fn find_ends(admin: &Admin, source: &mut Source, index: &mut Index) -> Res
     for HeldBack { transaction, .. } in held_back(admin, &source.topic).await {
         let partition = transaction.partition;
         if let Some(end) = source.ends.get(partition as usize) {
-            index.omissions.push(format!("{name}/{partition} from offset {end} on, because a transaction was open"));
+            index
+                .omissions
+                .add(Kind::Records, format!("{name}/{partition} from offset {end} on, because a transaction was open"));
         }
     }
     Ok(())

@@ -8,8 +8,10 @@ use tidelog_proto::batch::DecodeLimits;
 use tidelog_proto::queue::DLQ_SUFFIX;
 
 use super::index::{ACCESS_FILE, Index, IndexedTopic, TOPICS_DIR, read_verified};
+use super::omissions::Kind;
 use crate::commands::backup::manifest;
 use crate::commands::backup::partition_files::Layout;
+use crate::commands::backup::queues::SavedQueue;
 use crate::commands::backup::restore::Saved;
 use crate::commands::backup::restoring::{Renumbered, visit_batches};
 use crate::commands::security::transfer::Export;
@@ -101,9 +103,10 @@ impl Verified {
                 let source = queue.summary.queue.strip_suffix(DLQ_SUFFIX);
                 source.is_some_and(|source| targets.get(source) != Some(&topic.name))
             });
-            self.index.omissions.extend(orphans.map(|queue| {
-                format!("{}, whose source was deleted; its records are in topic {}", queue.summary, topic.name)
-            }));
+            for SavedQueue { summary, .. } in orphans {
+                let message = format!("{summary}, whose source was deleted; its records are in topic {}", topic.name);
+                self.index.omissions.add(Kind::QueueState, message);
+            }
         }
     }
 }

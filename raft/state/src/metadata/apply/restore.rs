@@ -52,14 +52,18 @@ impl MetadataState {
             partition.joining = partition.initial_voters.split_off(1);
             partition.is_moving = !partition.joining.is_empty();
         }
-        let owned = if origin.home.cluster_id == cluster.id { self.take_remains(origin.home)? } else { Vec::new() };
+        let is_own = origin.home.cluster_id == cluster.id;
+        // An existing topic lends its objects only in a grace period, because it may be deleting them at any other time.
+        let in_grace = self.tier.topic(origin.home.topic_id).filter(|it| it.remains.is_none() && it.grace().is_some());
+        let lender = (is_own && in_grace.is_some()).then_some(origin.home.topic_id);
+        let owned = if is_own && lender.is_none() { self.take_remains(origin.home)? } else { Vec::new() };
         let borrowed: Vec<_> = read.iter().copied().filter(|home| !owned.contains(home)).collect();
-        if self.tier.owners(cluster.id, &borrowed).any(|(owner, _)| owner != topic_id) {
+        if self.tier.owners(cluster.id, &borrowed).any(|(owner, _)| owner != topic_id && Some(owner) != lender) {
             return Err(TierError::NotRestorable { topic_id: origin.home.topic_id }.into());
         }
         self.start_tiering(topic_id)?;
         let refounded = topic.partitions().map(|(log, _)| log.partition).collect();
-        let stored = StoredTopic { owned, borrowed, refounded, remains: None, origin: Some(origin.clone()) };
+        let stored = StoredTopic { owned, borrowed, refounded, origin: Some(origin.clone()), ..StoredTopic::default() };
         Arc::make_mut(&mut self.tier).topics.insert(topic_id, stored);
         Arc::make_mut(&mut self.topics).insert(topic_id, Arc::new(topic));
         Ok(())
@@ -85,9 +89,11 @@ impl MetadataState {
             if stored.owned.contains(home) {
                 continue;
             }
-            let is_taken = self.tier.topics().any(|(_, other)| other.owned.contains(home))
-                || self.tier.borrowers(&[*home]).any(|borrower| borrower != topic_id);
-            if home.cluster_id == cluster.id || is_taken {
+            let is_taken = self.tier.topics().any(|(_, other)| other.owned.contains(home));
+            // Brokers before cluster version 5 would delete what the borrower reads.
+            let harms_borrower = cluster.require(ClusterVersion::FIFTH).is_err()
+                && self.tier.borrowers(&[*home]).any(|borrower| borrower != topic_id);
+            if home.cluster_id == cluster.id || is_taken || harms_borrower {
                 return Err(TierError::NotRestorable { topic_id: home.topic_id }.into());
             }
             stored.owned.push(*home);

@@ -3,7 +3,8 @@
 
 use super::test_commands::{Cluster, broker_id, delete, start, topic, topic_id};
 use crate::metadata::{
-    ClusterId, ClusterVersion, Home, MetadataCommand, MetadataError, Origin, RestoreTopic, StoreId, TierError,
+    ClusterId, ClusterVersion, Grace, Home, MetadataCommand, MetadataError, Origin, RestoreTopic, Retention, StoreId,
+    TierError,
 };
 
 fn with_store() -> Cluster {
@@ -72,4 +73,25 @@ fn no_topic_reads_objects_that_another_one_owns() {
     cluster.apply(&delete(1)).unwrap();
     cluster.apply(&restore(2, foreign(), &[foreign()])).unwrap();
     assert_eq!(cluster.apply(&restore(3, foreign(), &[])), taken);
+}
+
+#[test]
+fn an_existing_topic_lends_its_objects_only_in_a_grace_period() {
+    let mut cluster = with_store();
+    cluster.apply(&MetadataCommand::SetClusterVersion { cluster_version: ClusterVersion::FIFTH }).unwrap();
+    cluster.apply(&restore(1, foreign(), &[foreign()])).unwrap();
+    let own = Home { cluster_id: cluster.state.cluster_id().unwrap(), topic_id: topic_id(1) };
+    let taken = Err(MetadataError::Tier(TierError::NotRestorable { topic_id: topic_id(1) }));
+    let note = |from, to| MetadataCommand::NoteRetention { topic_id: topic_id(1), from, to };
+    let before = Retention { ms: None, bytes: None, grace: None };
+    let shortened = Retention { ms: Some(1), grace: Some(Grace { began_ms: 5, shortened_ms: 5 }), ..before };
+    cluster.apply(&note(None, before)).unwrap();
+    assert_eq!(cluster.apply(&restore(2, own, &[])), taken);
+
+    cluster.apply(&note(Some(before), shortened)).unwrap();
+    // A deposed controller cannot end the period.
+    cluster.apply(&note(None, before)).unwrap();
+    cluster.apply(&restore(2, own, &[])).unwrap();
+    let copy = cluster.state.tier().topic(topic_id(2)).unwrap();
+    assert_eq!((&copy.owned[..], &copy.borrowed[..]), (&[][..], &[own][..]));
 }

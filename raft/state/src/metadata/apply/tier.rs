@@ -8,7 +8,8 @@ use super::{Applied, MetadataError, MetadataOutcome, MetadataState};
 use crate::metadata::state::Cluster;
 use crate::metadata::tier::STORED_TOPICS_MAX;
 use crate::metadata::{
-    BootId, ClusterVersion, Lease, Remains, StoreId, StoredTopic, TierError, Topic, TopicConfigKey, TopicConfigs,
+    BootId, ClusterVersion, Lease, Remains, Retention, StoreId, StoredTopic, TierError, Topic, TopicConfigKey,
+    TopicConfigs,
 };
 
 impl MetadataState {
@@ -105,6 +106,22 @@ impl MetadataState {
             tier.store_id = None;
         }
         MetadataOutcome::TierChanged
+    }
+
+    pub(super) fn note_retention(
+        &mut self,
+        cluster: Cluster,
+        topic_id: TopicId,
+        from: Option<Retention>,
+        to: Retention,
+    ) -> Applied {
+        cluster.require(ClusterVersion::FIFTH)?;
+        let Some(stored) = self.tier.topic(topic_id).filter(|stored| stored.retention == from) else {
+            return Ok(MetadataOutcome::Unchanged);
+        };
+        let stored = StoredTopic { retention: Some(to), ..stored.clone() };
+        Arc::make_mut(&mut self.tier).topics.insert(topic_id, stored);
+        Ok(MetadataOutcome::TierChanged)
     }
 
     pub(super) fn renew_lease(&mut self, cluster: Cluster, from: Option<Lease>, to: Lease) -> Applied {

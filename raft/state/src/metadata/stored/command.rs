@@ -52,6 +52,7 @@ stored_variants! {
         PlanPurge { topic_id, at_ms }
         FinishPurge { topic_id }
         RenewLease { from, to }
+        NoteRetention { topic_id, from, to }
         OwnObjects { topic_id, homes }
         RestoreSchedule { queue, name, schedule }
         RestoreAccess { part }

@@ -5,7 +5,8 @@ use tidelog_proto::ids::{BrokerId, TopicId};
 use super::messages;
 use crate::metadata::security::Security;
 use crate::metadata::{
-    CreateTopic, Home, Lease, Origin, Remains, Renumbering, RestoreTopic, Schedule, StoreId, StoredTopic, Tier,
+    CreateTopic, Grace, Home, Lease, Origin, Remains, Renumbering, RestoreTopic, Retention, Schedule, StoreId,
+    StoredTopic, Tier,
 };
 use crate::stored::{Stored, StoredEntry, StoredError, stored_entries, stored_required, stored_structs};
 
@@ -40,7 +41,7 @@ impl StoredEntry<BrokerId, messages::BrokerStore> for StoreId {
 }
 
 stored_entries! {
-    topic_id: TopicId => StoredTopic = StoredTopic { owned, refounded, remains, origin, borrowed }
+    topic_id: TopicId => StoredTopic = StoredTopic { owned, refounded, remains, origin, borrowed, retention }
 }
 
 stored_structs! {
@@ -48,8 +49,17 @@ stored_structs! {
     Remains = Remains { name, partition_count, replication_factor, configs, purge_at_ms, is_purging }
     Origin = Origin { home, ends, renumbering }
     Renumbering = Renumbering { former, new }
+    Retention = Retention { ms, bytes, grace }
+    Grace = Grace { began_ms, shortened_ms }
     Lease = Lease { number, random, fork, claimed_at }
     RestoreTopic = RestoreTopic { topic, origin, owned, queues, producer_floor, read }
 }
 
-stored_required!(Lease = Lease, CreateTopic = CreateTopic, Home = Home, Schedule = Schedule, Security = Security);
+stored_required!(
+    Lease = Lease,
+    Retention = Retention,
+    CreateTopic = CreateTopic,
+    Home = Home,
+    Schedule = Schedule,
+    Security = Security
+);

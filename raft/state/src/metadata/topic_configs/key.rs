@@ -150,7 +150,8 @@ topic_config_keys! {
         "Maximum time between the first and the last append to a segment.";
     TierKeepDeletedMs = "tier_keep_deleted_ms", Some("milliseconds"),
         ConfigKind::Number { min: 0, max: NUMBER_MAX }, ConfigValue::Number(DAY_MS),
-        "How long the objects of a tiered topic outlast its deletion, so that it can be restored.";
+        "How long the objects of a tiered topic outlast its deletion or a shortened retention, so that they can be \
+         restored.";
     TierSkipDamagedCopy = "tier_skip_damaged_copy", None,
         ConfigKind::Word(&["false", "true"]), ConfigValue::Word("false"),
         "Whether a compacted partition that is restored from the object store starts without its missing or damaged \

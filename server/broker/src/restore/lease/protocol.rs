@@ -44,6 +44,30 @@ pub(super) trait Site {
     async fn delete(&self, name: Name) -> Result<(), ColdError>;
 }
 
+/// What a broker has done since its start.
+#[derive(Debug, Default)]
+pub(super) struct Holder {
+    is_renewed: bool,
+}
+
+impl Holder {
+    /// Renews or claims the lease, unless that was done since the start. A copy of the broker's disk has every earlier
+    /// name, so only a check after this call tells the two apart.
+    pub(super) async fn begin(&mut self, site: &impl Site, claims: impl Fn() -> bool) -> Result<(), ColdError> {
+        if self.is_renewed {
+            return Ok(());
+        }
+        site.catch_up().await?;
+        if claims() {
+            claim(site).await?;
+        } else {
+            renew(site).await?;
+        }
+        self.is_renewed = true;
+        Ok(())
+    }
+}
+
 /// Returns the cluster's name, unless one of the `listed` names beats it.
 pub(super) async fn check(site: &impl Site, listed: &[Name]) -> Result<Option<Name>, ColdError> {
     let is_beaten =

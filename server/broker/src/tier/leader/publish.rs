@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use tidelog_raft::ReplicatedLog as _;
 use tidelog_raft::queues::{PartitionQueues, QueueNumber};
-use tidelog_raft::tier::{Manifest, ManifestName, TierEntry, TierState};
+use tidelog_raft::tier::{Manifest, ManifestName, Row, TierEntry, TierState};
 use tokio::time::Instant;
 
+use super::spare::Spared;
 use super::{Leader, RoundError, in_time};
 use crate::cold::Bucket;
 
@@ -94,14 +95,23 @@ impl Leader<'_> {
 
     pub(super) async fn publish(&mut self) -> Result<(), RoundError> {
         let manifest = self.open.group.manifest(self.epoch, self.node.plane.now_ms()).await?;
+        let before = self.published.as_ref().map(|published| published.state.clone());
+        let dropped = before.as_ref().map_or_default(|before| self.dropped(before, &manifest.state));
+        let has_removed = before.as_ref().is_some_and(|before| before.log_start < manifest.state.log_start);
+        let spared = if has_removed || !dropped.is_empty() { self.spare().await? } else { Spared::Nothing };
+        if let Some(before) = before.filter(|_| has_removed) {
+            self.save_for_grace(before, &manifest).await?;
+        }
+
         self.sequence += 1;
         let name = self.manifest_name();
         self.bucket().put_manifest(self.home(), self.partition(), name, &manifest).await?;
         // The tail may go once this manifest counts. A cluster that takes the lease after this check will read it.
         self.check_own().await?;
-        let before = self.published.take();
-        let mut keys = before.map_or_default(|before| self.dropped(&before.state, &manifest.state));
         self.note_published(manifest);
+
+        let unused = dropped.iter().filter(|row| !spared.covers(&row.name));
+        let mut keys: Vec<_> = unused.map(|row| row.key(self.partition())).collect();
         if let Some(sequence) = name.sequence.checked_sub(2) {
             keys.push(Bucket::manifest_key(self.home(), self.partition(), ManifestName { sequence, ..name }));
         }
@@ -118,15 +128,15 @@ impl Leader<'_> {
         ManifestName { recovery: self.state().recovery, epoch: self.epoch, sequence: self.sequence }
     }
 
-    /// Returns the keys of the objects that have left the state. If a list may be involved, a sweep finds them.
-    fn dropped(&mut self, before: &TierState, now: &TierState) -> Vec<String> {
+    /// Returns the objects that have left the state. If a list may be involved, a sweep finds them.
+    fn dropped(&mut self, before: &TierState, now: &TierState) -> Vec<Row> {
         let named: BTreeSet<_> = now.rows.iter().map(|row| row.name).collect();
         let is_replaced = now.is_copy && now.rows.iter().all(|row| !row.is_list);
         let owned = self.owned_homes();
-        let mut keys = Vec::new();
+        let mut dropped = Vec::new();
         for row in before.rows.iter().filter(|row| !named.contains(&row.name) && owned.contains(&row.home)) {
             if !row.is_list && (is_replaced || row.span.end.offset <= now.log_start) {
-                keys.push(row.key(self.partition()));
+                dropped.push(*row);
             } else if row.is_list || now.is_copy {
                 self.sweep_soon();
             }
@@ -136,7 +146,7 @@ impl Leader<'_> {
         if has_overtaken || before.unfolded != now.unfolded {
             self.sweep_soon();
         }
-        keys
+        dropped
     }
 }
 

@@ -9,6 +9,7 @@ use tidelog_raft::metadata::Home;
 use tidelog_raft::tier::{ObjectName, Row, TierEntry, TierState};
 use tokio::time::Instant;
 
+use super::spare::Spared;
 use super::{Leader, RoundError};
 use crate::cold::Bucket;
 
@@ -20,6 +21,8 @@ const MANIFESTS_KEPT: usize = 2;
 impl Leader<'_> {
     pub(super) async fn sweep(&mut self) -> Result<(), RoundError> {
         self.sweep_at = Instant::now() + INTERVAL;
+        let earlier = std::mem::take(&mut self.spared);
+        let spared = self.spare().await?;
         let Some(published) = self.published.as_ref().map(|published| &published.state) else { return Ok(()) };
         let mut named: BTreeSet<ObjectName> = published.unfolded.iter().map(|list| list.name).collect();
         let objects = self.bucket().objects(&published.rows, self.partition()).await?;
@@ -34,8 +37,11 @@ impl Leader<'_> {
             let names: BTreeSet<_> = listed.iter().filter_map(|object| ObjectName::parse(&object.name)).collect();
             missing.extend(objects.iter().filter(|row| row.home == home && !names.contains(&row.name)));
             if owned.contains(&home) {
-                keys.extend(self.garbage(home, published, &named, &names, listed.len()).await?);
+                keys.extend(self.garbage(home, published, &named, spared, &names, listed.len()).await?);
             }
+        }
+        if spared != Spared::All && (earlier == Spared::All || !keys.is_empty()) {
+            keys.extend(self.grace_manifest_keys().await?);
         }
         if self.note_missing(&missing) {
             self.sweep_at = Instant::now() + self.node.config.tier_save_interval;
@@ -86,11 +92,15 @@ impl Leader<'_> {
         home: Home,
         published: &TierState,
         named: &BTreeSet<ObjectName>,
+        spared: Spared,
         listed: &BTreeSet<ObjectName>,
         object_count: usize,
     ) -> Result<Vec<String>, RoundError> {
         let is_own = home == self.home();
         let is_garbage = |name: &ObjectName| {
+            if spared.covers(name) {
+                return false;
+            }
             if is_own && name.recovery >= published.recovery {
                 // An object beyond the uploaded end may belong to the cluster that this one's disks were copied from.
                 let is_covered = name.end_offset <= published.uploaded.offset.max(published.log_start);
@@ -101,13 +111,13 @@ impl Leader<'_> {
                 || published.copied_ms.is_some() && name.end_offset < published.uploaded.offset
         };
         let folder = home.objects(self.partition());
-        let (garbage, spared): (Vec<_>, Vec<_>) = listed.difference(named).copied().partition(is_garbage);
+        let (garbage, kept): (Vec<_>, Vec<_>) = listed.difference(named).copied().partition(is_garbage);
 
         let mut manifests = self.bucket().manifests(home, self.partition()).await?;
         if is_own {
             manifests.retain(|name| *name <= self.manifest_name());
             manifests.truncate(manifests.len().saturating_sub(MANIFESTS_KEPT));
-            manifests.retain(|name| spared.is_empty() || name.recovery == published.recovery);
+            manifests.retain(|name| kept.is_empty() || name.recovery == published.recovery);
         } else if garbage.len() < object_count {
             manifests.clear();
         }

@@ -91,11 +91,7 @@ impl Model<'_> {
     /// Runs from the start of a broker until it loses the lease.
     async fn lead(self, claims: bool) -> Result<(), ColdError> {
         let Self { store, disks } = self;
-        if claims {
-            claim(&self).await?;
-        } else {
-            renew(&self).await?;
-        }
+        Holder::default().begin(&self, || claims).await?;
         request(|| disks.objects.borrow_mut().extend(store.published.borrow().iter())).await?;
         loop {
             let object = store.unique();
