@@ -330,6 +330,31 @@ fn a_claim_keeps_the_records_on_the_disks_and_nothing_of_the_later_state() {
     poll("the later group is gone", || (!has_offsets()).then_some(()));
 }
 
+/// Regression: the claim repeated the removal that the snapshot had undone, and deleted the objects of the grace period.
+#[test]
+fn a_claim_keeps_the_records_whose_objects_still_exist() {
+    let store = tempfile::tempdir().unwrap();
+    let configs = format!("tier_url={} tier_save_interval_ms=200 cleanup_interval_ms=200", store.path().display());
+    let live = Site::new(&configs);
+    let original = [live.start(1)];
+    let create = "topic create cold -p 1 -c tiered=true -c segment_ms=1 -c local_retention_bytes=0";
+    poll("the topic is created", || (live.shell().run(create).code == 0).then_some(()));
+    live.upload("precious", 1);
+    let mut snapshot = live.copy(&original);
+    live.shell().done("topic alter cold -c retention_ms=1");
+    let stored = |site: &Site| site.shell().json("tier list", "topic").pop().unwrap()["bytes"].as_u64().unwrap();
+    poll("the record is removed", || (stored(&live) == 0).then_some(()));
+    tidelog_testkit::pass(Duration::from_secs(1));
+    drop(original);
+
+    snapshot.addresses.clone_from(&live.addresses);
+    let _restarted = snapshot.start(1);
+    poll("the broker says why it waits", || snapshot.log(1).contains("tier claim").then_some(()));
+    snapshot.shell().done("tier claim --accept records");
+    snapshot.upload("later", 2);
+    assert_eq!(snapshot.records("cold"), "precious\nlater\n");
+}
+
 /// Regression: a restore brought back the uploads that a claim had given up, if their partition had none of its own.
 #[test]
 fn a_claim_gives_up_the_objects_of_partitions_that_had_none() {

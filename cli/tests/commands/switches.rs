@@ -119,7 +119,10 @@ impl Switch {
         self.west.restart();
         let planned = self.west.run("tier restore --dry-run --output json").objects();
         assert_eq!(self.west.topics(), [""; 0]);
-        let printed = self.interrupted("tier restore", |site| !site.topics().is_empty());
+        let printed = match warns(&planned, "topic prices lacks records") {
+            true => self.restore_with_damaged_copy(),
+            false => self.interrupted("tier restore", |site| !site.topics().is_empty()),
+        };
         assert_eq!(reported_topics(&planned), reported_topics(&printed), "{planned:?}\n{printed:?}");
         for queue in printed.iter().filter(|it| it["type"] == "queue") {
             let name = queue["queue"].as_str().unwrap();
@@ -135,10 +138,21 @@ impl Switch {
         }
         printed
     }
+
+    /// A compacted topic that lacks an object stays offline until the operator accepts that.
+    fn restore_with_damaged_copy(&self) -> Vec<Value> {
+        let mut restore = self.west.admin.spawn("tier restore --output json");
+        self.west.run("topic alter prices -c tier_skip_damaged_copy=true");
+        let printed = std::io::read_to_string(restore.0.stdout.take().unwrap()).unwrap();
+        assert!(restore.0.wait().unwrap().success(), "{printed}");
+        printed.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+    }
 }
 
 fn reported_subjects(printed: &[Value]) -> BTreeSet<Subject> {
     let differences = printed.iter().filter(|it| it["type"] == "change_at_switch" && it["kind"] != "not-saved");
+    // On the way back, the standby still has the users that its source has deleted. Their tokens work on neither side.
+    let differences = differences.filter(|it| !it["message"].as_str().unwrap().starts_with("the promotion disables"));
     let subject = |difference: &Value| match difference["kind"].as_str().unwrap() {
         "offsets" => Subject::Offsets,
         "logins" => Subject::Logins,
@@ -165,14 +179,29 @@ fn files(folder: &Path) -> BTreeSet<PathBuf> {
     paths.flat_map(|path| if path.is_dir() { files(&path) } else { [path].into() }).collect()
 }
 
-/// Deletes each object of a topic, and each manifest, with a chance of one in six.
-fn lose_objects(store: &Path, random: &mut Rng) {
+/// Deletes each object of a topic, and each manifest, with a chance of one in six. Returns the IDs of the topics that have
+/// lost the newest manifest of a partition.
+fn lose_objects(store: &Path, random: &mut Rng) -> BTreeSet<String> {
+    let mut outdated = BTreeSet::new();
     for path in files(store) {
-        let folder = path.strip_prefix(store).unwrap().iter().nth(1);
-        if folder.is_some_and(|name| name.to_str().unwrap().parse::<TopicId>().is_ok()) && random.u8(..6) == 0 {
-            fs::remove_file(path).unwrap();
+        let topic_id = path.strip_prefix(store).unwrap().iter().nth(1).map_or("", |name| name.to_str().unwrap());
+        if topic_id.parse::<TopicId>().is_ok() && random.u8(..6) == 0 {
+            let folder = path.parent().unwrap();
+            if folder.ends_with("manifest") && files(folder).last() == Some(&path) {
+                outdated.insert(topic_id.to_owned());
+            }
+            fs::remove_file(&path).unwrap();
         }
     }
+    outdated
+}
+
+/// Checks whether a record lies below the end that a restore has printed for its partition.
+fn is_below_end(printed: &[Value], topic: &str, place: &str) -> bool {
+    let (partition, offset) = place.split_once('/').unwrap();
+    let [partition, offset] = [partition, offset].map(|number| number.parse::<u64>().unwrap());
+    let is_meant = |it: &&Value| it["type"] == "partition" && it["topic"] == topic && it["partition"] == partition;
+    printed.iter().rfind(is_meant).unwrap()["end_offset"].as_u64() > Some(offset)
 }
 
 #[test]
@@ -232,11 +261,16 @@ fn a_store_that_lacks_objects_gives_the_exact_records_or_a_warning() {
             switch.east.run(&format!("topic alter {topic} -c tiered=true -c segment_ms=200"));
         }
         switch.application.use_records(&switch.east, 15);
-        let printed = switch.restore_from_copy(lose_objects);
-        for topic in switch.east.topics() {
-            if !reported_topics(&printed).contains(&*topic) {
-                assert_eq!(probe::records(&switch.west, &topic), probe::records(&switch.east, &topic), "{printed:?}");
+        let mut outdated = BTreeSet::new();
+        let printed = switch.restore_from_copy(|store, random| outdated = lose_objects(store, random));
+        for topic in switch.east.topics().iter().filter(|topic| !reported_topics(&printed).contains(topic.as_str())) {
+            let described = switch.east.run(&format!("topic describe {topic} --output json")).objects_of("topic");
+            let mut expected = probe::records(&switch.east, topic);
+            // Without its newest manifest and its last objects, a partition looks as it did before their upload.
+            if outdated.contains(described[0]["id"].as_str().unwrap()) {
+                expected.retain(|(place, _)| is_below_end(&printed, topic, place));
             }
+            assert_eq!(probe::records(&switch.west, topic), expected, "{topic}: {printed:?}");
         }
     });
 }

@@ -1,6 +1,6 @@
 //! The metrics and the alerts of this broker's share of each mirror.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Weak;
 use std::time::Duration;
@@ -9,19 +9,26 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::gauge::ConstGauge;
+use tidelog_broker::amqp_topology::may_have_bindings;
 use tidelog_broker::finding::{AlertRule, Finding};
 use tidelog_broker::mirrors::Target;
 use tidelog_broker::replicas::Node;
 use tidelog_proto::api::v1::{self, MirrorState};
+use tidelog_proto::ids::TopicId;
 use tidelog_proto::security::Name;
+use tidelog_raft::metadata::MetadataState;
 
 use crate::differences::{GROUP_ON_BOTH_SIDES, STANDBY_DENIED};
 use crate::progress::Progress;
 use crate::run::topics_of;
 use crate::status;
+use crate::survey::DECLARED_AGAIN;
 
 /// A mirror is behind if it lacks records that are older than this.
 const BEHIND_MAX: Duration = Duration::from_secs(60);
+
+/// How long a standby may take to replace the copy of an AMQP queue without an alert.
+const REPLACEMENT_TIME: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
 pub(crate) struct Gauges(pub(crate) Weak<Node>);
@@ -40,6 +47,9 @@ impl Share {
         let share = |name: &Name| {
             let mut report = status::local(node, name, false);
             report.partitions.retain(|partition| partition.state() != MirrorState::Promoted);
+            if state.mirrors().standby().is_some_and(|(standby, _)| standby == name) {
+                excuse_amqp_queues(&state, &mut report);
+            }
             let progress = Progress::of(node, name);
             let copies = topics_of(&state, name).filter(|copy| state.mirrors().read_only(copy.topic.id).is_some());
             let behind = copies.flat_map(|copy| copy.topic.partitions()).filter_map(|(log, _)| {
@@ -61,6 +71,22 @@ impl Share {
     fn count(&self, state: MirrorState) -> u64 {
         self.report.partitions.iter().filter(|partition| partition.state() == state).count() as u64
     }
+}
+
+/// Drops the recent problems of AMQP queues. Applications delete and declare them all the time, and a standby replaces
+/// their copies by itself.
+fn excuse_amqp_queues(state: &MetadataState, report: &mut v1::DescribeMirrorResponse) {
+    let is_running = |topic_id: &TopicId| state.mirrors().topic(*topic_id).is_some_and(|copy| copy.stops.is_empty());
+    let queues = state.mirrors().resting_queues().filter(|queue| may_have_bindings(queue));
+    let topics = queues.map(|queue| queue.topic_id).filter(is_running).filter_map(|topic_id| state.topic(topic_id));
+    let names: BTreeSet<_> = topics.map(|topic| topic.name.as_str()).collect();
+    for partition in &mut report.partitions {
+        let is_recent = partition.behind_ms.is_some_and(|behind_ms| behind_ms < status::millis(REPLACEMENT_TIME));
+        if is_recent && names.contains(partition.topic.as_str()) && partition.problem.take().is_some() {
+            partition.set_state(MirrorState::Copying);
+        }
+    }
+    report.problems.retain(|problem| !problem.ends_with(DECLARED_AGAIN));
 }
 
 /// Returns at most one finding for each rule about mirrors.

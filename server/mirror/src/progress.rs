@@ -16,6 +16,9 @@ use tokio::time::Instant;
 /// A topic counts as deleted once the source has denied it for this long. A restarted broker may not know it at first.
 const MISSING_MIN: Duration = Duration::from_secs(10);
 
+/// Begins the problem of a partition that is in doubt.
+pub(crate) const MAY_HAVE_DIVERGED: &str = "the source may have diverged";
+
 /// The progress of each mirror. The broker keeps it as an extension.
 #[derive(Debug, Default)]
 pub(crate) struct AllProgress(pub(crate) Mutex<BTreeMap<Name, Arc<Progress>>>);
@@ -65,6 +68,8 @@ pub(crate) struct PartitionProgress {
     /// Since when the two ends are equal and unchanged.
     quiet_since: Option<Instant>,
     pub(crate) problem: Option<Problem>,
+    /// Whether the source was shorter than the copy, and has not been level with it since.
+    pub(crate) is_in_doubt: bool,
     /// Since when the source says that the topic does not exist.
     pub(crate) missing_since: Option<Instant>,
     /// How old the last copied batch was when this leader began.
@@ -113,6 +118,7 @@ impl Progress {
             level_at: None,
             quiet_since: None,
             problem: None,
+            is_in_doubt: false,
             missing_since: None,
             first_age: None,
             final_end: None,
@@ -134,10 +140,11 @@ impl PartitionProgress {
         self.quiet_since = is_quiet.then(|| self.quiet_since.unwrap_or_else(Instant::now));
         self.seen = Some(sighting);
         self.problem = None;
+        self.is_in_doubt = false;
     }
 
     pub(crate) fn is_orphaned(&self) -> bool {
-        self.missing_since.is_some_and(|since| since.elapsed() >= MISSING_MIN)
+        !self.is_in_doubt && self.missing_since.is_some_and(|since| since.elapsed() >= MISSING_MIN)
     }
 
     /// Returns the last time of which the copy has all records. An open transaction holds back later ones too.

@@ -18,7 +18,7 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use crate::differences;
-use crate::progress::Progress;
+use crate::progress::{MAY_HAVE_DIVERGED, Problem, Progress};
 use crate::run::{TopicCopy, coordinator_topic, topics_of};
 
 /// How long a broker has to report.
@@ -179,7 +179,11 @@ fn with_progress(
             None if is_level && !copy.mirrored.stops.contains_key(&log.partition) => MirrorState::CaughtUp,
             None => MirrorState::Copying,
         });
-        report.problem = problem.map(|problem| problem.text);
+        report.problem =
+            problem.map(|Problem { text, .. }| match progress.is_in_doubt && !text.starts_with(MAY_HAVE_DIVERGED) {
+                true => format!("{MAY_HAVE_DIVERGED}, and {text}"),
+                false => text,
+            });
     }
     report
 }

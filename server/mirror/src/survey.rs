@@ -20,6 +20,7 @@ use tidelog_proto::security::{Name, Operation, Resource};
 use tidelog_raft::metadata::{ClusterVersion, MetadataState, MirrorChange, MirrorPhase, TopicConfigs};
 use tokio::time::{Instant, sleep, timeout};
 
+pub(crate) use self::deletions::DECLARED_AGAIN;
 use self::queues::Queues;
 use self::share_groups::ShareGroups;
 use self::standby::Standby;

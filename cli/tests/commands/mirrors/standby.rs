@@ -207,3 +207,50 @@ fn the_switch_back_stops_at_a_queue_that_the_source_has_deleted() {
     assert_eq!(a.run("topic delete gone --yes").code, 0);
     assert_eq!(a.run("mirror promote b --idle 0").code, 0);
 }
+
+/// Regression test: the standby followed the deletion, although it had the only copy of confirmed messages.
+#[test]
+fn a_copy_with_messages_that_the_source_has_lost_outlasts_the_deletion_of_its_queue() {
+    let (sources, source, target) = two_clusters();
+    import(&source, &subscribers(&["pay"]), "");
+    source.done("produce pay -v old");
+    let snapshot = tempfile::tempdir().unwrap();
+    let (_, dir) = source.end(Signal::TERM);
+    copy_dir(&dir.path().join("data"), &snapshot.path().join("data"));
+    let source = sources.start_in("a", dir);
+    source.done("produce pay -v precious");
+    target.done("mirror create a --standby");
+    await_end(&target, "pay", 2);
+    await_problem(&target, "\npay ");
+
+    drop(source);
+    let source = sources.start_in("a", snapshot);
+    await_problem(&target, "the source may have diverged");
+    // The first round after the restart must have seen the queue.
+    source.done("topic create later -p 1");
+    poll("the topic is copied", || topics(&target).contains(&"later".to_owned()).then_some(()));
+    assert_eq!(source.run("topic delete pay --yes").code, 0);
+    await_problem(&target, "the source has diverged");
+    assert_eq!(target.done("consume pay -o :end"), "old\nprecious\n");
+}
+
+/// Regression test: each restart of a consumer with an auto-delete queue made the standby unhealthy.
+#[test]
+fn a_standby_replaces_the_copy_of_a_queue_without_an_alert() {
+    let (_sources, source, target) = two_clusters();
+    import(&source, &subscribers(&["cache"]), "");
+    source.done("produce cache -v old");
+    target.done("mirror create a --standby");
+    await_end(&target, "cache", 1);
+    await_problem(&target, "\ncache ");
+
+    assert_eq!(source.run("topic delete cache --yes").code, 0);
+    poll("the queue is removed", || (!source.done("amqp export").contains("cache")).then_some(()));
+    import(&source, &subscribers(&["cache"]), "");
+    source.done("produce cache -v new");
+    poll("the copy is replaced", || {
+        let health = target.run("cluster health").stdout;
+        assert!(!health.contains("created again") && !health.contains("declared again"), "{health}");
+        (target.run("consume cache -o :end").stdout == "new\n").then_some(())
+    });
+}

@@ -14,6 +14,7 @@ pub(super) const RECORDS: Kind = Kind { name: "records", is_loss: true };
 pub(super) const TOPICS: Kind = Kind { name: "topics", is_loss: true };
 pub(super) const AMQP_QUEUES: Kind = Kind { name: "amqp-queues", is_loss: true };
 pub(super) const OLDER_STATE: Kind = Kind { name: "older-state", is_loss: false };
+pub(super) const RETENTION: Kind = Kind { name: "retention", is_loss: false };
 pub(super) const GROUP_OFFSETS: Kind = Kind { name: "group-offsets", is_loss: false };
 pub(super) const QUEUE_STATE: Kind = Kind { name: "queue-state", is_loss: false };
 pub(super) const CLUSTER_CONFIGS: Kind = Kind { name: "cluster-configs", is_loss: false };

@@ -92,17 +92,22 @@ impl Source {
 
     /// Returns the other clusters whose objects this one reads without owning them, as a drill does.
     pub(super) fn borrowed_from(&self) -> BTreeSet<ClusterId> {
+        let owned = self.owned_homes();
         let topics = self.state.tier().topics();
-        let borrowed = topics.flat_map(|(_, topic)| &topic.borrowed);
+        let borrowed = topics.flat_map(|(_, topic)| &topic.borrowed).filter(|home| !owned.contains(home));
         borrowed.map(|home| home.cluster_id).filter(|cluster_id| *cluster_id != self.cluster_id).collect()
     }
 
     /// Returns the topics that read objects which another topic of the same cluster owns.
     pub(super) fn copies(&self) -> BTreeSet<TopicId> {
         let tier = self.state.tier();
-        let owned: BTreeSet<_> = tier.topics().flat_map(|(_, topic)| &topic.owned).collect();
+        let owned = self.owned_homes();
         let has_owner = |home: &Home| home.cluster_id == self.cluster_id || owned.contains(home);
         tier.topics().filter(|(_, topic)| topic.borrowed.iter().any(has_owner)).map(|(topic_id, _)| topic_id).collect()
+    }
+
+    fn owned_homes(&self) -> BTreeSet<&Home> {
+        self.state.tier().topics().flat_map(|(_, topic)| &topic.owned).collect()
     }
 
     /// Returns the clusters that have taken topics of this one over.

@@ -17,7 +17,7 @@ use super::error::{of_store, refused};
 use super::gaps::Restored;
 use super::manifests::{self, Destination, Survey};
 use super::owners;
-use super::report::{QUEUE_STATE, RECORDS};
+use super::report::{self, QUEUE_STATE, RECORDS};
 use super::source::{self, Source, SourceTopic, current};
 use crate::access::permit::Permit;
 use crate::access::{Access, permission};
@@ -77,7 +77,8 @@ impl TopicRestore<'_> {
         let mut former_retention = Vec::new();
         for key in RETENTION {
             let value = self.source.former(self.topic, key);
-            if self.topic.is_tiered && value != ConfigValue::Unlimited {
+            // A shortened retention may be the mistake that the restore undoes.
+            if self.topic.is_tiered && value != ConfigValue::Unlimited && self.topic.grace.is_none() {
                 former_retention.push(v1::NewConfig { key: key.to_string(), value: value.to_string() });
             }
         }
@@ -88,10 +89,16 @@ impl TopicRestore<'_> {
             QUEUE_STATE.add_about(response, &[self.name.to_string()], [text]);
         }
         let schedule_count: usize = queues.iter().map(|queue| queue.schedules.len()).sum();
+        // The owner of a copy's objects comes later in the same restore.
+        let gets_owner = || {
+            self.request.own
+                && self.request.topic.is_empty()
+                && self.source.copies().contains(&self.topic.home.topic_id)
+        };
         Ok(v1::RestoredTopic {
             name: self.name.to_string(),
             existed: existing.is_some(),
-            is_borrowed: survey.homes.iter().any(|home| !owned.contains(home)),
+            is_borrowed: survey.homes.iter().any(|home| !owned.contains(home)) && !gets_owner(),
             saved: Some(survey.topic),
             former_retention,
             queues: queues.iter().map(|queue| queue.name.to_string()).collect(),
@@ -119,6 +126,7 @@ impl TopicRestore<'_> {
             });
             QUEUE_STATE.add_about(response, topics, text);
         }
+        report::RETENTION.add_about(response, topics, self.shortened_retention(&survey.topic));
         if survey.rebuilt_count > 0 {
             let text = format!(
                 "topic {name} is restored from its objects alone in {} of its partitions, because no manifest names the \
@@ -128,6 +136,24 @@ impl TopicRestore<'_> {
             QUEUE_STATE.add_about(response, topics, [text]);
         }
         RECORDS.add_about(response, topics, self.gaps(&survey.topic).await);
+    }
+
+    /// Says what becomes of the records that a shortened retention has removed.
+    fn shortened_retention(&self, saved: &v1::SavedTopic) -> Option<String> {
+        let name = self.name;
+        if self.topic.grace.is_some() {
+            return Some(format!(
+                "topic {name} has retention off, because its retention had been shortened; to set one, run: tidelog \
+                 topic alter {name} -c retention_ms=TIME"
+            ));
+        }
+        self.source.state.tier().topic(self.topic.home.topic_id)?.grace()?;
+        saved.partitions.iter().any(|partition| partition.start_offset > 0).then(|| {
+            format!(
+                "topic {name} lacks any records that its shortened retention has removed, and --own deletes their objects; \
+                 only the former cluster can restore them"
+            )
+        })
     }
 
     async fn survey(&self, destination: Option<&Destination>) -> Result<Survey, v1::Error> {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tidelog_log::LogConfig;
-use tidelog_proto::ids::Offset;
+use tidelog_proto::ids::{Offset, TopicId};
 use tidelog_raft::metadata::{ClusterVersion, Grace, MetadataCommand, MetadataState, Retention, TopicSettings};
 use tidelog_raft::{Group, Hold, ReplicatedLog as _, RunningTime};
 
@@ -20,6 +20,9 @@ use super::monitor::tick;
 use super::tail::can_wait_for_upload;
 use crate::replicas::Node;
 use crate::replicas::feature::Feature;
+
+/// A retention of milliseconds must not cost an object for each record.
+const SEAL_AFTER_MS_MIN: u64 = 5000;
 
 /// Holds records against a shortened retention until they can be restored.
 #[derive(Debug)]
@@ -39,10 +42,11 @@ impl Feature for GraceHolds {
 }
 
 fn held_from(node: &Node, group: &Group) -> Option<Offset> {
-    let noted = node.metadata.state().borrow().tier().topic(group.identity().topic_id)?.retention?;
+    let noted = noted(&node.metadata.state().borrow(), group.identity().topic_id)?;
     let open = node.partitions().get(&group.identity()).cloned()?;
     let settings = open.hosted.settings();
-    if settings.tier_keep_deleted_ms == 0 || node.plane.cold.bucket.is_read_only() {
+    if settings.tier_keep_deleted_ms == 0 || settings.cleanup_policy.compacts() || node.plane.cold.bucket.is_read_only()
+    {
         return None;
     }
     if noted.is_shortened_by(&settings) {
@@ -57,6 +61,19 @@ fn held_from(node: &Node, group: &Group) -> Option<Offset> {
     Some(published.map_or(state.log_start, |row| row.span.end.offset))
 }
 
+/// Returns the age at which an active segment must be sealed, because retention waits for its upload.
+pub(super) fn seal_after_ms(node: &Node, group: &Group, settings: &TopicSettings) -> Option<u64> {
+    node.metadata.state().borrow().tier().topic(group.identity().topic_id)?.grace()?;
+    Some(settings.retention_ms?.max(SEAL_AFTER_MS_MIN))
+}
+
+/// Returns the retention that a topic had. A restored one begins without limits, and has objects before its first note.
+fn noted(metadata: &MetadataState, topic_id: TopicId) -> Option<Retention> {
+    let stored = metadata.tier().topic(topic_id)?;
+    let is_restored = stored.origin.is_some() && metadata.cluster_version() >= Some(ClusterVersion::FIFTH);
+    stored.retention.or(is_restored.then_some(Retention { ms: None, bytes: None, grace: None }))
+}
+
 /// Notes retentions, and begins and ends grace periods, while this broker is the controller.
 pub(super) async fn run(node: &Node) {
     loop {
@@ -68,7 +85,7 @@ pub(super) async fn run(node: &Node) {
 }
 
 async fn note_all(node: &Node) {
-    let metadata: MetadataState = node.metadata.state().borrow().clone();
+    let metadata = node.metadata.state().borrow().clone();
     let defaults = node.defaults();
     let Some(now) = node.clock().running() else { return };
     if metadata.cluster_version() < Some(ClusterVersion::FIFTH)
@@ -87,7 +104,7 @@ async fn note_all(node: &Node) {
         }
         let expired_ms = now.before(Duration::from_millis(settings.tier_keep_deleted_ms));
         let from = stored.retention;
-        let to = next_note(from, &settings, now.now_ms(), expired_ms);
+        let to = next_note(noted(&metadata, topic_id), &settings, now.now_ms(), expired_ms);
         if from != Some(to) && !node.propose_or_log(&MetadataCommand::NoteRetention { topic_id, from, to }).await {
             return;
         }

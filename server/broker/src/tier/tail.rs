@@ -11,6 +11,7 @@ use tidelog_raft::tier::TierEntry;
 use tidelog_raft::{CleanUpError, Group, ProduceError, ReplicatedLog as _};
 use tokio::time::timeout;
 
+use super::grace;
 use super::leader::COMMIT_TIMEOUT;
 use super::monitor::{faults, replicas, tick};
 use crate::cold::ColdError;
@@ -115,7 +116,8 @@ async fn shorten(node: &Node, open: &OpenPartition) -> Result<(), ProduceError> 
         group.change_tier(&TierEntry::LocalStart { offset }, leadership.epoch).await?;
     }
     let active = group.reader().active_segment(now_ms);
-    let is_old = active.first_append_time_ms.is_none_or(|ms| ms.saturating_add_unsigned(settings.segment_ms) <= now_ms);
+    let age_max_ms = grace::seal_after_ms(node, group, &settings).unwrap_or(u64::MAX).min(settings.segment_ms);
+    let is_old = active.first_append_time_ms.is_none_or(|ms| ms.saturating_add_unsigned(age_max_ms) <= now_ms);
     let is_next = active.base_offset <= state.covered_end() && state.log_start < active.end_offset;
     if is_old && active.base_offset < active.end_offset || lacks_room && is_next && active.log_bytes > EARLY_SEAL_BYTES
     {

@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout};
 use super::writer::{Write, Writer};
 use crate::batches::{Committed, Uncopyable};
 use crate::compare;
-use crate::progress::{Problem, Sighting};
+use crate::progress::{MAY_HAVE_DIVERGED, Problem, Sighting};
 use crate::run::Run;
 use crate::source::Source;
 use crate::source::error::{OFFSET_OUT_OF_RANGE, SourceError, check};
@@ -249,7 +249,8 @@ impl Partition {
 
     fn shorter(&self, source_end: Offset, end: Offset) -> End {
         self.run.layout_is_outdated.notify_one();
-        format!("the source may have diverged: it ends at offset {source_end}, and the copy at {end}").into()
+        self.run.progress.partition(self.assignment.log, |progress| progress.is_in_doubt = true);
+        format!("{MAY_HAVE_DIVERGED}: it ends at offset {source_end}, and the copy at {end}").into()
     }
 
     /// Compares what the copy has of an answer, and appends the rest.

@@ -4,18 +4,25 @@
 //! A copy goes only if the standby has read the queue's removal in `__amqp`. That the source lacks a queue proves nothing,
 //! because it may run on an old copy of its disks. And the copy stays until all queues have the messages that the source
 //! had after that removal, because the queue may have forwarded its own to them.
+//!
+//! A removal covers only the messages that the source still had. So a copy that has diverged from it stays for an operator.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidelog_proto::ids::TopicId;
+use tidelog_proto::ids::{Offset, PartitionId, TopicId};
 use tidelog_proto::security::{Operation, Resource};
-use tidelog_raft::metadata::{MirrorChange, MirrorPhase};
+use tidelog_raft::metadata::{MirrorChange, MirrorPhase, Stop, StopCause};
 
 use super::held::Held;
 use super::unlisted::is_deleted;
-use crate::run::Run;
+use crate::progress::MAY_HAVE_DIVERGED;
+use crate::run::{Run, TopicCopy};
 use crate::source::Source;
 use crate::source::layout::Layout;
+use crate::status;
+
+/// Ends the problem of a queue whose copy the standby is about to replace.
+pub(crate) const DECLARED_AGAIN: &str = "its queue was deleted and declared again";
 
 #[derive(Default)]
 pub(super) struct Deletions {
@@ -56,22 +63,52 @@ impl Deletions {
     ) -> Result<(), String> {
         let state = run.changes.state();
         self.waiting.retain(|topic_id, _| state.topic(*topic_id).is_some());
-        for copy in run.topics_in(&state, MirrorPhase::Copying) {
-            if !copy.mirrored.is_removed || copy.follows(layout) {
+        let mut removed = run.topics_in(&state, MirrorPhase::Copying);
+        removed.retain(|copy| copy.mirrored.is_removed && !has_diverged(copy) && !copy.follows(layout));
+        let blocks_name = |copy: &TopicCopy<'_>| layout.topic_id(&copy.topic.name).is_ok();
+        let is_any_blocked = removed.iter().any(blocks_name);
+
+        for copy in removed {
+            let name = &copy.topic.name;
+            if blocks_name(&copy) {
+                // This keeps a planned promotion waiting for the next round.
+                problems.push(format!("topic {name} is not copied yet: {DECLARED_AGAIN}"));
+            } else if is_any_blocked {
+                // The queue that is not copied yet may have got the messages of this one.
+                self.waiting.remove(&copy.topic.id);
                 continue;
             }
-            let name = &copy.topic.name;
             let round = *self.waiting.entry(copy.topic.id).or_insert(held.round());
-            if held.has_reached_all(round) && is_deleted(source, copy).await? {
+            if held.has_reached_all(round) && is_deleted(source, copy).await? && !stop_if_in_doubt(run, copy).await? {
                 run.changes.authorize(Operation::Delete, Resource::Topic(name.as_str()))?;
                 run.changes.propose(MirrorChange::DropTopic { topic_id: copy.topic.id }).await?;
                 tracing::info!(mirror = %run.changes.name, topic = %name, "topic of an AMQP queue deleted");
             }
-            // This keeps a planned promotion waiting for the next round.
-            if layout.topic_id(name).is_ok() {
-                problems.push(format!("topic {name} is not copied yet: its queue was deleted and declared again"));
-            }
         }
         Ok(())
     }
+}
+
+fn has_diverged(copy: &TopicCopy<'_>) -> bool {
+    copy.mirrored.stops.values().any(|stop| stop.cause == StopCause::Diverged)
+}
+
+/// Stops a copy that was longer than the source's topic, which can no longer refute that. Returns whether it was.
+async fn stop_if_in_doubt(run: &Run, copy: TopicCopy<'_>) -> Result<bool, String> {
+    let reports = status::gather(run.node(), &run.changes.name, false).await.partitions;
+    let mut of_topic = reports.iter().filter(|report| report.topic == copy.topic.name.as_str());
+    // A stop that a leader has stored since the round began has no such problem, but counts too.
+    let state = run.changes.state();
+    if run.topics_in(&state, MirrorPhase::Copying).iter().any(|it| it.topic.id == copy.topic.id && has_diverged(it)) {
+        return Ok(true);
+    }
+    let Some(doubted) = of_topic.find(|it| it.problem.as_ref().is_some_and(|text| text.starts_with(MAY_HAVE_DIVERGED)))
+    else {
+        return Ok(false);
+    };
+    let offset = Offset::new(doubted.end_offset.unwrap_or(0).saturating_sub(1));
+    let stop = Some(Stop { cause: StopCause::Diverged, offset, is_accepted: false });
+    let partition = PartitionId::new(doubted.partition);
+    run.changes.propose(MirrorChange::SetStop { topic_id: copy.topic.id, partition, stop }).await?;
+    Ok(true)
 }

@@ -185,8 +185,7 @@ impl Standby {
         let deleted: BTreeSet<_> = deleted.map(|queue| queue.name.as_str()).collect();
         if !deleted.is_empty() {
             let message = format!(
-                "the source no longer has these AMQP queues, so their messages stay in native queues, and clients cannot \
-                 declare their names: {}",
+                "the source no longer has these AMQP queues, so their messages stay in native queues: {}",
                 some_of(&deleted)
             );
             differences.add_general(Difference::change(
@@ -196,15 +195,17 @@ impl Standby {
             ));
         }
 
-        let own = other_topics(&state, &run.changes.name).filter(|topic| layout.topic_id(&topic.name).is_err());
         let with_queues: BTreeSet<_> = state.queues().map(|queue| queue.topic_id).collect();
-        let (of_queues, plain): (Vec<_>, Vec<_>) = own.partition(|topic| with_queues.contains(&topic.id));
+        let own = other_topics(&state, &run.changes.name);
+        let (mut of_queues, mut plain): (Vec<_>, Vec<_>) = own.partition(|topic| with_queues.contains(&topic.id));
+        // A queue repeats its jobs also if the source has a new topic of that name.
+        of_queues.retain(|topic| layout.topic_id(&topic.name).is_err() || run.selection.has_topic(topic.name.as_str()));
+        plain.retain(|topic| layout.topic_id(&topic.name).is_err());
         let remedy = "delete those that it has deleted";
         if !of_queues.is_empty() {
             // After the way back, these may be the frozen originals of queues that the source has finished and deleted.
             let names = some_of(&of_queues.iter().map(|topic| topic.name.as_str()).collect());
-            let message =
-                format!("this cluster keeps topics that the source lacks, whose queues may repeat jobs: {names}");
+            let message = format!("this cluster keeps topics of its own, whose queues may repeat jobs: {names}");
             differences.add_general(Difference::loss("own-queues", message, remedy));
         }
         if !plain.is_empty() {

@@ -77,8 +77,12 @@ fn a_topic_that_is_deleted_within_the_grace_period_comes_back_with_all_records()
     let broker = with_orders(&store);
     remove_all(&broker, "topic alter orders -c retention_ms=1", 3);
     assert_eq!(broker.run("topic delete orders --yes").code, 0);
-    broker.done("tier restore orders");
-    assert_eq!(broker.done("consume orders -o :end"), "a\nb\nc\n");
+    let text = broker.done("tier restore orders");
+    assert!(text.contains("has retention off") && !text.contains("retention_ms=1"), "{text}");
+    // A restored topic has objects before the controller has seen its retention.
+    remove_all(&broker, "topic alter orders -c retention_ms=1", 3);
+    broker.done("tier restore orders --as old");
+    assert_eq!(broker.done("consume old -o :end"), "a\nb\nc\n");
 }
 
 #[test]
@@ -91,7 +95,9 @@ fn a_cluster_with_a_copy_can_be_taken_over() {
     old.end(Signal::KILL);
 
     let new = store.cluster();
-    new.done("tier restore --own");
+    let text = new.done("tier restore --own");
+    assert!(text.contains("topic orders lacks any records that its shortened retention"), "{text}");
+    assert!(!text.contains("restore with --own"), "{text}");
     new.done("topic alter orders -c segment_ms=1");
     new.produce("orders", "d\n");
     poll("the record is uploaded", || store.ending_at(4).next());

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use tidelog_proto::ids::Offset;
 use tidelog_raft::ReplicatedLog as _;
 use tidelog_raft::queues::{PartitionQueues, QueueNumber};
-use tidelog_raft::tier::{Manifest, ManifestName, Row, TierEntry, TierState};
+use tidelog_raft::tier::{Manifest, ManifestName, ObjectName, Row, TierEntry, TierState};
 use tokio::time::Instant;
 
 use super::spare::Spared;
@@ -73,8 +74,8 @@ impl Leader<'_> {
     async fn catch_up(&mut self, lost: &TierState) -> Result<(), RoundError> {
         let local_start = self.open.hosted.local_start_offset();
         let high_watermark = *self.open.group.high_watermark().borrow();
-        // Records on this disk stay, because an operator may have gone back to a snapshot to undo their deletion.
-        let deleted_end = lost.log_start.min(local_start);
+        // Records that still exist stay, because an operator may have gone back to a snapshot to undo their deletion.
+        let deleted_end = self.end_of_missing(lost.log_start.min(local_start)).await?;
         if deleted_end > self.state().log_start {
             in_time(self.open.group.delete_records(deleted_end)).await?;
         }
@@ -91,6 +92,25 @@ impl Leader<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Returns the end of the last records below `end` that this replica cannot read from the store.
+    async fn end_of_missing(&self, end: Offset) -> Result<Offset, RoundError> {
+        let state = self.state();
+        if end <= state.log_start || state.covered_end() < end {
+            return Ok(end);
+        }
+        let mut objects = match self.bucket().objects(&state.rows, self.partition()).await {
+            Err(error) if error.is_damage() => return Ok(end),
+            objects => objects?,
+        };
+        objects.retain(|row| row.span.start.offset < end);
+        for home in objects.iter().map(|row| row.home).collect::<BTreeSet<_>>() {
+            let listed = self.bucket().list(&home.objects(self.partition())).await?.objects;
+            let names: BTreeSet<_> = listed.iter().filter_map(|object| ObjectName::parse(&object.name)).collect();
+            objects.retain(|row| row.home != home || !names.contains(&row.name));
+        }
+        Ok(objects.last().map_or(state.log_start, |missing| missing.span.end.offset.min(end)))
     }
 
     pub(super) async fn publish(&mut self) -> Result<(), RoundError> {
