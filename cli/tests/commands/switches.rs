@@ -51,6 +51,21 @@ impl Switch {
         self.application.work(&self.east, 8);
         self.west.kill_one(&mut self.random);
         self.application.work(&self.east, 8);
+        self.pass_deleted_events();
+    }
+
+    /// The application deletes its events, maybe before their copy. The mirror then waits for the operator.
+    fn pass_deleted_events(&self) {
+        let name = self.east.name;
+        let source = self.east.run("topic describe events --output json").objects_of("partition").remove(0);
+        poll("the events are copied", || {
+            let described = self.west.run(&format!("mirror describe {name} --partitions --output json"));
+            let copy = described.objects_of("partition").into_iter().find(|it| it["topic"] == "events")?;
+            if copy["problem"].as_str().is_some_and(|problem| problem.contains("--accept-loss")) {
+                self.west.run(&format!("mirror resume {name} --accept-loss"));
+            }
+            (copy["state"] == "caught-up" && copy["end_offset"] == source["high_watermark"]).then_some(())
+        });
     }
 
     /// Runs a command on `west`, and kills it or a broker at some step. Returns what it and its repetition have printed.
